@@ -8,7 +8,7 @@ READY := $(VENV)/.ready
 UV := build/uv/bin/uv
 PACKAGES := proto raftd proxyd clientctl bench
 
-.PHONY: help venv demo test test-slow test-processes test-oldest campaign torture lint docs reference figures wheel proto requirements clean
+.PHONY: help venv demo test test-slow test-processes test-pods test-oldest campaign torture lint docs reference figures wheel proto requirements clean
 
 help:
 	@echo 'make demo    a cluster on this machine, its leader killed under load'
@@ -16,6 +16,7 @@ help:
 	@echo 'make test-slow   the seeds, matrices and seeded bugs that make test only samples: some three minutes'
 	@echo 'make test-processes   the tests of real programs, installations and stock clients: some 25 minutes'
 	@echo 'make test-oldest   some of them with the oldest versions of all dependencies that setup.cfg allows'
+	@echo 'make test-pods   as root: the image, the Helm chart and kubeadm on a real Kubernetes: some 12 minutes'
 	@echo 'make campaign MINUTES=30   new random simulations and examples, exhaustive searches, comparisons with etcd'
 	@echo 'make torture MINUTES=30   as root: real clusters on links and disks that fail, and power losses of the store'
 	@echo 'make lint    ruff and mypy'
@@ -69,7 +70,15 @@ INSTALLED = build/compiled
 test-processes: $(READY)
 	@echo 'make test-processes: real programs, installations, stock clients'
 	@deploy/install.sh --root $(INSTALLED) --python $(BIN)/python $(INSTALL)
-	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(PYTEST) --numprocesses 2 -m 'processes and not campaign' $(ARGS)
+	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(PYTEST) --numprocesses 2 -m 'processes and not pods and not campaign' $(ARGS)
+
+# PODS keeps the downloads and the image's layers between runs.
+PODS ?= build/pods
+test-pods: $(READY)
+	@echo 'make test-pods: the image, the Helm chart and kubeadm on a real Kubernetes'
+	@tests/kubernetes/pods/node.sh install $(PODS)
+	@tests/kubernetes/pods/node.sh build $(PODS) >$(PODS)/build.log
+	@PODS=$(PODS) $(BIN)/python -m pytest --quiet --capture=no tests/kubernetes/pods $(ARGS)
 
 # Runs the tests most sensitive to old dependencies: the commands (click), TLS (cryptography) and in-process servers (all
 # others). Only later versions of click have PowerShell completion, and clientctl says so.

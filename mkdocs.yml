@@ -20,6 +20,7 @@ nav:
       - guides/distance.md
       - guides/migrate.md
       - guides/kubernetes.md
+      - guides/helm.md
       - guides/ec2.md
       - guides/nginx.md
       - guides/python.md

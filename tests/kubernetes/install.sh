@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Puts the programs that test_programs.py runs into DIR/bin, and changes nothing outside DIR. Programs that are there stay.
+# Puts the programs that the tests of Kubernetes and of the chart run into DIR/bin, and changes nothing outside DIR. Programs that are there stay.
 #
 #   tests/kubernetes/install.sh DIR && KUBERNETES_PROGRAMS=DIR/bin make test-processes
 #
-# kubeadm, kube-apiserver and kube-controller-manager come from conda-forge, etcd and etcdutl from Debian unstable.
+# helm, kubeadm, kube-apiserver and kube-controller-manager come from conda-forge, etcd and etcdutl from Debian unstable.
 set -euo pipefail
 
 fail() {
@@ -15,8 +15,8 @@ install_kubernetes() {
     command -v micromamba >/dev/null ||
         fail 'micromamba is missing; install it (https://mamba.readthedocs.io) to get Kubernetes from conda-forge'
     micromamba create --quiet --yes --root-prefix "$scratch/mamba" --prefix "$scratch/kubernetes" \
-        --override-channels --channel conda-forge kubernetes-server >/dev/null
-    install "$scratch"/kubernetes/bin/{kube-controller-manager,kube-apiserver,kubeadm} "$bin"
+        --override-channels --channel conda-forge kubernetes-server kubernetes-helm >/dev/null
+    install "$scratch"/kubernetes/bin/{kube-controller-manager,kube-apiserver,kubeadm,helm} "$bin"
 }
 
 # Uses this machine's Debian mirror, with package lists of its own: the system never sees unstable.
@@ -47,6 +47,6 @@ mkdir -p "$1/bin"
 bin=$(cd "$1/bin" && pwd)
 scratch=$(mktemp -d "$bin/../download.XXXXXX")
 trap 'rm -rf "$scratch"' EXIT
-[[ -x $bin/kubeadm ]] || install_kubernetes
+[[ -x $bin/kubeadm && -x $bin/helm ]] || install_kubernetes
 [[ -x $bin/etcd ]] || install_etcd
 echo "install.sh: $("$bin/kube-apiserver" --version) and $("$bin/etcd" --version | sed -n 1p) are in $bin"

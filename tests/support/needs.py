@@ -45,6 +45,8 @@ def reason_to_skip(name: str) -> str | None:
     if name == "kubernetes":
         found = bool(os.environ.get("KUBERNETES_PROGRAMS"))
         command = "tests/kubernetes/install.sh DIR; export KUBERNETES_PROGRAMS=DIR/bin"
+    elif name == "pods":
+        found, command = bool(os.environ.get("PODS")), "make test-pods"
     elif name == "minio":
         found = bool(os.environ.get("S3_SERVER"))
         command = "tests/backup/install_s3.sh DIR; export S3_SERVER=DIR/minio"

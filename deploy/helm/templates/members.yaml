@@ -1,0 +1,38 @@
+{{- /*
+The members follow `replicas` in two Jobs. The hook removes surplus members while their pods still run, so that the rest keeps
+its quorum. The other Job adds members once their pods exist; as a hook, it would deadlock with `helm upgrade --wait`.
+*/}}
+{{- define "raftd.removeMembers" }}
+if ! clientctl member list --consistency s; then
+  echo 'no node answers, so no member is removed; this upgrade may be the repair'
+  exit
+fi
+exec clientctl member apply --only-remove --wait 4m {{ include "raftd.members" . }}
+{{- end }}
+
+{{- $pod := dict "root" . "component" "members" "endpoints" (include "raftd.nodeEndpoints" .) }}
+{{- $hook := merge (dict "restartPolicy" "Never" "script" (include "raftd.removeMembers" .)) $pod }}
+{{- $job := merge (dict "restartPolicy" "OnFailure" "script" (printf "exec clientctl member apply --wait 1h %s" (include "raftd.members" .))) $pod }}
+{{- $template := include "raftd.scriptPod" $hook | fromYaml }}
+{{- /* Argo CD also runs this hook before the first installation, when there is no Secret yet. */}}
+{{- $_ := set (last $template.spec.volumes).secret "optional" true }}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "raftd.metadata" (list . "members" "-remove-members") | nindent 2 }}
+  annotations:
+    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 0
+  # If its pod starts late, it must not act on a declaration that Helm has given up.
+  activeDeadlineSeconds: 300
+  template: {{- toYaml $template | nindent 4 }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "raftd.metadata" (list . "members" (printf "-members-%s" (include "raftd.jobSuffix" .))) | nindent 2 }}
+spec:
+  backoffLimit: 1000
+  template: {{- include "raftd.scriptPod" $job | nindent 4 }}

@@ -1,0 +1,185 @@
+"""The Helm chart's manifests, with flags that the programs accept. `make test-pods` runs them."""
+
+import json
+import re
+import subprocess
+from base64 import b64decode
+from datetime import UTC, datetime
+from functools import cache
+
+import pytest
+import yaml
+from cryptography import x509
+
+from proxyd.options import ProxyConfiguration
+from raftd.options import NodeConfiguration
+from raftd.shared.settings.configuration import load
+from raftd.shared.tls import loader
+from raftd.shared.tls.identity import Identity, Role
+from raftd.shared.tls.options import CertificateFiles
+from tests.deploy.stack import DEPLOY
+from tests.kubernetes.control_plane import PROGRAMS
+
+pytestmark = pytest.mark.needs("kubernetes")
+
+CHART = DEPLOY / "helm"
+GUIDE = (DEPLOY.parent / "docs/guides/helm.md").read_text()
+OWN_SECRETS = (
+    "tls.source=secrets",
+    *(f"tls.secrets.{it}=my-{it}" for it in ("server", "peer", "proxy", "root")),
+)
+VARIANTS = {
+    "default": (),
+    "everything": (
+        *("auth.enabled=true", "auth.users[0].name=ann", "backup.enabled=true", "restore.claim=old"),
+        *("monitoring.podMonitor=true", "monitoring.rules=true", "monitoring.dashboard=true"),
+        *("monitoring.labels.release=prometheus", "node.podLabels.team=a", "image.pullSecrets={registry}"),
+    ),
+    "cert-manager": ("tls.source=cert-manager", "tls.issuerRef.name=ca", "replicas=9"),
+    "secrets and S3": (
+        *(*OWN_SECRETS, "replicas=1", "backup.enabled=true", "backup.url=s3://new/a"),
+        *("restore.url=s3://old/a", "restore.revision=1800000000000001", "restore.credentialsSecret=my-aws"),
+    ),
+}
+each_variant = pytest.mark.parametrize("settings", VARIANTS.values(), ids=VARIANTS)
+
+
+def helm(*arguments, settings=(), values=""):
+    command = [PROGRAMS / "helm", *arguments, CHART, "--values=-", *(f"--set={it}" for it in settings)]
+    return subprocess.run(command, input=values, capture_output=True, text=True, check=False)
+
+
+@cache
+def rendered(*settings, values=""):
+    done = helm("template", "db", "--namespace=ns", settings=settings, values=values)
+    assert done.returncode == 0, done.stderr
+    return [it for it in yaml.safe_load_all(done.stdout) if it]
+
+
+def named(objects, kind):
+    return {it["metadata"]["name"]: it for it in objects if it["kind"] == kind}
+
+
+def pods(objects):
+    """Return the pods and pod templates by their object's name."""
+    having = [it for it in objects if it["kind"] in ("StatefulSet", "Deployment", "Job", "Pod")]
+    return {it["metadata"]["name"]: it["spec"].get("template", it) for it in having}
+
+
+def configuration(kind, pod, name=""):
+    arguments = [it.replace("$(POD)", name) for it in pod["spec"]["containers"][0]["args"]]
+    return load(kind, "program", "0", "", arguments, {})
+
+
+@each_variant
+def test_lint(settings):
+    done = helm("lint", "--strict", settings=settings)
+    assert done.returncode == 0, done.stdout
+
+
+@each_variant
+def test_nodes_proxies_and_jobs_agree_on_the_members(settings):
+    objects = rendered(*settings)
+    templates, services = pods(objects), named(objects, "Service")
+    names = [f"db-raftd-{it}" for it in range(named(objects, "StatefulSet")["db-raftd"]["spec"]["replicas"])]
+    declared = {name: f"https://{name}.ns.svc:2380" for name in names}
+    nodes = [configuration(NodeConfiguration, templates["db-raftd"], name) for name in names]
+    assert all(node.members == declared and node.name in services for node in nodes)
+    proxy = configuration(ProxyConfiguration, templates["db-raftd-proxy"])
+    assert proxy.endpoints == tuple(node.client_urls[0] for node in nodes[:3])
+    scripts = [
+        it["spec"]["containers"][0]["command"][-1] for name, it in templates.items() if "members" in name
+    ]
+    assert [it.split()[-1] for it in scripts] == 2 * [",".join(map("=".join, declared.items()))]
+
+
+@each_variant
+def test_pods_are_restricted_and_have_their_volumes(settings):
+    objects = rendered(*settings)
+    secrets = {*named(objects, "Secret"), *named(objects, "Certificate")}
+    for pod in (it["spec"] for it in pods(objects).values()):
+        assert pod["securityContext"]["runAsNonRoot"]
+        assert not pod["automountServiceAccountToken"]
+        containers = pod["containers"] + pod.get("initContainers", [])
+        assert all(it["securityContext"]["readOnlyRootFilesystem"] for it in containers)
+        mounted = {mount["name"] for it in containers for mount in it["volumeMounts"]}
+        assert mounted - {"data"} == {it["name"] for it in pod["volumes"]}
+        wanted = {it["secret"]["secretName"] for it in pod["volumes"] if "secret" in it}
+        assert wanted <= secrets if secrets else all(it.startswith("my-") for it in wanted)
+
+
+def test_selectors_find_their_pods():
+    objects = rendered(*VARIANTS["everything"])
+    labels = {name: it["metadata"]["labels"].items() for name, it in pods(objects).items()}
+    selectors = [named(objects, "Service")["db-raftd"]["spec"]["selector"]]
+    for kind in ("PodDisruptionBudget", "PodMonitor"):
+        selectors += [it["spec"]["selector"]["matchLabels"] for it in named(objects, kind).values()]
+    found = [name for it in selectors for name in labels if it.items() <= labels[name]]
+    assert sorted(found) == 2 * ["db-raftd"] + ["db-raftd-backup"] + 3 * ["db-raftd-proxy"]
+
+
+def test_scaling_restarts_no_proxy_and_no_stopping_pod_removes_a_member():
+    three, five = pods(rendered()), pods(rendered("replicas=5"))
+    assert three["db-raftd-proxy"] == five["db-raftd-proxy"]
+    assert "lifecycle" not in three["db-raftd"]["spec"]["containers"][0]
+
+
+def test_generated_certificates_load_and_name_their_holders(tmp_path):
+    secrets, identities = named(rendered(), "Secret"), {}
+    for purpose in ("server", "peer", "proxy", "root", "client"):
+        for name, content in secrets[f"db-raftd-{purpose}"]["data"].items():
+            (tmp_path / name).touch(0o600)
+            (tmp_path / name).write_bytes(b64decode(content))
+        files = CertificateFiles(tmp_path / "tls.crt", tmp_path / "tls.key", tmp_path / "ca.crt", None, ())
+        identities[purpose] = loader.load(
+            files, loader.Usage, datetime.now(UTC), needs_identity=False
+        ).identity
+    assert {it: identities[it] for it in identities if identities[it]} == {
+        "proxy": Identity("db-raftd", Role.PROXY, "proxy")
+    }
+    server = loader.parse_certificate(b64decode(secrets["db-raftd-server"]["data"]["tls.crt"]))
+    names = server.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    most = json.loads((CHART / "values.schema.json").read_text())["properties"]["replicas"]["maximum"]
+    assert {"db-raftd.ns.svc", f"db-raftd-{most - 1}.ns.svc"} <= set(names.get_values_for_type(x509.DNSName))
+
+
+def test_a_bumped_revision_is_restored_exactly():
+    objects = rendered(values="restore: {url: s3://old/a, revision: 1800000000000001}")
+    (restore,) = pods(objects)["db-raftd"]["spec"]["initContainers"]
+    assert restore["args"] == ["s3://old/a", "--rev=1800000000000001"]
+
+
+def test_the_monitoring_objects_have_the_projects_files():
+    objects = rendered(*VARIANTS["everything"])
+    rules = named(objects, "PrometheusRule")["db-raftd"]
+    assert rules["spec"] == yaml.safe_load((DEPLOY / "prometheus/alerts.yml").read_text())
+    assert rules["metadata"]["labels"]["release"] == "prometheus"
+    dashboard = named(objects, "ConfigMap")["db-raftd-dashboard"]["data"]["raftd.json"]
+    assert dashboard == (DEPLOY / "grafana/raftd.json").read_text()
+
+
+@pytest.mark.parametrize("values", re.findall(r"```yaml\n(.+?)```", GUIDE, re.DOTALL))
+def test_the_values_of_the_guide_add_objects(values):
+    assert len(rendered(values=values)) > len(rendered())
+
+
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        (["replicas=0"], "replicas"),
+        (["replicaCount=3"], "replicaCount"),
+        (["backup.enabled=true", "backup.url=/backup"], "url"),
+        (["backup.url=s3://a"], "set backup.enabled"),
+        (["restore.url=s3://a", "restore.claim=b"], "exclude each other"),
+        (["restore.revision=7"], "set restore.url or restore.claim"),
+        (["restore.claim=b", "restore.time=15m ago"], "time"),
+        (["auth.users[0].name=ann"], "without auth.enabled"),
+        (["tls.source=cert-manager"], "tls.issuerRef.name"),
+        (OWN_SECRETS[:-1], "set tls.secrets.root"),
+        (["fullnameOverride=1st"], "set fullnameOverride"),
+    ],
+)
+def test_wrong_values_are_refused(settings, message):
+    done = helm("template", "db", settings=settings)
+    assert done.returncode
+    assert message in done.stderr

@@ -1,0 +1,41 @@
+"""Commands on the Kubernetes node in the directory that PODS names."""
+
+import json
+import os
+import subprocess
+import time
+from pathlib import Path
+
+DIRECTORY = Path(os.environ.get("PODS", "")).absolute()
+ROOT = Path(__file__).parents[3]
+SCRIPT = Path(__file__).with_name("node.sh")
+IMAGE = "localhost/raftd:test"
+BOUND_S = 180
+POLL_S = 0.5
+
+
+def script(verb, *arguments):
+    """Run `node.sh`, which must succeed, and return its output."""
+    command = [SCRIPT, verb, DIRECTORY, *arguments]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=2 * BOUND_S, check=False)
+    assert done.returncode == 0, f"{verb} {arguments}: {done.stdout}{done.stderr}"
+    return done.stdout
+
+
+def run(*command):
+    return script("in", *command)
+
+
+def start(*command, **options):
+    return subprocess.Popen([SCRIPT, "in", DIRECTORY, *command], cwd=ROOT, **options)
+
+
+def get(*what):
+    return json.loads(run("kubectl", "get", "--output=json", *what))
+
+
+def until(holds, what):
+    deadline = time.monotonic() + BOUND_S
+    while not holds():
+        assert time.monotonic() < deadline, f"still waiting for {what}"
+        time.sleep(POLL_S)
