@@ -337,6 +337,11 @@ class Server:
                 serving.cancel_scope.cancel()  # drains
             nursery.cancel_scope.cancel()
 
+    @property
+    def has_obsolete_data(self) -> bool:
+        """True if this member was removed by a cluster that has all of its committed writes."""
+        return self.node.is_removed and not self._links.is_left_out
+
     async def _track_membership(self) -> None:
         """Track membership changes, until cancelled."""
         while True:

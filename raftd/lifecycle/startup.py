@@ -136,8 +136,6 @@ async def _run_once(
     has_snapshot = await trio.to_thread.run_sync(is_ready, store.files)
     if has_snapshot:
         damage.reason = ""
-    if node is not None and node.is_removed:
-        damage.is_removed = may_rejoin(configuration)
     restarts = has_snapshot or bool(damage.reason or damage.lost or damage.is_removed)
     restarts = restarts and not daemon.shutdown_requested.is_set()
     if restarts and node is not None:
@@ -227,6 +225,8 @@ async def _serve_peers(
             raise
         elif damage.reason and not damage.lost:
             log.error("a table is damaged: getting all data from the other members", reason=damage.reason)
+    if servers and servers[0].has_obsolete_data:
+        damage.is_removed = may_rejoin(configuration)
     return servers[0].node if servers else None
 
 

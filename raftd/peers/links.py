@@ -57,6 +57,9 @@ _PAYLOAD_KEY = "raftd-payload"
 _COMMANDS_KEY = "raftd-commands"
 """Present if the sender serves `Peer.Commands`. Not sent by earlier releases."""
 
+_FORKS_KEY = "raftd-forks"
+"""Present if the sender understands `_left_out_text`. Not sent by earlier releases."""
+
 _PRIORITY_KEY = "raftd-priority"
 """The sender's --leader-priority. If absent, it is 0."""
 
@@ -185,6 +188,8 @@ class PeerLinks:
         self._nursery: trio.Nursery | None = None
         self.is_removed = trio.Event()
         """Set when a peer reports that this node was removed from the cluster."""
+        self.is_left_out = False
+        """True if --force-new-cluster removed it, so that it may have writes that the new cluster lacks."""
 
     def send(self, envelopes: Sequence[Envelope]) -> None:
         """Send or drop each message; never waits."""
@@ -374,7 +379,8 @@ class PeerLinks:
             self.counters["peer_refusals_received"] += 1
             if ended.text != peer.refusal:
                 peer.refusal = ended.text
-                if ended.text == removed_text(self._identity.node_id):
+                self.is_left_out |= ended.text == _left_out_text(self._identity.node_id)
+                if self.is_left_out or ended.text == removed_text(self._identity.node_id):
                     self.is_removed.set()
                 log.warning(
                     "a peer refuses this node", peer=f"{peer.node_id:x}", name=peer.name, reason=ended.text
@@ -389,6 +395,7 @@ class PeerLinks:
             _MEMBERS_KEY: str(self._members_index),
             _PAYLOAD_KEY: str(PAYLOAD_FORMAT),
             _COMMANDS_KEY: "true",
+            _FORKS_KEY: "true",
             _PRIORITY_KEY: str(self._identity.priority),
             _PROCESS_KEY: self._process,
             _ADDRESS_KEY: self._identity.address,
@@ -443,7 +450,8 @@ class PeerLinks:
                 f"peer format {fields['format']} is not {config.PEER_FORMAT}: the versions do not fit"
             )
         if fields["sender"] in self._removed:  # after --force-new-cluster, it has the former cluster id
-            raise self._refuse(removed_text(fields["sender"]))
+            is_fork = fields["cluster"] != self._identity.cluster_id and _FORKS_KEY in metadata
+            raise self._refuse((_left_out_text if is_fork else removed_text)(fields["sender"]))
         if fields["cluster"] != self._identity.cluster_id:
             raise self._refuse(errors.CLUSTER_ID_MISMATCH.text)
         if fields["receiver"] != self._identity.node_id:
@@ -574,3 +582,7 @@ class PeerLinks:
 def removed_text(node_id: int) -> str:
     """Return the error text that notifies a node of its removal."""
     return f"node {node_id:x} was removed from this cluster"
+
+
+def _left_out_text(node_id: int) -> str:
+    return f"{removed_text(node_id)}, which continues another history after --force-new-cluster"

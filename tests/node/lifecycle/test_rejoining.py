@@ -9,10 +9,10 @@ from clientctl.client import Client
 from clientctl.members import reconciliation
 from clientctl.members.reconciliation import reconcile
 from raftd.kv import TABLES
-from raftd.store import Store
+from raftd.store import Removed, Store
 from raftd.store.files.directory import LOG_FILE
 from tests.node.lifecycle.test_members import add, growing, join
-from tests.node.serving import BOUND_S, until
+from tests.node.serving import BOUND_S, serving, until
 
 
 @pytest.mark.parametrize("state", ["running", "stopped", "damaged", "without data"])
@@ -43,6 +43,29 @@ async def test_a_removed_node_returns_as_a_new_member(tmp_path, monkeypatch, sta
         await reconcile(client, declared, timeout_s=BOUND_S)
         assert last.node.raft.node_id != former_id
         assert await last.get(b"key") == b"later"
+
+
+async def test_members_that_a_forced_cluster_left_out_keep_their_data(tmp_path):
+    """They may have the only copies of acknowledged writes."""
+    async with serving(tmp_path, 3, rejoin_if_removed=True) as members:
+        survivor, *others = members.all
+        await survivor.stop()
+        await others[0].put(b"key", b"only here")
+        for member in others:
+            member.may_be_refused = True
+            await member.stop()
+        survivor.configuration = replace(survivor.configuration, force_new_cluster=True)
+        members.start(survivor)
+        await survivor.process.is_ready.wait()
+        for member in others:
+            members.start(member)
+            await until(lambda it=member: it.ended.is_set() or "joining the cluster" in it.process.told)
+            assert isinstance(member.refusal, Removed)
+        await survivor.stop()
+        for member in others:
+            members.start(member)
+        await others[0].process.is_ready.wait()
+        assert await others[0].get(b"key") == b"only here"
 
 
 async def test_without_a_leader_only_a_declaration_that_removes_nobody_is_reached(tmp_path):
