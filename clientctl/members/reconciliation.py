@@ -205,6 +205,8 @@ async def reconcile(
         if (members := frozenset((it.id, it.is_voter) for it in state.members)) not in seen:
             seen.add(members)
             deadline = trio.current_time() + timeout_s
+        if retired is None:
+            _check_names(state, declared)
         step = next_removal(state, declared) if only_remove else next_step(state, declared, retired)
         if step is None:
             return
@@ -223,6 +225,19 @@ async def reconcile(
                     raise Blocked(reason) from None
         previous = step
         await _pause(deadline, timeout_s, reason)
+
+
+def _check_names(state: ClusterState, declared: Mapping[str, str]) -> None:
+    """Raise Blocked if a running member is declared under another name. It would be removed, and its node
+    could then only return under the same name."""
+    names = {url.lower(): name for name, url in declared.items()}
+    for member in state.members:
+        if member.name and member.name not in declared and member.is_in_contact:
+            for url in names.keys() & map(str.lower, member.peer_urls):
+                raise Blocked(
+                    f"member {member.name} runs at the URL of {names[url]}; correct the name, or stop that "
+                    "node to have it replaced"
+                )
 
 
 async def _has_only(client: Administration, declared: Mapping[str, str]) -> bool:

@@ -19,7 +19,7 @@ from clientctl.members.reconciliation import (
     reconcile,
 )
 from tests.node.lifecycle.test_members import growing
-from tests.node.serving import BOUND_S
+from tests.node.serving import BOUND_S, serving
 
 DOWN = {"is_in_contact": False, "is_healthy": False}
 
@@ -132,3 +132,16 @@ async def test_a_node_that_never_starts_blocks_the_rest_and_can_be_taken_back(tm
             await reconcile(client, absent, timeout_s=0.3)
         await reconcile(client, kept, timeout_s=BOUND_S)
         assert [it.name for it in (await client.member_list()).members] == ["n1"]
+
+
+@pytest.mark.parametrize("only_remove", [False, True])
+async def test_a_misspelled_name_removes_no_running_member(tmp_path, monkeypatch, only_remove):
+    monkeypatch.setattr(reconciliation, "POLL_S", 0.05)
+    async with serving(tmp_path, 3) as members, Client([it.address for it in members.all]) as client:
+        await reconciliation.until_healthy(client, BOUND_S)
+        declared = dict(members.all[0].configuration.members)
+        declared["N3"] = declared.pop("n3")
+        members.all[2].may_be_refused = True
+        with pytest.raises(Blocked, match="member n3 runs at the URL of N3"):
+            await reconcile(client, declared, timeout_s=1, only_remove=only_remove)
+        assert sorted(it.name for it in (await client.member_list()).members) == ["n1", "n2", "n3"]
