@@ -83,7 +83,14 @@ class Guard:
         names_users = names_users or self._needs_identity
         self._peer_rules = None if self._needs_identity else peer_rules
         unnamed = Role.ETCD_CLIENT if self._peer_rules is None else Role.NODE
-        read = partial(_read, needs_identity=self._needs_identity, names_users=names_users, unnamed=unnamed)
+        read = partial(
+            _read,
+            needs_identity=self._needs_identity,
+            # An authority that writes URIs may not restrict common names.
+            needs_uri=own is not None and own.has_identity_uri,
+            names_users=names_users,
+            unnamed=unnamed,
+        )
         self._read = lru_cache(CACHE_ENTRIES)(read)
         self._cluster = cluster
         self._listener = listener
@@ -200,12 +207,14 @@ class Guard:
         return Status(*errors.PERMISSION_DENIED_ERROR, outcome=NOT_DONE_OUTCOME)
 
 
-def _read(pem: bytes, *, needs_identity: bool, names_users: bool, unnamed: Role) -> _Certificate:
+def _read(
+    pem: bytes, *, needs_identity: bool, needs_uri: bool, names_users: bool, unnamed: Role
+) -> _Certificate:
     # TLS has verified the certificate, so it can be parsed unless its issuer was careless.
     certificate = parse_certificate(pem)
     identity, problem = None, ""
     try:
-        identity = identity_of(certificate)
+        identity = identity_of(certificate, needs_uri=needs_uri)
     except ValueError as error:
         if needs_identity or not isinstance(error, NoIdentity):
             problem = str(error)

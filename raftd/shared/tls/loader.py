@@ -71,7 +71,7 @@ class Revocations:
 @dataclass(frozen=True, slots=True)
 class Material:
     """Loaded certificate files. `credentials` are passed to TLS; the other fields describe the program's own
-    certificate. `identity` is None if it has no raftd URI."""
+    certificate. `identity` is None for an ordinary certificate."""
 
     credentials: TlsCredentials
     identity: Identity | None
@@ -81,6 +81,8 @@ class Material:
     revocations: Revocations
     authority_validity: tuple[datetime, datetime] | None = None
     """The start and end of the trusted authority that lasts longest; an older one is being phased out."""
+    has_identity_uri: bool = False
+    """True if `identity` comes from a URI, not from the common name."""
 
 
 def load(
@@ -94,9 +96,11 @@ def load(
     _check_time(files.certificate, certificate, now)
     for usage in usages:
         _check_usage(files.certificate, certificate, usage)
-    identity = None
+    identity, has_identity_uri = None, False
     try:
         identity = identity_of(certificate)
+        with suppress(NoIdentity):
+            has_identity_uri = identity == identity_of(certificate, needs_uri=True)
     except ValueError as error:
         if needs_identity or not isinstance(error, NoIdentity):
             text = f"{files.certificate}: {error}; see clientctl certs issue --help"
@@ -107,6 +111,7 @@ def load(
         authority_validity=(newest.not_valid_before_utc, newest.not_valid_after_utc) if newest else None,
         credentials=TlsCredentials(chain, key, authorities),
         identity=identity,
+        has_identity_uri=has_identity_uri,
         serial=serial_of(certificate),
         not_before=certificate.not_valid_before_utc,
         not_after=certificate.not_valid_after_utc,
@@ -128,14 +133,15 @@ def load_caller(authorities: Path | None, certificate: Path | None, key: Path | 
     return TlsCredentials(chain, key_pem, trusted)
 
 
-def identity_of(certificate: x509.Certificate) -> Identity:
-    """Return a certificate's identity. Raises NoIdentity, or ValueError if it is malformed."""
+def identity_of(certificate: x509.Certificate, *, needs_uri: bool = False) -> Identity:
+    """Return a certificate's identity. Unless `needs_uri`, the common name may hold it. Raises NoIdentity, or
+    ValueError if it is malformed."""
     with suppress(x509.ExtensionNotFound, NoIdentity):
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         return Identity.of(names.get_values_for_type(x509.UniformResourceIdentifier))
     # Some issuers, such as Helm, cannot write URIs.
     name = common_name_of(certificate)
-    return Identity.of([name] if name.startswith(f"{SCHEME}://") else [])
+    return Identity.of([name] if name.startswith(f"{SCHEME}://") and not needs_uri else [])
 
 
 def common_name_of(certificate: x509.Certificate) -> str:

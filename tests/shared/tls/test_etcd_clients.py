@@ -99,7 +99,7 @@ def test_a_server_with_an_identity_wants_one_of_its_clients(made: EtcdAuthority)
         certificates(made, uri="raftd://t/node/n1", asks=False)
 
 
-def test_the_common_name_is_the_identity_of_a_certificate_without_one(made):
+def test_a_proxy_may_have_its_identity_in_its_common_name(made):
     port, claim = guard(certificates(made)), "raftd://t/proxy/p1"
     assert port.admit(PUT, shown(made, claim), tuple(forwarded(ALICE).items())) == ALICE
     assert port.admit(PUT, shown(made, claim, "raftd://t/client/bob"), ()).role is Role.CLIENT
@@ -107,6 +107,14 @@ def test_the_common_name_is_the_identity_of_a_certificate_without_one(made):
     for wrong in ("raftd://other/proxy/p1", "raftd://t/proxy"):
         with pytest.raises(Status):
             port.admit(PUT, shown(made, wrong), ())
+
+
+@pytest.mark.parametrize("role", ["proxy", "admin", "client", "node"])
+def test_a_common_name_gives_no_access_to_a_server_with_an_identity(made, role):
+    """Its authority may restrict URIs, and let applicants choose their common names."""
+    port = Guard("any", certificates(made, uri="raftd://t/node/n1"), Role, RefusalLog())
+    with pytest.raises(Status, match="it has no identity"):
+        port.admit(IDENTIFY if role == "node" else PUT, shown(made, f"raftd://t/{role}/n2"), ())
 
 
 def test_members_need_identities(made: EtcdAuthority) -> None:
