@@ -90,6 +90,7 @@ def test_nodes_proxies_and_jobs_agree_on_the_members(settings):
     scripts = [
         it["spec"]["containers"][0]["command"][-1] for name, it in templates.items() if "members" in name
     ]
+    scripts = [it for it in scripts if "member apply" in it]
     assert [it.split()[-1] for it in scripts] == 2 * [",".join(map("=".join, declared.items()))]
 
 
@@ -122,6 +123,34 @@ def test_scaling_restarts_no_proxy_and_no_stopping_pod_removes_a_member():
     three, five = pods(rendered()), pods(rendered("replicas=5"))
     assert three["db-raftd-proxy"] == five["db-raftd-proxy"]
     assert "lifecycle" not in three["db-raftd"]["spec"]["containers"][0]
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_the_hook_reaches_a_quorum_whichever_nodes_are_down(replicas):
+    """Otherwise it would take the cluster for dead, and let the upgrade stop the nodes that work."""
+    hook = pods(rendered(f"replicas={replicas}"))["db-raftd-remove-members"]["spec"]["containers"][0]
+    (endpoints,) = (it["value"] for it in hook["env"] if it["name"] == "CLIENTCTL_ENDPOINTS")
+    most = json.loads((CHART / "values.schema.json").read_text())["properties"]["replicas"]["maximum"]
+    assert endpoints.split(",") == [f"https://db-raftd-{it}.ns.svc:2379" for it in range(most // 2 + 1)]
+
+
+def test_a_rollback_adds_the_members_that_a_failed_upgrade_removed(tmp_path):
+    """The Job of the former revision still exists then, so it does not run again."""
+    job = named(rendered(), "Job")["db-raftd-add-members"]
+    assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-rollback"
+    clientctl = tmp_path / "clientctl"
+    clientctl.write_text(
+        '#!/bin/sh\n[ "$2" = list ] && echo "1, started, db-raftd-1, https://db-raftd-1.ns.svc:2380, , false"'
+        ' || echo "$@" >&2'
+    )
+    clientctl.chmod(0o700)
+    command = [it.replace("$$", "$") for it in job["spec"]["template"]["spec"]["containers"][0]["command"]]
+    done = subprocess.run(
+        command, env={"PATH": f"{tmp_path}:/usr/bin:/bin"}, capture_output=True, text=True, check=True
+    )
+    assert done.stderr.splitlines() == [
+        f"member add db-raftd-{it} --peer-urls https://db-raftd-{it}.ns.svc:2380" for it in (0, 2)
+    ]
 
 
 def test_generated_certificates_load_and_name_their_holders(tmp_path):

@@ -1,6 +1,6 @@
 {{- /*
-The members follow `replicas` in two Jobs. The hook removes surplus members while their pods still run, so that the rest keeps
-its quorum. The other Job adds members once their pods exist; as a hook, it would deadlock with `helm upgrade --wait`.
+The members follow `replicas` by Jobs. A hook removes surplus members while their pods still run, so that the rest keeps
+its quorum. The last Job adds members once their pods exist; as a hook, it would deadlock with `helm upgrade --wait`.
 */}}
 {{- define "raftd.removeMembers" }}
 if ! clientctl member list --consistency s; then
@@ -10,9 +10,22 @@ fi
 exec clientctl member apply --only-remove --wait 4m {{ include "raftd.members" . }}
 {{- end }}
 
-{{- $pod := dict "root" . "component" "members" "endpoints" (include "raftd.nodeEndpoints" .) }}
+{{- /* After an upgrade that failed, the former revision's Job is still there, so a rollback does not run it again. */}}
+{{- define "raftd.addMembers" }}
+members=$(clientctl member list) || exit 0
+for member in {{ include "raftd.members" . | replace "," " " }}; do
+  echo "$members" | grep -qF "${member#*=}" || clientctl member add "${member%%=*}" --peer-urls "${member#*=}"
+done
+{{- end }}
+
+{{- /* The cluster may have up to nine nodes before the change, and each quorum includes one of the first five. */}}
+{{- $endpoints := list }}
+{{- range until 5 }}{{ $endpoints = append $endpoints (printf "https://%s:2379" (include "raftd.host" (list $ .))) }}{{ end }}
+{{- $pod := dict "root" . "component" "members" "endpoints" (join "," $endpoints) }}
 {{- $hook := merge (dict "restartPolicy" "Never" "script" (include "raftd.removeMembers" .)) $pod }}
-{{- $job := merge (dict "restartPolicy" "OnFailure" "script" (printf "exec clientctl member apply --wait 1h %s" (include "raftd.members" .))) $pod }}
+{{- $rollback := merge (dict "restartPolicy" "Never" "script" (include "raftd.addMembers" .)) $pod }}
+{{- $job := dict "restartPolicy" "OnFailure" "script" (printf "exec clientctl member apply --wait 1h %s" (include "raftd.members" .)) }}
+{{- $job = merge $job (dict "endpoints" (include "raftd.nodeEndpoints" .)) $pod }}
 {{- $template := include "raftd.scriptPod" $hook | fromYaml }}
 {{- /* Argo CD also runs this hook before the first installation, when there is no Secret yet. */}}
 {{- $_ := set (last $template.spec.volumes).secret "optional" true }}
@@ -28,6 +41,19 @@ spec:
   # If its pod starts late, it must not act on a declaration that Helm has given up.
   activeDeadlineSeconds: 300
   template: {{- toYaml $template | nindent 4 }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "raftd.metadata" (list . "members" "-add-members") | nindent 2 }}
+  annotations:
+    helm.sh/hook: pre-rollback
+    helm.sh/hook-weight: "1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 3
+  activeDeadlineSeconds: 300
+  template: {{- include "raftd.scriptPod" $rollback | nindent 4 }}
 ---
 apiVersion: batch/v1
 kind: Job
