@@ -9,6 +9,7 @@ import socket
 import ssl
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from struct import Struct
 from struct import error as StructError
 from typing import Final
@@ -17,6 +18,7 @@ import trio
 
 from raftd.shared.tasks.interrupts import uninterrupted
 from raftd.shared.tasks.polling import Poller
+from raftd.shared.transport.tls import TlsSession
 
 _READ_BYTES: Final = 64 * 1024
 """One read can contain hundreds of small calls, and nothing else runs until all have started. With four times
@@ -24,9 +26,8 @@ this size, a leader missed its heartbeats."""
 REPLIES_READ_BYTES: Final = 1024 * 1024
 """What a client reads in one round. With the server's smaller limit, a reply of several megabytes would take
 dozens of a busy proxy's rounds."""
-_RECORD_BYTES: Final = 16 * 1024
-"""The most that one TLS read returns; after a full record there may be more."""
-_WOULD_BLOCK: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
+_RECORD_HEADER: Final = Struct(">3xH")
+"""The header of a TLS record, which ends with the size of the rest."""
 _TCP_INFO: Final = Struct("120xQ16xI")
 """Two fields of Linux's `tcp_info`: the bytes acknowledged so far, and those that have not been sent yet."""
 
@@ -39,11 +40,14 @@ class Socket:
     notification is requested.
     """
 
-    def __init__(self, connected: socket.socket, on_writable: Callable[[], None]) -> None:
+    def __init__(
+        self, connected: socket.socket, on_writable: Callable[[], None], tls: TlsSession | None = None
+    ) -> None:
+        """`tls` must have completed its `handshake`."""
         self.unsent_bytes = 0
         self.is_closed = False
         self._socket = connected
-        self._is_tls = isinstance(connected, ssl.SSLSocket)
+        self._tls = tls
         self._on_writable = on_writable
         self._unsent: deque[memoryview] = deque()
         self._may_have_more = False
@@ -87,17 +91,13 @@ class Socket:
     def _readable(self) -> None:
         assert self._take is not None, "the socket is not being watched"
         data = self._read()
-        # With TLS, a read returns one record. At one record per round, a busy process would fall further and
-        # further behind a sender of small messages.
-        if data and (self._is_tls or self._may_have_more):
+        if data and self._may_have_more:
             parts: list[bytes] = []
             left_bytes = self._round_bytes
             while data:
                 parts.append(data)
                 left_bytes -= len(data)
-                data = (
-                    self._read() if left_bytes >= (_RECORD_BYTES if self._is_tls else _READ_BYTES) else None
-                )
+                data = self._read() if self._may_have_more and left_bytes >= _READ_BYTES else None
             self._take(b"".join(parts))
         if data is not None and not self.is_closed:
             if not data:
@@ -106,22 +106,35 @@ class Socket:
 
     def _read(self) -> bytes | None:
         """Return the available data: None if there is none now, empty at the end."""
+        if self._tls is not None and self._tls.has_ended:
+            self.failure = self._tls.failure
+            return b""
         try:
             data = self._socket.recv(_READ_BYTES)
-        except _WOULD_BLOCK:
+        except BlockingIOError:
             self._may_have_more = False
             return None
         except OSError as error:
             self.failure = error
             return b""
-        self._may_have_more = len(data) == _READ_BYTES or (len(data) >= _RECORD_BYTES and self._is_tls)
-        return data
+        self._may_have_more = len(data) == _READ_BYTES
+        if self._tls is None or not data:
+            return data
+        data = self._tls.decrypt(data)
+        if self._tls.has_ended:
+            self._shut_down(socket.SHUT_RD)  # makes the socket readable, so that the next read reports it
+        return data or None
 
     @uninterrupted
     def send(self, data: bytes) -> None:
         """Send data, queuing whatever the kernel does not accept now."""
         if self.is_closed:
             return
+        if self._tls is not None:
+            try:
+                data = self._tls.encrypt(data)
+            except ssl.SSLError:
+                return  # the reader has got the same failure
         sent = 0 if self._unsent else self._write(data)
         if sent < len(data):
             self._unsent.append(memoryview(data)[sent:])
@@ -172,17 +185,17 @@ class Socket:
         """Shut down the sending side once all data has been sent. Idempotent."""
         self._ends_sending = True
         if not self.is_closed and not self._unsent:
-            try:
-                # SSLSocket's own method would also prevent further reads.
-                socket.socket.shutdown(self._socket, socket.SHUT_WR)
-            except OSError:
-                return  # the other side has already closed
+            self._shut_down(socket.SHUT_WR)
+
+    def _shut_down(self, direction: int) -> None:
+        with suppress(OSError):  # the other side has already closed
+            self._socket.shutdown(direction)
 
     def _write(self, data: bytes | memoryview) -> int:
         """Return the number of bytes that the kernel has accepted."""
         try:
             return self._socket.send(data)
-        except _WOULD_BLOCK:
+        except BlockingIOError:
             return 0
         except OSError:
             # The connection is lost. Drop the data; the reader still gets what was received, and then the
@@ -238,15 +251,46 @@ def detach_socket(stream: trio.SocketStream, dead_after_s: int) -> socket.socket
     return connected
 
 
-async def handshake(connected: ssl.SSLSocket, on_progress: Callable[[], object] = lambda: None) -> None:
+async def handshake(
+    connected: socket.socket, tls: TlsSession, on_progress: Callable[[], object] = lambda: None
+) -> None:
     """Do the TLS handshake, calling `on_progress` whenever the other side has sent something. Raises
-    ssl.SSLError or OSError."""
+    ssl.SSLError or OSError.
+
+    It reads no further than the current record, so that data which follows the handshake is left in the
+    socket and makes it readable."""
+    received: bytes | None = None
+    header, body_bytes = b"", 0
     while True:
         try:
-            connected.do_handshake()
+            is_complete = tls.continue_handshake(received)
+        except ssl.SSLError:
+            with suppress(OSError):
+                connected.send(tls.output())  # the alert tells the other side why
+            raise
+        await _send_all(connected, tls.output())
+        if is_complete:
             return
-        except ssl.SSLWantReadError:
-            await trio.lowlevel.wait_readable(connected)
-            on_progress()
-        except ssl.SSLWantWriteError:
+        received = await _receive_some(connected, body_bytes or _RECORD_HEADER.size - len(header))
+        on_progress()
+        if body_bytes:
+            body_bytes -= len(received)
+        elif len(header := header + received) == _RECORD_HEADER.size:
+            header, (body_bytes,) = b"", _RECORD_HEADER.unpack(header)
+
+
+async def _send_all(connected: socket.socket, data: bytes) -> None:
+    while data:
+        try:
+            data = data[connected.send(data) :]
+        except BlockingIOError:
             await trio.lowlevel.wait_writable(connected)
+
+
+async def _receive_some(connected: socket.socket, size: int) -> bytes:
+    await trio.lowlevel.checkpoint_if_cancelled()
+    while True:
+        try:
+            return connected.recv(size)
+        except BlockingIOError:
+            await trio.lowlevel.wait_readable(connected)

@@ -1,8 +1,12 @@
 """Records and connections that wait are taken in one round, so that a busy process catches up."""
 
+import math
+import random
 import socket
-from contextlib import ExitStack
+import ssl
+from contextlib import ExitStack, suppress
 
+import pytest
 import trio
 from trio.testing import assert_checkpoints, assert_no_checkpoints
 
@@ -10,29 +14,91 @@ from clientctl.internal.certificate_authority import Authority
 from raftd.shared.tls.contexts import client_context, server_context
 from raftd.shared.transport.server.listener import ACCEPTS_PER_ROUND, listen
 from raftd.shared.transport.sockets import Socket, handshake
+from raftd.shared.transport.tls import TlsSession
 from tests.shared.certificates import issue, period
 
 
-async def test_small_records_that_wait_are_taken_together_and_then_the_end() -> None:
+@pytest.fixture
+async def ends():
+    """The socket and the session of a server and of a client, after their handshake."""
     authority = Authority.make("both", period())
     credentials = issue(authority).credentials(authority)
     near, far = socket.socketpair()
-    later = {"do_handshake_on_connect": False}
-    with (
-        server_context(credentials).wrap_socket(near, server_side=True, **later) as server,
-        client_context(credentials).wrap_socket(far, server_hostname="127.0.0.1", **later) as client,
-    ):
+    sessions = TlsSession(server_context(credentials)), TlsSession(client_context(credentials), "127.0.0.1")
+    with near, far:
         async with trio.open_nursery() as nursery:
-            for side in (server, client):
+            for side, session in zip((near, far), sessions, strict=True):
                 side.setblocking(False)
-                nursery.start_soon(handshake, side)
-        messages = [b"message %d" % number for number in range(20)]
-        for message in messages:
-            client.send(message)
-        client.shutdown(socket.SHUT_WR)
-        taking, taken = trio.open_memory_channel(len(messages) + 1)
-        Socket(server, lambda: None).read_by(taking.send_nowait)
-        assert [await taken.receive(), await taken.receive()] == [b"".join(messages), b""]
+                nursery.start_soon(handshake, side, session)
+        yield near, sessions[0], far, sessions[1]
+
+
+def arrivals(connected, session):
+    taking, taken = trio.open_memory_channel(math.inf)
+    reading = Socket(connected, lambda: None, session)
+    reading.read_by(taking.send_nowait)
+    return reading, taken
+
+
+async def test_small_records_that_wait_are_taken_together_and_then_the_end(ends) -> None:
+    near, server, far, client = ends
+    messages = [b"message %d" % number for number in range(20)]
+    for message in messages:
+        far.send(client.encrypt(message))
+    far.shutdown(socket.SHUT_WR)
+    _, taken = arrivals(near, server)
+    assert [await taken.receive(), await taken.receive()] == [b"".join(messages), b""]
+
+
+@pytest.mark.parametrize("piece_bytes", [1, 7, 16_384, 16_407, 70_000])
+async def test_records_may_arrive_in_any_pieces(ends, piece_bytes) -> None:
+    _, server, _, client = ends
+    message = random.Random(0).randbytes(100_000)
+    records = client.encrypt(message)
+    pieces = [records[start : start + piece_bytes] for start in range(0, len(records), piece_bytes)]
+    assert b"".join(map(server.decrypt, pieces)) == message
+
+
+async def test_a_forged_record_ends_the_connection_after_the_data_before_it(ends) -> None:
+    near, server, far, client = ends
+    good, forged = client.encrypt(b"good"), bytearray(client.encrypt(b"forged"))
+    forged[-1] ^= 1
+    far.send(good + forged + client.encrypt(b"later"))
+    reading, taken = arrivals(near, server)
+    assert [await taken.receive(), await taken.receive()] == [b"good", b""]
+    assert isinstance(reading.failure, ssl.SSLError)
+    reading.send(b"dropped")
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+async def test_data_that_arrives_with_the_handshake_is_read_and_so_is_the_closing_alert(version) -> None:
+    authority = Authority.make("both", period())
+    credentials = issue(authority).credentials(authority)
+    context = server_context.__wrapped__(credentials)
+    context.maximum_version = version
+    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    server = context.wrap_bio(incoming, outgoing, server_side=True)
+    client = TlsSession(client_context(credentials), "127.0.0.1")
+    near, far = socket.socketpair()
+
+    async def greet_and_leave():
+        is_greeted = False
+        while not is_greeted:
+            await trio.lowlevel.wait_readable(far)
+            incoming.write(far.recv(65_536))
+            with suppress(ssl.SSLWantReadError):
+                is_greeted = server.write(b"settings") > 0
+                server.unwrap()
+            far.sendall(outgoing.read())
+
+    with near, far:
+        near.setblocking(False)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(greet_and_leave)
+            await handshake(near, client)
+        reading, taken = arrivals(near, client)
+        assert [await taken.receive(), await taken.receive()] == [b"settings", b""]
+        assert reading.failure is None
 
 
 async def test_a_round_takes_as_much_of_a_large_reply_as_it_is_allowed() -> None:

@@ -23,6 +23,7 @@ from raftd.shared.transport.http2_stream import decoded
 from raftd.shared.transport.options import CLIENT_OPTIONS, CONNECT_S, CONNECT_S_MAX, ClientOptions
 from raftd.shared.transport.service import Method
 from raftd.shared.transport.sockets import Socket, detach_socket, handshake
+from raftd.shared.transport.tls import TlsSession
 
 CALL_ATTEMPTS: Final = 3
 """The number of attempts for a call that the server has certainly not processed."""
@@ -116,16 +117,13 @@ class Server:
             stream = await connect_to_any(hosts, int(port))
         connected = detach_socket(stream, self._options.dead_after_s)
         on_progress()
-        connection = None
+        connection = tls = None
         try:
             if credentials is not None:
-                context = client_context(credentials)
-                connected = context.wrap_socket(
-                    connected, server_hostname=host, do_handshake_on_connect=False
-                )
-                await handshake(connected, on_progress)
+                tls = TlsSession(client_context(credentials), host)
+                await handshake(connected, tls, on_progress)
             connection = DialedConnection(
-                Socket(connected, lambda: None if connection is None else connection.on_writable()),
+                Socket(connected, lambda: None if connection is None else connection.on_writable(), tls),
                 authority,
                 "http" if credentials is None else "https",
                 self._options.receive_bytes,

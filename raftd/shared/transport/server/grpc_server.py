@@ -34,6 +34,7 @@ from raftd.shared.transport.server.http1 import Http1Connection, answer_in_text,
 from raftd.shared.transport.server.listener import Listener, listen
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.sockets import Socket, detach_socket, handshake
+from raftd.shared.transport.tls import TlsSession
 
 if TYPE_CHECKING:  # it imports the certificate library, which a plaintext client does not need
     from raftd.shared.tls.access_control import Guard
@@ -158,18 +159,15 @@ class GrpcServer:
             try:
                 with trio.fail_after(SLOW_INTERVAL_S) as opening:
                     self._silent.add(opening)
-                    certificate = b""
+                    certificate, tls = b"", None
                     if self.guard is not None and self.guard.certificates is not None:
-                        context = server_context(self.guard.certificates.material.credentials)
-                        secured = context.wrap_socket(
-                            connected, server_side=True, do_handshake_on_connect=False
-                        )
-                        connected = secured  # so that it is closed on any error
-                        certificate = await self._accept_tls(secured, peer)
+                        tls = TlsSession(server_context(self.guard.certificates.material.credentials))
+                        await self._accept_tls(connected, tls, peer)
+                        certificate = tls.peer_certificate()
                         if reason := await self.guard.peer_objection(certificate, host):
                             self.handshake_failed(f"certificate: {reason}", peer)
                             raise ConnectionResetError
-                    await self._serve_protocol(connected, peer, certificate, opening)
+                    await self._serve_protocol(connected, tls, peer, certificate, opening)
             except ssl.SSLError as error:
                 self.handshake_failed(explained(error), peer)
                 connected.close()
@@ -178,30 +176,29 @@ class GrpcServer:
             finally:
                 self._silent.discard(opening)
 
-    async def _accept_tls(self, connected: ssl.SSLSocket, peer: str) -> bytes:
-        """Do the handshake, and return the client's certificate, in PEM. Raises OSError."""
+    async def _accept_tls(self, connected: socket.socket, tls: TlsSession, peer: str) -> None:
+        """Do the handshake. Raises OSError."""
         await trio.lowlevel.wait_readable(connected)
-        first = socket.socket.recv(connected, 1, socket.MSG_PEEK)
+        first = connected.recv(1, socket.MSG_PEEK)
         if not first:
             raise ConnectionResetError
         if first != TLS_RECORD[:1]:
-            socket.socket.send(connected, answer_in_text("this port speaks TLS: use https://"))
+            connected.send(answer_in_text("this port speaks TLS: use https://"))
             self.handshake_failed("the other side does not speak TLS", peer)
             raise ConnectionResetError
-        await handshake(connected)
-        der = connected.getpeercert(binary_form=True)
-        return ssl.DER_cert_to_PEM_cert(der).encode() if der else b""
+        await handshake(connected, tls)
 
     async def _serve_protocol(
         self,
         connected: socket.socket,
+        tls: TlsSession | None,
         peer: str,
         certificate: bytes,
         opening: trio.CancelScope,
     ) -> None:
         """Detect the protocol from the client's first bytes, and serve it."""
         connection: ServedConnection | Http1Connection | None = None
-        wrapped = Socket(connected, lambda: None if connection is None else connection.on_writable())
+        wrapped = Socket(connected, lambda: None if connection is None else connection.on_writable(), tls)
         try:
             data = await wrapped.receive()
             while may_become_http1(data) and (more := await wrapped.receive()):
