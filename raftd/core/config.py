@@ -38,10 +38,10 @@ class RaftConfig:
     """A follower that has acknowledged nothing for this long is probed again, in case its appends were
     lost."""
     batch_ticks: int = 0
-    """While entries arrive at most this many ticks apart, followers that the quorum does not need get them in
-    batches, up to this much later. A commit notification is delayed as long, since the next append may carry
-    it. Neither applies to a follower that serves reads or watches. If this is not 0, rounds for reads also go
-    only to a quorum between heartbeats."""
+    """While entries arrive at most half this many ticks apart, followers that the quorum does not need get
+    them in batches, up to this much later. A commit notification is delayed as long, since the next append
+    may carry it. Neither applies to a follower that serves reads or watches. If this is not 0, rounds for
+    reads also go only to a quorum between heartbeats."""
     max_append_bytes: int = 256 * 1024
     """The maximum size of one append; a larger entry is sent by itself."""
     max_inflight_appends: int = 64

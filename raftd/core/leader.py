@@ -147,7 +147,7 @@ class Leader:
             return refusal
         assert self._term == self._replica.term, f"leader of {self._term} in term {self._replica.term}"
         now = self._replica.now
-        self._is_in_burst = now - self._proposed_tick <= self._replica.config.batch_ticks
+        self._is_in_burst = 2 * (now - self._proposed_tick) <= self._replica.config.batch_ticks
         self._proposed_tick = self._last_request_tick = now
         entry = self._replica.log.append_new(self._term, kind, payload)
         return Proposed(entry.index, entry.term)
@@ -158,7 +158,7 @@ class Leader:
         """Send everything that became due since the last Ready: entries, a heartbeat round for waiting reads,
         and commit notifications."""
         now, last_index = self._replica.now, self._replica.log.last_index
-        self._send_delay.begin(last_index, now)
+        self._send_delay.begin(last_index, now, self._is_in_burst)
         held_until = []
         for peer, progress in self.progress.items():
             while progress.may_send(last_index):
@@ -184,7 +184,7 @@ class Leader:
         """True if the quorum does not need this follower, and it has no reads or watches waiting for
         commits."""
         return (
-            self._send_delay.may_delay(peer, self._replica.now)
+            self._send_delay.may_delay(peer, progress.next_index, self._replica.now)
             and progress.state is ProgressState.REPLICATE
             and not progress.is_awaited
             and self.transfer is None
@@ -279,7 +279,7 @@ class Leader:
 
     def send_delayed(self) -> None:
         """End the current delay, so that all followers are sent their missing entries."""
-        self._send_delay.due_tick = 0
+        self._send_delay.end()
 
     def stream_broken(self) -> None:
         """A follower's stream broke. The quorum may have depended on it, so stop delaying entries for the
@@ -322,7 +322,7 @@ class Leader:
             holders = [
                 peer for peer, it in self.progress.items() if it.match_index >= index and peer in voters
             ]
-            self._send_delay.committed(index, holders[:needed])
+            self._send_delay.committed(index, holders, needed)
         self.awaits_own_disk = not acknowledged or max(acknowledged) > log.commit_index
 
     def _has_committed_in_term(self) -> bool:

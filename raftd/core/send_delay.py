@@ -1,42 +1,70 @@
 """Delays and batches the entries for followers that the quorum does not need.
 
-Each append costs a follower a turn, a sync and a reply, whatever its size. So under steady load, one entry
-every few ticks goes to all followers. The entries in between go only to the followers whose acknowledgements
-committed that one; the others get them later, in a batch. EPaxos calls sending only to a quorum "thrifty"
-(Moraru et al., SOSP 2013). There a lost message costs a timeout; here it costs at most the rest of those few
-ticks.
+Each append costs a follower a turn, a sync and a reply, whatever its size. So an entry goes at once only to
+the followers whose acknowledgements have committed the last one; the others get it a few ticks later, in a
+batch. EPaxos calls sending only to a quorum "thrifty" (Moraru et al., SOSP 2013). There a lost message costs
+a timeout; here it costs at most those few ticks. From time to time an entry goes to all, to find the fastest.
 """
 
 from collections.abc import Sequence
+from typing import Final
+
+RACE_INTERVALS: Final = 20
+"""An entry goes to all followers at once when this many of the longest delays have passed since the last."""
+LONE_ENTRY_TICKS: Final = 2
+"""The delay if no more entries are expected. It only lets the quorum go first."""
 
 
 class SendDelay:
     """Decides which followers' entries may be delayed; `Leader` does the sending."""
 
-    __slots__ = ("_index", "_relied_on", "_ticks", "due_tick")
+    __slots__ = (
+        "_first_index",
+        "_last_index",
+        "_race_index",
+        "_race_tick",
+        "_relied_on",
+        "_ticks",
+        "due_tick",
+    )
 
     def __init__(self, ticks: int) -> None:
         self._ticks = ticks
         self.due_tick = 0
-        """The tick at which all followers are sent their missing entries."""
-        self._index = 0
-        """The last entry that went to all followers."""
+        """The tick at which the current interval ends, and all followers are sent their missing entries."""
+        self._first_index = self._last_index = 0
+        """The entries of that interval."""
+        self._race_index = self._race_tick = 0
+        """The last entry that went to all followers, and when the next one will."""
         self._relied_on: Sequence[int] | None = None
         """The followers that get entries at once; None for all."""
 
-    def begin(self, last_index: int, now: int) -> None:
-        """Call this before sending entries up to `last_index`. It starts a new interval if one is due."""
-        if now >= self.due_tick and last_index > self._index:
-            self._index = last_index
-            self._relied_on = None
-            self.due_tick = now + self._ticks
+    def begin(self, last_index: int, now: int, is_in_burst: bool) -> None:
+        """Call this before sending entries up to `last_index`. A new entry starts an interval if none is
+        running."""
+        if now >= self.due_tick and last_index > self._last_index:
+            self._first_index = self._last_index + 1
+            self.due_tick = now + (self._ticks if is_in_burst else min(self._ticks, LONE_ENTRY_TICKS))
+            if now >= self._race_tick:
+                self._race_index, self._race_tick = last_index, now + RACE_INTERVALS * self._ticks
+                self._relied_on = None
+        self._last_index = last_index
 
-    def committed(self, index: int, holders: Sequence[int]) -> None:
-        """Record that `holders` committed entry `index`. If it was sent to all followers at once, they are
-        the fastest."""
-        if self._relied_on is None and index >= self._index:
-            self._relied_on = holders
+    def end(self) -> None:
+        """End the current interval, and let the next entry go to all followers."""
+        self.due_tick = self._race_tick = 0
 
-    def may_delay(self, follower: int, now: int) -> bool:
-        """True if this follower's entries may be delayed."""
-        return self._relied_on is not None and now < self.due_tick and follower not in self._relied_on
+    def committed(self, index: int, holders: Sequence[int], needed: int) -> None:
+        """Record that entry `index` is committed, for which it took `needed` of the followers `holders`."""
+        if index >= self._race_index:
+            proven = [it for it in self._relied_on or () if it in holders]
+            self._relied_on = (proven + [it for it in holders if it not in proven])[:needed]
+
+    def may_delay(self, follower: int, next_index: int, now: int) -> bool:
+        """True if this follower's entries from `next_index` on may be delayed."""
+        return (
+            self._relied_on is not None
+            and follower not in self._relied_on
+            and now < self.due_tick
+            and next_index >= self._first_index
+        )

@@ -267,25 +267,24 @@ def test_a_commit_is_announced_at_once() -> None:
 
 def test_under_load_the_next_append_carries_the_commit_index() -> None:
     """A message of its own would cost each follower a turn more; one that no entry follows has it at once."""
-    cluster = Cluster(3, batch_ticks=2)
+    cluster = Cluster(3, batch_ticks=4)
     cluster.elect(1)
     cluster.tick(5)
 
-    def put(payload: bytes) -> set[int]:
+    def put(payload: bytes) -> int:
         cluster.put(1, payload)
         cluster.stabilize()
-        return {cluster[follower].commit_index for follower in (2, 3)}
+        return cluster[2].commit_index
 
-    assert put(b"a") == {2}
+    assert put(b"a") == 2
     cluster.tick(2)
-    assert put(b"b") == {2}
-    assert cluster[1].ticks_until_due() == 2
+    assert put(b"b") == 2
     cluster.tick(1)
-    assert put(b"c") == {2, 3}  # one of them was not sent it yet
-    cluster.tick(2)
+    assert put(b"c") == 3
+    cluster.tick(4)
     assert {cluster[follower].commit_index for follower in (2, 3)} == {4}
     cluster.tick(3)
-    assert put(b"d") == {5}
+    assert put(b"d") == 5
 
 
 def test_a_commit_announcement_asks_for_no_answer() -> None:

@@ -3,6 +3,7 @@
 import pytest
 
 from raftd.core.messages import AppendEntries, Heartbeat
+from raftd.core.send_delay import LONE_ENTRY_TICKS, RACE_INTERVALS
 from tests.core.cluster import Cluster
 
 TICKS = 2
@@ -13,7 +14,7 @@ def cluster() -> Cluster:
     """Node 1 leads, and has just had an entry committed that went to all, first with the help of node 2."""
     cluster = Cluster(3, batch_ticks=TICKS)
     cluster.elect(1)
-    cluster.tick(TICKS)
+    cluster.tick(RACE_INTERVALS * TICKS)
     cluster.put(1)
     assert [len(cluster.sent(AppendEntries, 1))] == [2]
     cluster.stabilize()
@@ -84,11 +85,39 @@ def test_a_follower_at_which_somebody_waits_has_entries_at_once(cluster: Cluster
     assert last_indexes(cluster) == [5, 5, 5]
 
 
+def test_a_lone_entry_reaches_the_others_soon() -> None:
+    cluster = Cluster(3, batch_ticks=10)
+    cluster.elect(1)
+    cluster.tick(20)
+    put_in_turn(cluster, 1)
+    assert last_indexes(cluster) == [2, 2, 1]
+    cluster.tick(LONE_ENTRY_TICKS)
+    assert [cluster[node_id].commit_index for node_id in cluster.voters] == [2, 2, 2]
+
+
+def test_entries_that_arrive_with_each_tick_do_not_starve_the_others(cluster: Cluster) -> None:
+    for _ in range(4 * TICKS):
+        cluster[1].tick()
+        put_in_turn(cluster, 1)
+        assert cluster[3].last_index >= cluster[1].last_index - TICKS - 1
+
+
+def test_few_entries_go_to_all_at_once(cluster: Cluster) -> None:
+    receivers = []
+    for _ in range(2 * RACE_INTERVALS):
+        cluster.tick(TICKS)
+        cluster.put(1)
+        receivers.append(len(cluster.sent(AppendEntries, 1)))
+        cluster.stabilize()
+    assert receivers == 2 * ([1] * (RACE_INTERVALS - 1) + [2])
+
+
 def test_while_the_leaders_disk_is_slow_both_followers_have_entries_at_once(cluster: Cluster) -> None:
     """Hazard 18: each entry needs both."""
-    cluster.tick(TICKS)
     cluster.nodes[1].disk.is_held = True
-    for index in (3, 4, 5):
+    put_in_turn(cluster, 1)
+    cluster.tick(TICKS)
+    for index in (4, 5, 6):
         cluster.put(1)
         cluster.stabilize()
         assert cluster[1].commit_index == index
