@@ -54,6 +54,9 @@ class ReadBatches(ABC):
         """Add a call to the next batch."""
         self._batch.append((call, request, txn))
         count = len(self._batch)
+        may_wait = count == 1 and self._expected >= READ_BATCH_MIN
+        if may_wait and not self._unanswered and self._delay.is_idle(trio.current_time()):
+            self._expected = 0
         if count == (self._expected if self._expected >= READ_BATCH_MIN else 1):
             self._poller.call_soon(self._release)
         elif count == 1:
@@ -85,7 +88,8 @@ class ReadBatches(ABC):
         self._unanswered_reads = max(0, self._unanswered_reads - reads)
         network_s = self._network_s()
         self._on_the_wire = min(int(network_s * 1000), 16 * _BATCHES_IN_FLIGHT)
-        self._delay.answered(trio.current_time() - sent_at - network_s)
+        now = trio.current_time()
+        self._delay.answered(now, now - sent_at - network_s)
         if self._delay.due_at == math.inf:
             self._send()
 

@@ -4,8 +4,8 @@ import math
 from typing import Final
 
 _PAUSE_MIN_S: Final = 0.001
-_BURST: Final = 4
-"""The arrivals that make a pause repeat."""
+BURST: Final = 4
+"""The arrivals that make a pause repeat, and the fewest callers that are worth waiting for."""
 
 
 class BatchDelay:
@@ -20,6 +20,7 @@ class BatchDelay:
         self.due_at = self._latest_at = math.inf
         self._hold_max_s = hold_max_s
         self._count = 0
+        self._answered_at = math.inf
         self._answer_s = 0.0
         """The moving average of the time until a message is answered, without the network's share."""
 
@@ -30,16 +31,21 @@ class BatchDelay:
 
     def is_over(self, now: float, count: int) -> bool:
         """True if the batch, which now has `count` operations, is to be sent."""
-        if self.due_at <= now < self._latest_at and count >= self._count + _BURST:
+        if self.due_at <= now < self._latest_at and count >= self._count + BURST:
             self._pause(now, count)
         return now >= self.due_at
 
     def stop(self) -> None:
         self.due_at = math.inf
 
-    def answered(self, busy_s: float) -> None:
+    def is_idle(self, now: float) -> bool:
+        """True if the last answer is too old for its callers to be still expected."""
+        return now - self._answered_at > self._hold_max_s
+
+    def answered(self, now: float, busy_s: float) -> None:
         """Record how long a message took. The time on the network must not count, because larger batches
         would not shorten it."""
+        self._answered_at = now
         self._answer_s += (min(max(busy_s, 0.0), 2 * self._hold_max_s) - self._answer_s) / 8
 
     def _pause(self, now: float, count: int) -> None:

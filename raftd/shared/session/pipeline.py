@@ -17,7 +17,7 @@ import trio
 from raftd.shared import errors
 from raftd.shared.errors import Status, never_sent
 from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
-from raftd.shared.session.batching import BatchDelay
+from raftd.shared.session.batching import BURST, BatchDelay
 from raftd.shared.session.commands import Finish, PendingCommand
 from raftd.shared.session.deadlines import due_at
 from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD, READ_BATCH_MIN, PipelineLimits
@@ -163,6 +163,8 @@ class Pipeline:
 
     def gather(self, queue: CommandQueue, count: int, size: int, deadline: float) -> None:
         """Record that commands were added to a queue. It is asked for them when the next message is due."""
+        if self.returning >= BURST and not self._gathered and self._delay.is_idle(trio.current_time()):
+            self.returning = 0
         self._gathering[queue] = None
         self._gathered += count
         self.queued += count
@@ -347,16 +349,14 @@ class Pipeline:
 
         Reads are sent immediately. Commands are sent when they are as many as the callers that are in flight
         or returning, or enough to be worth a message: Nagle's algorithm, counted in commands. So a lone
-        command is not delayed, a few callers share few messages, and very many keep every server busy.
+        command is not delayed, a few callers share few messages, and very many keep every server busy. Only a
+        burst of answers makes callers count as returning: independent ones would wait for each other.
         """
         if self._pending.reads.unsent:
             return True
         sent = self._pending.commands.sent
-        return (
-            0
-            < self._unsent()
-            >= min(sent + self.returning, max(self.limits.message_operations_worth, sent // 4))
-        )
+        active = sent + self.returning if self.returning >= BURST else sent
+        return 0 < self._unsent() >= min(active, max(self.limits.message_operations_worth, sent // 4))
 
     def _hold(self) -> None:
         """Start the timer for unsent commands, if there are any and it is not running."""
@@ -396,7 +396,7 @@ class Pipeline:
     def _time_answers(self, count: int, now: float) -> None:
         self._ahead_of_timed -= count
         if self._ahead_of_timed < 0 and self._timed_at != math.inf:
-            self._delay.answered(now - self._timed_at - self._network_s())
+            self._delay.answered(now, now - self._timed_at - self._network_s())
             self._timed_at = math.inf
 
     async def _receive(self, stream: MessageStream, leave_when_unavailable: bool) -> DriveResult:

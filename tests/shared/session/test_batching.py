@@ -6,8 +6,9 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
+from raftd.shared.session.batching import BURST
 from raftd.shared.session.limits import SERVER_LIMITS
-from raftd.shared.session.messages import Kind
+from raftd.shared.session.messages import Kind, Result, encode_reply
 from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.session.session import Session
 from tests.support.session_messages import asked
@@ -42,9 +43,27 @@ async def messages(returning, calls, gap_s):
     return sent
 
 
-@pytest.mark.parametrize("returning", [0, 1])
+@pytest.mark.parametrize("returning", range(BURST))
 async def test_a_lone_command_is_not_delayed(autojump_clock, returning):
     assert await messages(returning, 1, 0) == [(0, 1)]
+
+
+async def test_callers_that_have_not_returned_are_not_waited_for_later(autojump_clock):
+    pipeline, (ours, theirs) = Pipeline(SERVER_LIMITS), in_memory_pair()
+    session = Session(pipeline)
+    session.resume(7)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(pipeline.drive, ours)
+        await wait_all_tasks_blocked()
+        session.begin(Kind.PUT, b"", math.inf, lambda result: None)
+        await theirs.receive_all()
+        await theirs.send(encode_reply([Result(7, 1)]))
+        await trio.sleep(2 * SERVER_LIMITS.hold_max_s)
+        pipeline.returning, began = 40, trio.current_time()
+        session.begin(Kind.PUT, b"", math.inf, lambda result: None)
+        await theirs.receive_all()
+        assert trio.current_time() == began
+        nursery.cancel_scope.cancel()
 
 
 async def test_commands_wait_until_they_are_as_many_as_are_in_flight(autojump_clock):
