@@ -17,6 +17,7 @@ import trio
 from raftd.shared.process.allocator import keep_freed_memory
 from raftd.shared.process.log_output import LogOutput
 from raftd.shared.process.logs import set_level, set_up_logging
+from raftd.shared.process.scheduling import request_short_slices
 from raftd.shared.process.systemd import ServiceManager
 from raftd.shared.settings.configuration import (
     Answered,
@@ -115,6 +116,7 @@ def run(
     gc.set_threshold(*GC_THRESHOLDS)
     gc.freeze()  # exempts everything imported so far from collection
     keep_freed_memory()
+    request_short_slices()
     structlog.get_logger().info("starting", program=program, pid=os.getpid(), **changed(configuration))
     for flag, reason in without_effect(configuration).items():
         structlog.get_logger().warning("an option has no effect", option=flag, reason=reason)
