@@ -213,14 +213,15 @@ class Proposals:
                 evaluator.evaluate(group, submission.user) if is_new and not proposed.deferred else None
             )
             count = 0 if write_set is None else len(write_set.sequences)
-            others = group.between(count, len(group.sequences)) if count else group
+            is_whole = count == len(group.sequences)
             if write_set is not None:
                 proposed.write_sets.append(write_set)
-                proposed.commands.append(group.between(0, count))
+                proposed.commands.append(group if is_whole else group.between(0, count))
                 proposed.users.append(submission.user)
                 proposed.revision = first_revision - 1 + write_set.revisions
             results = () if write_set is None else write_set.results(first_revision)
-            if write_set is None or others.sequences:
+            if write_set is None or not is_whole:
+                others = group.between(count, len(group.sequences)) if count else group
                 proposed.deferred.append(_Deferred(submission, others, results))
                 is_known = is_known and keeps_keys(others)
                 continue

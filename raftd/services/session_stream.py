@@ -306,7 +306,8 @@ class SessionStream(SessionFrontend):
         elif isinstance(answer, Refusal):
             self._redirect_to_leader()
         elif isinstance(answer, Written):
-            self._replies.add_written(answer._replace(header=self._header_prefix()))
+            header = self._header_prefix()
+            self._replies.add_written(Written(*answer[:3], header) if header else answer)
             self._schedule()
         elif prefix := self._header_prefix() if group.session else self._registered_prefix(group):
             results = [

@@ -191,10 +191,10 @@ def encode_payload(
     users: Sequence[str] = (),
 ) -> bytes:
     """Encode the fields of a `Payload`."""
-    count = sum(len(group.kinds) for group in groups) + sum(len(group.sequences) for group in write_sets)
+    kinds = b"".join([group.kinds for group in groups])
+    count = len(kinds) + sum([len(write_set.sequences) for write_set in write_sets])
     assert count <= MAX_COMMANDS_PER_ENTRY, count
     assert cluster_time_ms >= 0, cluster_time_ms
-    kinds = b"".join([group.kinds for group in groups])
     fields = (Kind.COMPACT in kinds, cluster_time_ms, groups, revision, write_sets, users)
     # Use the oldest format that suffices, which members of earlier releases can read.
     if any(map(_names_token_key, users)):

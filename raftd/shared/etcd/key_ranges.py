@@ -2,6 +2,7 @@
 
 from bisect import bisect_right
 from collections.abc import Iterable
+from operator import itemgetter
 from typing import NamedTuple
 
 NO_END = b"\0"
@@ -45,7 +46,7 @@ def joined(ranges: Iterable[KeyRange]) -> list[KeyRange]:
 
 def range_with(ranges: list[KeyRange], key: bytes) -> KeyRange | None:
     """Return the range that contains `key`, or None. `ranges` must be the result of `joined`."""
-    index = bisect_right(ranges, key, key=lambda key_range: key_range.start) - 1
+    index = bisect_right(ranges, key, key=itemgetter(0)) - 1
     return ranges[index] if index >= 0 and ranges[index].holds(key) else None
 
 

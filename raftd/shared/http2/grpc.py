@@ -68,10 +68,9 @@ class MessageReader:
             self.held_bytes += len(data) + _PART_BYTES
             if self._missing > 0:
                 return []
-            if self._as_chunks and self.held_bytes > PARTS_FROM_BYTES:
-                head = self._parts[0]
-                if len(head) >= 5 and not head[0]:  # it is not compressed
-                    return self._in_parts()
+            head = self._parts[0]
+            if len(head) >= 5 and not head[0]:  # it is not compressed
+                return self._completed()
             data = b"".join(self._parts)
             self._parts = []
             self.held_bytes = 0
@@ -97,12 +96,14 @@ class MessageReader:
             break
         return messages
 
-    def _in_parts(self) -> list[Any]:
-        """Return the completed large message as `Chunks`, and any messages after it."""
+    def _completed(self) -> list[Any]:
+        """Return the message that the last part has completed, and any messages after it."""
         first, *others, last = self._parts
         end = len(last) + self._missing
+        pieces = [first[5:], *others, last[:end]]
+        as_chunks = self._as_chunks and self.held_bytes > PARTS_FROM_BYTES
         self.drop()
-        return [Chunks([first[5:], *others, last[:end]]), *self.feed(last[end:])]
+        return [Chunks(pieces) if as_chunks else b"".join(pieces), *self.feed(last[end:])]
 
     def drop(self) -> None:
         """Discard the incomplete message."""

@@ -160,7 +160,12 @@ _read_results: Final = _decoder(ReadResult)
 
 
 def encode_request(batches: Sequence[Batch] = (), reads: Sequence[Read] = ()) -> Request:
-    return Request(batches=_packed(batches), reads=_packed(reads))
+    request = Request()
+    if batches:
+        request.batches = pack(batches)
+    if reads:
+        request.reads = pack(reads)
+    return request
 
 
 def encode_reply(
@@ -169,20 +174,21 @@ def encode_reply(
     not_leader: NotLeader | None = None,
     written: Sequence[Written] = (),
 ) -> Reply:
-    return Reply(
-        results=_packed(results),
-        read_results=_packed(read_results),
-        not_leader=not_leader,
-        written=_packed(written),
-    )
+    reply = Reply() if not_leader is None else Reply(not_leader=not_leader)
+    if results:
+        reply.results = pack(results)
+    if read_results:
+        reply.read_results = pack(read_results)
+    if written:
+        reply.written = pack(written)
+    return reply
 
 
 def batches_of(request: Request) -> list[Batch]:
     """Return the batches of a message. Raises Status if it is malformed."""
-    encoded = _unpacked(_batches, request.batches)
-    if len(encoded) > BATCHES_MAX:
+    batches = _unpacked(Batch, _batches, request.batches)
+    if len(batches) > BATCHES_MAX:
         raise _malformed()
-    batches = named(Batch, encoded)
     for _, _, sequences, kinds, requests, remaining_ms in batches:
         if not len(sequences) == len(kinds) == len(requests) == len(remaining_ms):
             raise _malformed()
@@ -191,28 +197,24 @@ def batches_of(request: Request) -> list[Batch]:
 
 def reads_of(request: Request) -> list[Read]:
     """Return the reads of a message. Raises Status if it is malformed, as do the next three functions."""
-    return named(Read, _unpacked(_reads, request.reads))
+    return _unpacked(Read, _reads, request.reads)
 
 
 def results_of(reply: Reply) -> list[Result]:
-    return named(Result, _unpacked(_results, reply.results))
+    return _unpacked(Result, _results, reply.results)
 
 
 def written_of(reply: Reply) -> list[Written]:
-    return named(Written, _unpacked(_written, reply.written))
+    return _unpacked(Written, _written, reply.written)
 
 
 def read_results_of(reply: Reply) -> list[ReadResult]:
-    return named(ReadResult, _unpacked(_read_results, reply.read_results))
+    return _unpacked(ReadResult, _read_results, reply.read_results)
 
 
-def _packed(rows: Sequence[tuple[Any, ...]]) -> bytes:
-    return pack(rows) if rows else b""
-
-
-def _unpacked(decoder: msgspec.msgpack.Decoder[list[Any]], packed: bytes) -> list[Any]:
+def _unpacked(kind: type[_Row], decoder: msgspec.msgpack.Decoder[list[Any]], packed: bytes) -> list[_Row]:
     try:
-        return decoder.decode(packed) if packed else []
+        return named(kind, decoder.decode(packed)) if packed else []
     except msgspec.DecodeError:
         raise _malformed() from None
 

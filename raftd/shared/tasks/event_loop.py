@@ -29,8 +29,6 @@ ROUNDS_PER_TURN: Final = 8
 """After this many rounds of callbacks Trio gets a turn, so that busy sockets cannot starve its own."""
 _SLEEP_MAX_S: Final = 86_400.0
 """`poll` cannot wait much longer."""
-_CLOCK_OFFSET_S: Final = 100_000.0
-"""As with Trio's own clock, an offset exposes code that mixes its times with those of `time.monotonic`."""
 
 
 class _EventFd:
@@ -91,8 +89,7 @@ class _PollingClock(trio.abc.Clock):
     def start_clock(self) -> None:
         pass
 
-    def current_time(self) -> float:
-        return _CLOCK_OFFSET_S + time.perf_counter()
+    current_time = staticmethod(time.perf_counter)
 
     async def serve(self, main: Callable[..., Awaitable[_T]], *arguments: object) -> _T:
         """Run `main`, with the fast path if possible."""

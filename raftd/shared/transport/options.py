@@ -14,6 +14,9 @@ STREAM_BYTES: Final = 1024 * 1024
 MAX_WRITE_BYTES: Final = 1024 * 1024
 """Bytes that a connection sends before yielding to others: about a millisecond."""
 
+FEW_STREAMS: Final = 4
+"""On a connection with more streams, messages wait for the end of the round and share a system call."""
+
 RECEIVE_BYTES: Final = 4 * 1024 * 1024
 """The largest message that a server accepts. It exceeds etcd's 1.5 MiB request limit, so that our own check
 can answer `request is too large`, and also a peer's largest append."""

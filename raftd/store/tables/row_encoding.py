@@ -25,7 +25,7 @@ _crc_bytes = itemgetter(slice(-_CRC.size, None))
 def encode_rows(keys: Sequence[bytes], values: Sequence[Any]) -> tuple[list[bytes], list[int]]:
     """Return the records of many rows, and their CRCs. Works column by column, so that the loops run in C."""
     packed = list(map(packer(), values))
-    crcs = list(map(google_crc32c.value, map(add, packed, keys)))
+    crcs = list(map(google_crc32c.extend, map(google_crc32c.value, packed), keys))
     return list(map(add, packed, map(_CRC.pack, crcs))), crcs
 
 

@@ -21,7 +21,7 @@ from raftd.shared.tasks.interrupts import uninterrupted
 from raftd.shared.transport.call import OUTCOME_TRAILER, text_metadata
 from raftd.shared.transport.client.ping_backoff import COMPLAINT, complained, ping_pause_s
 from raftd.shared.transport.http2_stream import StreamMessages
-from raftd.shared.transport.options import Liveness
+from raftd.shared.transport.options import FEW_STREAMS, Liveness
 from raftd.shared.transport.service import Method
 from raftd.shared.transport.sockets import REPLIES_READ_BYTES, Socket
 from raftd.shared.transport.stream import StreamEnded
@@ -289,7 +289,7 @@ class DialedConnection:
                 await trio.sleep(max(after_s, pause_s))
 
     def _send_soon(self) -> None:
-        self._output.send_soon(alone=len(self._http2.streams) <= 1)
+        self._output.send_soon(alone=len(self._http2.streams) <= FEW_STREAMS)
 
     # For `DialedStream`.
 

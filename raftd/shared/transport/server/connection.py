@@ -352,7 +352,7 @@ class ServedConnection:
             self._http2.start(stream)
             self._http2.send_all(stream, messages)
             # Events for many streams tend to come in bursts.
-            self._output.send_soon(alone=len(self._http2.streams) <= 1)
+            self._output.send_soon(alone=len(self._http2.streams) <= options.FEW_STREAMS)
 
     def taken(self, stream: Stream, size: int) -> None:
         self._http2.taken(stream, size)
