@@ -17,6 +17,7 @@ from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, b
 from bench.clusters.layout import open_layout, plan
 from bench.clusters.records import ClusterRecord
 from bench.clusters.sites import relay_ports, spread
+from bench.clusters.users import enable_users, sign_in_flags
 from bench.disk import DiskRefused, measure
 from bench.failover import failover_run, own_directory
 from bench.flags import (
@@ -34,7 +35,7 @@ from bench.results.plots_compare import plot_compare
 from bench.results.progress import StepProgress
 from bench.results.publish import output_options, publish
 from bench.signals import stop_at_signal
-from bench.trials.comparison import Comparison, Task, order, run_length_s, tasks, titles
+from bench.trials.comparison import PRODUCTION, Comparison, Task, order, run_length_s, tasks, titles
 from bench.trials.faults import Fault, Kill, Term
 from bench.trials.outages import failover_figures
 from bench.trials.trial import FailoverRun, Trial
@@ -46,6 +47,7 @@ FULL = {"rounds": 5, "seconds": 5.0, "warmup": 1.0, "trials": 30}
 FAULTS: dict[str, Fault] = {"kill": Kill(), "term": Term()}
 HEADLINE = ("put, 256 clients", "proxy")
 """The task and access path that provide the comparison's headline figures."""
+PRODUCTION_HEADLINE = ("put, 200 per second", "stock")
 
 FAILOVER_PATHS = ("proxy", "stock", "etcd")
 
@@ -53,6 +55,11 @@ FAILOVER_PATHS = ("proxy", "stock", "etcd")
 @click.command()
 @click.option("--peer", type=click.Choice(["etcd"]), default="etcd", show_default=True)
 @click.option("--quick", is_flag=True, help="A short run: about ten minutes instead of an hour.")
+@click.option(
+    "--production",
+    is_flag=True,
+    help="Other rows, with mutual TLS and users: steady rates, a busy machine, large values. Needs etcdload.",
+)
 @click.option(
     "--peer-load",
     "peer_load_command",
@@ -110,6 +117,10 @@ def compare(
     flags = (QUICK if quick else FULL) | {name: value for name, value in given.items() if value is not None}
     if flags["peer_load_only"] and not peer_load_command:
         raise click.UsageError("--peer-load-only needs --peer-load")
+    if flags["production"] and (not peer_load_command or flags.get("round_trip_ms")):
+        raise click.UsageError("--production needs --peer-load with etcdload, and has no --round-trip")
+    if flags["production"]:
+        flags["trials"] = 0
     base = directory or Path(tempfile.gettempdir())
     document: dict[str, Any] = {}
     failed = False
@@ -129,9 +140,9 @@ def compare(
         with own_directory(base, "compare") as made:
             guard = PortGuard()
             try:
-                ours, theirs = _planned(
-                    made, binary, shlex.split(peer_flags), flags.get("round_trip_ms"), guard
-                )
+                ours, theirs = _planned(made, binary, shlex.split(peer_flags), flags, guard)
+                if flags["production"] and peer_load is not None:
+                    peer_load.add_flags(sign_in_flags(made / "raftd"))
                 trio.run(_run, ours, theirs, peer_load, quick, flags, document)
             finally:
                 guard.close()
@@ -142,7 +153,7 @@ def compare(
         sys.exit(1)
     if not document["runs"]:
         raise click.ClickException("interrupted before the first run finished")
-    document |= headline(document["runs"], *HEADLINE)
+    document |= headline(document["runs"], *(PRODUCTION_HEADLINE if flags["production"] else HEADLINE))
     publish(document, partial(tables, document), notes(document), json_path, markdown_path)
     if plot_path is not None:
         plot_compare(document, plot_path)
@@ -153,12 +164,15 @@ def compare(
 
 
 def _planned(
-    made: Path, binary: str, flags: list[str], round_trip_ms: float | None, guard: PortGuard
+    made: Path, binary: str, peer_flags: list[str], flags: dict[str, Any], guard: PortGuard
 ) -> tuple[ClusterRecord, ClusterRecord]:
     for name in ("raftd", "etcd"):
         (made / name).mkdir()
-    ours = plan(made / "raftd", open_layout(made / "raftd", 3, 1, guard, round_trip_ms=round_trip_ms))
-    theirs = etcd.plan(binary, made / "etcd", flags, guard)
+    round_trip_ms, tls = flags.get("round_trip_ms"), flags["production"]
+    ours = plan(
+        made / "raftd", open_layout(made / "raftd", 3, 1, guard, tls=tls, round_trip_ms=round_trip_ms)
+    )
+    theirs = etcd.plan(binary, made / "etcd", peer_flags, guard, made / "raftd" if tls else None)
     return ours, spread(theirs, round_trip_ms, relay_ports(etcd.NODES, guard)) if round_trip_ms else theirs
 
 
@@ -172,9 +186,8 @@ async def _run(
 ) -> None:
     """Fill in the document step by step, so that an interrupted run keeps the completed steps."""
     stop = trio.Event()
-    chosen = [
-        it for it in tasks(quick, peer_load) if any(text in it.name for text in flags["wanted"] or [""])
-    ]
+    rows = PRODUCTION if flags["production"] else tasks(quick, peer_load)
+    chosen = [it for it in rows if any(text in it.name for text in flags["wanted"] or [""])]
     if not chosen:
         raise LoadFailed("--task matches no row; try 'put' or '64 clients'")
     progress = StepProgress(_length_s(chosen, peer_load, flags))
@@ -192,10 +205,12 @@ async def _run(
                     progress,
                     flags["peer_load_only"],
                 )
-                await comparison.prepare()
+                await comparison.prepare(rows[0].value_bytes)
+                for cluster in (raftd, peer) if flags["production"] else ():
+                    await enable_users(cluster)
                 document["idle_cpu_share"] = await comparison.idle()
                 await comparison.rounds(flags["rounds"], chosen, document["runs"], stop)
-                for name, fault in FAULTS.items():
+                for name, fault in FAULTS.items() if flags["trials"] else ():
                     found = document["failover"][name]
                     await _failovers(raftd, peer, name, fault, flags["trials"], found, progress, stop)
         finally:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from bench.clusters.certificates import client_tls, node_flags
 from bench.clusters.cluster_under_test import ClusterFailed
 from bench.clusters.records import ClusterRecord, NodeRecord
 from raftd.shared.process.ports import PortGuard
@@ -56,20 +57,35 @@ def _release(binary: str) -> tuple[int, ...]:
         return ()
 
 
-def plan(binary: str, directory: Path, flags: Sequence[str], guard: PortGuard) -> ClusterRecord:
-    """Return the cluster's processes, with etcd's defaults plus `flags`. Pids are 0 until it is started."""
+def plan(
+    binary: str, directory: Path, flags: Sequence[str], guard: PortGuard, tls_of: Path | None = None
+) -> ClusterRecord:
+    """Return the cluster's processes, with etcd's defaults plus `flags`. Pids are 0 until it is started. With
+    `tls_of`, they use mutual TLS, with the certificates of our cluster in that directory."""
+    scheme = "http" if tls_of is None else "https"
+    if tls_of is not None:
+        flags = (*node_flags(tls_of, "n1"), "--client-cert-auth", "--peer-client-cert-auth", *flags)
     ports = [(guard.take_free(), guard.take_free()) for _ in range(NODES)]
-    peers = ",".join(f"e{i}=http://127.0.0.1:{peer}" for i, (_, peer) in enumerate(ports, 1))
+    peers = ",".join(f"e{i}={scheme}://127.0.0.1:{peer}" for i, (_, peer) in enumerate(ports, 1))
     return ClusterRecord(
-        nodes=tuple(_node(binary, directory, f"e{i}", pair, peers, flags) for i, pair in enumerate(ports, 1)),
+        nodes=tuple(
+            _node(binary, directory, f"e{i}", pair, scheme, peers, flags) for i, pair in enumerate(ports, 1)
+        ),
         proxies=(),
+        tls=None if tls_of is None else client_tls(tls_of),
     )
 
 
 def _node(
-    binary: str, directory: Path, name: str, ports: tuple[int, int], peers: str, flags: Sequence[str]
+    binary: str,
+    directory: Path,
+    name: str,
+    ports: tuple[int, int],
+    scheme: str,
+    peers: str,
+    flags: Sequence[str],
 ) -> NodeRecord:
-    client_url, peer_url = (f"http://127.0.0.1:{port}" for port in ports)
+    client_url, peer_url = (f"{scheme}://127.0.0.1:{port}" for port in ports)
     return NodeRecord(
         name=name,
         pid=0,

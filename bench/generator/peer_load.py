@@ -59,6 +59,10 @@ class PeerLoad:
             return False
         return re.search(r"^\s*-rate\b", done.stdout + done.stderr, re.M) is not None
 
+    def add_flags(self, flags: Sequence[str]) -> None:
+        """Pass these flags in all further runs."""
+        self._argv += flags
+
     def can(self, workload: Workload) -> bool:
         """True if the generator supports this workload; not all support an open loop."""
         if workload.rate is None:

@@ -4,17 +4,23 @@ Within a round, a workload runs on all access paths back to back, so that noise 
 all alike.
 """
 
-from collections.abc import Iterator, Mapping
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Iterator, Mapping
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
 from typing import Any, Final, Literal
 
 import trio
 
 from bench import config
+from bench.clusters import process
 from bench.clusters.cluster_under_test import ClusterUnderTest
 from bench.generator.connections import check_endpoints, fill
 from bench.generator.peer_load import PeerLoad
-from bench.generator.processes import generate
+from bench.generator.processes import LoadFailed, generate
 from bench.generator.workload import Consistency, Operation, Protocol, Workload
 from bench.results.document import load_figures
 from bench.results.progress import StepProgress
@@ -58,12 +64,27 @@ class Task:
     share_of_peer: float | None = None
     stock_operation: str = ""
     """The etcdload name of an operation that only a compiled client supports."""
+    rate: float | None = None
+    """The operations per second of an open loop."""
+    value_bytes: int = config.COMPARE_VALUE_BYTES
+    busy_loops: int = 0
+    """Processes that compete with the servers for the CPU."""
+    is_production: bool = False
+    """True if clients go to all nodes or to the proxy, as they do when nobody tunes them, for etcd too."""
 
     @property
     def name(self) -> str:
         if self.share_of_peer is not None:
             return f"{self.what} at {self.share_of_peer:.0%} of etcd's maximum"
-        return f"{self.what}, {self.clients:,} client{'s' * (self.clients != 1)}"
+        if self.rate is not None:
+            return f"{self.what}, {self.rate:,.0f} per second"
+        size = f" of {self.value_bytes // 1000} kB" if self.has_large_values else ""
+        beside = f", beside {self.busy_loops} busy loops" if self.busy_loops else ""
+        return f"{self.what}{size}, {self.clients:,} client{'s' * (self.clients != 1)}{beside}"
+
+    @property
+    def has_large_values(self) -> bool:
+        return self.value_bytes > _USUAL_VALUE_BYTES
 
     @property
     def what(self) -> str:
@@ -74,6 +95,8 @@ class Task:
     def runs_on(self, access_path: AccessPath) -> bool:
         """True if this task runs on `access_path`. The open loop skips our unary paths, on which the Python
         generator cannot sustain half of etcd's rate."""
+        if self.is_production:
+            return access_path.stock and access_path.name != "stock-leader"
         if self.stock_operation:
             return access_path.stock
         return self.share_of_peer is None or not access_path.name.startswith("stock")
@@ -90,6 +113,19 @@ STOCK_OPERATIONS: Final = {
 """Common operations other than puts and gets, by their etcdload names."""
 PUTS = tuple(Task("put", "linearizable", clients) for clients in (1, 64, 256, 1000))
 EQUAL_RATE = Task("put", "linearizable", config.COMPARE_OPEN_CLIENTS, share_of_peer=0.5)
+_USUAL_VALUE_BYTES: Final = 1000
+_production = partial(Task, value_bytes=_USUAL_VALUE_BYTES, is_production=True)
+PRODUCTION: Final = (
+    *(_production("put", "linearizable", config.COMPARE_STEADY_CLIENTS, rate=it) for it in (20, 200, 500)),
+    _production("get", "linearizable", config.COMPARE_STEADY_CLIENTS, rate=500),
+    _production("put", "linearizable", 1),
+    _production("put", "linearizable", 1, busy_loops=6),
+    _production("get", "linearizable", 64),
+    _production("get", "serializable", 64),
+    _production("put", "linearizable", 64),
+    _production("put", "linearizable", 16, value_bytes=100_000),
+)
+"""The rows of --production. Those that leave much work for the background come last."""
 
 
 def tasks(quick: bool, peer_load: PeerLoad | None = None) -> list[Task]:
@@ -117,14 +153,16 @@ class Comparison:
     progress: StepProgress
     peer_load_only: bool = False
 
-    async def prepare(self) -> None:
+    async def prepare(self, value_bytes: int = config.COMPARE_VALUE_BYTES) -> None:
         """Write the keys that are read later. With sites, also put both leaders at the clients' site. Raises
         NoServer, ClusterFailed."""
         for cluster in (self.ours, self.peer):
             if cluster.record.relay is not None:
                 await cluster.lead_at_first_node()
         for access_path in (ACCESS_PATHS[0], ACCESS_PATHS[-1]):
-            workload = await self._workload(access_path, Task("get", "linearizable", 1))
+            workload = await self._workload(
+                access_path, Task("get", "linearizable", 1, value_bytes=value_bytes)
+            )
             await check_endpoints(workload)
             await fill(workload)
 
@@ -148,7 +186,11 @@ class Comparison:
                 break
             length_s = run_length_s(access_path, self.seconds, self.warmup_s, self.peer_load)
             self.progress.step(f"round {number}/{rounds}: {task.name}: {access_path.title}", length_s)
-            for figures in await self._run(access_path, task, rate_for(task, number, runs)):
+            async with _busy_loops(
+                task.busy_loops, Path(self.ours.record.nodes[0].log).with_name("busy.log")
+            ):
+                outcomes = await self._run(access_path, task, rate_for(task, number, runs))
+            for figures in outcomes:
                 runs.append(
                     {"round": number, "task": task.name, "what": task.what, "clients": task.clients}
                     | {"way": access_path.name, **figures}
@@ -167,7 +209,9 @@ class Comparison:
         peer_load = (
             self.peer_load if access_path.stock and self.peer_load and self.peer_load.can(workload) else None
         )
-        if not (task.stock_operation or (peer_load and self.peer_load_only)):
+        if task.is_production and peer_load is None:
+            raise LoadFailed("--production needs a --peer-load with etcdload's flag -rate")
+        if not (task.stock_operation or task.is_production or (peer_load and self.peer_load_only)):
             await trio.sleep(config.COMPARE_PAUSE_S)
             processes = min(self.processes, task.clients)
             result = await generate(workload, processes, sample=sample, on_interval=self.progress.take)
@@ -206,7 +250,9 @@ class Comparison:
         cluster = self._cluster(access_path)
         endpoints = cluster.node_endpoints if access_path.name == "stock-nodes" else cluster.endpoints
         # Give etcd its best case: a follower would forward each write, and other sites are far away.
-        is_best_at_leader = task.operation == "put" or cluster.record.relay is not None
+        is_best_at_leader = not task.is_production and (
+            task.operation == "put" or cluster.record.relay is not None
+        )
         if access_path.name.endswith("leader") or (access_path.name == "etcd" and is_best_at_leader):
             leader = await cluster.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)
             endpoints = (cluster.node_endpoints[cluster.record.nodes.index(cluster.record.node(leader))],)
@@ -220,25 +266,41 @@ class Comparison:
             protocol=access_path.protocol,
             clients=task.clients,
             connections=connections,
-            seconds=self.seconds,
+            seconds=min(self.seconds, config.COMPARE_LARGE_VALUES_S)
+            if task.has_large_values
+            else self.seconds,
             rate=rate,
-            value_size=config.COMPARE_VALUE_BYTES,
+            value_size=task.value_bytes,
             key_space=config.COMPARE_KEY_SPACE,
             consistency=task.consistency,
             warmup_s=self.warmup_s,
             timeout_s=config.OPERATION_TIMEOUT_S,
+            tls=cluster.record.tls,
         )
+
+
+@asynccontextmanager
+async def _busy_loops(count: int, log: Path) -> AsyncIterator[None]:
+    loops: list[subprocess.Popen[bytes]] = []
+    try:
+        for _ in range(count):
+            loops.append(process.start((sys.executable, "-S", "-c", "while True: pass"), log))
+        yield
+    finally:
+        for loop in loops:
+            await process.stop(loop, config.CLUSTER_STOP_S)
 
 
 def order(rounds: int, chosen: list[Task]) -> Iterator[tuple[int, Task, AccessPath]]:
     """Yield the round number, task and access path of every run."""
-    for number in range(1, rounds + 1):
-        for task in chosen:
-            # Rotate the order, so that no access path always runs first.
-            shift = number % len(ACCESS_PATHS)
-            for access_path in ACCESS_PATHS[shift:] + ACCESS_PATHS[:shift]:
-                if task.runs_on(access_path):
-                    yield number, task, access_path
+    steps = [(number, task) for number in range(1, rounds + 1) for task in chosen]
+    # A production row has all its rounds before the next, whose background work would distort its latencies.
+    for number, task in sorted(steps, key=lambda it: chosen.index(it[1]) if it[1].is_production else 0):
+        # Rotate the order, so that no access path always runs first.
+        shift = number % len(ACCESS_PATHS)
+        for access_path in ACCESS_PATHS[shift:] + ACCESS_PATHS[:shift]:
+            if task.runs_on(access_path):
+                yield number, task, access_path
 
 
 def run_length_s(
@@ -252,7 +314,7 @@ def run_length_s(
 def rate_for(task: Task, round_number: int, runs: list[dict[str, Any]]) -> float | None:
     """Return the task's target operations per second, or None for a closed loop."""
     if task.share_of_peer is None:
-        return None
+        return task.rate
     greatest = max(
         (
             float(run["ops_per_s"])

@@ -5,7 +5,16 @@ import re
 import sys
 from pathlib import Path
 
-from bench.results.compare_tables import COMPILED, busiest_cpu_of, cell, p50_of, rate_of, ratio, task_names
+from bench.results.compare_tables import (
+    COMPILED,
+    busiest_cpu_of,
+    cell,
+    p50_of,
+    p99_of,
+    rate_of,
+    ratio,
+    task_names,
+)
 from bench.results.plots import new_figure, save_figure
 from bench.results.plots_compare import _draw_failovers, _draw_rates
 from tests.manual.reference import ROOT, table
@@ -17,12 +26,12 @@ PATHS = {
     "stock": "through a proxy",
     "proxy": "Python library, through a proxy",
 }
-HEADLINES = ("put, 1 client", "put, 64 clients", "linearizable get, 1 client", "linearizable get, 64 clients")
+PRODUCTION_PATHS = {"stock-nodes": "at the nodes", "stock": "through a proxy"}
 
 
 def ratio_text(runs, task, path):
     found = ratio(cell(runs, task, path), cell(runs, task, "etcd", COMPILED))
-    return "" if found is None else f"{found.median:.2f}"
+    return "" if found is None else f"{found.median:.1f}"
 
 
 def rates(runs):
@@ -76,13 +85,25 @@ def distances(documents):
     return table(["median latency in ms", "etcd", "through a proxy"], rows)
 
 
-def headlines(document):
+def production(document):
+    """Return the tables of latencies at a steady rate, and of closed loops."""
     runs = document["runs"]
-    rows = [
-        [task, *(f"{ratio_text(runs, task, path)} × etcd" for path in ("stock-leader", "stock"))]
-        for task in HEADLINES
-    ]
-    return table(["operations per second", "at the leader", "through a proxy"], rows)
+    steady = {run["task"] for run in runs if run["rate"]}
+
+    def ratios(task, figure):
+        etcd = cell(runs, task, "etcd")
+        return [f"{ratio(cell(runs, task, path), etcd, figure).median:.1f}" for path in PRODUCTION_PATHS]
+
+    places = PRODUCTION_PATHS.values()
+    latencies = table(
+        ["latency ÷ etcd's (lower is better)", *(f"{name} {it}" for name in ("p50", "p99") for it in places)],
+        [[it, *ratios(it, p50_of), *ratios(it, p99_of)] for it in task_names(runs) if it in steady],
+    )
+    throughputs = table(
+        ["throughput ÷ etcd's (higher is better)", *places],
+        [[it, *ratios(it, rate_of)] for it in task_names(runs) if it not in steady],
+    )
+    return f"{latencies}\n\n{throughputs}"
 
 
 def fill(page, **blocks):
@@ -100,7 +121,9 @@ def main(folder):
     names = {"0": "loopback", "2": "2 ms apart", "40": "40 ms apart"}
     documents = {name: json.loads((Path(folder) / f"{it}.json").read_text()) for it, name in names.items()}
     near = documents["loopback"]
-    fill(ROOT / "README.md", headlines=headlines(near))
+    fill(
+        ROOT / "README.md", production=production(json.loads((Path(folder) / "production.json").read_text()))
+    )
     runs = near["runs"]
     fill(
         PAGE,

@@ -1,0 +1,55 @@
+"""`bench compare --production` gives raftd and a real etcd the same TLS, user and load."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+
+from bench.clusters import programs
+
+pytestmark = [pytest.mark.processes, pytest.mark.needs("etcd", "etcdctl")]
+
+LOAD = """
+import json, subprocess, sys
+
+if "-help" in sys.argv:
+    sys.exit("  -rate float")
+flags = dict(zip(sys.argv[1::2], sys.argv[2::2]))
+files = [f"--{flag}={flags['-certs']}/{name}" for flag, name in
+         (("cacert", "ca.crt"), ("cert", "client.crt"), ("key", "client.key"))]
+etcdctl = ["etcdctl", f"--endpoints={flags['-endpoints']}", f"--user={flags['-user']}", *files]
+subprocess.run([*etcdctl, "put", "key", "value"], check=True, capture_output=True)
+denied = subprocess.run([*etcdctl, "put", "zone", "value"], capture_output=True, text=True)
+assert "permission denied" in denied.stderr, denied
+endpoints = len(flags["-endpoints"].split(","))
+rate = float(flags.get("-rate", 1))
+print(json.dumps({"ops": endpoints, "ops_per_s": rate, "p50_ms": int(flags["-size"])}))
+"""
+
+
+def test_both_clusters_serve_a_restricted_user_over_mutual_tls(tmp_path):
+    load, results = tmp_path / "load.py", tmp_path / "results.json"
+    load.write_text(LOAD)
+    flags = (
+        "--production",
+        "--rounds",
+        "1",
+        "--task",
+        "put, 200 per",
+        "--task",
+        "busy",
+        "--json",
+        str(results),
+    )
+    command = programs.command("bench", "compare", "--peer-load", f"{sys.executable} {load}", *flags)
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
+    assert done.returncode == 0, done.stderr
+    runs = json.loads(results.read_text())["runs"]
+    assert {
+        (it["task"], it["way"], it["operations"], it["ops_per_s"], it["latency_ms"]["p50"]) for it in runs
+    } == {
+        (task, way, endpoints, rate, 1000)
+        for task, rate in (("put, 200 per second", 200), ("put, 1 client, beside 6 busy loops", 1))
+        for way, endpoints in (("stock", 1), ("stock-nodes", 3), ("etcd", 3))
+    }
