@@ -17,7 +17,7 @@ import trio
 from raftd.shared.process.allocator import keep_freed_memory
 from raftd.shared.process.log_output import LogOutput
 from raftd.shared.process.logs import set_level, set_up_logging
-from raftd.shared.process.scheduling import request_short_slices
+from raftd.shared.process.scheduling import adapt_time_slices
 from raftd.shared.process.systemd import ServiceManager
 from raftd.shared.settings.configuration import (
     Answered,
@@ -116,7 +116,6 @@ def run(
     gc.set_threshold(*GC_THRESHOLDS)
     gc.freeze()  # exempts everything imported so far from collection
     keep_freed_memory()
-    request_short_slices()
     structlog.get_logger().info("starting", program=program, pid=os.getpid(), **changed(configuration))
     for flag, reason in without_effect(configuration).items():
         structlog.get_logger().warning("an option has no effect", option=flag, reason=reason)
@@ -161,6 +160,7 @@ async def _supervise(
         await nursery.start(_handle_reload_signals, daemon)
         nursery.start_soon(daemon.ping_watchdog, lambda: daemon.why_not_alive())
         nursery.start_soon(daemon.retry_unsent)
+        nursery.start_soon(adapt_time_slices)
         with scope:
             status = await main(configuration, daemon)
         nursery.cancel_scope.cancel()

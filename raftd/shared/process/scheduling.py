@@ -1,26 +1,54 @@
-"""Asks Linux for short time slices, so that a woken thread preempts a busy process instead of waiting."""
+"""Asks Linux for short time slices while the process is lightly loaded.
+
+A woken thread with a short slice preempts a busy process instead of waiting for it. Its share of the CPU
+stays the same, so this needs no privilege. It has no effect before Linux 6.12.
+"""
 
 import ctypes
 import os
 import platform
 import sys
+import threading
+import time
+from contextlib import suppress
 from struct import Struct
 from typing import Final
 
-TIME_SLICE_NS: Final = 500_000
-"""About the longest step of a put. The default is 1.4 to 3 ms, depending on the number of cores."""
+import trio
 
-_SCHED_SETATTR: Final = {"x86_64": 314, "aarch64": 274}
+from raftd.shared.limits import CHECK_S
+
+SHORT_SLICE_NS: Final = 500_000
+"""About the longest step of a put. The default is 1.4 to 3 ms, depending on the number of cores."""
+DEFAULT_SLICE: Final = 0
+BUSY_CORES: Final = 0.3
+"""A process that uses more keeps the default. Waking early would make its batches smaller, which costs a
+tenth of the throughput if its clients share its cores."""
+
+_SCHED_SETATTR: Final = {"x86_64": 314, "aarch64": 274}.get(platform.machine())
 """The number of the system call, for which only the newest C libraries have a function."""
 _SCHED_ATTR: Final = Struct("IIQiIQQQ")
 """`struct sched_attr`: size, policy, flags, nice, priority, runtime, deadline, period."""
 
 
-def request_short_slices() -> None:
-    """Shorten the time slice of this thread and of those that it starts. Their share of the CPU stays the
-    same, so this needs no privilege. It has no effect before Linux 6.12, or under another policy."""
-    number = _SCHED_SETATTR.get(platform.machine())
-    if sys.platform == "linux" and number is not None and os.sched_getscheduler(0) == os.SCHED_OTHER:
-        nice = os.getpriority(os.PRIO_PROCESS, 0)
-        attributes = _SCHED_ATTR.pack(_SCHED_ATTR.size, os.SCHED_OTHER, 0, nice, 0, TIME_SLICE_NS, 0, 0)
-        ctypes.CDLL(None).syscall(number, 0, attributes, 0)
+async def adapt_time_slices() -> None:
+    """Keep the time slices of all threads suited to the load, until cancelled."""
+    slice_ns = DEFAULT_SLICE
+    while True:
+        used_s = time.process_time()
+        await trio.sleep(CHECK_S)
+        is_busy = time.process_time() - used_s > BUSY_CORES * CHECK_S
+        if (wanted_ns := DEFAULT_SLICE if is_busy else SHORT_SLICE_NS) != slice_ns:
+            set_time_slices(slice_ns := wanted_ns)
+
+
+def set_time_slices(slice_ns: int) -> None:
+    """Set the slice of all threads that have the default scheduling policy. New threads inherit it."""
+    if sys.platform != "linux" or _SCHED_SETATTR is None:
+        return
+    for thread in filter(None, [it.native_id for it in threading.enumerate()]):
+        with suppress(OSError):  # the thread has just ended, or a sandbox forbids it
+            if os.sched_getscheduler(thread) == os.SCHED_OTHER:
+                nice = os.getpriority(os.PRIO_PROCESS, thread)
+                attributes = _SCHED_ATTR.pack(_SCHED_ATTR.size, os.SCHED_OTHER, 0, nice, 0, slice_ns, 0, 0)
+                ctypes.CDLL(None).syscall(_SCHED_SETATTR, thread, attributes, 0)
