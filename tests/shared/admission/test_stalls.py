@@ -31,6 +31,8 @@ from tests.shared.service import KV, received
 VALUE = bytes(6 << 20)
 """More than the kernel buffers."""
 STEP_BYTES = 128 << 10
+DELAYED_ACK_MAX_S = 0.25
+"""The kernel's timers run on the real clock."""
 PATIENT = options.CLIENT_OPTIONS._replace(liveness=options.Liveness(1e6, 1e6, without_calls=False))
 
 
@@ -161,6 +163,8 @@ async def test_a_reader_that_stops_is_cut_off_and_holds_nothing(mock_clock, nurs
         nursery.start_soon(download, address, way, sizes)
         while not unsent.total_bytes:
             await link.step(0)
+        await link.step(0, 0)
+        await wait_all_tasks_blocked(DELAYED_ACK_MAX_S)  # or a late one would be progress, minutes later
         while unsent.total_bytes:
             await link.step(STALL_S / 12, 0)
         assert STALL_S <= trio.current_time() <= 1.5 * STALL_S
