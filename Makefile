@@ -22,7 +22,7 @@ help:
 	@echo 'make lint    ruff and mypy'
 	@echo 'make docs    the manual as a searchable site, in build/site'
 	@echo 'make reference   regenerates the reference pages from the code'
-	@echo 'make figures   measures the figures and plots of docs/design/benchmarks.md beside an etcd: some 45 minutes'
+	@echo 'make figures   measures the figures and plots of docs/design/benchmarks.md beside an etcd: some 25 minutes'
 	@echo 'make wheel   into dist: a portable wheel and, with a C compiler, a compiled one for this platform'
 	@echo 'make venv    the virtual environment that the others use, in $(VENV)'
 	@echo 'make proto   regenerates the code from proto/*.proto'
@@ -130,7 +130,7 @@ figures: $(READY) build/etcdload
 	@deploy/install.sh --root $(INSTALLED) --python $(BIN)/python $(INSTALL)
 	@$(BIN)/python -m pip install -qq --disable-pip-version-check 'matplotlib >= 3.8'
 	@mkdir -p build/figures
-	@$(COMPARE) --production --rounds 5 --seconds 10 --json build/figures/production.json
+	@$(COMPARE) --production --rounds $(ROUNDS) --seconds 4 --json build/figures/production.json
 	@$(COMPARE) --rounds $(ROUNDS) --json build/figures/0.json
 	@for ms in 2 40; do $(COMPARE) $(DISTANT) --round-trip $$ms --json build/figures/$$ms.json || exit; done
 	@$(BIN)/python -m tests.manual.figures build/figures
