@@ -65,10 +65,10 @@ def _proxies(
     def dial(address: str) -> AbstractAsyncContextManager[Channel]:
         return security.dial(address, table.cluster_id)
 
-    table = LeaderTable(read_from=configuration.read_from)
+    table = LeaderTable(read_from=configuration.read_from, endpoints=configuration.addresses)
     if successor is not None:  # or a stale node of the former cluster might be seen first
         address, update, previous = successor
-        table.succeed(previous, address, update, configuration.addresses, trio.current_time())
+        table.succeed(previous, address, update, trio.current_time())
     clients = Clients(
         configuration.slow_request_s, configuration.audit_log, lambda call: users.user_name(call)
     )

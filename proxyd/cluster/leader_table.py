@@ -89,6 +89,8 @@ class LeaderTable:
     reads_by_member: Counter[int] = field(default_factory=Counter)
     changed: trio.Event = field(default_factory=trio.Event)
     """Set, and replaced, when `wait_change` returns."""
+    endpoints: Sequence[str] = ()
+    """The addresses in --endpoints."""
     _views: dict[str, NodeView] = field(default_factory=dict)
     _seen_at: set[str] = field(default_factory=set)
     """The watched addresses at which a member has answered, and the endpoints of replaced clusters."""
@@ -96,21 +98,24 @@ class LeaderTable:
     """The other addresses of replaced clusters' members, the most recent first."""
     _found_at: str = ""
     """The address at which the previous table found this cluster, until a watch of it has ended."""
+    _foreign: dict[str, tuple[int, float]] = field(default_factory=dict)
+    """The other cluster that last answered at an endpoint, and when it first did."""
+    _led_at: float = 0.0
+    """When a leader of this cluster last reported."""
     _members_at: tuple[int, int] = (0, 0)
     _leader_term: int = 0
     _conditions: dict[trio.CancelScope, Callable[[], bool]] = field(default_factory=dict)
 
     # Updates, from the watch streams.
 
-    def succeed(
-        self, previous: "LeaderTable", address: str, update: TableUpdate, endpoints: Sequence[str], now: float
-    ) -> None:
+    def succeed(self, previous: "LeaderTable", address: str, update: TableUpdate, now: float) -> None:
         """Start over with the cluster whose update at `address` made the previous table raise Replaced."""
         self.observe(address, update, now)
         self.lost(address)
         self._found_at = address
+        self._foreign = {at: it for at, it in previous._foreign.items() if previous._ran_beside(at)}
         for known in sorted({*previous._member_addresses(), *previous._seen_at}):
-            if known in endpoints:
+            if known in self.endpoints:
                 self._seen_at.add(known)
             else:
                 self._former[known] = _FormerMember(previous.cluster_id, now + FORMER_MEMBERS_S)
@@ -119,10 +124,12 @@ class LeaderTable:
                 self._former.setdefault(known, former)
 
     def observe(self, address: str, update: TableUpdate, now: float) -> None:
-        """Apply one update. Raises ForeignCluster, without changing anything; or its subclass Replaced if
-        that cluster has succeeded this one."""
+        """Apply one update. Raises ForeignCluster if it comes from another cluster, or the subclass Replaced
+        if that cluster has succeeded this one."""
         if update.cluster_id:
             if self.cluster_id not in (0, update.cluster_id):
+                if address in self.endpoints and self._foreign.get(address, (0, now))[0] != update.cluster_id:
+                    self._foreign[address] = update.cluster_id, now
                 kind = Replaced if self._is_successor(address, update, now) else ForeignCluster
                 raise kind(
                     f"cluster {update.cluster_id:x}, but this proxyd serves cluster {self.cluster_id:x}"
@@ -141,7 +148,7 @@ class LeaderTable:
         view.alarms = update.alarms if update.HasField("alarms") else None
         view.term, view.leader = update.term, update.leader
         if update.leader == update.member_id:
-            view.led_term = update.term
+            view.led_term, self._led_at = update.term, now
         view.commit_index, view.applied_index = update.commit_index, update.applied_index
         view.revision = max(view.revision, update.revision)
         self.compacted(update.compacted_revision)
@@ -154,11 +161,12 @@ class LeaderTable:
 
     def _is_successor(self, address: str, update: TableUpdate, now: float) -> bool:
         """True if the foreign cluster at `address` has replaced this one. A copy that runs beside a working
-        cluster has not, and neither has a stranger at an address that never was a member's."""
+        cluster has not, and neither has a stranger at a wrong endpoint."""
         history = History.of_table(update)
         is_descendant = history.shared_with(self.cluster_id) > 0
         is_ancestor = self.history is not None and self.history.shared_with(update.cluster_id) > 0
         is_own = address in self._seen_at or address in self._member_addresses()
+        is_own |= address in self.endpoints and not self._ran_beside(address)
         former = None if is_own else self._former.get(address)
         if former is not None:
             # Nobody has configured this address, so a stranger or a lost minority may be running there.
@@ -169,6 +177,11 @@ class LeaderTable:
         if self._found_at not in ("", address):
             return False  # a stale node of the previous cluster may merely have answered first
         return (is_own or is_ancestor) and not self.live_nodes()
+
+    def _ran_beside(self, endpoint: str) -> bool:
+        """True if this cluster still had a leader well after the foreign one first answered at `endpoint`."""
+        _, since = self._foreign[endpoint]
+        return self._led_at > since + self.election_timeout_s
 
     def measured(self, address: str, round_trip_s: float) -> None:
         """Record the round trip to this address. It takes effect with the next update."""

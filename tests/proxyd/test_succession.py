@@ -1,4 +1,4 @@
-"""Which cluster a proxy follows after it has already followed a recovery."""
+"""Which cluster a proxy follows after a recovery."""
 
 import pytest
 
@@ -30,18 +30,18 @@ def follows(table, address, history, now=0.0, **fields):
     return raised.type is Replaced
 
 
-def successor_of(previous, history):
+def successor_of(previous, history, now=0.0):
     previous.lost(N1)
-    assert follows(previous, N1, history)
-    table = LeaderTable()
-    table.succeed(previous, N1, update_of(history, N1), ENDPOINTS, 0.0)
+    assert follows(previous, N1, history, now)
+    table = LeaderTable(endpoints=ENDPOINTS)
+    table.succeed(previous, N1, update_of(history, N1), now)
     return table
 
 
 @pytest.fixture
 def table():
     """That of a proxy that has just restarted, because a cluster of three was restored on N1 alone."""
-    first = LeaderTable()
+    first = LeaderTable(endpoints=ENDPOINTS)
     first.observe(N1, update_of(FIRST, N1, N2, ADDED), 0.0)
     return successor_of(first, RESTORED)
 
@@ -91,3 +91,37 @@ def test_former_members_are_remembered_over_several_recoveries_but_not_forever(t
     assert follows(table, ADDED, FORCED, FORMER_MEMBERS_S - 1)
     assert table.addresses_after_recovery(FORMER_MEMBERS_S) == []
     assert not follows(table, ADDED, FORCED, FORMER_MEMBERS_S)
+
+
+@pytest.fixture
+def alone():
+    """The table of a proxy that has only ever seen a member at N1."""
+    table = LeaderTable(endpoints=ENDPOINTS)
+    table.observe(N1, update_of(FORCED, N1), 0.0)
+    return table
+
+
+@pytest.mark.parametrize("history", [STRANGER, FIRST, RESTORED])
+def test_a_new_cluster_is_followed_at_an_endpoint_that_never_answered(alone, history):
+    assert not follows(alone, N2, history, 1.0)  # the leader's death is not known yet
+    alone.observe(N1, update_of(FORCED, N1), 1.01)
+    alone.lost(N1)
+    assert follows(alone, N2, history, 2.0)
+
+
+def test_a_new_cluster_is_followed_after_a_lost_minority_has_stopped(alone):
+    assert not follows(alone, N2, STRANGER, 1.0)
+    alone.observe(N1, update_of(FORCED, N1, leader=0), 60.0)
+    alone.lost(N1)
+    assert follows(alone, N2, STRANGER, 61.0)
+
+
+def test_a_cluster_that_ran_beside_this_one_at_a_wrong_endpoint_is_never_followed(alone):
+    assert not follows(alone, N2, STRANGER, 1.0)
+    alone.observe(N1, update_of(FORCED, N1), 2.0)
+    alone.lost(N1)
+    assert not follows(alone, N2, STRANGER, 3.0)
+    table = successor_of(alone, RESTORED, 4.0)
+    table.lost(N1)
+    assert not follows(table, N2, STRANGER, 5.0)
+    assert follows(table, N2, History(9), 6.0)
