@@ -56,11 +56,11 @@ NEWCOMER_LEADS = """
 RESTART_ALONE = """
 0.000 n1 runs store-flush 400 ms late for 0.5 s
 0.010 user-admin takes a..c from {user}
-0.150 n1 is killed for 0.05 s
-0.150 n2 is killed for 1.5 s
-0.150 n3 is killed for 1.5 s
-0.300 plain-at-n1 reads a without asking the leader
-0.300 clientctl-at-n1 reads b without asking the leader
+0.250 n1 is killed for 0.05 s
+0.250 n2 is killed for 1.5 s
+0.250 n3 is killed for 1.5 s
+0.400 plain-at-n1 reads a without asking the leader
+0.400 clientctl-at-n1 reads b without asking the leader
 """
 
 PLOTS = (

@@ -16,7 +16,7 @@ from tests.scripts.runner import Script
 from tests.simulation.campaign import HistoryFailed, run_seed, run_seeds, script
 from tests.simulation.mutants import MUTANTS, Mutant, TakesAHeartbeatReplyForAMatch
 
-CHUNKS = (0, 1, 3, 4)
+CHUNKS = (0, 1, 2, 4)
 """Some two of three have all marks. Where a change of the core takes a rare one away, choose another."""
 SEEDS_PER_CHUNK = 64
 STEPS = 1000
