@@ -31,8 +31,9 @@ help:
 
 venv: $(READY)
 
-# The newest tested Python, or the one in PYTHON. One without venv or pip (separate packages on Debian) is reported.
-$(READY): setup.cfg pyproject.toml
+# Creates an empty virtual environment in the target's directory, with the newest tested Python or the one in PYTHON.
+# One without venv or pip (separate packages on Debian) is reported.
+define create_venv
 	@set -e; found=; \
 	for candidate in $(or $(PYTHON),python3.14 python3.13 python3.12 python3.11 python3); do \
 	  $$candidate -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1 || continue; \
@@ -44,10 +45,14 @@ $(READY): setup.cfg pyproject.toml
 	  else echo 'no Python 3.11 or newer found: sudo apt-get install python3 python3-venv, or name one: make PYTHON=/path/to/python' >&2; fi; \
 	  exit 1; \
 	fi; \
-	echo "Setting up $(VENV) with $$($$found --version)"; \
-	$$found -m venv --clear $(VENV); \
-	$(BIN)/python -m pip install -qq --disable-pip-version-check --editable '.[$(EXTRAS)]'; \
-	touch $@
+	echo "Setting up $(@D) with $$($$found --version)"; \
+	$$found -m venv --clear $(@D)
+endef
+
+$(READY): setup.cfg pyproject.toml
+	$(create_venv)
+	@$(BIN)/python -m pip install -qq --disable-pip-version-check --editable '.[$(EXTRAS)]'
+	@touch $@
 
 # Allow bytecode caching: otherwise each of the demo's processes would recompile all modules.
 demo: export PYTHONDONTWRITEBYTECODE =
@@ -109,9 +114,17 @@ lint: $(READY)
 	@$(BIN)/ruff format --check .
 	@$(BIN)/mypy
 
-docs: $(READY)
-	@$(BIN)/mkdocs build --strict --quiet
-	@echo 'make docs: to read it, run python3 -m http.server --bind 127.0.0.1 --directory build/site'
+# The site has an environment of its own, without the project.
+DOCS_VENV ?= build/docs
+SITE ?= build/site
+docs: $(DOCS_VENV)/.ready
+	@NO_MKDOCS_2_WARNING=1 $(DOCS_VENV)/bin/mkdocs build --strict --site-dir $(SITE)
+	@echo 'make docs: to read it, run python3 -m http.server --bind 127.0.0.1 --directory $(SITE)'
+
+$(DOCS_VENV)/.ready: docs/theme/requirements.txt
+	$(create_venv)
+	@$(@D)/bin/python -m pip install -qq --disable-pip-version-check --no-compile --requirement $<
+	@touch $@
 
 reference: $(READY)
 	@$(BIN)/python -m tests.manual.reference

@@ -2,8 +2,32 @@
 site_name: raftd
 site_dir: build/site
 theme:
-  name: readthedocs
-  highlightjs: false  # it would be loaded from another site
+  name: material
+  font: false  # it would be loaded from another site
+  icon: {logo: material/database-sync}
+  features:
+    - content.code.copy
+    - navigation.footer
+    - navigation.sections
+    - navigation.top
+    - search.highlight
+    - toc.follow
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+      primary: blue grey
+      toggle: {icon: material/weather-night, name: Switch to dark mode}
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+      primary: blue grey
+      toggle: {icon: material/weather-sunny, name: Switch to light mode}
+extra_css: [theme/extra.css]
+exclude_docs: theme/requirements.txt
+hooks: [tests/manual/site_hooks.py]
+markdown_extensions:
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - toc: {permalink: true, toc_depth: 3}
 validation:
   nav: {omitted_files: warn}
   links: {anchors: warn}

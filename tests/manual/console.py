@@ -28,19 +28,20 @@ def sections(page):
         blocks = re.findall(r"^ *```console\n(.+?)^ *```$", section, re.MULTILINE | re.DOTALL)
         if blocks:
             heading = section.removeprefix("## ").partition("\n")[0]
-            found[heading] = [step for block in blocks for step in _steps(textwrap.dedent(block))]
+            found[heading] = [step for block in blocks for step in steps(textwrap.dedent(block))]
     return found
 
 
-def _steps(block):
-    steps, in_here_document = [], False
+def steps(block):
+    """Return the steps of one block."""
+    found, in_here_document = [], False
     for line in block.splitlines():
         if not in_here_document and (prompt := PROMPT.fullmatch(line)):
-            steps.append(Step(*prompt.groups()))
+            found.append(Step(*prompt.groups()))
             in_here_document = line.endswith("<<'END'")
         elif in_here_document or line.startswith(" "):
-            steps[-1].command += f"\n{line}"
+            found[-1].command += f"\n{line}"
             in_here_document = in_here_document and line != "END"
         else:
-            steps[-1].output += f"{line}\n"
-    return steps
+            found[-1].output += f"{line}\n"
+    return found

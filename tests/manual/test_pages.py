@@ -1,4 +1,4 @@
-"""The manual is current, builds, and its examples run as printed."""
+"""The manual is current, and its examples run as printed."""
 
 import os
 import subprocess
@@ -19,14 +19,6 @@ def test_the_reference_is_current():
         name for name, text in reference.pages().items() if (reference.FOLDER / name).read_text() != text
     ]
     assert not stale, "run: make reference"
-
-
-@pytest.mark.slow
-def test_the_site_builds_without_warnings(tmp_path):
-    argv = [sys.executable, "-m", "mkdocs", "build", "--strict", "--site-dir", str(tmp_path)]
-    done = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, timeout=BOUND_S)
-    assert done.returncode == 0, done.stderr
-    assert "force-new-cluster" in (tmp_path / "search/search_index.json").read_text()
 
 
 def test_a_step_accepts_only_the_output_that_it_shows():
