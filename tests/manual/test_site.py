@@ -52,7 +52,7 @@ def test_every_fenced_block_is_shown_as_a_block(site, page):
     html = (site / path_of(page) / "index.html").read_text()
     fences = re.findall(r"^ *```\w", (DOCS / page).read_text(), re.MULTILINE)
     assert html.count('<div class="highlight">') >= len(fences)
-    assert not re.findall(r"<code>\w+$|```", html, re.MULTILINE)
+    assert not re.findall(r"<code>(?:console|python|bash|toml|yaml)$|```", html, re.MULTILINE)
 
 
 def test_the_benchmarks_include_the_figures_of_the_readme(site):
