@@ -21,7 +21,7 @@ from bench.main import main as bench
 from clientctl.cli.application import root as clientctl
 from proxyd.options import ProxyConfiguration
 from raftd.options import NodeConfiguration
-from raftd.shared.settings.configuration import Answered, Configuration, load
+from raftd.shared.settings.configuration import Answered, Configuration, load, without_effect
 
 SURFACES = {
     release: json.loads(Path(__file__).with_name(f"surface-{release}.json").read_text())
@@ -31,6 +31,7 @@ SURFACES = {
 GENERATED = "proto."
 DAEMONS: dict[str, type[Configuration]] = {"raftd": NodeConfiguration, "proxyd": ProxyConfiguration}
 COMMANDS = {"clientctl": clientctl, "bench": bench}
+RETIRED = {"raftd": {"--client-stream-port", "--peer-stream-port"}, "proxyd": {"--stream-port"}}
 
 
 def find(name: str) -> Any:
@@ -108,4 +109,11 @@ def help_of(command: str) -> str:
 @pytest.mark.parametrize("command", sorted({it for surface in SURFACES.values() for it in surface["flags"]}))
 def test_flags_stay(command: str) -> None:
     shown = set(re.findall(r"(?<![\w-])--?[a-z][\w-]*", help_of(command)))
-    assert {flag for surface in SURFACES.values() for flag in surface["flags"].get(command, ())} <= shown
+    had = {flag for surface in SURFACES.values() for flag in surface["flags"].get(command, ())}
+    assert had - shown == RETIRED.get(command, set())
+
+
+@pytest.mark.parametrize(("program", "flag"), [(it, flag) for it in RETIRED for flag in sorted(RETIRED[it])])
+def test_a_retired_flag_is_accepted_with_a_warning(program: str, flag: str) -> None:
+    loaded = load(DAEMONS[program], program, "1", "", [flag, "7000"], {"PROXYD_ENDPOINTS": "127.0.0.1:1"})
+    assert list(without_effect(loaded)) == [flag.removeprefix("--")]

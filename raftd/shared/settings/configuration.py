@@ -55,8 +55,8 @@ def option(
 
 
 def retired(flag: str, parse: Callable[[str], _T], why: str, metavar: str) -> _T:
-    """Return the field for a deprecated option, which is accepted with a warning and has no effect."""
-    return option(flag, parse, f"Has no effect any more: {why}", metavar, default=0, retired=why)
+    """Return the field for an obsolete option. It is accepted with a warning, and left out of the help."""
+    return option(flag, parse, "", metavar, default=0, retired=why)
 
 
 # Parsers for options.
@@ -202,7 +202,7 @@ class Configuration:
     ignored: Mapping[str, str] = field(default_factory=dict)
     """The other program's options that were given but have no effect here, with the reasons."""
     config_file: Path | None = option("config-file", path, "TOML file to read options from.", default=None)
-    log_level: str = option("log-level", log_level, f"{'|'.join(LOG_LEVELS)}.", default="info")
+    log_level: str = option("log-level", log_level, f"One of {', '.join(LOG_LEVELS)}.", default="info")
     listen_metrics_urls: tuple[str, ...] = option(
         "listen-metrics-urls",
         listing(url),
@@ -446,8 +446,12 @@ def _parsed(it: "dataclasses.Field[Any]", given: _Given) -> Any:
         raise ConfigurationError(f"{given.where} must be {error}, not {_short(given.value)}") from None
 
 
-def _suggestion(name: str, known: Iterable[str], dashes: str) -> str:
-    close = difflib.get_close_matches(name, known, n=1)
+def _without_retired(fields: _Fields) -> _Fields:
+    return {flag: it for flag, it in fields.items() if not it.metadata["retired"]}
+
+
+def _suggestion(name: str, fields: _Fields, dashes: str) -> str:
+    close = difflib.get_close_matches(name, _without_retired(fields), n=1)
     return f" (did you mean {dashes}{close[0]}?)" if close else ""
 
 
@@ -466,7 +470,7 @@ def _shown(value: Any) -> str:
 
 def _help(program: str, about: str, fields: _Fields) -> str:
     lines = [f"Usage: {program} [--FLAG VALUE]...", "", *textwrap.wrap(about, HELP_WIDTH), ""]
-    for flag, it in fields.items():
+    for flag, it in _without_retired(fields).items():
         is_boolean = it.metadata["parse"] is boolean
         lines.append(f"  --{flag}" if is_boolean else f"  --{flag} {it.metadata['metavar']}")
         ending = f"default: {_shown(it.default)}"
