@@ -13,6 +13,7 @@ from bench.kubernetes import kubernetes
 from bench.load import get, mixed, put, watch
 from bench.profile import profile
 from bench.report import report
+from clientctl.cli.parsing import summary
 from raftd.shared.settings.installed_version import installed_version
 
 
@@ -38,4 +39,5 @@ for command in (
     disk,
     worker,
 ):
+    command.short_help = summary(command)
     main.add_command(command)

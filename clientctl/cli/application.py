@@ -22,8 +22,20 @@ from clientctl.cli.output.streams import (
     say_error,
     write_line,
 )
-from clientctl.cli.parsing import CommandGroup
+from clientctl.cli.parsing import CommandGroup, summary
 from clientctl.cli.settings import ETCDCTL
+
+_SUBJECTS = {
+    "Keys": ("get", "put", "del", "txn", "watch", "history", "undelete"),
+    "Leases and locks": ("lease", "lock", "elect"),
+    "Diagnosis": ("doctor", "endpoint", "top", "du", "check"),
+    "Maintenance": ("member", "move-leader", "alarm", "compaction", "defrag", "downgrade"),
+    "Backup": ("backup", "snapshot", "make-mirror"),
+    "Machines": ("setup", "deliver"),
+    "Security": ("certs", "auth", "user", "role"),
+    "This program": ("help", "version", "completion", "etcdctl"),
+}
+"""The commands in the order of the help."""
 
 
 def _show_version(context: click.Context, parameter: click.Parameter, wanted: bool) -> None:
@@ -48,6 +60,16 @@ class _LazyGroup(CommandGroup):
     def list_commands(self, context: click.Context) -> list[str]:
         self._load_all()
         return super().list_commands(context)
+
+    def format_commands(self, context: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the commands by subject. They stay in one indented section, as scripts that read the help
+        expect."""
+        self._load_all()
+        rows = []
+        for subject, names in _SUBJECTS.items():
+            rows += [("", ""), (f"[{subject}]", ""), *((it, summary(self.commands[it])) for it in names)]
+        with formatter.section("Commands"):
+            formatter.write_dl(rows[1:], col_max=max(map(len, self.commands)))
 
     def _load_all(self) -> None:
         if self._is_loaded:
@@ -147,7 +169,10 @@ def run(arguments: Sequence[str], session: int = 0, *, as_etcdctl: bool = False)
     except click.ClickException as error:
         if as_etcdctl:
             return _report_as_etcdctl(error)
-        say(_usage_line(error))
+        if arguments:
+            say(_usage_line(error))
+        else:  # not before `main`, which shell completion also calls without arguments
+            say(click.Context(root, info_name=name, **root.context_settings).get_help())
         return USAGE
     except click.Abort:
         raise KeyboardInterrupt from None

@@ -2,6 +2,7 @@
 suggestion."""
 
 import difflib
+import re
 from collections.abc import Iterable
 
 import click
@@ -47,6 +48,10 @@ class Command(click.Command):
             if option.expose_value:
                 ctx.params[str(option.name)] = value
         return left
+
+    def get_short_help_str(self, limit: int = 0) -> str:
+        """Return the whole summary, which a list of commands wraps; click would cut it off at `limit`."""
+        return summary(self)
 
     def _extract_boolean_values(
         self, context: click.Context, arguments: Iterable[str]
@@ -100,6 +105,11 @@ class CommandGroup(Command, click.Group):
                 raise UnknownCommand(args[0], nearest(args[0], known), ctx)
             args = [*matches, *args[1:]]
         return super().resolve_command(ctx, args)
+
+
+def summary(command: click.Command) -> str:
+    """Return the first sentence of a command's help."""
+    return re.split(r"(?<=\.) ", " ".join((command.help or "").split()), maxsplit=1)[0]
 
 
 def nearest(word: str, known: Iterable[str]) -> str | None:

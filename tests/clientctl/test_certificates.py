@@ -128,6 +128,15 @@ def test_what_is_revoked_stays_so(directory: Path) -> None:
         assert serial(directory / "alice", "client") not in revoked
 
 
+def test_show_has_a_header(directory: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    capfd.readouterr()
+    assert certs(directory, "show") == 0
+    header, first, *_ = capfd.readouterr().out.splitlines()
+    assert header == "HOLDER, KIND, IDENTITY, EXPIRES, STATE"
+    assert first.startswith("n1, server, ")
+    assert first.endswith(", valid")
+
+
 def test_show(directory: Path, capfd: pytest.CaptureFixture[str]) -> None:
     assert certs(directory, "revoke", "root") == 0
     capfd.readouterr()

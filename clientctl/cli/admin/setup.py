@@ -43,7 +43,7 @@ def add_commands(group: click.Group) -> None:
 @click.option("--admin", multiple=True, metavar="NAME", help="A person who may administer. May be repeated.")
 @click.option("--remove", multiple=True, metavar="NAME", help="Retire a machine or person. May be repeated.")
 @click.option("--backup", metavar="URL", help="Where the first proxy, or else node, keeps a backup.")
-@click.option("--cluster", help="The name of a new cluster.  [default: raftd-cluster]")
+@click.option("--cluster", help="The name of a new cluster.  Default: raftd-cluster.")
 @_DIRECTORY
 @click.option(
     "--days",

@@ -239,15 +239,15 @@ def _show(settings: Settings, directory: Path) -> int:
     def show(certificates: "CertificateDirectory") -> None:
         rows = [_row(*row) for row in certificates.show()]
         rows += [_row("authorities", kind, "", end, state) for kind, end, state in certificates.authorities()]
+        keys = ("holder", "kind", "identity", "expires", "state")
+        headings = [key.upper() for key in keys]
         if settings.write_out == "json":
-            keys = ("holder", "kind", "identity", "expires", "state")
             shown = [dict(zip(keys, row, strict=True)) for row in rows]
             write(replies.json_line(shown))
         elif settings.write_out == "table":
-            headings = ("HOLDER", "KIND", "IDENTITY", "EXPIRES", "STATE")
             write(replies.table(headings, rows))
         else:
-            write(replies.simple_lines(rows))
+            write(replies.simple_lines([headings, *rows]))
 
     return run_in_directory(directory, show, changes=False)
 

@@ -166,7 +166,6 @@ def test_a_malformed_txn_is_not_sent(clientctl: CommandLine, script: bytes, comp
 @pytest.mark.parametrize(
     "arguments",
     [
-        [],
         ["bogus"],
         ["get"],
         ["put"],
