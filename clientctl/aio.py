@@ -43,6 +43,8 @@ from clientctl.watch import Watch as WatchOnTrio
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import Compare, TxnResponse, WatchResponse
 
+__all__ = ["Cache", "Client", "Election", "Leadership", "Lease", "Lock", "Mutex", "Watch"]
+
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
 _T = TypeVar("_T")
@@ -224,12 +226,18 @@ class Client:
 
     @property
     def thread(self) -> TrioThread:
-        """The thread on which `on_trio` runs."""
+        """The thread on which `on_trio` runs.
+
+        :meta private:
+        """
         return self._require_background().thread
 
     @property
     def on_trio(self) -> trio_client.Client:
-        """The underlying Trio client."""
+        """The underlying Trio client.
+
+        :meta private:
+        """
         return self._require_background().client
 
     async def __aenter__(self) -> Self:

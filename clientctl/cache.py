@@ -22,6 +22,8 @@ from raftd.shared.pb.rpc_pb2 import WatchResponse
 if TYPE_CHECKING:
     from clientctl.client import Client
 
+__all__ = ["Cache", "Snapshot"]
+
 
 class Snapshot(Mapping[bytes, bytes]):
     """An immutable view of the keys and values at one `revision` of the history `cluster_id`. Keys may be
@@ -45,7 +47,10 @@ class Snapshot(Mapping[bytes, bytes]):
         return f"Snapshot({self._values!r}, revision={self.revision})"
 
     def after(self, responses: Sequence[WatchResponse]) -> "Snapshot":
-        """Return a snapshot with these events applied, skipping those that this one already reflects."""
+        """Return a snapshot with these events applied, skipping those that this one already reflects.
+
+        :meta private:
+        """
         events = [event for it in responses for event in it.events if event.kv.mod_revision > self.revision]
         if not events:
             return self
@@ -58,7 +63,10 @@ class Snapshot(Mapping[bytes, bytes]):
         return Snapshot(values, events[-1].kv.mod_revision, self.cluster_id)
 
     def at(self, revision: int) -> "Snapshot":
-        """Return the same keys and values, labelled with a later revision."""
+        """Return the same keys and values, labelled with a later revision.
+
+        :meta private:
+        """
         return Snapshot(self._values, revision, self.cluster_id)
 
 
@@ -86,9 +94,11 @@ class CacheView(Mapping[bytes, bytes]):
         return len(self.snapshot())
 
     def items(self) -> ItemsView[bytes, bytes]:
+        """Return the keys and values, all of one revision."""
         return self.snapshot().items()
 
     def values(self) -> ValuesView[bytes]:
+        """Return the values, all of one revision."""
         return self.snapshot().values()
 
 

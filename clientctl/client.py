@@ -94,6 +94,8 @@ from raftd.shared.session.messages import Kind
 from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.session.session import Session
 
+__all__ = ["Client"]
+
 _Reply = TypeVar("_Reply", bound=Message)
 
 
@@ -371,7 +373,7 @@ class Client(Administration, Keys):
         timeout: Duration | None = None,
     ) -> Watch:
         """Watch one key or a range, specified as in `get`. The result is both an iterator of events
-        (`raftd.shared.pb.kv_pb2`) and a context manager.
+        (`proto.kv_pb2.Event`) and a context manager.
 
         The watch starts now, or at `start_revision`. Events arrive in order and without gaps, even if servers
         or connections fail. The watch raises `clientctl.errors.Compacted` if its next events were compacted,
@@ -528,7 +530,7 @@ class Client(Administration, Keys):
         timezone: tzinfo = UTC,
         skip_missed: bool = False,
     ) -> Schedule:
-        """Iterate over the ticks of a shared schedule that this worker claims. Each tick goes to exactly one
+        """Iterate over the ticks of a shared schedule that this worker claims. Each tick goes to at most one
         of the workers that use `name`, the key that records the last run.
 
         Ticks are due at multiples of `seconds` since 1970, or according to a `cron` expression in `timezone`.

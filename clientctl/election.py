@@ -17,6 +17,8 @@ from raftd.shared import errors
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import RangeResponse, TxnResponse
 
+__all__ = ["Election", "Leadership"]
+
 
 class Leadership:
     """Leadership of an election. `key` is the leader's key, and `revision` is a fencing token, as for a lock.

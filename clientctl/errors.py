@@ -9,6 +9,19 @@ from raftd.shared.errors import Status
 from raftd.shared.errors import never_sent as never_sent
 from raftd.shared.session.messages import Outcome, ReadResult, Result
 
+__all__ = [
+    "ClientClosed",
+    "Compacted",
+    "HistoryForked",
+    "InvalidRequest",
+    "KeyValueError",
+    "LeaseLost",
+    "NotDone",
+    "OutcomeUnknown",
+    "WaitTimeout",
+    "WatchCanceled",
+]
+
 # These codes reject the request itself, so a retry would not help.
 _INVALID = frozenset(
     {

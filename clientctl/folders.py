@@ -1,4 +1,5 @@
 """Lists keys as a folder hierarchy. Finding a folder reads only a few of its keys, however many it holds.
+`folders` takes the Trio client.
 
 page = await folders(client, "config/")
 while page.next is not None:
@@ -26,6 +27,8 @@ from clientctl.internal.pagination import key_beyond
 from clientctl.requests import range_request, txn_request
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import RangeResponse
+
+__all__ = ["Entry", "Page", "folders"]
 
 _END: Final = b"\0"
 """The `range_end` that means "to the end of the key space"."""

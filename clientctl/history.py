@@ -1,4 +1,4 @@
-"""Reads the past versions of keys, and reverts keys to them.
+"""Reads the past versions of keys, and reverts keys to them. The functions take the Trio client.
 
     changes = await history(client, "config/", prefix=True, deletions_only=True)
     lost = await differences(client, "config/", prefix=True, revision=changes.newest_deletion - 1)
@@ -39,6 +39,17 @@ from clientctl.requests import (
 from raftd.shared import errors
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import Compare
+
+__all__ = [
+    "Change",
+    "Difference",
+    "Differences",
+    "History",
+    "deletion",
+    "differences",
+    "history",
+    "take_back",
+]
 
 _COMPACTIONS_MAX = 10
 """How many times a read may be overtaken by a compaction before it fails."""

@@ -21,6 +21,8 @@ from raftd.shared.errors import Status
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, ResponseHeader
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
+__all__ = ["Lease"]
+
 
 def _trusted_until(sent_at: float, ttl: int) -> float:
     """Return until when a holder may rely on a grant or a renewal that it sent at `sent_at`."""

@@ -16,6 +16,8 @@ from clientctl.leases import Lease
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.rpc_pb2 import Compare
 
+__all__ = ["Lock", "Mutex"]
+
 NOT_ACQUIRED: Final = "the lock is not acquired"
 
 _Lease_co = TypeVar("_Lease_co", covariant=True)

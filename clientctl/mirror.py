@@ -1,4 +1,4 @@
-"""Copies the keys of one cluster to another, and then replicates every change."""
+"""Copies the keys of one cluster to another, and then replicates every change. It takes two Trio clients."""
 
 import math
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
@@ -18,6 +18,8 @@ from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, TxnResponse, WatchResponse
 
+__all__ = ["Mirror"]
+
 _Value = TypeVar("_Value")
 Change = PutRequest | DeleteRangeRequest
 """A change to a single key."""
@@ -33,7 +35,8 @@ class Mirror:
     transaction. Leases are not mirrored, but the deletions caused by their expiry are. With `start_revision`,
     the initial copy is skipped and changes are replayed from that revision.
 
-    `say` is called with a message when a cluster starts failing, and again when it recovers.
+    `limits` is for tuning, and not part of the public API. `say` is called with a message when a cluster
+    starts failing, and again when it recovers.
     """
 
     def __init__(

@@ -24,6 +24,22 @@ from raftd.shared.pb.rpc_pb2 import (
     WatchCreateRequest,
 )
 
+__all__ = [
+    "CompareTarget",
+    "Comparison",
+    "Consistency",
+    "Data",
+    "Operation",
+    "SortOrder",
+    "SortTarget",
+    "WatchFilter",
+    "compare",
+    "delete_request",
+    "put_request",
+    "range_request",
+    "txn_request",
+]
+
 Consistency = Literal["linearizable", "serializable"]
 SortTarget = Literal["key", "version", "create", "mod", "value"]
 SortOrder = Literal["none", "ascend", "descend"]
@@ -199,7 +215,7 @@ def txn_request(
 ) -> TxnRequest:
     """Return the request for a transaction: `success` if all `conditions` hold, else `failure`.
 
-    Operations may themselves be transactions, nested up to TXN_NESTING_MAX deep.
+    Operations may themselves be transactions, nested up to `TXN_NESTING_MAX` deep.
     """
     return TxnRequest(
         compare=conditions,

@@ -31,6 +31,8 @@ from raftd.shared.pb.rpc_pb2 import Compare
 if TYPE_CHECKING:
     from clientctl.client import Client
 
+__all__ = ["Tick"]
+
 log = logging.getLogger("clientctl")
 
 

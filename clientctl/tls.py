@@ -15,6 +15,8 @@ from clientctl.connection.endpoints import host_of, scheme_of
 if TYPE_CHECKING:
     from raftd.shared.tls.credentials import TlsCredentials
 
+__all__ = ["Tls"]
+
 _TLS_HINT = "give --cacert, --cert and --key; in Python tls=Tls(cacert, cert, key)"
 _Stamp = tuple[int, int, int]
 

@@ -17,6 +17,8 @@ from raftd.shared.transport.stream import MessageStream, StreamEnded
 if TYPE_CHECKING:
     from clientctl.client import Client
 
+__all__ = ["SignInFailed"]
+
 AUTH: Final[Mapping[str, MethodDescriptor]] = DESCRIPTOR.services_by_name["Auth"].methods_by_name
 
 SIGN_IN_S: Final = 30.0

@@ -18,6 +18,8 @@ from clientctl.internal.durations import Duration, timeout_of
 from raftd.shared.pb.kv_pb2 import Event
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchResponse
 
+__all__ = ["Watch"]
+
 
 class Stage(Enum):
     """The lifecycle states of a watch."""

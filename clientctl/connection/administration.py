@@ -200,8 +200,8 @@ class Administration:
         self, endpoint: str | None = None, *, timeout: Duration | None = None
     ) -> History | None:
         """Return the identity of the cluster's history: its id, which every reply has as `header.cluster_id`,
-        and the histories that it was restored or forced from. Needs no quorum. None for etcd and for earlier
-        releases, which may use one id for different histories."""
+        and the histories that it was restored or forced from. Needs no quorum. None for a server that
+        does not name its history, such as etcd."""
         candidates = self.endpoints if endpoint is None else (endpoint,)
         try:
             with trio.move_on_after(timeout_of(timeout, self._timeout)):

@@ -13,3 +13,15 @@ from clientctl.etcd3.leases import Lease as Lease
 from clientctl.etcd3.locks import Lock as Lock
 from clientctl.etcd3.members import Member as Member
 from clientctl.etcd3.transactions import Transactions as Transactions
+
+__all__ = [
+    "Etcd3Client",
+    "Etcd3Exception",
+    "Lease",
+    "Lock",
+    "Member",
+    "Transactions",
+    "client",
+    "etcdrpc",
+    "exceptions",
+]

@@ -20,7 +20,7 @@ from raftd.shared.pb.rpc_pb2 import Compare
 
 
 class Lease:
-    """A lease that is kept alive while its block runs."""
+    """A lease that is kept alive while its block runs. To attach keys, pass it or its `id` as `lease`."""
 
     def __init__(self, lease: leases.Lease, entered: Entered[Any]) -> None:
         self.on_trio = lease
@@ -57,8 +57,8 @@ def usable(lease: Lease | None) -> leases.Lease | None:
 
 @dataclass(frozen=True, slots=True)
 class Lock:
-    """A held lock. `revision` is a fencing token, and `held` a condition for `Client.txn`, as in
-    `clientctl.lock.Lock`."""
+    """A held lock. It is the value of a `with client.lock(…)` block. `key`, `revision`, `held` and `lease`
+    are as in `Mutex`."""
 
     key: bytes
     revision: int
@@ -72,6 +72,10 @@ class Lock:
 
     @classmethod
     def of(cls, lock: LockOnTrio, entered: Entered[Any]) -> "Lock":
+        """Return the handle of a Trio client's lock.
+
+        :meta private:
+        """
         return cls(lock.key, lock.revision, lock.held, Lease(lock.lease, entered))
 
 
@@ -141,7 +145,10 @@ class OpenCache(CacheView):
     @property
     @abstractmethod
     def on_trio(self) -> Cache:
-        """The cache on the client's thread."""
+        """The cache on the client's thread.
+
+        :meta private:
+        """
 
     def snapshot(self) -> Snapshot:
         return self.on_trio.snapshot()

@@ -13,6 +13,8 @@ if TYPE_CHECKING:
     from raftd.testing.cluster import Cluster as Cluster
     from raftd.testing.cluster import Member as Member
 
+__all__ = ["Cluster", "Member"]
+
 
 def __getattr__(name: str) -> Any:
     """Import the servers lazily: every pytest run loads the fixtures, and most never use them."""

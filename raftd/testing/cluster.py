@@ -44,7 +44,7 @@ class _Daemon(Daemon):
 
 
 class Member:
-    """One node of a `Cluster`."""
+    """One node of a `Cluster`, with its `name` and its client address `endpoint`."""
 
     def __init__(self, cluster: "Cluster", configuration: NodeConfiguration) -> None:
         self.name = configuration.name
@@ -57,6 +57,7 @@ class Member:
 
     @property
     def is_running(self) -> bool:
+        """False after `kill`, until `start`."""
         return self._ended is not None and not self._ended.done()
 
     @property
@@ -79,7 +80,10 @@ class Member:
             self.wait_until_serving()
 
     def begin(self) -> None:
-        """Start the node without waiting for it to serve."""
+        """Start the node without waiting for it to serve.
+
+        :meta private:
+        """
         self._cluster.thread.wait(self._make_daemon)
         assert self._daemon is not None
         self._ended = self._cluster.thread.start(partial(startup.run, self._configuration, self._daemon))
@@ -89,7 +93,10 @@ class Member:
 
     def wait_until_serving(self, others: Sequence["Member"] = ()) -> None:
         """Wait until the node serves. Raises the error that stopped it or one of the `others` first, or
-        TimeoutError."""
+        TimeoutError.
+
+        :meta private:
+        """
         assert self._daemon is not None
         serving = self._cluster.thread.start(self._daemon.is_serving.wait)
         ends = {it._ended: it for it in (self, *others) if it._ended is not None}
@@ -119,7 +126,10 @@ class Member:
                 account.connection.close()
 
     def advance_clock(self, seconds: float) -> None:
-        """See `Cluster.advance_clock`."""
+        """Do this node's part of `Cluster.advance_clock`.
+
+        :meta private:
+        """
         if self._node is not None:
             self._cluster.thread.call_soon(partial(self._node.advance_clock, int(seconds * 1000)))
 
@@ -127,7 +137,8 @@ class Member:
 class Cluster:
     """A running cluster of `size` nodes. `close` it, or use it as a context manager; that deletes its data.
 
-    If `directory` is given, the data is stored there and kept, so a later cluster can reuse it.
+    `members` has a `Member` for each node. If `directory` is given, the data is stored there and kept, so a
+    later cluster can reuse it.
     """
 
     def __init__(self, size: int = 1, *, directory: Path | None = None) -> None:
@@ -178,14 +189,17 @@ class Cluster:
 
     @property
     def host(self) -> str:
+        """The host of `endpoint`."""
         return self.endpoint.rpartition(":")[0]
 
     @property
     def port(self) -> int:
+        """The port of `endpoint`."""
         return int(self.endpoint.rpartition(":")[2])
 
     @property
     def url(self) -> str:
+        """`endpoint` as a URL."""
         return f"http://{self.endpoint}"
 
     @property

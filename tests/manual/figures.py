@@ -17,7 +17,8 @@ from bench.results.compare_tables import (
 )
 from bench.results.plots import new_figure, save_figure
 from bench.results.plots_compare import _draw_failovers, _draw_rates
-from tests.manual.reference import ROOT, table
+from tests.manual.markup import table
+from tests.manual.reference import ROOT
 
 PAGE, IMAGES = ROOT / "docs" / "design" / "benchmarks.md", ROOT / "docs" / "images"
 PATHS = {

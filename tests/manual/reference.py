@@ -2,9 +2,6 @@
 
 import ast
 import dataclasses
-import importlib
-import inspect
-import re
 from pathlib import Path
 
 import click
@@ -15,6 +12,8 @@ from clientctl.cli.options import Quantity
 from proxyd.options import ProxyConfiguration
 from raftd.options import NodeConfiguration
 from raftd.shared.settings import configuration
+from tests.manual.markup import table, text
+from tests.manual.python_api import python_page
 
 ROOT = Path(__file__).parents[2]
 FOLDER = ROOT / "docs" / "reference"
@@ -23,18 +22,6 @@ UNITS = (
     "A DURATION is written like `300ms`, `90s`, `1h30m`, `7d` or `2w`, and a SIZE like `4096` (bytes),\n"
     "`500MB` or `8GiB`."
 )
-
-PYTHON_API = {
-    "clientctl.sync": ("Client", "Mutex", "Watch", "Cache", "Election", "Leadership"),
-    "clientctl.schedule": ("Tick",),
-    "clientctl.requests": (),
-    "clientctl.errors": (),
-    "clientctl.tls": ("Tls",),
-    "clientctl.history": (),
-    "clientctl.folders": (),
-    "raftd.testing": ("Cluster",),
-}
-"""The documented names by module; () stands for all public ones that it defines."""
 
 METRIC_TYPES = {
     **dict.fromkeys(("gauge", "gauges", "GaugeMetricFamily"), "gauge"),
@@ -49,25 +36,14 @@ METRIC_SOURCES = {
 }
 
 
-def text(docstring):
-    """Return a docstring as Markdown in which nothing is mistaken for HTML."""
-    cleaned = inspect.cleandoc(docstring or "").replace("\b\n", "")
-    return re.sub(r"(`[^`]*`)|<", lambda found: found[1] or "&lt;", cleaned)
-
-
-def table(header, rows):
-    cells = [[" ".join(cell.split()).replace("|", "&#124;") for cell in row] for row in rows]
-    return "\n".join(f"| {' | '.join(row)} |" for row in (header, ["---"] * len(header), *cells))
-
-
 def daemon_page(program, options):
     rows = []
     for field in dataclasses.fields(options):
-        if "flag" in field.metadata:
+        if "flag" in field.metadata and not field.metadata["retired"]:
             about, default = field.metadata, field.default
             value = "" if about["parse"] is configuration.boolean else f" {about['metavar']}"
             shown = "required" if default is dataclasses.MISSING else ""
-            if not (shown or about["retired"] or default in (None, (), "")):
+            if not (shown or default in (None, (), "")):
                 shown = f"`{configuration._shown(default)}`"
             rows.append([f"`--{about['flag']}{value}`", shown, text(about["help"])])
     return [
@@ -84,8 +60,7 @@ def command_sections(command, path, parent=None):
     context = click.Context(command, parent, info_name=path[-1])
     is_group = isinstance(command, click.Group)
     yield f"{'#' * min(len(path), 3)} {' '.join(path)}"
-    if not is_group:
-        arguments = [it for it in command.params if isinstance(it, click.Argument)]
+    if arguments := [it for it in command.params if isinstance(it, click.Argument)]:
         yield "    " + " ".join([*path, *map(argument_of, arguments)])
     yield text(command.help)
     if parent is None:
@@ -106,9 +81,14 @@ def argument_of(argument):
 def option_row(option):
     value = option.metavar or "|".join(map(str, getattr(option.type, "choices", ()))) or "VALUE"
     value = option.type.name.upper() if isinstance(option.type, Quantity) else value
+    value = "N" if value == "VALUE" and isinstance(option.type, click.types.IntParamType) else value
+    about = text(option.help)
+    if "|" in value:
+        *others, last = (f"`{it}`" for it in value.split("|"))
+        value, about = "VALUE", f"{about} One of {', '.join(others)} or {last}."
     spellings = ", ".join(option.opts + option.secondary_opts) + ("" if option.is_flag else f" {value}")
     default = f" Default: {option.default}." if option.show_default is True else ""
-    return [f"`{spellings}`".replace("|", "` or `"), text(option.help) + default]
+    return [f"`{spellings}`", about + default]
 
 
 def metrics_in(path):
@@ -161,47 +141,6 @@ def metrics_page():
         yield table(
             ["metric", "type", "labels", "meaning"], sorted(row for it in paths for row in metrics_in(it))
         )
-
-
-def signature(function):
-    """Annotations are left out, because each version of Python prints them differently."""
-    found = inspect.signature(function)
-    parameters = [it.replace(annotation=it.empty) for it in found.parameters.values() if it.name != "self"]
-    return str(found.replace(parameters=parameters, return_annotation=found.empty))
-
-
-def python_sections(name, thing):
-    is_exception = inspect.isclass(thing) and issubclass(thing, BaseException)
-    yield f"### {name}"
-    yield f"    {name}({thing.__bases__[0].__name__})" if is_exception else f"    {name}{signature(thing)}"
-    yield text(thing.__doc__)
-    members = inspect.getmembers(thing) if inspect.isclass(thing) and not is_exception else ()
-    for member, value in members:
-        if not member.startswith("_") and (inspect.isfunction(value) or isinstance(value, property)):
-            module = getattr(getattr(value, "fget", value), "__module__", "")
-            if module.startswith(("clientctl", "raftd")):
-                yield f"#### {name}.{member}"
-                if inspect.isfunction(value):
-                    yield f"    {member}{signature(value)}"
-                yield text(value.__doc__)
-
-
-def python_page():
-    yield "# Python API"
-    yield (
-        "This is the blocking client. `clientctl.Client` for Trio and `clientctl.aio.Client` for asyncio\n"
-        "have the same methods, as coroutines. Start with the [guide](../guides/python.md)."
-    )
-    for module_name, names in PYTHON_API.items():
-        module = importlib.import_module(module_name)
-        defined = [
-            name
-            for name, thing in vars(module).items()
-            if not name.startswith("_") and getattr(thing, "__module__", "") == module_name
-        ]
-        yield f"## {module_name}"
-        for name in names or defined:
-            yield from python_sections(name, getattr(module, name))
 
 
 def pages():
