@@ -202,7 +202,7 @@ async def test_the_past_of_a_key_and_its_changes_now(tmp_path):
         await browser.until(says("Somebody has just deleted this key."))
         await browser.click("Revision 3: 9 bytes")
         await browser.click("Revision 2: 7 bytes")
-        await browser.click("Show it as it was")
+        await browser.click("Show this version")
         await browser.until("document.querySelector('section pre')?.textContent === 'one\\ntwo'")
 
 
@@ -298,7 +298,7 @@ async def test_the_past_after_a_compaction(tmp_path):
         await browser.click("Revision 3: 1 byte")
         await client.put("a/k", "written again")
         await browser.until("document.querySelector('section pre')?.textContent === 'written again'")
-        await browser.click("Show it as it was")
+        await browser.click("Show this version")
         await browser.until("document.querySelector('section pre')?.textContent === '2'")
 
 
@@ -357,13 +357,13 @@ async def test_without_authentication_nothing_is_changed(tmp_path):
         await client.put("k", "v")
         await browser.click("Show")
         await browser.click("k")
-        await browser.until(says("Its past"))
+        await browser.until(says("History, newest"))
         buttons = await browser.evaluate(
             "[...document.querySelectorAll('button')].map((it) => it.textContent)"
         )
         assert buttons == ["Sign in", "Show"]
         assert await browser.evaluate("document.querySelector('#sign').hidden")
-        assert await browser.evaluate(says("This page changes no keys here."))
+        assert await browser.evaluate(says("This page is read-only."))
 
 
 async def with_users(client):
@@ -421,7 +421,7 @@ async def test_permissions_are_those_of_the_signed_in_user(tmp_path):
         await browser.until(rows("1: revision 2"))
         assert not await browser.evaluate(says("New key"))
         await browser.click("1")
-        await browser.until(says("Its past"))
+        await browser.until(says("History, newest"))
         assert not await browser.evaluate(says("Delete"))
         await browser.fill("#prefix", "w/")
         await browser.click("Show")
@@ -558,7 +558,7 @@ async def test_lists_say_that_there_is_more(tmp_path):
             await client.delete("k")
         await browser.until(says("Only the newest 500 are shown."))
         await browser.evaluate("location.hash = '#key=aw=='")
-        await browser.until(says("Its past"))
+        await browser.until(says("History, newest"))
         await browser.until(says("Only the newest 500 are shown."))
 
 
