@@ -13,19 +13,21 @@ theme:
     - search.highlight
     - toc.follow
   palette:
+    - media: "(prefers-color-scheme)"
+      toggle: {icon: material/brightness-auto, name: Switch to light mode}
     - media: "(prefers-color-scheme: light)"
       scheme: default
       primary: blue grey
-      toggle: {icon: material/weather-night, name: Switch to dark mode}
+      toggle: {icon: material/weather-sunny, name: Switch to dark mode}
     - media: "(prefers-color-scheme: dark)"
       scheme: slate
       primary: blue grey
-      toggle: {icon: material/weather-sunny, name: Switch to light mode}
+      toggle: {icon: material/weather-night, name: Follow the system's mode}
 extra_css: [theme/extra.css]
 exclude_docs: theme/requirements.txt
 hooks: [tests/manual/site_hooks.py]
 markdown_extensions:
-  - pymdownx.highlight
+  - pymdownx.highlight: {default_lang: bash}  # for indented blocks
   - pymdownx.superfences
   - toc: {permalink: true, toc_depth: 3}
 validation:
@@ -35,30 +37,33 @@ nav:
   - Overview: index.md
   - Tutorial: tutorial.md
   - Runbook: runbook.md
-  - Guides:
-      - guides/install.md
-      - guides/operate.md
-      - guides/usage.md
-      - guides/security.md
-      - guides/backup.md
-      - guides/distance.md
-      - guides/migrate.md
-      - guides/kubernetes.md
-      - guides/helm.md
-      - guides/ec2.md
-      - guides/nginx.md
-      - guides/python.md
-      - guides/recipes.md
-      - guides/clients.md
+  - Set up:
+      - Install: guides/install.md
+      - Helm: guides/helm.md
+      - EC2: guides/ec2.md
+      - Zones and regions: guides/distance.md
+      - nginx: guides/nginx.md
+  - Run:
+      - Operation: guides/operate.md
+      - Misbehaving clients: guides/usage.md
+      - Security: guides/security.md
+      - Backup: guides/backup.md
+  - Replace an etcd:
+      - Migration: guides/migrate.md
+      - Kubernetes: guides/kubernetes.md
+  - Write programs:
+      - Python: guides/python.md
+      - Recipes: guides/recipes.md
+      - Other clients: guides/clients.md
   - Reference:
       - reference/guarantees.md
-      - reference/raftd.md
-      - reference/proxyd.md
-      - reference/clientctl.md
-      - reference/bench.md
-      - reference/python.md
-      - reference/metrics.md
       - reference/etcd-api.md
+      - raftd: reference/raftd.md
+      - proxyd: reference/proxyd.md
+      - clientctl: reference/clientctl.md
+      - bench: reference/bench.md
+      - Python API: reference/python.md
+      - Metrics: reference/metrics.md
       - reference/formats.md
       - reference/glossary.md
   - Design:
@@ -69,4 +74,4 @@ nav:
       - design/evidence.md
       - design/hazards.md
       - design/torture.md
-      - design/contributing.md
+      - Contributing: design/contributing.md
