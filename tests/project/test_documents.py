@@ -80,8 +80,9 @@ def test_the_page_of_the_api_names_each_method():
         for service in module.DESCRIPTOR.services_by_name.values()
         for method in service.methods
     }
-    rows = re.findall(r"^\| ([\w, ]+) \|", page("reference/etcd-api.md").split("## Limits")[0], re.MULTILINE)
-    assert {name for row in rows for name in row.split(", ")} - {"method"} == methods
+    table, same = page("reference/etcd-api.md").split("## Limits")[0].split("These methods do not differ:")
+    rows = re.findall(r"^\| ([\w, ]+) \|", table, re.MULTILINE)
+    assert set(re.findall(r"\w+", " ".join([*rows, same]))) - {"method"} == methods
 
 
 def test_the_operators_certificate_may_take_a_backup():
