@@ -132,6 +132,7 @@ class Feed:
         """True once the current node has served the feed."""
         self.members: dict[ClientWatch, None] = {}
         self.expected = 0
+        self._failure: Exception | None = None
         self._recent: deque[EventBatch] = deque()
         self._recent_bytes = 0
         self._kept = kept
@@ -151,7 +152,11 @@ class Feed:
         self.lost_nodes.clear()
 
     def join(self, watch: ClientWatch) -> None:
-        """Add a watch that needs nothing older than the cached events. It may be paused at once."""
+        """Add a watch that needs nothing older than the cached events. It may be paused at once, or
+        cancelled if the feed has failed while the watch was catching up."""
+        if self._failure is not None:
+            watch.sink.failed(watch, self._failure)
+            return
         assert watch.next_revision >= self.first_cached, (watch.next_revision, self.first_cached)
         for batch in self._recent:
             if not watch.deliver(batch):
@@ -226,7 +231,8 @@ class Feed:
         self.drop_cache()
 
     def failed(self, error: Exception) -> None:
-        """Cancel all members because of an error with this range."""
+        """Cancel all members, and all watches that join later, because of an error with this range."""
+        self._failure = error
         for watch in list(self.members):
             self.leave(watch)
             watch.sink.failed(watch, error)

@@ -225,17 +225,11 @@ class SharedWatches:
         self._drop_if_unwanted(feed)
 
     def _failed(self, feed: Feed, error: Exception) -> None:
-        """Cancel the watches of a feed that cannot be served. The feed skips ahead to the current
-        revision."""
+        """Cancel the watches of a feed that cannot be served. Later watches of its range get a new feed."""
         if not feed.members and not isinstance(error, Status):  # no stream will log it
             log_unexpected(METHOD, error)
         feed.failed(error)
-        if feed.is_blamed:  # `catch_up` cancels the watches that were going to join it
-            self._drop(feed)
-            return
-        feed.reached(self.known_revision)
-        feed.drop_cache()
-        self._drop_if_unwanted(feed)
+        self._drop(feed)
 
     def give_up(self, feed: Feed) -> Status:
         """Cancel all watches of a feed that is suspected of crashing nodes, and return the error."""

@@ -426,6 +426,45 @@ async def test_a_refusal_by_every_node_reaches_the_client(
         assert client.canceled[0].cancel_reason == reason
 
 
+@pytest.mark.parametrize("when", ["at creation", "later"])
+async def test_a_watch_that_catches_up_does_not_join_a_failed_feed(
+    autojump_clock, setting, monkeypatch, when
+):
+    """A permission is revoked and granted again: only the feed's watch is refused, and not the catch-up's."""
+    accept, reason, refused = (
+        FakeWatchStream._create,
+        refusal_text(Status(*errors.PERMISSION_DENIED_ERROR)),
+        [],
+    )
+
+    def refuse_first_feed(stream, create):
+        if refused or not create.watch_id:
+            return accept(stream, create)
+        refused.append(create)
+        if when == "later":
+            stream._say(WatchResponse(watch_id=create.watch_id, created=True))
+        watch_id = create.watch_id if when == "later" else -1
+        return stream._say(WatchResponse(watch_id=watch_id, canceled=True, cancel_reason=reason))
+
+    monkeypatch.setattr(FakeWatchStream, "_create", refuse_first_feed)
+    monkeypatch.setattr(config, "WATCH_RECENT_REVISIONS", 0)
+    first = setting.cluster.write(b"a")
+    for node in setting.cluster.nodes.values():
+        node.watching.frozen = True
+    early, late = WatchClient(setting), WatchClient(setting)
+    await trio.sleep(0.2)  # until the table has the revision
+    with trio.fail_after(10):
+        await early.create(b"a", start_revision=first)
+        await setting.until(lambda: refused)
+        await trio.sleep(0.2)
+        await late.create(b"a")
+        for node in setting.cluster.nodes.values():
+            node.watching.frozen = False
+        await late.until_revision(setting.cluster.write(b"a"))
+        await early.until(lambda: early.canceled)
+    assert early.canceled[0].cancel_reason == reason
+
+
 async def test_a_watch_ends_when_every_node_refuses_the_proxy(autojump_clock, setting):
     client = WatchClient(setting)
     await client.create(b"a")
