@@ -6,15 +6,17 @@ import os
 import signal
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 import trio
+import trio.testing
 from google.protobuf.descriptor import MethodDescriptor
 
 from raftd.shared.errors import UNAVAILABLE, Status
+from raftd.shared.http2.frames import PREFACE
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.options import LINK_OPTIONS
@@ -23,6 +25,7 @@ from raftd.shared.transport.service import Service
 from tests.shared.service import BIDIRECTIONAL, BOUND_S, UNARY, Host, batch, call, hosting
 
 ROOT = Path(__file__).parents[3]
+EMPTY_SETTINGS = b"\0\0\0\x04\0\0\0\0\0"
 
 
 async def serve_on(address: str, nursery: trio.Nursery) -> None:
@@ -145,6 +148,25 @@ async def test_a_client_that_says_nothing_cannot_keep_a_server_from_stopping(mon
         host.scope.cancel()
         await host.stopped.wait()
         assert await silent.receive_some() == b""
+
+
+@pytest.mark.parametrize("turns", range(12))
+async def test_a_client_that_first_speaks_during_a_shutdown_is_disconnected(turns) -> None:
+    """A proxy restarts within its process, where a forgotten connection would refuse all calls forever."""
+    async with hosting() as host, await trio.open_tcp_stream("127.0.0.1", host.port) as late:
+        async with connect(host.address, isolated=True) as channel, trio.open_nursery() as nursery:
+            nursery.start_soon(call, channel, UNARY, b"wait")
+            await host.started.wait()
+            host.scope.cancel()
+            for _ in range(turns):
+                await trio.lowlevel.checkpoint()
+            with suppress(trio.BrokenResourceError):
+                await late.send_all(PREFACE + EMPTY_SETTINGS)
+            await trio.testing.wait_all_tasks_blocked()
+            host.release.set()
+        with suppress(trio.BrokenResourceError):
+            while await late.receive_some():
+                pass
 
 
 async def test_a_cancelled_start_leaves_no_server_behind() -> None:

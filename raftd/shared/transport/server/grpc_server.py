@@ -203,6 +203,8 @@ class GrpcServer:
             data = await wrapped.receive()
             while may_become_http1(data) and (more := await wrapped.receive()):
                 data += more
+            if opening.cancel_called:  # as the bytes arrived; `stop` would not know this connection
+                raise ConnectionResetError
             self._silent.discard(opening)
             if data[:1] == PREFACE[:1] and not is_http1(data):
                 if reason := self._why_not(certificate):
@@ -294,6 +296,8 @@ class GrpcServer:
         """Shut down gracefully. Unary calls that arrive before clients have noticed are still served, because
         not every client fails over when it is refused."""
         self.refuses_streams = True
+        for opening in self._silent:
+            opening.cancel()
         self.calls.stop(streams_only=True)
         for served in list(self.connections):
             served.send_goaway()
@@ -305,8 +309,6 @@ class GrpcServer:
             for connection in connections:
                 await connection.has_ended.wait()
         self.refuses_all = True
-        for opening in self._silent:
-            opening.cancel()
         self.calls.stop()
         with trio.move_on_after(SHUTDOWN_STEP_S):
             for connection in connections:
