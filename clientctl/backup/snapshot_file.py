@@ -103,9 +103,13 @@ class SnapshotFile(BoltFile):
     def _hashed_up_to(self, compacted_revision: int) -> set[bytes]:
         """Return the revision keys of the live versions or, if there is none, of those that were live at the
         compacted revision."""
-        return self._live(None) or self._live(compacted_revision)
+        live = self._live(None)
+        if not any(live):  # the empty key, which marks a revision bump, does not count
+            live = self._live(compacted_revision)
+        return set(live.values())
 
-    def _live(self, revision: int | None) -> set[bytes]:
+    def _live(self, revision: int | None) -> dict[bytes, bytes]:
+        """Return the revision key of each key that is live at `revision`, or at the end."""
         live: dict[bytes, bytes] = {}
         for revision_key, row in self.rows(VERSIONS):
             if revision is not None and revision_of(revision_key) > revision:
@@ -114,4 +118,4 @@ class SnapshotFile(BoltFile):
                 live.pop(KeyValue.FromString(row).key, None)
             else:
                 live[KeyValue.FromString(row).key] = revision_key
-        return set(live.values())
+        return live

@@ -258,6 +258,18 @@ async def test_a_failed_verification_is_recorded_and_causes_a_snapshot(client, b
     assert "but the cluster had" in problem
 
 
+@pytest.mark.slow
+async def test_a_bumped_cluster_passes_verification_with_and_without_live_keys(client, backup):
+    async with backup.running(client):
+        revision = await write(client, 1)
+    with cluster_from(backup.restore(revision)[0], bump_revision=1000) as cluster:
+        async with Client(cluster.endpoints) as restored, backup.running(restored):
+            for key in (await restored.get(b"\0", from_key=True)).kvs:
+                await restored.delete(key.key)
+                await backup.caught_up()
+                await backup.assert_restores(restored)
+
+
 @pytest.mark.parametrize("bump_revision", [0, 1000])
 @pytest.mark.slow
 async def test_a_restored_cluster_begins_a_new_timeline(client, backup, bump_revision):
