@@ -78,6 +78,7 @@ async def test_every_key_is_in_its_folder(seed, mock_clock):
             assert told == expected(keys, prefix, separator), (prefix, separator)
 
 
+@pytest.mark.slow
 async def test_large_folders_cost_little(mock_clock):
     """However many keys they have, and however their names are chosen."""
     names = [b"%02d" % number for number in range(60)] + [b"alpha", b"beta", b"delta", b"omega", b"zeta"]

@@ -274,6 +274,7 @@ async def test_a_cancelled_acquire_takes_nothing(cluster, rival):
 
 
 @pytest.mark.parametrize("way", ["lock", "acquire", "campaign"])
+@pytest.mark.slow
 def test_ctrl_c_at_any_call_of_entering_leaves_the_client_usable(cluster, way):
     """Real signals arrive between calls, also in the standard library, whose locks they can leave locked."""
     client, number, calls = cluster.client(), 0, 1

@@ -96,6 +96,7 @@ def test_no_step_costs_the_quorum_or_needless_redundancy(present, declared, down
     assert members.keys() == declared
 
 
+@pytest.mark.slow
 async def test_all_members_are_exchanged_by_calls_that_are_interrupted(tmp_path, monkeypatch):
     monkeypatch.setattr(reconciliation, "POLL_S", 0.05)
     async with growing(tmp_path, 3) as members:

@@ -67,6 +67,7 @@ def test_every_duration_is_declared_as_one(kind):
 
 
 @each_client
+@pytest.mark.slow
 async def test_a_value_and_a_prefix(client, cluster, other):
     stored = {b"p/%03d" % number: b"%d" % number for number in range(130)}  # more than the first page
     for key, value in {**stored, b"p0": b"", b"p": b"outside"}.items():
@@ -191,6 +192,7 @@ STALLED_CALLS = {
 
 @pytest.mark.parametrize("call", STALLED_CALLS)
 @pytest.mark.parametrize("count", [1, 3], ids=["the survivor", "all nodes"])
+@pytest.mark.slow
 def test_a_stalled_call_says_that_there_is_no_leader(without_quorum, count, call):
     """A node holds a read until its deadline, so its own error comes too late."""
     with sync.Client(without_quorum[:count], timeout=0.7) as client:

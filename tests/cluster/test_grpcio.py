@@ -36,6 +36,7 @@ def test_etcdrpc_has_the_stubs_of_python_etcd3():
     assert not hasattr(etcdrpc, "NoSuchStub")
 
 
+@pytest.mark.slow
 def test_no_program_imports_grpcio():
     modules = (
         "raftd.lifecycle.startup, proxyd.server, clientctl.main, clientctl.sync, clientctl.etcd3, bench.main"

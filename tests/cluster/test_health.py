@@ -71,6 +71,7 @@ async def clientctl(address, *arguments):
 
 
 @pytest.mark.parametrize("has_users", [False, True])
+@pytest.mark.slow
 async def test_an_alarm_shows_on_every_port(tmp_path, has_users):
     async with node_and_proxy(tmp_path) as ports:
         if has_users:
@@ -91,6 +92,7 @@ async def test_an_alarm_shows_on_every_port(tmp_path, has_users):
             await until_health(address, "")
 
 
+@pytest.mark.slow
 async def test_a_rolling_restart_needs_no_user(tmp_path):
     async with node_and_proxy(tmp_path) as ports:
         await enable_authentication(ports.node)

@@ -119,6 +119,7 @@ async def test_compacted_revisions_cannot_be_rolled_back_to(tmp_path):
             await differences(client, "a", revision=2)
 
 
+@pytest.mark.slow
 async def test_the_command_line(tmp_path):
     async with a_server(tmp_path, "node") as (address, _):
 

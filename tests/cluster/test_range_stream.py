@@ -61,6 +61,7 @@ async def test_the_chunks_merged_are_the_range(tmp_path):
                 assert raised.value.code == errors.UNIMPLEMENTED
 
 
+@pytest.mark.slow
 async def test_a_large_range_is_read_at_one_revision_as_the_client_takes_it(tmp_path):
     async with serving(tmp_path, 1) as members:
         (node,) = members.all

@@ -100,6 +100,7 @@ def test_a_wrong_answer_after_a_recovery_is_noticed(name, bug, failure):
     assert f"FAILED: {failure}" in simulate(*replay, "--bug", bug, status=1)
 
 
+@pytest.mark.slow
 def test_a_continuous_backup_survives_a_failover():
     assert "uploader: verified revision" in simulate("--replay", STORIES / "continuous_backup.txt")
 
@@ -126,11 +127,13 @@ def test_a_short_random_history(record_property: Record) -> None:
     record_property("full stack", json.loads(simulate("--seeds", f"{seed}:{seed + 1}")))
 
 
+@pytest.mark.slow
 def test_a_write_that_is_done_twice_is_noticed() -> None:
     story = simulate("--replay", STORIES / "lost_answer.txt", "--bug", "outcome-is-applied-twice", status=1)
     assert "FAILED: revision … has no cause" in story
 
 
+@pytest.mark.slow
 def test_a_holder_that_is_cut_off_knows_before_its_successor_starts() -> None:
     story = simulate("--replay", STORIES / "cut_off_holders.txt")
     assert story.count("clientctl-at-n2 holds LOCK") == story.count("expired or revoked") == 4

@@ -124,6 +124,7 @@ def digest_on_lmdb(seed: int, directory: Path, entries_per_commit: int) -> str:
 
 @pytest.mark.sample("1")
 @pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.slow
 def test_memory_and_lmdb_hold_the_same(seed: int, tmp_path: Path) -> None:
     """Regardless of flushes: an entry sees what earlier ones wrote, flushed or not."""
     expected = digest_in_memory(seed)

@@ -281,6 +281,7 @@ def comparable(transaction: MemoryTransaction) -> dict[str, dict[bytes, Any]]:
     "logs_write_sets", [True, False], ids=["write sets in the log", "commands in the log"]
 )
 @pytest.mark.parametrize("seed", range(8))
+@pytest.mark.slow
 def test_evaluating_ahead_equals_executing_at_apply_time(seed: int, logs_write_sets: bool) -> None:
     """With sessions that expire, are closed, evicted or unknown, numbers that come again or late, and
     commands that cannot be evaluated ahead."""

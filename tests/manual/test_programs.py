@@ -51,6 +51,7 @@ def test_every_program_is_run():
 
 
 @pytest.mark.parametrize("name", PRINTS)
+@pytest.mark.slow
 def test_a_program_runs_twice(name, capsys, monkeypatch, tmp_path):
     with Cluster() as cluster:
         (tmp_path / "clientctl.toml").write_text(f'endpoints = "{cluster.endpoint}"\n')

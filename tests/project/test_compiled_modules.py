@@ -95,6 +95,7 @@ def lazy_expressions(tree):
             yield node.lineno
 
 
+@pytest.mark.slow
 def test_generator_expressions_are_read_at_once():
     """The compiler turns them into lists, so code that expects an iterator would restart it, and a table
     would be read in full. Generator functions are not affected."""
@@ -104,6 +105,7 @@ def test_generator_expressions_are_read_at_once():
     assert not found
 
 
+@pytest.mark.slow
 def test_no_constant_is_a_tuple_of_floats():
     """Compiled code takes such a `Final` for unset, and raises NameError."""
     found = [

@@ -74,6 +74,7 @@ async def test_what_was_dropped_does_not_wait_for_other_reads(autojump_clock, se
     assert {result.code for result in client.reads[:many]} == {errors.OK}
 
 
+@pytest.mark.slow
 async def test_what_all_clients_leave_untaken_is_bounded(autojump_clock, setting, monkeypatch) -> None:
     """Hazard 93. Clients that do read their results are served meanwhile."""
     size, clients = 1000, 8

@@ -130,6 +130,7 @@ async def test_a_start_below_the_compacted_revision(autojump_clock: MockClock, s
 
 
 @pytest.mark.parametrize("compacted", [0, 8])
+@pytest.mark.slow
 async def test_a_watch_may_be_cancelled_at_any_step_of_its_catch_up(
     autojump_clock, setting, monkeypatch, compacted
 ):

@@ -188,6 +188,7 @@ def test_wrong_files(tmp_path: Path, content: bytes, complaint: str) -> None:
         ("toml", "name = " + "9" * 5000),
     ],
 )
+@pytest.mark.slow
 def test_files_on_which_a_parser_gives_up(tmp_path: Path, ending: str, content: str) -> None:
     """It raises an error that is not its own: a date that does not exist, too many brackets or digits."""
     file = tmp_path / f"raftd.{ending}"

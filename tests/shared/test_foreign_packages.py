@@ -66,6 +66,7 @@ def run(folder: Path, program: str, **environment: str) -> None:
     ids=["aetcd", "aetcd in Python", "etcd3 in Python", "grpc_health"],
 )
 @pytest.mark.parametrize("are_we_first", [True, False])
+@pytest.mark.slow
 def test_other_clients(tmp_path: Path, theirs: str, environment: dict[str, str], are_we_first: bool) -> None:
     """All define etcd's messages, and protobuf has a pure Python implementation with checks of its own."""
     program = [OURS, theirs] if are_we_first else [theirs, OURS]
@@ -75,6 +76,7 @@ def test_other_clients(tmp_path: Path, theirs: str, environment: dict[str, str],
 @pytest.mark.sample("False-proto/rpc_pb2.py")
 @pytest.mark.parametrize("file", ["proto/rpc_pb2.py", "proto/errors.py", "proto/__init__.py", "proto.py"])
 @pytest.mark.parametrize("are_we_first", [True, False])
+@pytest.mark.slow
 def test_a_proto_of_ones_own(tmp_path: Path, file: str, are_we_first: bool) -> None:
     (tmp_path / "proto").mkdir()
     (tmp_path / file).write_text("VISITS = 1")

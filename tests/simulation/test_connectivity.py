@@ -108,6 +108,7 @@ CHUNKS = 4
 
 @pytest.mark.sample(first=1)
 @pytest.mark.parametrize("chunk", range(CHUNKS))
+@pytest.mark.slow
 def test_three_nodes_in_every_directed_graph(chunk: int) -> None:
     graphs = graphs_of(ONE_WAY, 3)
     assert len(graphs) == 21

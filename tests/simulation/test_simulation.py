@@ -38,6 +38,7 @@ def test_histories(chunk: int, record_property: Callable[[str, object], None]) -
 
 
 @pytest.mark.parametrize("seeds", [2, pytest.param(12, marks=pytest.mark.slow)])
+@pytest.mark.slow
 def test_same_seed_same_history(seeds: int) -> None:
     """One seed, one history, whatever order Python's hashes give to sets (hazard 33)."""
     digests = []

@@ -35,6 +35,7 @@ def test_every_commit_is_synced(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("default", ["1", "0", ""])
+@pytest.mark.slow
 def test_the_environment_does_not_choose_the_format(tmp_path: Path, default: str) -> None:
     """Hazard 80: LMDB_DEFAULT_LIB_VERSION flips what a new file becomes."""
     directory = tmp_path / "data"

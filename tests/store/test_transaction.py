@@ -447,6 +447,7 @@ def test_a_scan_sees_what_came_after_the_one_before(store: Store, new: int) -> N
         assert set(scanned(writing)) >= set(keys)
 
 
+@pytest.mark.slow
 def test_a_compaction_of_new_rows_does_not_sort_all_others_again(store: Store) -> None:
     """It looks at the next rows, and removes some, in turns. Sorted each time, a hundred thousand uncommitted
     rows made followers fall behind until nobody could write any more."""

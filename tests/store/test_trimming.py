@@ -114,6 +114,7 @@ def test_a_crash_undoes_trimming_or_keeps_it_whole(tmp_path: Path, writes_after:
         assert [found.index for found in store.recover().entries] == list(range(151, 152 + writes_after))
 
 
+@pytest.mark.slow
 def test_freed_pages_are_used_again(store: Store) -> None:
     """The files stay as long as they are under constant data."""
     store.trimming.kept_entries = 10

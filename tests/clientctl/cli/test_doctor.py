@@ -122,6 +122,7 @@ def test_a_bulk_load_is_no_trend() -> None:
     assert growth_per_day([(60.0 * it, 10**9 * (it > 15)) for it in range(20)]) == 0
 
 
+@pytest.mark.slow
 async def test_servers_report_through_a_proxy_and_without_a_quorum(tmp_path: Path) -> None:
     async with serving(tmp_path, 3, election_timeout_ms=1000) as members, proxy_of(members) as proxy:
         leader, followers = await members.leader(), await members.followers()

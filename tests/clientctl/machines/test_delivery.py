@@ -47,6 +47,7 @@ def restore(copy, directory):
 
 
 @pytest.mark.parametrize("later", [[], ["dave"]])
+@pytest.mark.slow
 def test_an_older_directory_recovers_the_servers_revocations(made, tmp_path, deliver, later):
     copy = shutil.copytree(made, tmp_path / "copy")
     revoked = {revoke_newcomer(made, "carol")}
@@ -59,6 +60,7 @@ def test_an_older_directory_recovers_the_servers_revocations(made, tmp_path, del
     assert [serials(it) for it in lists] == [revoked] * 5
 
 
+@pytest.mark.slow
 def test_an_older_directory_does_not_serve_a_revoked_machine(made, tmp_path, deliver):
     copy = shutil.copytree(made, tmp_path / "copy")
     assert run(["setup", f"--dir={made}", "--remove=p1"]) == deliver()[0] == 0
@@ -85,6 +87,7 @@ def test_a_machine_that_is_served_by_hand_loses_no_revocation(made, tmp_path, de
 
 
 @pytest.mark.parametrize(("name", "host"), [("n1", "10.0.0.1"), ("p1", "10.0.0.4")])
+@pytest.mark.slow
 def test_a_server_without_ssh_fails_while_it_has_another_list(made, deliver, monkeypatch, name, host):
     def version():
         listed = x509.load_pem_x509_crl((made / name / "client.crl").read_bytes())

@@ -35,6 +35,7 @@ def test_a_folder_is_installed_once(ask, made, etc):
     assert ask("p1") == remote.Reply([], receiver.EMPTY, [])
 
 
+@pytest.mark.slow
 def test_local_settings_stay_unless_the_folder_changes_them(ask, made, etc):
     ask("n1")
     edit(etc / "n1.toml", '"24h"', '"1h"  # ours')
@@ -116,6 +117,7 @@ def test_the_list_of_a_replaced_authority_leaves_with_it(ask, made, etc, tmp_pat
 
 
 @pytest.mark.parametrize("own", ["", "# ours\nAWS_REGION='eu\nwest'\n"])
+@pytest.mark.slow
 def test_credentials_that_are_added_to_the_folder_later_are_delivered(ask, made, etc, own):
     ask("p1")
     url = (made / "p1/backup.env").read_text()
@@ -135,6 +137,7 @@ def test_credentials_that_are_added_to_the_folder_later_are_delivered(ask, made,
         ("proxyd.toml", ":5381", ":5382", "listen-metrics-urls"),
     ],
 )
+@pytest.mark.slow
 def test_a_first_delivery_names_the_settings_that_it_does_not_apply(ask, made, etc, file, old, new, setting):
     ask("p1")
     shutil.rmtree(etc / "delivered")  # earlier releases wrote none

@@ -65,6 +65,7 @@ async def test_a_loss_before_the_first_event_loses_nothing(
     assert [request.start_revision for request in server.created] == [0, 2]
 
 
+@pytest.mark.slow
 async def test_many_watches_share_one_stream(autojump_clock: MockClock, server: WatchServer) -> None:
     async with client_of(server) as client, trio.open_nursery() as nursery:
         done: list[int] = []

@@ -82,6 +82,7 @@ async def test_the_leader_compacts_by_itself(
         await nodes.until(lambda: all(node.tables.compacted_revision >= 8 for node in nodes.all))
 
 
+@pytest.mark.slow
 async def test_a_new_leader_resumes_a_compaction(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with running_nodes(tmp_path) as nodes:
         await write(nodes, LIMITS.compaction_step_rows + 10)

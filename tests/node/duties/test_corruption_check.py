@@ -99,6 +99,7 @@ async def alarms(member: Member, **request: Any) -> set[int]:
 @pytest.mark.sample("False-damaged", "True-wrong")
 @pytest.mark.parametrize("change", [wrong, damaged])
 @pytest.mark.parametrize("leads", [False, True])
+@pytest.mark.slow
 async def test_a_member_in_the_minority_gets_the_others_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, change: Callable[[Path], None], leads: bool
 ) -> None:
@@ -231,6 +232,7 @@ async def test_an_older_release_raises_no_alarm(tmp_path: Path, monkeypatch: pyt
 @pytest.mark.parametrize(
     "options", [{"corrupt_check_s": 0.2}, {}], ids=["regularly", "when a member has come back"]
 )
+@pytest.mark.slow
 async def test_the_leader_compares_by_itself(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, options: dict[str, float]
 ) -> None:

@@ -53,6 +53,7 @@ async def write_until(member, condition):
 
 
 @pytest.mark.parametrize("behind", [1, 2], ids=["a minority", "the majority"])
+@pytest.mark.slow
 async def test_members_that_lack_a_write_get_it_from_one_that_has_it(tmp_path, behind):
     async with serving(tmp_path, 3) as members:
         leader, wrong = await members.leader(), (await members.followers())[:behind]
@@ -123,6 +124,7 @@ async def test_if_all_members_lack_a_write_the_operator_decides(tmp_path, size):
         assert not any(map(is_diverged, members.all))
 
 
+@pytest.mark.slow
 async def test_a_cluster_that_490e3d1_has_wrecked_starts_with_all_acknowledged_writes(tmp_path):
     """Only its last leader has the puts that followed a change of their user's password in one entry."""
     unpack(RELEASES / "490e3d1-diverged.tar.xz", tmp_path)

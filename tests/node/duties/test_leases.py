@@ -167,6 +167,7 @@ async def test_a_leader_that_is_cut_off_revokes_nothing(tmp_path: Path, autojump
 
 
 @pytest.mark.parametrize(("count", "ttl_s"), [(600, 6), pytest.param(1200, 60, marks=pytest.mark.slow)])
+@pytest.mark.slow
 async def test_many_leases_end_in_batches(
     tmp_path: Path, autojump_clock: MockClock, count: int, ttl_s: int
 ) -> None:

@@ -33,6 +33,7 @@ async def status_of(member):
 
 
 @pytest.mark.parametrize("value_bytes", [5_000, 500_000])
+@pytest.mark.slow
 async def test_concurrent_writers_stop_at_the_quota(tmp_path, value_bytes):
     async with serving(tmp_path, 3, quota_backend_bytes=QUOTA_BYTES) as members, proxy_of(members) as proxy:
         keys = count()
@@ -55,6 +56,7 @@ async def test_a_write_that_exceeds_a_members_own_quota_is_refused_there(tmp_pat
 
 
 @pytest.mark.parametrize("deletes", [False, True])
+@pytest.mark.slow
 async def test_etcds_recovery_works_although_the_leader_compacts(tmp_path, deletes):
     async with serving(tmp_path, 1, quota_backend_bytes=QUOTA_BYTES) as members:
         (member,) = members.all

@@ -73,6 +73,7 @@ async def test_the_leader_compacts_for_a_follower_with_less_space(tmp_path: Path
 
 
 @pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.slow
 async def test_no_put_is_refused_while_compaction_makes_room(tmp_path, size):
     """One key is rewritten as fast as the cluster takes it, until six times the quota has been written."""
     async with serving(tmp_path, size, quota_backend_bytes=8 * MIB) as members:

@@ -67,6 +67,7 @@ ways = pytest.mark.parametrize("way", ["node", "proxy"])
 
 @recoveries
 @ways
+@pytest.mark.slow
 async def test_a_session_is_never_shared_with_a_client_of_the_new_history(tmp_path, recover, way):
     async with saved_cluster(tmp_path, way) as (members, address, snapshot), AsyncExitStack() as stack:
         clients = [await stack.enter_async_context(Client([address], timeout=30)) for _ in range(8)]
@@ -101,6 +102,7 @@ async def test_a_write_in_flight_at_a_fork_is_unknown_and_is_not_repeated(tmp_pa
 
 @recoveries
 @ways
+@pytest.mark.slow
 async def test_a_watch_that_has_passed_the_fork_ends(tmp_path, recover, way):
     async with saved_cluster(tmp_path, way) as (members, address, snapshot), Client([address]) as client:
         async with client.watch("key") as watch:

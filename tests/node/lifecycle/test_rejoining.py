@@ -16,6 +16,7 @@ from tests.node.serving import BOUND_S, serving, until
 
 
 @pytest.mark.parametrize("state", ["running", "stopped", "damaged", "without data"])
+@pytest.mark.slow
 async def test_a_removed_node_returns_as_a_new_member(tmp_path, monkeypatch, state):
     monkeypatch.setattr(reconciliation, "POLL_S", 0.05)
     async with growing(tmp_path, 3) as members, Client([members.all[0].address]) as client:
@@ -68,6 +69,7 @@ async def test_members_that_a_forced_cluster_left_out_keep_their_data(tmp_path):
         assert await others[0].get(b"key") == b"only here"
 
 
+@pytest.mark.slow
 async def test_without_a_leader_only_a_declaration_that_removes_nobody_is_reached(tmp_path):
     async with growing(tmp_path, 2) as members, Client([members.all[0].address], timeout=1) as client:
         first, second = members.all

@@ -230,6 +230,7 @@ def remove(*files: str) -> Harm:
         pytest.param(remove("log.journal"), id="no journal"),
     ],
 )
+@pytest.mark.slow
 async def test_a_node_without_its_log_rejoins_as_a_new_member(tmp_path: Path, harm: Harm) -> None:
     """Hazard 77. It must not vote under its id again: it may have voted, or acknowledged an entry, and not
     know it."""

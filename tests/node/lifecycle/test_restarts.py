@@ -59,6 +59,7 @@ async def before_a_new_password(member):
 
 
 @pytest.mark.parametrize("prepare", [before_enabling, before_revoking, before_a_new_password])
+@pytest.mark.slow
 async def test_a_restart_undoes_no_change_of_users(tmp_path, monkeypatch, prepare):
     monkeypatch.setattr(clocks, "LEADERLESS_TIMEOUTS", 1)
     async with serving(tmp_path, 3, **FAST) as members:
@@ -118,6 +119,7 @@ async def test_a_snapshot_without_a_quorum_says_what_it_lacks(tmp_path, monkeypa
             assert await client.save_snapshot(tmp_path / "stale.db") >= 5
 
 
+@pytest.mark.slow
 async def test_the_survivor_is_chosen_by_its_log_and_not_by_its_tables(tmp_path, monkeypatch):
     async with serving(tmp_path, 5, **FAST) as members:
         behind, newest, *others = members.all

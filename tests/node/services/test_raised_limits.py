@@ -22,6 +22,7 @@ def puts(count: int) -> rpc_pb2.TxnRequest:
     return rpc_pb2.TxnRequest(success=operations)
 
 
+@pytest.mark.slow
 async def test_large_requests_reach_every_member(tmp_path: Path) -> None:
     async with serving(tmp_path, 3, **RAISED) as members, proxy_of(members) as address:
         absent = (await members.followers())[0]

@@ -85,6 +85,7 @@ async def test_a_local_read_sees_all_that_its_node_has_applied(tmp_path: Path) -
             assert await run_read(member.node.read, read) == b"%d" % written
 
 
+@pytest.mark.slow
 async def test_a_client_that_stays_at_one_node_sees_what_it_wrote(tmp_path: Path) -> None:
     """Hazard 40. In serializable reads as with etcd, and in a transaction that only compares, which cannot
     ask for one."""
@@ -210,6 +211,7 @@ async def without_leader(members: Members) -> Member:
     return survivor
 
 
+@pytest.mark.slow
 async def test_one_node_left_of_three(tmp_path: Path, early_answers: None) -> None:
     """Writes and linearizable reads fail at their deadline, in etcd's words; serializable reads continue."""
     async with serving(tmp_path, 3) as members:

@@ -65,6 +65,7 @@ async def test_concurrent_calls_share_entries_and_name_their_own_node(tmp_path):
 
 
 @pytest.mark.parametrize("users_max", [1, 100])
+@pytest.mark.slow
 async def test_users_that_share_a_batch_keep_their_permissions(tmp_path, monkeypatch, users_max):
     monkeypatch.setattr(unary_writes, "MAX_SESSIONS", users_max)
     async with with_users(tmp_path, "node", 3) as (call, channel, _):

@@ -200,6 +200,7 @@ async def test_a_lone_client_may_watch_any_number_of_keys_on_one_stream(server):
 
 
 @pytest.mark.parametrize("sender", ["stock", "library"])
+@pytest.mark.slow
 async def test_a_put_overtakes_a_flood_of_large_ones(server, sender):
     async with server() as (address, admission, good), connect(address, isolated=True) as stock:
         async with Client([address], timeout=BOUND_S) as library, trio.open_nursery() as nursery:

@@ -36,6 +36,7 @@ both = pytest.mark.parametrize("via", ["node", "proxy"])
 
 
 @both
+@pytest.mark.slow
 async def test_top_names_users_and_their_prefixes_to_root_only(tmp_path, via):
     async with with_users(tmp_path, via) as (call, channel, tokens):
 
@@ -82,6 +83,7 @@ async def backup_ages_s(channel):
 
 @both
 @pytest.mark.parametrize("is_earlier_uploader", [False, True])
+@pytest.mark.slow
 async def test_only_root_reports_the_age_of_the_backup(tmp_path, via, is_earlier_uploader):
     async with with_users(tmp_path, via) as (_, channel, tokens):
 
@@ -132,6 +134,7 @@ async def test_a_node_learns_whom_a_proxy_serves(tmp_path, monkeypatch):
 
 
 @both
+@pytest.mark.slow
 async def test_sizes_equal_those_of_all_versions(tmp_path, via, monkeypatch):
     monkeypatch.setattr(sizes, "PAGE_ROWS", 7)
     keys = [b"/a/1", b"/a/2", b"/a/b/1", b"/b/\xff\0", b"/b/" + b"long" * 300, b"/top", b"c/1", b"plain"]
@@ -204,6 +207,7 @@ async def test_slow_entries_and_reads_are_logged(tmp_path):
 
 
 @both
+@pytest.mark.slow
 async def test_the_audit_log_has_each_change_sign_in_and_refusal(tmp_path, via):
     path = tmp_path / "audit.jsonl"
     async with a_server_with(tmp_path, via, "--audit-log", "audit_log", path) as address:

@@ -139,6 +139,7 @@ each_way = pytest.mark.parametrize("way", ["unary", "stream", "json"])
 
 
 @each_way
+@pytest.mark.slow
 async def test_a_slow_reader_gets_everything(mock_clock, nursery, way):
     link, sizes = Link(mock_clock), []
     async with behind(link) as (address, unsent):

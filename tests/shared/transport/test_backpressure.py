@@ -236,6 +236,7 @@ async def test_a_burst_of_calls_is_served_and_none_refused() -> None:
 
 
 @pytest.mark.parametrize("method", [UNARY, BIDIRECTIONAL], ids=["unary", "bidirectional"])
+@pytest.mark.slow
 async def test_calls_cancelled_at_random_moments_leave_nothing_behind(method: MethodDescriptor) -> None:
     """Cancelled after 0, 1, 2, … passes of the scheduler: before, while and after each crosses the
     threads."""

@@ -151,6 +151,7 @@ async def test_a_client_that_says_nothing_cannot_keep_a_server_from_stopping(mon
 
 
 @pytest.mark.parametrize("turns", range(12))
+@pytest.mark.slow
 async def test_a_client_that_first_speaks_during_a_shutdown_is_disconnected(turns) -> None:
     """A proxy restarts within its process, where a forgotten connection would refuse all calls forever."""
     async with hosting() as host, await trio.open_tcp_stream("127.0.0.1", host.port) as late:

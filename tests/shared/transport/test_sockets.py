@@ -51,6 +51,7 @@ async def test_small_records_that_wait_are_taken_together_and_then_the_end(ends)
 
 
 @pytest.mark.parametrize("piece_bytes", [1, 7, 16_384, 16_407, 70_000])
+@pytest.mark.slow
 async def test_records_may_arrive_in_any_pieces(ends, piece_bytes) -> None:
     _, server, _, client = ends
     message = random.Random(0).randbytes(100_000)
