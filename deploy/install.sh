@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Installs raftd, proxyd, clientctl and bench on this machine, upgrades them in place, or removes them. Run as root.
+# Installs raftd, proxyd, clientctl and bench on this machine, upgrades them in place, or removes them. Run as root. It is for
+# machines that have no Debian package of raftd.
 #
 #   install.sh                       install or upgrade; running services keep their release until rolling-restart.sh
 #   install.sh FOLDER                the same, and configure and start this machine from its folder, without `clientctl deliver`
@@ -23,11 +24,12 @@ here=$(cd "$(dirname "$0")" && pwd)
 readonly here
 # pip would take packages on PYTHONPATH for installed ones and leave them out of /opt.
 unset PYTHONPATH PYTHONHOME
+# The services do not run as root, and must be able to read the programs.
+umask 022
 
-fail() {
-    echo "install.sh: $1" >&2
-    exit "${2:-1}"
-}
+readonly program=install.sh
+# shellcheck source=deploy/machine.sh
+source "$here/machine.sh"
 
 root='' wheel='' wheels='' python='' uninstall='' purge='' build='' compiled='' pure='' folder=''
 while (($#)); do
@@ -48,7 +50,6 @@ while (($#)); do
         -*) fail "unknown option $1; see install.sh --help" 2 ;;
         *)
             [[ ! $folder ]] || fail "give one folder, not $folder and $1" 2
-            [[ -f $1/clientctl.toml && $(realpath "$1") != */certs/root ]] || fail "$1 is not a machine's folder of \`clientctl setup\`" 2
             folder=$1
             shift
             ;;
@@ -60,16 +61,10 @@ done
 [[ ! $root ]] || root=$(mkdir -p "$root" && cd "$root" && pwd)
 [[ $root || $build || $EUID -eq 0 ]] || fail 'only root can install to /opt; use sudo, or --root DIR for a trial' 2
 
-readonly base=$root/opt/raftd
-readonly units=$root/etc/systemd/system
-readonly configuration=$root/etc/raftd
-readonly users=$root/etc/sysusers.d/raftd.conf
-readonly profile=$root/etc/profile.d/raftd-clientctl.sh
-readonly links=$root/usr/local/bin
-readonly commands=(raftd proxyd clientctl)
-
-# Runs systemctl, unless --root is given or systemd does not run.
-systemd() { [[ $root || ! -d /run/systemd/system ]] || systemctl "$@"; }
+locate "$root"
+[[ ! $folder ]] || check_folder "$folder"
+[[ $build || ! -e $packaged ]] ||
+    fail 'raftd is installed as a package: upgrade or remove it with apt-get, and configure it with /opt/raftd/venv/share/raftd/configure.sh' 2
 
 find_python() {
     local candidate without_venv='' unfit='sys.version_info < (3, 11)'
@@ -165,26 +160,11 @@ make_release() {
     pip "$base/releases/$release" check
     local share=$base/releases/$release/share/raftd
     mkdir -p "$share"
-    install -m 644 "$here"/*.{service,timer} "$here"/examples/*.toml "$here/requirements.txt" "$share"
-    install -m 755 "$here"/{rolling-restart,renew-certificates}.sh "$share"
+    install -m 644 "$here"/*.{service,timer} "$here"/examples/*.toml "$here"/{requirements.txt,machine.sh} "$share"
+    install -m 755 "$here"/{configure,rolling-restart,renew-certificates}.sh "$share"
+    cp --recursive --no-preserve=mode "$here"/{grafana,nginx,prometheus} "$share"
     [[ ! -d $here/../docs ]] || cp --recursive --no-preserve=mode "$here/../docs" "$share"
     touch "$base/releases/$release/complete"
-}
-
-# Makes release $1 the current one, atomically. Running programs are not affected: their interpreter's path names their release.
-switch_to() {
-    [[ $(readlink "$base/venv" || true) == "releases/$1" ]] && return
-    ln -sfn "releases/$1" "$base/venv.new"
-    mv -T "$base/venv.new" "$base/venv"
-    echo "install.sh: $base/venv now points to release $1"
-}
-
-# Removes releases that no process uses, except for the latest two.
-remove_old_releases() {
-    local old kept=0
-    while read -r old; do
-        ((kept++ < 2)) || grep -qsF "$base/releases/$old/" /proc/[0-9]*/cmdline || rm -rf "${base:?}/releases/$old"
-    done < <(find "$base/releases" -mindepth 1 -maxdepth 1 -printf '%T@ %f\n' | sort -rn | cut -d' ' -f2)
 }
 
 install_files() {
@@ -195,7 +175,7 @@ install_files() {
     for example in "$here"/examples/*.toml; do
         install -m 644 "$example" "$configuration/$(basename "$example").example"
     done
-    echo 'u raftd - "raftd, proxyd" /var/lib/raftd' >"$users"
+    install -m 644 "$here/sysusers.conf" "$users"
     [[ $root ]] || systemd-sysusers "$users"
     local name
     for name in "${commands[@]}"; do
@@ -205,29 +185,9 @@ install_files() {
     systemd daemon-reload
 }
 
-# Lets the sandboxed renewal write to the directory that a drop-in of the operator's names.
-allow_renewal() {
-    local directory drop_in=$units/raftd-renewal.service.d/directory.conf
-    directory=$(systemd show --value --property=Environment raftd-renewal.service | xargs -n 1 | sed -n 's/^CERTS=//p')
-    [[ $directory && $directory != /etc/raftd/certs ]] || return 0
-    mkdir -p "${drop_in%/*}"
-    printf '[Service]\nReadWritePaths="%s"\n' "${directory//%/%%}" >"$drop_in"
-    systemd daemon-reload
-}
-
 remove_everything() {
-    local unit
-    for unit in $(systemd list-units --state=loaded --plain --no-legend 'raftd@*.service' 'proxyd*.service' raftd-backup.service | cut -d' ' -f1) \
-        $(systemd list-unit-files --plain --no-legend --state=enabled 'raftd@*.service' 'proxyd*.service' raftd-backup.service | cut -d' ' -f1); do
-        [[ $unit == *@.service ]] || systemd disable --quiet --now "$unit"
-    done
-    [[ ! -e $units/raftd-renewal.timer ]] || systemd disable --quiet --now raftd-renewal.timer
-    rm -f "$units"/{raftd@,raftd-backup,raftd-renewal,proxyd,proxyd@}.service "$units/raftd-renewal.timer" "$profile" "$users" "$configuration"/*.toml.example
-    local name
-    for name in "${commands[@]}"; do
-        [[ $(readlink "$links/$name" || true) != /opt/raftd/* ]] || rm "$links/$name"
-    done
-    rm -rf "$base"
+    remove_programs
+    remove_installer_files
     systemd daemon-reload
     if [[ $purge ]]; then
         rm -rf "$configuration" "$units"/{raftd@,raftd-backup,raftd-renewal,proxyd@,proxyd.}*.service.d
@@ -265,11 +225,7 @@ make_release "$wheel"
 install_files
 switch_to "$release"
 remove_old_releases
-allow_renewal
-if [[ $folder || -e $configuration/backup.env ]]; then
-    "$base/releases/$release/bin/python" -I -m clientctl.machines.receiver "$root" "$folder" ||
-        fail 'correct that, and run install.sh again'
-fi
+configure "$folder" || fail 'correct that, and run install.sh again'
 if [[ $folder ]]; then
     echo "install.sh: release $release is installed, and configured from $folder"
 else

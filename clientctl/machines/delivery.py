@@ -30,6 +30,7 @@ CALL_TIMEOUT_S: Final = 10.0
 CLUSTER: Final = "(cluster)"
 """Takes the place of a machine's name in the outcome that concerns all nodes."""
 _DONE: Final = {Action.ADD: "joined the cluster", Action.REMOVE: "removed from the cluster"}
+_CONFIGURE: Final = "/opt/raftd/venv/share/raftd/configure.sh"
 
 
 @dataclass
@@ -64,7 +65,7 @@ class Delivery:
             raise CertificatesRefused(f"the folders of {names} are out of date; run `clientctl setup` first")
         for machine in self._folders.in_service().machines:
             self._outcomes[machine.name] = Outcome(
-                [] if machine.ssh else ["not delivered: copy its folder, and run deploy/install.sh FOLDER"]
+                [] if machine.ssh else [f"not delivered: copy its folder, and run {_CONFIGURE} FOLDER"]
             )
         in_use = {it.hosts[0] for it in self._description.machines}
         revoked = self._folders.revoked()

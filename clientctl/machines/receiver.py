@@ -1,7 +1,7 @@
 """Runs on a machine, as root: installs its folder in /etc/raftd, and starts and stops its services.
 
 `remote` sends this module along with each request, so a machine may have an earlier release. It may import
-only `toml_text`, the standard library and `cryptography`. `deploy/install.sh` runs it too:
+only `toml_text`, the standard library and `cryptography`. `deploy/machine.sh` runs it too:
 
     python -m clientctl.machines.receiver ROOT [FOLDER]
 """
@@ -442,10 +442,10 @@ def main(root: str, folder: str = "") -> int:
             receiver.prepare_backup()
         receiver.start()
     except (Refused, OSError) as error:
-        print(f"install.sh: {error}", file=sys.stderr)
+        print(error, file=sys.stderr)
         return 1
     for change in receiver.changes:
-        print(f"install.sh: {change}")
+        print(change)
     return 0
 
 

@@ -62,7 +62,7 @@ def ask(destination: str, action: str, identity: str, files: Mapping[str, str]) 
 
 def _reason(destination: str, status: int, errors: str) -> str:
     if status == _COMMAND_NOT_FOUND:
-        return f"raftd is not installed at {destination}; run deploy/install.sh there"
+        return f"raftd is not installed at {destination}; install its package there, or run deploy/install.sh"
     if errors.startswith("tar:") or "\ntar:" in errors:
         return f"{destination} accepts only renewals with this SSH key; use one that is not restricted"
     lines = errors.strip().splitlines()
