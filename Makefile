@@ -8,7 +8,7 @@ READY := $(VENV)/.ready
 UV := build/uv/bin/uv
 PACKAGES := proto raftd proxyd clientctl bench
 
-.PHONY: help venv demo test test-slow test-processes test-pods test-oldest campaign torture lint docs reference figures wheel proto requirements clean
+.PHONY: help venv demo test test-slow test-processes test-pods test-oldest campaign torture lint docs reference figures wheel release proto requirements clean
 
 help:
 	@echo 'make demo    a cluster on this machine, its leader killed under load'
@@ -24,6 +24,7 @@ help:
 	@echo 'make reference   regenerates the reference pages from the code'
 	@echo 'make figures   measures the figures and plots of docs/design/benchmarks.md beside an etcd: some 25 minutes'
 	@echo 'make wheel   into dist: a portable wheel and, with a C compiler, a compiled one for this platform'
+	@echo 'make release   on Debian or Ubuntu, into build/release: source archive, wheels, Debian package, chart and checksums'
 	@echo 'make venv    the virtual environment that the others use, in $(VENV)'
 	@echo 'make proto   regenerates the code from proto/*.proto'
 	@echo 'make requirements   regenerates the hash-pinned lists for deploy/install.sh from setup.cfg and the registry'
@@ -157,6 +158,18 @@ dist/.ready: $(READY) setup.py $(wildcard deploy/requirements*.txt) $(shell find
 	@$(BUILD)
 	@$(BUILD) --compiled || echo 'make wheel: the wheel is not compiled' >&2
 	@touch $@
+
+# Builds the last commit, so that no ignored file gets into the release, with that commit's time on all files.
+release:
+	@git ls-files --error-unmatch Makefile >/dev/null 2>&1 || \
+	  { echo 'make release: this is no git checkout; run deploy/make-release.sh build/release' >&2; exit 1; }
+	@test -z "$$(git status --porcelain)" || \
+	  { echo 'make release: the checkout has changes; commit them, or run git stash --include-untracked' >&2; exit 1; }
+	@set -e; tree=$$(mktemp -d); trap 'rm -rf "$$tree"' EXIT; \
+	git archive HEAD | tar --extract --directory "$$tree"; \
+	rm -rf build/release; \
+	SOURCE_DATE_EPOCH=$$(git log -1 --format=%ct) "$$tree/deploy/make-release.sh" build/release
+	@cat build/release/SHA256SUMS
 
 # Runs protoc, and patches its Python output to use our package and descriptor pool (raftd/shared/pb/message_classes.py).
 # Only users need grpcio's stubs, so those go into proto.

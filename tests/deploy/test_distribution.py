@@ -19,6 +19,9 @@ BUILD = "from setuptools import build_meta; build_meta.build_%s('dist')"
 PACKAGES = ("proto", "raftd", "proxyd", "clientctl", "bench")
 FILES = (
     "MANIFEST.in",
+    "Makefile",
+    "mkdocs.yml",
+    "tests",
     "setup.cfg",
     "setup.py",
     "pyproject.toml",

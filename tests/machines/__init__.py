@@ -6,3 +6,5 @@ ON_MACHINES = [
     pytest.mark.xdist_group("machines"),
     pytest.mark.timeout(1800),
 ]
+WITH_PACKAGE = [*ON_MACHINES, pytest.mark.needs("dh")]
+"""The package is built on the host, which must have the machines' release of Debian."""

@@ -4,12 +4,14 @@ Building them takes minutes. Set RAFTD_MACHINES_CACHE to a directory to keep the
 """
 
 import hashlib
+import json
 import os
 import shutil
 import sys
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from urllib.parse import unquote
 
 from tests.machines import debian
 from tests.machines.commands import call
@@ -42,6 +44,17 @@ class Release:
         return f"/releases/{self.name}/deploy/install.sh --wheel /releases/{self.name}/raftd-*.whl"
 
 
+@dataclass(frozen=True)
+class Download:
+    """A layer with files in /checkout, where the machines' commands are typed. Nothing is installed."""
+
+    layer: Path
+
+    @property
+    def files(self):
+        return self.layer / "checkout"
+
+
 class Images:
     def __init__(self, cache):
         self._cache = cache
@@ -61,6 +74,27 @@ class Images:
             return tree
 
         return self._release("next", _sources(), copy)
+
+    def packaged(self):
+        """What `make release` builds of this tree. It compiles nothing: it takes the compiled wheel of `make
+        test-processes`, or else the portable one."""
+        wheel = _compiled_wheel() or next(self.present().layer.glob("releases/*/raftd-*.whl"))
+
+        def build(layer):
+            call(ROOT / "deploy/make-release.sh", Download(layer).files, wheel)
+
+        return Download(self._cached("packaged", [*_sources(), wheel], build))
+
+    def next_package(self):
+        """The package of `next`, in the folder of that name."""
+
+        def build(layer):
+            release = self.next().layer / "releases/next"
+            (wheel,) = release.glob("raftd-*.whl")
+            directory = Download(layer).files / "next"
+            call(ROOT / "deploy/debian/build.sh", wheel, directory, "--wheels", release / "wheels")
+
+        return Download(self._cached("upgrade", _sources(), build))
 
     def earlier(self):
         archives = [TESTS / f"releases/{EARLIER}-{it}.tar.xz" for it in ("programs", "installer")]
@@ -120,6 +154,17 @@ class Images:
             unfinished.rename(layer)
         self._layers[name] = layer
         return layer
+
+
+def _compiled_wheel():
+    """Return the wheel of RAFTD_INSTALLED, if it is compiled for the machines' Python."""
+    installed = os.environ.get("RAFTD_INSTALLED")
+    origins = "lib/python3.11/site-packages/raftd-*.dist-info/direct_url.json"
+    for origin in Path(installed).glob(origins) if installed else ():
+        wheel = Path(unquote(json.loads(origin.read_text())["url"].removeprefix("file://")))
+        if "-cp311-" in wheel.name:
+            return wheel
+    return None
 
 
 def _sources():

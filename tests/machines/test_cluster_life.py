@@ -1,7 +1,8 @@
 """The life of a cluster on machines with a real systemd and SSH, by the commands of the manual as printed.
 
-The five machines of the install guide begin with an earlier release; `admin` and later ones have this one.
-A client writes from the end of the guide to the restore. Then the runbook's other remedies follow.
+The five machines of the install guide begin with an earlier release from its install.sh, and move to the
+package at the upgrade; `admin` and later ones begin with the package. A client writes from the end of the
+guide to the restore. Then the runbook's other remedies follow.
 """
 
 import json
@@ -13,14 +14,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.machines import ON_MACHINES
+from tests.machines import WITH_PACKAGE
 from tests.machines.commands import until
 from tests.machines.fleet import each
 from tests.machines.load import Load, restored_revision
 from tests.machines.manual import follow
 from tests.manual.console import Step, sections
 
-pytestmark = ON_MACHINES
+pytestmark = WITH_PACKAGE
 
 FIRST = {"n1": 11, "n2": 12, "n3": 13, "p1": 10, "app": 20}
 LATER = {"n4": 14, "n5": 15, "p2": 9}
@@ -36,8 +37,8 @@ DAY_S = 24 * 3600
 class Site:
     def __init__(self, fleet, images, directory):
         self.fleet, self.machines = fleet, fleet.machines
-        self.present, self.earlier = images.present(), images.earlier()
-        self.admin = self._create("admin", 5, self.present)
+        self.packaged, self.earlier = images.packaged(), images.earlier()
+        self.admin = self._create("admin", 5)
         self.admin.boot()
         self.admin.create_ssh_key()
         self.admin.write("/root/probe.py", Path(__file__).with_name("probe.py").read_text())
@@ -46,20 +47,14 @@ class Site:
         self.nodes, self.proxies = ["n1", "n2", "n3"], ["p1"]
         self.revoked_clients, self.revoked_peers = [], []
 
-    def add(self, addresses, release):
-        made = [self._create(name, last, release) for name, last in addresses.items()]
+    def add(self, addresses, *releases):
+        made = [self._create(name, last, *releases) for name, last in addresses.items()]
         for machine in made:
             machine.authorize(self.admin)
         each(lambda it: it.boot(), made)
 
-    def _create(self, name, last, release):
-        machine = self.fleet.create(name, f"10.0.1.{last}", self.present, self.earlier)
-        self.check_out(machine, release)
-        return machine
-
-    def check_out(self, machine, release):
-        """Give it a checkout whose installer takes the release's ready wheel."""
-        machine.write("/checkout/deploy/install.sh", f'#!/bin/sh\nexec {release.installer} "$@"\n', 0o755)
+    def _create(self, name, last, *releases):
+        return self.fleet.create(name, f"10.0.1.{last}", self.packaged, *releases)
 
     @property
     def names(self):
@@ -150,7 +145,10 @@ def site(fleet, images, tmp_path_factory):
 
 
 def test_the_install_guide(site):
-    site.follow(INSTALL["Five machines"])
+    steps = INSTALL["Five machines"]
+    follow(site.fleet, [it for it in steps if it.machine == "all"], ["admin"])
+    each(lambda name: site.machines[name].shell(site.earlier.installer), FIRST)
+    site.follow([it for it in steps if it.machine != "all"])
     site.load.start()
 
 
@@ -165,7 +163,7 @@ def test_another_delivery_changes_nothing(site):
 
 def test_two_nodes_and_a_proxy_are_added(site):
     before = site.invocations()
-    site.add(LATER, site.present)
+    site.add(LATER)
     *steps, doctor = INSTALL["Add machines"]
     site.follow(steps)
     site.nodes += ["n4", "n5"]
@@ -209,12 +207,9 @@ def test_the_upgrade(site):
         lines = (site.machines[it].shell(command.format(site.unit(it))) for it in site.nodes + site.proxies)
         return {re.search(r"/opt/raftd/releases/([^/]+)", line)[1] for line in lines}
 
-    present, earlier = (
-        next((it.layer / "opt/raftd/releases").iterdir()).name for it in (site.present, site.earlier)
-    )
+    present = site.admin.shell("cat /usr/lib/raftd/release").strip()
+    (earlier,) = os.listdir(site.earlier.layer / "opt/raftd/releases")
     assert releases() == {earlier, present}
-    for name in FIRST:
-        site.check_out(site.machines[name], site.present)
     site.follow(sections("guides/operate.md")["Upgrade"])
     assert releases() == {present}
     site.check_that_all_is_well()

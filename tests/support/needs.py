@@ -14,6 +14,7 @@ PACKAGES = {
     "chromium": "chromium",
     "curl": "curl",
     "debootstrap": "debootstrap",
+    "dh": "debhelper python3-venv",
     "etcd": "etcd-server",
     "etcdctl": "etcd-client",
     "gcc": "gcc python3-dev",
