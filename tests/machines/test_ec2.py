@@ -83,7 +83,7 @@ def check_that_all_is_well(fleet):
 
 
 def test_the_stack_comes_up(fleet, cloud, operator):
-    (commands,) = re.findall(r"^    aws s3 mb .+?\n\n", (DOCS / "guides/ec2.md").read_text(), re.M | re.S)
+    (commands,) = re.findall(r"^(aws s3 mb .+?)^```", (DOCS / "guides/ec2.md").read_text(), re.M | re.S)
     for command in commands.replace("\\\n", "").replace("BUCKET", BUCKET).strip().splitlines():
         if "release.sh software" in command:
             upload(operator, "present")
