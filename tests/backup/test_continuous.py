@@ -252,7 +252,7 @@ async def test_a_failed_verification_is_recorded_and_causes_a_snapshot(client, b
         monkeypatch.setattr(client, "hash_kv", wrong_once)
         await write(client, 1)
         await backup.verified()
-    assert health.failures == len(backup.timeline().of_kind(FAILED)) == 1
+    assert health.failures == len(backup.timeline().of_kind(FAILED)) == 1, backup.said
     assert len(backup.timeline().snapshots) == 2
     (problem,) = problems(backup)
     assert "but the cluster had" in problem

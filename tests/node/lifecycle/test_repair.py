@@ -59,6 +59,7 @@ async def test_a_node_repairs_itself(tmp_path: Path, harm: Callable[[bytes], byt
         follower = (await members.followers())[0]
         for number in range(20):
             await follower.put(b"key%d" % number, b"value%d" % number)
+        assert await follower.get(b"key19")  # a follower may get its entries after the reply
         await follower.stop()
         change_row(follower.configuration.directory, b"key7", harm)
         members.start(follower)
