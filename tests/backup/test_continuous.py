@@ -13,6 +13,7 @@ from clientctl.backup.objects import FAILED, SEGMENT, SNAPSHOT
 from clientctl.backup.snapshot_file import VERSIONS, SnapshotFile
 from clientctl.backup.storage.directory import Directory
 from clientctl.backup.uploader import OtherCluster, observer
+from clientctl.backup.uploader.chain import Chain
 from clientctl.backup.uploader.recorder import Recorder
 from clientctl.backup.verification import verify
 from clientctl.client import Client
@@ -256,6 +257,41 @@ async def test_a_failed_verification_is_recorded_and_causes_a_snapshot(client, b
     assert len(backup.timeline().snapshots) == 2
     (problem,) = problems(backup)
     assert "but the cluster had" in problem
+
+
+@pytest.mark.parametrize("ends_after", ["the failure", "the next snapshot"])
+async def test_an_audit_in_flight_does_not_take_our_failed_verification_for_anothers(
+    client, backup, monkeypatch, ends_after
+):
+    audit, hash_kv = Chain.audit, client.hash_kv
+    began, released, audited = trio.Event(), trio.Event(), trio.Event()
+
+    def slow_audit(chain, repository):
+        if released.is_set():
+            trio.from_thread.run_sync(audited.set)
+        else:
+            trio.from_thread.run_sync(began.set)
+            trio.from_thread.run(released.wait)
+        return audit(chain, repository)
+
+    async def wrong_once(*arguments, **options):
+        monkeypatch.setattr(client, "hash_kv", hash_kv)
+        reply = await hash_kv(*arguments, **options)
+        reply.hash ^= 1
+        return reply
+
+    async with backup.running(client) as health, trio.open_nursery() as nursery:
+        monkeypatch.setattr(Chain, "audit", slow_audit)
+        await began.wait()
+        monkeypatch.setattr(client, "hash_kv", wrong_once)
+        if ends_after == "the failure":
+            nursery.start_soon(backup.verified)
+            await until(health, lambda: health.failures)
+        else:
+            await backup.verified()
+        released.set()
+        await audited.wait()
+    assert health.failures == 1, backup.said
 
 
 @pytest.mark.slow

@@ -152,7 +152,7 @@ class Recorder:
         while True:
             await trio.sleep(self._context.policy.audit_interval_s)
             try:
-                theirs = await in_thread(self.chain.audit, self._context.repository)
+                theirs = await self._audit_chain()
                 marks = await in_thread(self._context.repository.marks)
                 self._health.succeeded(activity)
                 if twins := twins_of(self.tip.timeline, marks) - self._start.twins:
@@ -169,6 +169,17 @@ class Recorder:
             except Diverged:
                 number = self.tip.timeline.number
                 return self._stop(Spliced(f"timeline {number} has the changes of a clone of the cluster"))
+
+    async def _audit_chain(self) -> list[Entry]:
+        """See `Chain.audit`."""
+        chain, repository = self.chain, self._context.repository
+        try:
+            return await in_thread(chain.audit, repository)
+        except Lost:
+            if chain is self.chain:
+                raise
+        # The chain has changed meanwhile, so the audit may have seen our own failed verification.
+        return await in_thread(self.chain.audit, repository)
 
     async def _compare(self, entry: Entry) -> None:
         """Raise Diverged if another uploader's segment or check is not of this cluster."""
