@@ -203,9 +203,10 @@ class CertificateDirectory:
                 renewed.append(name)
         return renewed
 
-    def extend(self, folder: Path, days: float) -> bool:
+    def extend(self, folder: Path, days: float | None) -> bool:
         """Give the certificates in a holder's folder a new lifetime, keeping their keys. Returns False, and
-        changes nothing, if one is revoked. Needs only `authorities/`.
+        changes nothing, if one is revoked. Needs only `authorities/`. Without `days`, the lifetime is
+        `CERTIFICATE_DAYS`, or what a valid certificate has left if that is more.
 
         A revocable certificate also keeps its serial number, so that a revocation covers all its extensions
         without their being in the register.
@@ -213,7 +214,7 @@ class CertificateDirectory:
         paths = {kind: path for kind in AUTHORITIES if (path := folder / f"{kind}.crt").exists()}
         if not paths:
             raise CertificatesRefused(f"{folder} has no certificates; name the folder of a holder")
-        period, extended = Period.from_now(days), {}
+        period, extended = Period.from_now(CERTIFICATE_DAYS if days is None else days), {}
         for kind, path in paths.items():
             old = _read_certificate(path, "certs renew recreates it")
             lists = (self._authority_path(kind, "crl"), folder / f"{kind}.crl")
@@ -221,8 +222,11 @@ class CertificateDirectory:
                 return False
             serial = old.serial_number if kind in REVOCABLE else x509.random_serial_number()
             authority = self.authority(kind)
+            # One that is not valid yet was issued by a wrong clock, so its end is wrong too.
+            is_kept = days is None and old.not_valid_before_utc <= datetime.now(UTC)
+            end = max(period.end, old.not_valid_after_utc) if is_kept else period.end
             try:
-                extended[path] = authority.extend(old, period, serial)
+                extended[path] = authority.extend(old, Period(period.start, end), serial)
             except CertificatesRefused as refused:
                 raise CertificatesRefused(f"{path}: {refused}") from None
         for path, certificate in extended.items():

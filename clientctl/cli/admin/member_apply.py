@@ -26,7 +26,7 @@ def add_commands(member: click.Group) -> None:
             type=parse_interval,
             default="2m",
             show_default=True,
-            metavar="TIME",
+            metavar="DURATION",
             help="How long to wait for each change.",
         ),
     )

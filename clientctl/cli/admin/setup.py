@@ -144,7 +144,7 @@ def _edited(
     type=parse_interval,
     default="2m",
     show_default=True,
-    metavar="TIME",
+    metavar="DURATION",
     help="How long to wait for each change of members, and for a node to catch up.",
 )
 def _deliver(settings: Settings, directory: Path, wait: float) -> int:

@@ -74,7 +74,7 @@ def _revision_bump(value: str) -> int:
 def _save(settings: Settings, file: Path) -> int:
     """Save a snapshot from the first reachable endpoint to FILE; - is standard output.
 
-    Restore it with `raftd --restore FILE`, or for etcd with `etcdctl snapshot restore FILE`.
+    Restore it with `raftd --restore FILE`, or for etcd with `etcdutl snapshot restore FILE`.
     """
     from clientctl.internal.output_file import names_standard_output
 

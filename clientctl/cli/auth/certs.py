@@ -49,7 +49,8 @@ def add_commands(group: click.Group) -> None:
     subcommand(certs, "issue")(_directory(_holders(_DAYS(_issue))))
     subcommand(certs, "renew")(_directory(names(renew_all(_DAYS(_renew)))))
     folders = click.argument("folders", metavar="[FOLDER]...", nargs=-1, type=click.Path(path_type=Path))
-    subcommand(certs, "extend")(_directory(folders(_DAYS(_extend))))
+    days = click.option("--days", type=DAYS, help="Lifetime. Default: 30d, or what is left if that is more.")
+    subcommand(certs, "extend")(_directory(folders(days(_extend))))
     subcommand(certs, "revoke")(_directory(click.argument("name")(_revoke)))
     file = click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
     subcommand(certs, "export")(_directory(click.argument("name")(file(_export))))
@@ -167,7 +168,7 @@ def _renew(settings: Settings, directory: Path, names: tuple[str, ...], renew_al
     return run_in_directory(directory, renew)
 
 
-def _extend(settings: Settings, directory: Path, folders: tuple[Path, ...], days: float) -> int:
+def _extend(settings: Settings, directory: Path, folders: tuple[Path, ...], days: float | None) -> int:
     """Give the certificates of all holders, or those in each FOLDER, a new lifetime with the same keys.
 
     Only the .crt files change, and they are public. Revoked holders are skipped.

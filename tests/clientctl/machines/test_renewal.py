@@ -4,12 +4,14 @@ import os
 import shutil
 import subprocess
 import sys
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 import trio
 from cryptography import x509
 
+from clientctl.internal.certificate_authority import Period
 from clientctl.main import run
 from raftd.options import PEER_TLS
 from raftd.shared.tls import reloader
@@ -33,6 +35,25 @@ def test_a_renewal_includes_the_operators_keys(made: Path, verb: tuple) -> None:
     after = certificate(made / "n1/operator/client.crt")
     assert after.not_valid_after_utc > before.not_valid_after_utc
     assert list(after.extensions) == list(before.extensions)
+
+
+@pytest.mark.parametrize(("issued", "flags", "left"), [(365, [], 365), (2, [], 30), (365, ["--days=10"], 10)])
+def test_an_extension_shortens_a_certificate_only_on_request(tmp_path, issued, flags, left):
+    directory = f"--dir={tmp_path}"
+    assert run(["setup", directory, f"--days={issued}", "--node=n1=10.0.0.1", "--client=apiserver"]) == 0
+    assert run(["certs", "extend", directory, *flags]) == 0
+    for name in ("apiserver/client", "n1/server", "n1/peer", "n1/operator/client"):
+        end = certificate(tmp_path / f"{name}.crt").not_valid_after_utc
+        assert round((end - datetime.now(UTC)) / timedelta(days=1)) == left, name
+
+
+def test_an_extension_corrects_a_certificate_from_the_future(made, monkeypatch):
+    start = datetime.now(UTC) + timedelta(days=400)
+    with monkeypatch.context() as patch:
+        patch.setattr(Period, "from_now", lambda days: Period(start, start + timedelta(days=days)))
+        assert run(["certs", "extend", f"--dir={made}"]) == 0
+    assert run(["certs", "extend", f"--dir={made}"]) == 0
+    assert certificate(made / "app/client.crt").not_valid_after_utc < datetime.now(UTC) + timedelta(days=31)
 
 
 def test_a_revocation_covers_extensions_made_elsewhere(made: Path, tmp_path: Path) -> None:
