@@ -229,12 +229,13 @@ def _print_auth_hint(error: Exception) -> None:
     on them."""
     from raftd.shared import errors
 
-    if str(error) == errors.USER_EMPTY.text:
+    if str(error).endswith(errors.USER_EMPTY.text):
         say("Authentication is on: give --user NAME, or a certificate whose common name is a user's.")
-    elif str(error) == errors.PERMISSION_DENIED_ERROR.text:
+    elif str(error).endswith(errors.PERMISSION_DENIED_ERROR.text):
         say(
-            "The user (--user, or the certificate's common name) needs a role with permission for the keys, "
-            "or the role root to administer. Root grants one with `clientctl user grant-role NAME ROLE`."
+            "The user (--user, or the certificate's common name) must exist, and needs a role with "
+            "permission for the keys, or the role root to administer. Root runs `clientctl user add NAME` "
+            "and `clientctl user grant-role NAME ROLE` for that."
         )
 
 

@@ -175,3 +175,24 @@ async def test_stock_programs(tmp_path: Path, program: str) -> None:
         body = json.dumps({"key": KEY})
         asked = await run("curl", "--silent", *files, "--data", body, f"{url}/v3/kv/range")
         assert json.loads(asked.stdout)["count"] == "1"
+
+
+@pytest.mark.processes
+@programs
+async def test_clientctl_explains_a_certificate_that_names_no_user(tmp_path: Path, program: str) -> None:
+    made = EtcdAuthority(tmp_path, TOOLS["openssl"])
+    for name in ("root", "stranger"):
+        made.issue(name, {"CN": name})
+    async with serving(program, made, ["--client-cert-auth"]) as port:
+
+        async def clientctl(name: str, command: str) -> Any:
+            files = made.flags(name, "--cert", "--key", "--cacert")
+            return await run_python("clientctl", f"--endpoints={port.address}", *files, *command.split())
+
+        for command in ("user add root --no-password", "auth enable"):
+            assert (await clientctl("root", command)).status == 0
+        for command in ("put k v", "get k", "member list"):
+            refused = await clientctl("stranger", command)
+            error, hint = refused.stderr.splitlines()
+            assert (refused.status, error) == (3, "Error: etcdserver: permission denied")
+            assert "clientctl user add" in hint

@@ -27,6 +27,7 @@ COMMAND_NOT_RUN: Final = 127
 
 _LAST_ERROR: Final = r"(no connection: \S+: )?failed to connect to all addresses; last error: "
 _ONLY_ERROR: Final = r"no connection: (\S+): failed to connect to all addresses: "
+_SERVERS_ERROR: Final = r"^no connection: \S+: (?=etcdserver: )"
 _RED_ERROR: Final = "\x1b[31mError:\x1b[0m"
 
 
@@ -82,6 +83,7 @@ def say(text: str) -> None:
 def plain_reason(text: str) -> str:
     """Shorten a connection error's text, which the library words for the case of many addresses."""
     text = re.sub(_LAST_ERROR, "failed to connect to ", text)
+    text = re.sub(_SERVERS_ERROR, "", text)  # the server was reached, and refused the stream
     return re.sub(_ONLY_ERROR, r"failed to connect to \1: ", text)
 
 
