@@ -41,6 +41,7 @@ unpack_source() {
     mkdir "$scratch/tree"
     tar --create --directory "$here/.." --anchored --exclude={'./.*',./build,./dist,'./*.egg-info'} . |
         tar --extract --directory "$scratch/tree"
+    cp "$here/../.dockerignore" "$scratch/tree"
     "$python" -m venv "$scratch/venv"
     "$scratch/venv/bin/pip" install --quiet --disable-pip-version-check --no-compile --require-hashes --only-binary :all: \
         --requirement "$here/requirements-build.txt"

@@ -55,6 +55,7 @@ def test_the_checksums_cover_the_release(images):
         assert len([it for it in checked if it.endswith(ending)]) == 1, ending
     with tarfile.open(next(files.glob("*.tar.gz"))) as source:
         assert not [it for it in source.getnames() if re.search(r"/(\.venv|\.git|build|__pycache__)/", it)]
+        assert [it for it in source.getnames() if it.endswith("/.dockerignore")]
 
 
 @pytest.mark.needs("kubernetes")
