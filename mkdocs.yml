@@ -37,6 +37,7 @@ nav:
   - Overview: index.md
   - Tutorial: tutorial.md
   - Runbook: runbook.md
+  - Changelog: changelog.md
   - Set up:
       - Install: guides/install.md
       - Helm: guides/helm.md

@@ -1,14 +1,20 @@
 """MkDocs hooks of the site (`make docs`). They run in its environment, which has none of our packages."""
 
+import itertools
 import re
 
 import pygments
 from console import DOCS, steps  # MkDocs puts this folder on the path
+from mkdocs.structure.files import File
 from pygments.formatters import HtmlFormatter
 from pygments.lexers import BashLexer
 from pygments.token import Generic
 
 README_FIGURES = "<!-- The site shows the README's figures here. -->"
+README_SECTION = r"<!-- The site shows the README's section (.+) here\. -->"
+CELL = r"(<t[dh]\b[^>]*)>(.*?)(?=</t[dh]>)"
+ROW_CHARACTERS = 75
+"""A table with a longer row does not fit on a phone."""
 
 
 def on_config(config):
@@ -16,10 +22,37 @@ def on_config(config):
     config.mdx_configs["pymdownx.superfences"] = {"custom_fences": [fence]}
 
 
+def from_the_top(name):
+    """Return a page at the top of the checkout, with links that are relative to the manual."""
+    return (DOCS.parent / name).read_text().replace("](docs/", "](")
+
+
+def on_files(files, config):
+    files.append(File.generated(config, "changelog.md", content=from_the_top("CHANGELOG.md")))
+
+
 def on_page_markdown(markdown, **_):
-    readme = (DOCS.parent / "README.md").read_text()
+    readme = from_the_top("README.md")
+    sections = {it.partition("\n")[0]: f"## {it}" for it in readme.split("\n## ")}
     figures = re.search(r"<!-- figures: .*?<!-- end -->", readme, re.DOTALL)[0]
-    return markdown.replace(README_FIGURES, figures)
+    markdown = re.sub(README_SECTION, lambda found: sections[found[1]], markdown)
+    return markdown.replace(README_FIGURES, figures).replace("../CHANGELOG.md", "changelog.md")
+
+
+def on_page_content(html, **_):
+    return re.sub(r"<table>.*?</table>", lambda found: labelled(found[0]), html, flags=re.DOTALL)
+
+
+def labelled(table):
+    """Give each cell of a table of prose its column's heading, so that a phone can show the rows as lists."""
+    texts = [re.sub("<[^>]+>", "", content) for _, content in re.findall(CELL, table)]
+    columns = table.count("</th>")
+    rows = ("".join(texts[start : start + columns]) for start in range(columns, len(texts), columns))
+    if all(len(row) <= ROW_CHARACTERS for row in rows):
+        return table
+    headings = itertools.cycle(it.replace('"', "&quot;") for it in texts[:columns])
+    table = re.sub(CELL, lambda cell: f'{cell[1]} data-heading="{next(headings)}">{cell[2]}', table)
+    return table.replace("<table>", "<table data-prose>")
 
 
 def console_block(source, *_, **__):

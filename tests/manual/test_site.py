@@ -17,6 +17,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("site")]
 BOUND_S = 300
 PAGES = sorted(str(it.relative_to(DOCS)) for it in DOCS.rglob("*.md"))
 PHONE, DESKTOP = 390, 1280
+PROSE_CHARACTERS = 90
 
 
 @pytest.fixture(scope="module")
@@ -59,6 +60,13 @@ def test_the_benchmarks_include_the_figures_of_the_readme(site):
     assert "through a proxy</th>" in (site / "design/benchmarks/index.html").read_text().split("<h2")[1]
 
 
+def test_the_site_has_the_changelog_and_the_readmes_advice(site):
+    assert "The first release" in (site / "changelog/index.html").read_text()
+    overview = (site / "index.html").read_text()
+    for part in ("Choose raftd", "Choose etcd", "has not run in production", 'href="guides/migrate/"'):
+        assert part in overview
+
+
 def test_the_search_index_has_the_text_of_commands(site):
     assert "force-new-cluster" in (site / "search/search_index.json").read_text()
 
@@ -69,6 +77,10 @@ async def test_every_page_fits_the_screen_and_loads_nothing_from_other_sites(ori
         .map((it) => it.src || it.href).filter((it) => !it.startsWith('{origin}'))"""
     cut_off = """[...document.querySelectorAll('.md-typeset__scrollwrap')]
         .filter((it) => it.scrollWidth > it.clientWidth).map((it) => it.innerText.slice(0, 80))"""
+    cramped = f"""[...document.querySelectorAll('td:not(:empty)')]
+        .filter((it) => it.parentNode.textContent.length > {PROSE_CHARACTERS})
+        .filter((it) => it.clientWidth < {PHONE} * 0.8 || it.scrollWidth > {PHONE})
+        .map((it) => it.innerText)"""
     screen = functools.partial(dict, height=800, deviceScaleFactor=1, mobile=False)
     async with a_browser(tmp_path, "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1") as browser:
         await browser.open(origin)
@@ -80,6 +92,7 @@ async def test_every_page_fits_the_screen_and_loads_nothing_from_other_sites(ori
             assert await browser.evaluate(cut_off) == [], page
             await browser.call("Emulation.setDeviceMetricsOverride", **screen(width=PHONE))
             assert await browser.evaluate("document.documentElement.scrollWidth") <= PHONE, page
+            assert await browser.evaluate(cramped) == [], page
         assert browser.errors == []
 
 
