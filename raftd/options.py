@@ -291,7 +291,7 @@ class NodeConfiguration(Configuration):
     slow_apply_s: float = option(
         "warning-apply-duration",
         seconds_of,
-        "Log entries that take longer than this to apply, and reads that take as long to execute; 0: none.",
+        "Warn of entries that take longer than this to apply, and of reads that take as long; 0: none.",
         "DURATION",
         default=APPLY_S,
     )

@@ -1,4 +1,4 @@
-"""Plots results, if matplotlib is installed (`pip install raftd[plot]`).
+"""Plots results, if matplotlib is installed.
 
 matplotlib is imported only when a plot is requested.
 """
@@ -24,7 +24,7 @@ def check_plotting(context: click.Context, parameter: click.Parameter, path: Pat
     try:
         import matplotlib  # noqa: F401
     except ImportError:
-        raise click.BadParameter("needs matplotlib: pip install 'raftd[plot]'", context, parameter) from None
+        raise click.BadParameter("needs matplotlib: pip install matplotlib", context, parameter) from None
     return check_writable(context, parameter, path)
 
 

@@ -141,7 +141,7 @@ class NodeMetrics:
         )
         about = "The size of the snapshot that this node is fetching; 0 for none."
         yield gauge("raftd_snapshot_size_bytes", about, self._fetcher.size_bytes)
-        about = "The bytes of that snapshot received so far."
+        about = "The bytes received so far of the snapshot that this node is fetching."
         yield gauge("raftd_snapshot_received_bytes", about, self._fetcher.received_bytes)
 
     def _peers(self) -> Iterator[Metric]:

@@ -9,7 +9,9 @@ import click
 from bench.main import main as bench
 from clientctl.cli.application import root as clientctl
 from clientctl.cli.options import Quantity
+from proxyd.main import ABOUT as ABOUT_PROXYD
 from proxyd.options import ProxyConfiguration
+from raftd.main import ABOUT as ABOUT_RAFTD
 from raftd.options import NodeConfiguration
 from raftd.shared.settings import configuration
 from tests.manual.markup import table, text
@@ -36,7 +38,7 @@ METRIC_SOURCES = {
 }
 
 
-def daemon_page(program, options):
+def daemon_page(program, about_program, options, further_statuses=""):
     rows = []
     for field in dataclasses.fields(options):
         if "flag" in field.metadata and not field.metadata["retired"]:
@@ -48,10 +50,11 @@ def daemon_page(program, options):
             rows.append([f"`--{about['flag']}{value}`", shown, text(about["help"])])
     return [
         f"# {program}",
+        text(about_program),
         f"Each flag is also an environment variable (`{program.upper()}_LOG_LEVEL`) and a key in the TOML\n"
         "file (`log-level`). A flag takes precedence over a variable, and a variable over the file.",
         UNITS,
-        "Exit status: 0 stopped, 1 failure, 2 usage or configuration, 3 data refused, 4 storage error.",
+        f"Exit status: 0 stopped, 1 failure, 2 usage or configuration{further_statuses}.",
         table(["flag", "default", "meaning"], rows),
     ]
 
@@ -146,8 +149,8 @@ def metrics_page():
 def pages():
     """Return the content of each generated page, by file name."""
     parts = {
-        "raftd.md": daemon_page("raftd", NodeConfiguration),
-        "proxyd.md": daemon_page("proxyd", ProxyConfiguration),
+        "raftd.md": daemon_page("raftd", ABOUT_RAFTD, NodeConfiguration, ", 3 data refused, 4 storage error"),
+        "proxyd.md": daemon_page("proxyd", ABOUT_PROXYD, ProxyConfiguration),
         "clientctl.md": command_sections(clientctl, ["clientctl"]),
         "bench.md": command_sections(bench, ["bench"]),
         "metrics.md": metrics_page(),

@@ -38,7 +38,7 @@ def open_storage(url: str, s3_endpoint: str | None = None) -> Storage:
         try:
             from clientctl.backup.storage.s3 import Bucket
         except ImportError:
-            raise BackupError("s3:// needs boto3: pip install 'raftd[s3]'") from None
+            raise BackupError("s3:// needs boto3: pip install boto3") from None
         return Bucket(url, s3_endpoint)
     if _REMOTE.match(url):
         raise BackupError(

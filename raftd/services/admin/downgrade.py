@@ -30,6 +30,6 @@ def refusal(request: Request) -> Status:
         return Status(*errors.DOWNGRADE_TARGET, outcome=NOT_DONE_OUTCOME)
     text = (
         f"raftd: etcd {major}.{minor - 1} cannot open this data: run `clientctl snapshot save FILE`, and "
-        "`etcdctl snapshot restore FILE` there"
+        "`etcdutl snapshot restore FILE` there"
     )
     return Status(errors.FAILED_PRECONDITION, text, NOT_DONE_OUTCOME)
