@@ -119,6 +119,12 @@ class Server:
         return self._daemon.program.membership.cluster if self.runs and self._daemon.program else None
 
     @property
+    def is_changing_members(self) -> bool:
+        """True if its log has a membership change that is in effect, but not yet in `membership`."""
+        node = self._daemon.program.node
+        return node.raft.members_changed_at > node.tables.applied_index
+
+    @property
     def has_users(self) -> bool:
         """True if it has applied the change that enables authentication."""
         return bool(self.membership) and self._daemon.program.node.policy.enabled

@@ -73,4 +73,6 @@ class LostDisks:
         is_voter = len(views) == len(self._cluster.nodes) and all(
             server.member_id in it.voters for it in views
         )
-        return is_voter and server not in self._shelved
+        # The old disk may have returned while the leader was already replacing its member.
+        nodes = [self._cluster.servers[name] for name in self._cluster.nodes]
+        return is_voter and server not in self._shelved and not any(it.is_changing_members for it in nodes)
