@@ -162,7 +162,7 @@ class _UserLink:
             except Status as status:
                 if not _needs_token(status):
                     raise
-            self._user.refused(token)
+                self._discard(token, status)
             if await self._token():
                 break
         return await self._unary(method, request, timeout, metadata, await self._token())
@@ -187,7 +187,7 @@ class _UserLink:
 
         def ended(status: Status | None) -> None:
             if status is not None and _needs_token(status):
-                self._user.refused(token)
+                self._discard(token, status)
             elif not token:  # authentication may have been enabled meanwhile
                 self._user.forget(token)
 
@@ -198,6 +198,14 @@ class _UserLink:
         except Status as status:
             ended(status)
             raise _as_retryable(status) from status
+
+    def _discard(self, token: Mapping[str, str], refusal: Status) -> None:
+        if refusal.outcome is None:
+            self._user.refused(token)
+        else:
+            # Only raftd reports an outcome, and it accepts the placeholder while authentication is disabled.
+            # Keep sending it even if a lagging node claims that next, or later streams would stay anonymous.
+            self._user.forget(token)
 
     async def _token(self) -> Mapping[str, str]:
         return await self._user.metadata(
