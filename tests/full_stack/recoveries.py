@@ -19,6 +19,7 @@ from tests.full_stack.vocabulary import KEYS
 from tests.histories.access import ENABLED
 from tests.histories.facts import Change
 from tests.histories.forks import fork_problems
+from tests.histories.records import Outcome
 from tests.histories.watches import watch_problem
 
 KINDS = ("restore", "restore", "force", "force", "refound")
@@ -250,7 +251,10 @@ class Recoveries:
         revisions = {cluster_id: it.revisions() for cluster_id, it in timelines.items()}
         inherited = {cluster_id: it.first_revision for cluster_id, it in timelines.items()}
         inherited[next(iter(timelines))] = judged_revision
-        stage.note(fork_problems(history, history.calls[first_call:], revisions, inherited, current))
+        # An earlier write whose outcome is unknown may have reached a node only after the first verdict.
+        delayed = [it for it in history.calls[:first_call] if it.outcome is Outcome.UNKNOWN]
+        calls = delayed + history.calls[first_call:]
+        stage.note(fork_problems(history, calls, revisions, inherited, current))
         stage.note(self._wrong_caches(current))
 
     def _wrong_caches(self, cluster_id: int) -> list[str]:
