@@ -62,7 +62,7 @@ def busiest(runs):
 def outage(document, fault, path):
     its = document["failover"][fault][path]
     gap = its["summary_ms"]["unavailable"]
-    return f"{gap['p50']:,.0f} / {gap['max']:,.0f}, {sum(its['errors'].values())} errors"
+    return f"{gap['p50']:,.0f} / {gap['max']:,.0f}, {sum(its['errors'].values()):,} errors"
 
 
 def failovers(documents):
