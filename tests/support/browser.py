@@ -3,11 +3,15 @@
 import json
 import os
 import subprocess
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import trio
 
 from tests.node.serving import BOUND_S
+
+
+class Navigated(Exception):
+    """The page was replaced while a call was in flight."""
 
 
 class Browser:
@@ -43,6 +47,8 @@ class Browser:
         await self._send.send_all(json.dumps(message).encode() + b"\0")
         await arrived.wait()
         answer = self._answers.pop(number)
+        if answer.get("error", {}).get("message") == "Inspected target navigated or closed":
+            raise Navigated(answer)
         assert "error" not in answer, answer
         return answer["result"]
 
@@ -64,9 +70,10 @@ class Browser:
     async def until(self, script):
         """Return the value of a script as soon as it is true."""
         with trio.move_on_after(BOUND_S):
-            while not (value := await self.evaluate(script)):
-                await trio.lowlevel.checkpoint()
-            return value
+            while True:
+                with suppress(Navigated):  # ask the new page
+                    if value := await self.evaluate(script):
+                        return value
         text = await self.evaluate("document.body.innerText")
         raise AssertionError(f"{script} does not come true; errors: {self.errors}; the page says:\n{text}")
 
