@@ -120,6 +120,7 @@ PRODUCTION: Final = (
     _production("get", "linearizable", config.COMPARE_STEADY_CLIENTS, rate=500),
     _production("put", "linearizable", 1),
     _production("put", "linearizable", 1, busy_loops=6),
+    _production("get", "serializable", 1),
     _production("get", "linearizable", 64),
     _production("get", "serializable", 64),
     _production("put", "linearizable", 64),
