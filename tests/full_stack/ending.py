@@ -8,7 +8,7 @@ from tests.full_stack.addresses import ROOT_CLIENT
 from tests.full_stack.clients import Client
 from tests.full_stack.recoveries import Recoveries
 from tests.full_stack.stage import Stage
-from tests.histories.check import check
+from tests.histories.check import Verdict, check
 from tests.histories.revisions import Revisions
 from tests.histories.watches import watch_problem
 
@@ -46,10 +46,10 @@ def end(stage: Stage) -> None:
         if stage.story.report.counts["health reports"]:
             _check_health(stage)
         stage.wait_until(partial(_have_watches_ended, stage))
-    _judge(stage)
+    verdict = _judge(stage)
     count = stage.cluster.recoveries or min(1, len(stage.operator.backups))
     if count and not stage.story.report.problem:
-        Recoveries(stage).run(count)
+        Recoveries(stage).run(count, verdict.executed)
     if stage.uploader and not stage.story.report.problem:
         _check_backup(stage)
 
@@ -110,7 +110,7 @@ def _have_watches_ended(stage: Stage) -> bool:
     return not any("never shows" in problem for problem in problems if problem)
 
 
-def _judge(stage: Stage) -> None:
+def _judge(stage: Stage) -> Verdict:
     events = stage.replicas.events()
     stage.known.history.lags = list(stage.lags.recorded())
     verdict = check(stage.known.history, events)
@@ -119,3 +119,4 @@ def _judge(stage: Stage) -> None:
     for key, lease in {event.kv.key: event.kv.lease for event in events}.items():
         if lease:
             stage.story.fail("a key outlives all leases", f"{key!r} of lease {lease}")
+    return verdict

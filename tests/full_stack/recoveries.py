@@ -19,7 +19,7 @@ from tests.full_stack.vocabulary import KEYS
 from tests.histories.access import ENABLED
 from tests.histories.facts import Change
 from tests.histories.forks import fork_problems
-from tests.histories.records import Outcome
+from tests.histories.records import Call, Outcome
 from tests.histories.watches import watch_problem
 
 KINDS = ("restore", "restore", "force", "force", "refound")
@@ -49,8 +49,9 @@ class Recoveries:
         """The nodes of the current cluster."""
         self._undo: Callable[[], None] | None = None
 
-    def run(self, count: int) -> None:
-        """Recover this many times. A backup that the history has saved is the first to be restored."""
+    def run(self, count: int, executed: set[Call]) -> None:
+        """Recover this many times. A backup that the history has saved is the first to be restored.
+        `executed` has the calls of unknown outcome that have taken effect, and must not do so again."""
         stage, story = self._stage, self._story
         first_call, (first,) = len(self._cluster.history.calls), stage.replicas.timelines.values()
         judged_revision = first.revisions().last
@@ -65,7 +66,7 @@ class Recoveries:
         for client in stage.clients.values():
             client.begin(client.insist_on_permitted_key)
         stage.finish_steps("a recovered cluster does not serve")
-        self._judge(first_call, judged_revision)
+        self._judge(first_call, judged_revision, executed)
 
     @property
     def cluster_id(self) -> int:
@@ -237,7 +238,7 @@ class Recoveries:
 
     # The verdict.
 
-    def _judge(self, first_call: int, judged_revision: int) -> None:
+    def _judge(self, first_call: int, judged_revision: int, executed: set[Call]) -> None:
         stage, history = self._stage, self._cluster.history
         stage.expect("a recovered cluster has no leader", lambda: self.cluster_id)
         timelines, current = stage.replicas.timelines, self.cluster_id
@@ -252,8 +253,8 @@ class Recoveries:
         inherited = {cluster_id: it.first_revision for cluster_id, it in timelines.items()}
         inherited[next(iter(timelines))] = judged_revision
         # An earlier write whose outcome is unknown may have reached a node only after the first verdict.
-        delayed = [it for it in history.calls[:first_call] if it.outcome is Outcome.UNKNOWN]
-        calls = delayed + history.calls[first_call:]
+        unknown = [it for it in history.calls[:first_call] if it.outcome is Outcome.UNKNOWN]
+        calls = [it for it in unknown if it not in executed] + history.calls[first_call:]
         stage.note(fork_problems(history, calls, revisions, inherited, current))
         stage.note(self._wrong_caches(current))
 

@@ -20,13 +20,14 @@ PROBLEMS_MAX = 20
 
 @dataclass(slots=True)
 class Verdict:
-    """`problems` is empty if the store kept its guarantees. The other fields count revisions by their
-    cause."""
+    """`problems` is empty if the store kept its guarantees. The numbers count revisions by their cause."""
 
     problems: list[str] = field(default_factory=list)
     answered_writes: int = 0
     unanswered_writes: int = 0
     ended_leases: int = 0
+    executed: set[Call] = field(default_factory=set, compare=False)
+    """The calls of unknown outcome that are the only possible cause of a revision."""
 
 
 def check(history: History, events: Iterable[Event]) -> Verdict:
@@ -67,6 +68,7 @@ def check_since(history: History, revisions: Revisions, inherited: int) -> Verdi
             verdict.unanswered_writes += 1
         elif len(verdict.problems) < PROBLEMS_MAX:
             verdict.problems.append(f"revision {revision} has no cause: {_described(changes, history)}")
+    verdict.executed = unanswered.sole_causes()
     verdict.problems += leases.problems()
     verdict.problems += lock_problems(history)
     verdict.problems += access_problems(history, revisions, sightings, lease_ends)

@@ -167,3 +167,10 @@ def test_a_revocation_counts_as_a_write_does():
     for later, words in ((get(leased, 2, 4), "stale"), (again, "twice")):
         (problem,) = check(History([put(leased, 0), first, later]), [leased, deletion(b"a", 3)]).problems
         assert words in problem
+
+
+def test_a_write_of_unknown_outcome_counts_as_executed_only_if_no_other_explains_its_revision():
+    first, second = unknown(DELETE, 2), unknown(DELETE_ALL, 2)
+    assert check(History([put(A1, 0), first]), [A1]).executed == set()
+    assert check(History([put(A1, 0), first]), [A1, A_GONE]).executed == {first}
+    assert check(History([put(A1, 0), first, second]), [A1, A_GONE]).executed == set()

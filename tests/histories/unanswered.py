@@ -43,6 +43,10 @@ class Unanswered:
             and Execution(call.request, self._revisions, revision - 1).events == events
         ]
 
+    def sole_causes(self) -> set[Call]:
+        """Return the calls that are the only candidate for a revision given to `explain`."""
+        return {calls[0] for calls in self._candidates.values() if len(calls) == 1}
+
     def _match(self, revision: int, tried: set[Call]) -> bool:
         """Match an unmatched call, or one whose revision can be rematched (an augmenting path)."""
         for call in sorted(self._candidates[revision], key=lambda call: call in self.made):
