@@ -36,6 +36,8 @@ def ratio_text(runs, task, path):
 
 
 def rates(runs):
+    """Return the table of the closed loops."""
+    runs = [run for run in runs if not run["rate"]]
     rows = [
         [task, f"{etcd.median(rate_of):,.0f}", *(ratio_text(runs, task, path) for path in PATHS)]
         for task in task_names(runs)
