@@ -114,19 +114,26 @@ class ClusterUnderTest:
     async def lead_at_first_node(self) -> None:
         """Transfer leadership to the first node. Raises ClusterFailed."""
         first = self.record.nodes[0].name
-        leader = await self.until_steady(FAILOVER_STEADY_S, FAILOVER_ENTRIES_BEHIND)
+        leader, statuses = await self.steady_state(FAILOVER_STEADY_S, FAILOVER_ENTRIES_BEHIND)
         if leader == first:
             return
         try:
-            request = MoveLeaderRequest(targetID=(await self.statuses())[first].header.member_id)
+            request = MoveLeaderRequest(targetID=statuses[first].header.member_id)
             async with self.dial(address(self.record.node(leader))) as channel:
                 await channel.unary(MAINTENANCE["MoveLeader"], request, timeout=FAILOVER_STEADY_S)
-        except (Status, KeyError) as error:
+        except Status as error:
             raise ClusterFailed(f"cannot make {first} the leader: {error}") from None
 
     async def until_steady(self, timeout_s: float, entries_behind: int) -> str:
         """Wait until all nodes agree on a leader and none lags, and return the leader's name. Raises
         ClusterFailed."""
+        leader, _ = await self.steady_state(timeout_s, entries_behind)
+        return leader
+
+    async def steady_state(
+        self, timeout_s: float, entries_behind: int
+    ) -> tuple[str, dict[str, StatusResponse]]:
+        """Like `until_steady`, but also return every node's status, which a later poll may lack."""
         silent: list[str] = []
         with trio.move_on_after(timeout_s):
             while True:
@@ -138,7 +145,7 @@ class ClusterUnderTest:
                     by_id = {status.header.member_id: name for name, status in statuses.items()}
                     leader = by_id.get(leaders.pop())
                     if leader is not None and max(applied) - min(applied) <= entries_behind:
-                        return leader
+                        return leader, statuses
                 await trio.sleep(FAILOVER_POLL_S)
         who = f": {', '.join(silent)} did not answer" if silent else ""
         raise ClusterFailed(f"the cluster is not complete and in agreement after {timeout_s:g} s{who}")

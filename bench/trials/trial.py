@@ -86,8 +86,10 @@ class FailoverRun:
 
     async def trial(self, number: int) -> Trial:
         """Run one trial. Raises ClusterFailed if the cluster does not recover."""
-        leader = await self.cluster.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)
-        old_term = (await self.cluster.statuses())[leader].raftTerm
+        leader, statuses = await self.cluster.steady_state(
+            config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND
+        )
+        old_term = statuses[leader].raftTerm
         logs = self._logs()
         probe = Probe(self.connection, self.rate, b"%b/%d/" % (self.keys, number))
         trial = Trial(number, leader)
