@@ -107,6 +107,7 @@ async def error_of(call):
     return refused.value.code, refused.value.text
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("via", ["node", "proxy"])
 async def test_every_answer_matches_etcd(tmp_path, via):
     recorded = ANSWERS.read_text().splitlines()
@@ -281,7 +282,7 @@ async def run(tool, address, *arguments):
     return ended.returncode, [line for line in lines if not OF_ONE_CLUSTER.search(line)]
 
 
-@pytest.mark.sample("keys2-yes-no")
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("keys", "read", "write"),
     [

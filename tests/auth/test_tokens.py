@@ -62,6 +62,7 @@ async def restart_all(members):
         await members.leader()
 
 
+@pytest.mark.slow
 async def test_a_token_in_use_lasts_at_every_member_and_an_unused_one_expires(tmp_path):
     async with with_users(tmp_path, "node", 3) as (call, channel, tokens):
         members = channel.members
@@ -85,6 +86,7 @@ async def test_a_token_from_an_idle_cluster_survives_the_next_write(tmp_path, vi
         await call("ann", PUT)
 
 
+@pytest.mark.slow
 async def test_an_open_watch_keeps_its_token_over_days_and_restarts(tmp_path):
     async with with_users(tmp_path, "proxy", 3) as (call, channel, tokens):
         async with channel.stream(WATCH, metadata={"token": tokens["ann"]}) as stream:
@@ -147,7 +149,7 @@ async def test_renewing_a_lease_needs_write_permission_for_its_keys(tmp_path, vi
                 assert [(it.ID, it.TTL) for it in await other.receive_all()] == [(3, 600)]
 
 
-@pytest.mark.sample("proxy")
+@pytest.mark.slow
 @each_path
 async def test_a_survivor_signs_users_in_and_serves_what_recovery_needs(tmp_path, via):
     async with with_users(tmp_path, via, 3) as (call, channel, tokens):
@@ -218,6 +220,7 @@ async def test_an_unknown_permission_type_permits_nothing_and_breaks_nothing(tmp
             await responses_until(stream, lambda part: not part.remaining_bytes)
 
 
+@pytest.mark.slow
 async def test_users_share_the_connections_of_a_proxy_and_count_in_its_metrics(tmp_path):
     async with with_users(tmp_path, "proxy") as (call, channel, tokens):
         await call("ann", PUT)
@@ -271,7 +274,7 @@ async def test_a_client_signs_in_once_authentication_is_enabled(tmp_path, via, f
                     assert (await client.put(PUT.key, b"")).header.revision == 2
 
 
-@pytest.mark.sample("node")
+@pytest.mark.slow
 @each_path
 async def test_a_node_that_has_missed_a_grant_does_not_cancel_a_watch_permanently(tmp_path, via):
     async with with_users(tmp_path, via, 3) as (_, channel, tokens):
@@ -303,7 +306,7 @@ async def test_a_node_that_has_missed_a_grant_does_not_cancel_a_watch_permanentl
                 await trio.lowlevel.checkpoint()
 
 
-@pytest.mark.sample("node")
+@pytest.mark.slow
 @each_path
 async def test_alarms_are_known_without_a_user_and_without_a_quorum(tmp_path, via):
     async with with_users(tmp_path, via, 3) as (call, channel, _), Client([channel.address]) as nobody:

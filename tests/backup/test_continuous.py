@@ -141,6 +141,7 @@ async def test_a_ttl_that_was_recorded_only_later_is_restored(client, backup, mo
         assert (file.leases(), restored.guessed_ttls) == ({9: 4000}, {})
 
 
+@pytest.mark.slow
 async def test_two_uploaders_overlap_and_stand_in_for_each_other(client, backup):
     async with backup.running(client), backup.running(client):
         first = (await client.put("a", "1")).header.revision
@@ -259,6 +260,7 @@ async def test_a_failed_verification_is_recorded_and_causes_a_snapshot(client, b
     assert "but the cluster had" in problem
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ends_after", ["the failure", "the next snapshot"])
 async def test_an_audit_in_flight_does_not_take_our_failed_verification_for_anothers(
     client, backup, monkeypatch, ends_after

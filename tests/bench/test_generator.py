@@ -191,6 +191,7 @@ async def test_clients_without_tasks_have_one_operation_each(
     assert max(recording.service) <= 250_000_001
 
 
+@pytest.mark.slow
 async def test_failures_without_tasks_do_not_spin(autojump_clock: trio.testing.MockClock) -> None:
     server = QuickServer(0.0001, error="it is broken")
     async with trio.open_nursery() as nursery:

@@ -85,6 +85,7 @@ def test_an_exit_status_is_described_in_words() -> None:
     assert process.how_it_ended(3) == "ended with status 3"
 
 
+@pytest.mark.slow
 def test_programs_do_not_come_from_the_working_directory(tmp_path, monkeypatch):
     (tmp_path / "raftd.py").write_text("raise SystemExit(9)")
     monkeypatch.chdir(tmp_path)

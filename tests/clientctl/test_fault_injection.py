@@ -60,7 +60,7 @@ async def write(client: Client, writer: int, told: dict[str, int]) -> None:
         assert sure <= seen <= sure + possible
 
 
-@pytest.mark.sample("0", "1")
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("seed", range(10))
 async def test_every_answer_is_true(autojump_clock: MockClock, seed: int) -> None:
     """Hazards 82, 87, 88, 95."""

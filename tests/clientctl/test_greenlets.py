@@ -64,7 +64,7 @@ def test_others_run_while_the_client_waits(kind: str, endpoint: str, tmp_path: o
         assert process.returncode == 0, complaints
 
 
-@pytest.mark.sample("gevent")
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", PATCHES)
 def test_ctrl_c_ends_the_program(kind: str, endpoint: str, tmp_path: object) -> None:
     """Whichever greenlet runs gets the interrupt, so one may be lost, as without this client."""
@@ -79,7 +79,7 @@ def test_ctrl_c_ends_the_program(kind: str, endpoint: str, tmp_path: object) -> 
         assert process.returncode
 
 
-@pytest.mark.sample(first=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "reason"),
     [

@@ -29,6 +29,7 @@ async def test_a_lease_is_renewed_three_times_per_ttl(autojump_clock: MockClock,
     assert server.opened == 1
 
 
+@pytest.mark.slow
 async def test_many_leases_share_one_stream(autojump_clock: MockClock, server: WatchServer) -> None:
     async with client_of(server) as client, trio.open_nursery() as nursery:
 

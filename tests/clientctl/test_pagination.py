@@ -91,6 +91,7 @@ async def test_pages_together_are_the_range(monkeypatch: pytest.MonkeyPatch, see
         assert found[-1].more == expected.more
 
 
+@pytest.mark.slow
 async def test_a_server_does_not_count_the_whole_range_for_each_page(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pagination, "PAGE_KEYS_MAX", 50)
     reader = Reader([b"jobs/%08d" % number for number in range(3000)])
@@ -243,6 +244,7 @@ def test_an_overtaking_compaction_is_reported(
     )
 
 
+@pytest.mark.slow
 async def test_a_closed_output_ends_the_reading() -> None:
     node = Reader([b"%05d" % number for number in range(3 * FAST_START_READ_KEYS_MAX)], b"v" * 1000).node
     async with served(node) as address:

@@ -45,6 +45,7 @@ async def client(endpoint_of_either):
         yield client
 
 
+@pytest.mark.slow
 async def test_each_missed_tick_goes_to_one_of_many_workers(endpoint_of_either, name, set_clock):
     set_clock(NOON + 30 * MINUTE)
     ticks = []

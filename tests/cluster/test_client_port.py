@@ -137,6 +137,7 @@ async def test_streams(tmp_path: Path, program: str) -> None:
         assert json.loads(events)["result"]["events"][0]["kv"]["value"] == b64("me")
 
 
+@pytest.mark.slow
 async def test_a_large_event(tmp_path: Path, program: str) -> None:
     """It comes in parts where it need not be copied."""
     async with serving(tmp_path, program) as port:

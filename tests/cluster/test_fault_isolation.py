@@ -358,7 +358,7 @@ async def made(call: Callable[[Channel], Awaitable[None]], channel: Channel) -> 
     return None
 
 
-@pytest.mark.sample("raftd")
+@pytest.mark.slow
 @pytest.mark.parametrize("program", ["raftd", "proxyd"])
 async def test_a_bug_ends_only_one_call(
     tmp_path: Path, program: str, monkeypatch: pytest.MonkeyPatch

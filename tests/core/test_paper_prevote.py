@@ -203,7 +203,7 @@ def connected_majorities(cut: set[tuple[int, int]]) -> list[tuple[int, int]]:
     return [pair for pair in combinations((1, 2, 3), 2) if pair not in cut and (pair[1], pair[0]) not in cut]
 
 
-@pytest.mark.sample("1")
+@pytest.mark.slow
 @pytest.mark.parametrize("initial_leader", [1, 2, 3])
 def test_every_partial_partition_of_three(initial_leader: int) -> None:
     """Hazards 14 to 16: over each of the 64 directed graphs, a connected majority has a leader and

@@ -78,6 +78,7 @@ def test_nothing_is_lost_by_leaving_states_out() -> None:
     assert {states for states, _ in known} == search.combinations()
 
 
+@pytest.mark.slow
 def test_replies_that_are_left_out_change_nothing() -> None:
     search = Search(Scope(terms=1, entries=0))
     search.run()

@@ -81,6 +81,7 @@ def test_the_members_follow_their_declaration() -> None:
     assert "FAILED: a server has crashed" in story
 
 
+@pytest.mark.slow
 def test_clients_and_proxies_outlive_recoveries():
     story = simulate("--replay", STORIES / "recoveries.txt")
     assert story.count("all nodes are lost") == 3

@@ -7,6 +7,7 @@ import h2.connection
 import h2.events
 import h2.exceptions
 import h2.settings
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -114,6 +115,7 @@ def assert_windows_agree(other: Other, streams: list[int]) -> None:
             assert window == other.h2.remote_flow_control_window(stream)
 
 
+@pytest.mark.slow
 @given(calls=calls, changes=changes, step=st.integers(5_000, 100_000))
 def test_replies_arrive_whole(calls, changes, step) -> None:
     """Server: ours. Replies leave as windows grow, shrink below zero, and frames change their size."""
@@ -151,6 +153,7 @@ def test_replies_arrive_whole(calls, changes, step) -> None:
     assert other.ours.outgoing.window == other.h2.inbound_flow_control_window
 
 
+@pytest.mark.slow
 @given(
     calls=calls,
     padding=st.one_of(st.none(), st.integers(0, 255)),

@@ -60,6 +60,7 @@ fields = st.tuples(names, values, st.sampled_from((PLAIN, NEVER, INDEXED)), st.b
 blocks = st.lists(st.tuples(st.lists(fields, max_size=5), st.booleans()), min_size=1, max_size=8)
 
 
+@pytest.mark.slow
 @given(blocks, st.integers(0, 8))
 def test_cached_blocks_decode_like_uncached_ones(blocks, acknowledged_at) -> None:
     """Each block is read twice on a connection that uses the dynamic table, and once on one that does not.

@@ -32,6 +32,7 @@ async def server(etcd_cluster: Cluster, request: pytest.FixtureRequest) -> Async
         process.shutdown_requested.set()
 
 
+@pytest.mark.sample(first=1)
 async def test_an_update_needs_the_current_revision(server: ApiServer) -> None:
     created = await server.write(PODS + "a", "1")
     assert created.succeeded
@@ -49,6 +50,7 @@ async def test_an_update_needs_the_current_revision(server: ApiServer) -> None:
     assert (gone.succeeded, len(gone.responses[0].response_range.kvs)) == (False, 0)
 
 
+@pytest.mark.sample(first=1)
 async def test_pages_show_one_revision(server: ApiServer) -> None:
     """Objects come and go while a client reads. `count` says how many are left."""
     for number in range(10):
@@ -66,6 +68,7 @@ async def test_pages_show_one_revision(server: ApiServer) -> None:
     assert left == [10, 6, 2]
 
 
+@pytest.mark.slow
 async def test_a_list_that_a_compaction_has_overtaken(server: ApiServer) -> None:
     """The client is told, and starts over. Of several API servers one compacts in each round."""
     for number in range(4):

@@ -133,7 +133,7 @@ def test_memory_and_lmdb_hold_the_same(seed: int, tmp_path: Path) -> None:
         assert digest_on_lmdb(seed, directory, entries_per_commit) == expected
 
 
-@pytest.mark.sample("4711")
+@pytest.mark.slow
 @pytest.mark.parametrize("hash_seed", ["0", "1", "4711"])
 def test_another_process_with_another_hash_seed_holds_the_same(hash_seed: str) -> None:
     """Hazard 33: neither the order of sets nor anything else of a process leaks into the state."""

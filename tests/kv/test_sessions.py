@@ -90,7 +90,7 @@ def summary(result: Result) -> tuple[Outcome, int | None]:
     return DEFINITE, revision_of(result)
 
 
-@pytest.mark.sample(first=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("length_max", [4, pytest.param(6, marks=pytest.mark.campaign)])
 @pytest.mark.parametrize("entries", ["one", "one each"])
 def test_every_short_history_of_a_session(entries: str, length_max: int) -> None:
@@ -282,6 +282,7 @@ def test_one_session_too_many_evicts_the_longest_idle() -> None:
     check_sessions(replica.transaction)
 
 
+@pytest.mark.slow
 def test_expiry_and_eviction_are_the_same_on_every_replica() -> None:
     """Hazard 33: a replica that applies the log later, on another day, ends the same sessions."""
     limits = Limits(max_sessions=5, session_idle_ms=300, session_touch_ms=20, max_expired_per_entry=2)

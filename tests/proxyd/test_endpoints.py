@@ -43,6 +43,7 @@ async def test_a_lost_node_is_redialled_with_bounded_pauses(
     assert [entry["address"] for entry in setting.logged("node down")] == [node.address]
 
 
+@pytest.mark.slow
 async def test_a_quiet_minute_is_quiet(autojump_clock: MockClock, setting: Setting) -> None:
     """No polling: no call, no message from the proxy; only heartbeats come in."""
     dialled = len(setting.cluster.dialled)
@@ -121,6 +122,7 @@ async def test_an_endpoint_that_is_no_node_is_named_and_not_used(
     assert not node.reads
 
 
+@pytest.mark.slow
 async def test_when_all_endpoints_are_refused_requests_fail_at_once(
     autojump_clock: MockClock, bare: Setting
 ) -> None:

@@ -21,6 +21,7 @@ def call() -> Any:
     return caller(math.inf)
 
 
+@pytest.mark.slow
 async def test_a_lock_waits_as_long_as_it_takes_over_a_change_of_leader(
     autojump_clock: MockClock, setting: Setting
 ) -> None:

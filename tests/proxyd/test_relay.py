@@ -189,6 +189,7 @@ async def test_nodes_learn_which_client_calls(
     assert len(set(clients)) == clients_known
 
 
+@pytest.mark.slow
 async def test_a_busy_client_leaves_capacity_at_the_nodes(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:

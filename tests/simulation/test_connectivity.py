@@ -141,7 +141,7 @@ def test_one_hung_disk_stops_nobody(node_count: int, leader: int, victim: int) -
     assert simulation.nodes[victim].core.role is not Role.LEADER, simulation.state()
 
 
-@pytest.mark.sample("1")
+@pytest.mark.slow
 @pytest.mark.parametrize("leader", [1, 2, 3])
 def test_disks_that_are_slow_everywhere_depose_nobody(leader: int) -> None:
     """A sync of an election timeout and more, but the same for all."""

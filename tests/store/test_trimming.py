@@ -64,6 +64,7 @@ def test_what_follows_a_pinned_entry_stays(store: Store) -> None:
     assert 0 < store.position.base_index <= 70
 
 
+@pytest.mark.slow
 def test_pins_are_released_independently(store: Store) -> None:
     """A copy for a follower and one by `defrag` can be in flight together."""
     store.trimming.kept_entries = 0

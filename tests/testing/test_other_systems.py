@@ -31,6 +31,7 @@ trio.run(main)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", [CLUSTER, CERTIFICATES], ids=["cluster", "certificates"])
 def test_without_what_only_linux_has(program: str, tmp_path: Path) -> None:
     lines = f"import tests.support.other_system\n{program}"

@@ -78,6 +78,7 @@ def test_malformed_words(line: str) -> None:
         split_words(line)
 
 
+@pytest.mark.slow
 @given(st.binary())
 def test_every_value_can_be_written_in_quotes(data: bytes) -> None:
     quoted = '"' + "".join(f"\\x{byte:02x}" for byte in data) + '"'
@@ -85,6 +86,7 @@ def test_every_value_can_be_written_in_quotes(data: bytes) -> None:
     assert split_words(f"put k {quoted}") == [b"put", b"k", data]
 
 
+@pytest.mark.slow
 @given(st.text())
 def test_no_line_breaks_the_parser(line: str) -> None:
     for parse in (parse_comparison, split_words):

@@ -72,6 +72,7 @@ def test_an_older_directory_does_not_serve_a_revoked_machine(made, tmp_path, del
     assert run(["setup", f"--dir={made}", "--remove=p1"]) == deliver()[0] == 0
 
 
+@pytest.mark.slow
 def test_a_machine_that_is_served_by_hand_loses_no_revocation(made, tmp_path, deliver):
     copy, root = shutil.copytree(made, tmp_path / "copy"), tmp_path / "by-hand"
     installed = root / "etc/raftd/tls/client.crl"

@@ -46,6 +46,7 @@ def test_local_settings_stay_unless_the_folder_changes_them(ask, made, etc):
     assert (etc / "n1.toml").read_text() == (made / "n1/n1.toml").read_text().replace('"24h"', '"1h"  # ours')
 
 
+@pytest.mark.slow
 def test_the_backups_credentials_survive_another_url(ask, made, etc):
     ask("p1")
     edit(etc / "backup.env", "\n", "\nAWS_PROFILE=ours\n")
@@ -73,6 +74,7 @@ def test_an_old_copy_of_a_folder_takes_nothing_back(ask, made, etc, tmp_path):
     assert ":5379" not in tomllib.loads((etc / "clientctl.toml").read_text())["endpoints"]
 
 
+@pytest.mark.slow
 def test_a_machine_is_not_taken_for_another(ask, made, etc):
     ask("n1")
     assert "this machine is n1" in ask("n2").error
@@ -80,6 +82,7 @@ def test_a_machine_is_not_taken_for_another(ask, made, etc):
     assert (etc / "tls/peer.key").read_bytes() == (made / "n1/peer.key").read_bytes()
 
 
+@pytest.mark.slow
 def test_a_retired_node_keeps_its_data_and_can_be_used_again(ask, etc, tmp_path):
     ask("n1")
     (data := tmp_path / "machine/var/lib/raftd/n1").mkdir(parents=True)
@@ -104,6 +107,7 @@ def test_no_reply_is_a_failure(ask, monkeypatch, script, words):
     assert words in ask("n1").error
 
 
+@pytest.mark.slow
 def test_the_list_of_a_replaced_authority_leaves_with_it(ask, made, etc, tmp_path):
     assert run(["setup", f"--dir={made}", "--remove=app"]) == 0
     (new := tmp_path / "new").mkdir()

@@ -198,6 +198,7 @@ def test_a_folder_keeps_the_operators_settings_and_returns_if_deleted(made):
     assert (made / "n2/operator/client.key").exists()
 
 
+@pytest.mark.slow
 def test_a_directory_of_an_earlier_release_is_adopted(tmp_path, capsys):
     subprocess.run(["tar", "-xf", TESTS / "releases/7c876be1-programs.tar.xz"], cwd=tmp_path, check=True)
     certs = tmp_path / "certs"

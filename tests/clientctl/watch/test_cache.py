@@ -93,6 +93,7 @@ def test_asyncio(endpoint_of_either, writer):
     assert asyncio.run(follow()) == {b"c/a": b"1"}
 
 
+@pytest.mark.slow
 def test_it_survives_a_failover_and_is_stale_without_a_majority():
     with Cluster(3) as cluster:
         client = cluster.client(timeout=BOUND_S)

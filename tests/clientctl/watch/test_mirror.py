@@ -155,6 +155,7 @@ class Losing(Node):
         raise Status(errors.UNAVAILABLE, "the connection was lost")
 
 
+@pytest.mark.slow
 async def test_each_change_is_made_once_whatever_is_lost(autojump_clock: MockClock) -> None:
     chance = random.Random(1)
     expected: dict[str, tuple[str, int]] = {}

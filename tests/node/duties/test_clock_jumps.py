@@ -24,6 +24,7 @@ def jump(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     return off
 
 
+@pytest.mark.slow
 async def test_jumps_of_the_clock(tmp_path: Path, jump: list[float]) -> None:
     async with serving(tmp_path, 3, auto_compaction_retention="1h") as members:
         leader, followers = await members.leader(), await members.followers()

@@ -170,6 +170,7 @@ async def test_a_member_with_wrong_data_answers_no_reads(
         assert await member.get(b"key") == b"wrong", "the operator has said so"
 
 
+@pytest.mark.slow
 async def test_a_member_with_wrong_data_answers_not_even_the_first_read_after_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -101,6 +101,7 @@ async def test_the_keys_are_gone_at_once_and_for_good(tmp_path: Path, may_resume
         assert [await count(member) for member in members.all] == [1, 1, 1]
 
 
+@pytest.mark.slow
 async def test_a_lease_with_interleaved_keys_is_revoked(
     tmp_path: Path, may_resume: list[bool], monkeypatch: pytest.MonkeyPatch
 ) -> None:

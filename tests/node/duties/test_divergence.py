@@ -90,6 +90,7 @@ async def test_a_diverged_majority_does_not_outvote_the_member_that_is_right(tmp
                 await member.get(b"key")
 
 
+@pytest.mark.slow
 async def test_a_member_with_writes_that_the_leader_lacks_keeps_them_and_stops_all_writes(tmp_path):
     async with serving(tmp_path, 3) as members:
         ahead, others = await members.leader(), await members.followers()

@@ -38,6 +38,7 @@ async def start(members, *priorities):
         await member.process.is_ready.wait()
 
 
+@pytest.mark.slow
 async def test_the_highest_healthy_priority_leads_and_the_arbiter_comes_last(tmp_path, quick):
     async with serving(tmp_path, 3, started=0) as members:
         arbiter, middle, preferred = members.all

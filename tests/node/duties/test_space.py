@@ -162,6 +162,7 @@ async def until_known(members: Members, *, lacks_space: bool) -> None:
     await until(lambda: {it.node.lacks_space for it in members.all} == {lacks_space})
 
 
+@pytest.mark.slow
 async def test_new_data_are_refused_while_a_follower_is_full(tmp_path: Path, disks: dict[str, Space]) -> None:
     """At every node, by unary calls and by sessions. Everything else continues."""
     async with serving(tmp_path, 3) as members:
@@ -227,6 +228,7 @@ async def test_a_leader_of_an_older_release_is_asked_once(tmp_path: Path) -> Non
     assert asked == [2, 2]
 
 
+@pytest.mark.slow
 async def test_a_member_that_is_gone_holds_up_nobody(
     tmp_path: Path, disks: dict[str, Space], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -271,6 +273,7 @@ async def test_an_operator_raises_and_clears_alarms(tmp_path: Path, disks: dict[
         assert text == f"raftd: member {one.configuration.name} does not answer: there is no connection to it"
 
 
+@pytest.mark.slow
 async def test_an_alarm_without_a_member_is_one_of_its_own(tmp_path: Path, disks: dict[str, Space]) -> None:
     """As in etcd. Any member raises it and any other clears it, and the members' own alarms stay."""
     nobodys = {"memberID": 0, "alarm": rpc_pb2.NOSPACE}

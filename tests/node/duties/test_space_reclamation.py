@@ -56,6 +56,7 @@ def test_only_a_file_of_mostly_free_pages_is_fragmented() -> None:
     assert not is_fragmented(mib(1, 9000, size=60))
 
 
+@pytest.mark.slow
 async def test_the_leader_compacts_for_a_follower_with_less_space(tmp_path: Path) -> None:
     async with serving(tmp_path, 3) as members:
         leader, follower = await members.leader(), (await members.followers())[0]

@@ -183,6 +183,7 @@ async def test_a_node_refuses_the_streams_of_another_history(tmp_path, method):
                 await stream.receive_all()
 
 
+@pytest.mark.slow
 async def test_a_history_knows_its_ancestors_on_every_member_and_proxy(tmp_path):
     async with serving(tmp_path, 2, **FAST) as members, proxy_of(members) as proxy, Client([proxy]) as client:
         first, second = members.all
@@ -204,6 +205,7 @@ async def test_a_history_knows_its_ancestors_on_every_member_and_proxy(tmp_path)
             assert history.ancestors == ((parent.id, forced_at), (founded.id, saved_at))
 
 
+@pytest.mark.slow
 async def test_a_proxy_follows_a_survivor_with_a_lower_term(tmp_path):
     async with serving(tmp_path, 3, **FAST) as members:
         survivor, *others = members.all
@@ -218,6 +220,7 @@ async def test_a_proxy_follows_a_survivor_with_a_lower_term(tmp_path):
             assert (await client.get("key")).kvs[0].value == b"new"
 
 
+@pytest.mark.slow
 async def test_no_recovery_with_an_automatic_bump_moves_revisions_backwards(tmp_path):
     async with serving(tmp_path, 3, **FAST) as members:
         first = members.all[0]

@@ -147,6 +147,7 @@ async def test_a_learner_stays_one_until_it_is_promoted(tmp_path: Path) -> None:
         assert not await is_learner(second)
 
 
+@pytest.mark.slow
 async def test_a_member_without_its_data_is_replaced(tmp_path: Path) -> None:
     async with growing(tmp_path, 3) as members:
         first, second, third = members.all
@@ -161,7 +162,7 @@ async def test_a_member_without_its_data_is_replaced(tmp_path: Path) -> None:
         assert await third.get(b"key", serializable=True) == b"value"
 
 
-@pytest.mark.sample("3")
+@pytest.mark.slow
 @pytest.mark.parametrize("endpoints", [1, 3])
 async def test_a_member_that_runs_is_replaced_at_its_own_address(tmp_path: Path, endpoints: int) -> None:
     """It stops once it is removed, and another one has to add the new one, given or not."""
@@ -189,6 +190,7 @@ async def test_the_cluster_learns_changed_addresses(tmp_path: Path) -> None:
         await until(lambda: moved in [member.client_urls for member in first.server.membership.members])
 
 
+@pytest.mark.slow
 async def test_all_members_move_at_once(tmp_path: Path) -> None:
     """For example to another network: no member is reachable at the address that the cluster knows."""
     ports = PortGuard()
@@ -212,6 +214,7 @@ async def test_all_members_move_at_once(tmp_path: Path) -> None:
     ports.close()
 
 
+@pytest.mark.slow
 async def test_a_wrong_address_can_be_corrected_at_any_member(tmp_path: Path) -> None:
     """Of the leader, which the others must reach for that, and of another member."""
     async with serving(tmp_path, 3) as members:
@@ -266,6 +269,7 @@ async def test_the_cluster_says_why_it_refuses(tmp_path: Path) -> None:
             assert (refused.value.code, refused.value.text) == error
 
 
+@pytest.mark.slow
 async def test_one_member_continues_when_the_others_are_lost(tmp_path: Path) -> None:
     """It keeps what its log has. The others are refused if they come back, and others can be added."""
     async with serving(tmp_path, 3) as members:
@@ -327,6 +331,7 @@ async def test_a_member_that_is_removed_before_it_has_data_stops(tmp_path: Path)
         assert second.refusal.text.endswith("was removed from this cluster")
 
 
+@pytest.mark.slow
 async def test_a_wiped_member_is_let_in_again_by_one_command(tmp_path: Path) -> None:
     """Its configuration still says that it forms a new cluster (hazards 43, 77)."""
     async with serving(tmp_path, 3) as members:

@@ -46,6 +46,7 @@ async def test_a_removed_node_returns_as_a_new_member(tmp_path, monkeypatch, sta
         assert await last.get(b"key") == b"later"
 
 
+@pytest.mark.slow
 async def test_members_that_a_forced_cluster_left_out_keep_their_data(tmp_path):
     """They may have the only copies of acknowledged writes."""
     async with serving(tmp_path, 3, rejoin_if_removed=True) as members:

@@ -68,6 +68,7 @@ async def test_a_node_repairs_itself(tmp_path: Path, harm: Callable[[bytes], byt
         assert await read_until_served(follower, b"key7") == b"new"
 
 
+@pytest.mark.slow
 async def test_damage_at_two_of_three_members_stops_nobody(tmp_path: Path) -> None:
     """They vote on until they have the leader's data."""
     async with serving(tmp_path, 3) as members:
@@ -110,6 +111,7 @@ async def test_a_lone_node_has_nobody_to_ask(tmp_path: Path) -> None:
         assert "corrupt data: table keys" in alone.refusal.text
 
 
+@pytest.mark.slow
 async def test_a_member_that_lost_acknowledged_entries_rejoins_as_a_new_member(tmp_path: Path) -> None:
     """Its directory is an older copy, such as a machine image, so it lacks entries that the leader knows it
     acknowledged."""
@@ -128,6 +130,7 @@ async def test_a_member_that_lost_acknowledged_entries_rejoins_as_a_new_member(t
         assert await read_until_served(follower, b"key") == b"value"
 
 
+@pytest.mark.slow
 async def test_an_older_copy_is_refused_by_the_next_leader_too(tmp_path: Path) -> None:
     """The one that has counted on this member may be gone when it comes back."""
     async with serving(tmp_path, 3) as members:

@@ -98,6 +98,7 @@ async def test_a_restored_cluster_does_not_ask_for_its_snapshot_again() -> None:
         await asked.identify(request, type("Call", (), {"identity": None}))
 
 
+@pytest.mark.slow
 async def test_a_wiped_leader_returns_and_its_old_disk_is_refused(tmp_path: Path) -> None:
     async with serving(tmp_path, 3, auto_replace_after_s=0.1) as members:
         lost = await members.leader()

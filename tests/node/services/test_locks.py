@@ -199,6 +199,7 @@ async def test_an_election(tmp_path: Path) -> None:
             nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["lock", "election"])
 async def test_a_waiter_that_loses_its_lease_fails_at_once(tmp_path: Path, kind: str) -> None:
     """And never that the name is theirs; the next one gets it."""

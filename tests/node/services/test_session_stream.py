@@ -275,6 +275,7 @@ async def test_large_values_read_together_come_in_messages_of_their_own(tmp_path
         assert counts == [2, 2, 2]
 
 
+@pytest.mark.slow
 async def test_nothing_is_read_for_a_client_that_takes_no_replies(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -301,6 +302,7 @@ async def test_nothing_is_read_for_a_client_that_takes_no_replies(
             assert len(leader.reads) == 0
 
 
+@pytest.mark.slow
 async def test_a_stream_advances_while_others_hold_all_the_memory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

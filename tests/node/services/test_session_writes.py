@@ -45,6 +45,7 @@ async def test_a_write_at_a_follower_survives_its_leader(tmp_path, size, is_repl
         assert await version(followers[1], b"k") == 1
 
 
+@pytest.mark.slow
 async def test_concurrent_calls_share_entries_and_name_their_own_node(tmp_path):
     async with serving(tmp_path, 3) as members:
         leader = await members.leader()

@@ -1,5 +1,6 @@
 """The index of watched ranges, compared with a linear scan."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -23,6 +24,7 @@ def test_etcds_ways_to_name_a_range() -> None:
     assert key_range(b"a", b"b") == (b"a", b"b")
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(RANGES, st.booleans()), max_size=300), st.lists(KEYS, min_size=1, max_size=20))
 def test_the_index_finds_what_a_linear_scan_finds(
     changes: list[tuple[KeyRange, bool]], keys: list[bytes]

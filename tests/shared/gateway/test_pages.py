@@ -110,6 +110,7 @@ async def connected() -> AsyncIterator[trio.SocketStream]:
             nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_http2_is_served_like_http1() -> None:
     async with connected() as stream:
         client = Client(stream)

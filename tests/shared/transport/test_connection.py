@@ -228,7 +228,7 @@ sys.exit(status)
 """
 
 
-@pytest.mark.sample("end-0", "turn-6")
+@pytest.mark.slow
 @pytest.mark.parametrize(("how", "status"), [("end", 0), ("exit", 5), ("wait", 6), ("turn", 6)])
 def test_a_process_leaves_quietly_whatever_is_open(how: str, status: int) -> None:
     """`turn`: Ctrl-C comes just when a connection takes what has arrived."""

@@ -86,6 +86,7 @@ trio.run(main, sys.argv[1])
 """
 
 
+@pytest.mark.slow
 async def test_a_client_process_that_is_killed_in_mid_call_cancels_its_handlers() -> None:
     async with hosting() as host:
         client = await trio.lowlevel.open_process(
