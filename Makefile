@@ -13,7 +13,7 @@ PACKAGES := proto raftd proxyd clientctl bench
 help:
 	@echo 'make demo    a cluster on this machine, its leader killed under load'
 	@echo 'make test    the tests in process, a sample of each simulation and one real cluster: some three minutes'
-	@echo 'make test-slow   the seeds, matrices and seeded bugs that make test only samples: some three minutes'
+	@echo 'make test-slow   the seeds, matrices and seeded bugs that make test only samples, and rare cases: some five minutes'
 	@echo 'make test-processes   the tests of real programs, installations and stock clients: some 25 minutes'
 	@echo 'make test-oldest   some of them with the oldest versions of all dependencies that setup.cfg allows'
 	@echo 'make test-pods   as root: the image, the Helm chart and kubeadm on a real Kubernetes: some 12 minutes'
