@@ -165,6 +165,8 @@ async def test_a_member_with_wrong_data_answers_no_reads(
             await member.process.is_ready.wait()
         request = {"action": rpc_pb2.AlarmRequest.DEACTIVATE, "alarm": rpc_pb2.CORRUPT}
         leader = await members.leader()
+        # The leader passes the request on to the member, and refuses it until they have reconnected.
+        await until(lambda: leader.server._links.connected()[member.node.raft.node_id])
         assert await alarms(leader, memberID=member.node.raft.node_id, **request) == ids
         assert await alarms(leader) == set()
         assert await member.get(b"key") == b"wrong", "the operator has said so"
