@@ -57,6 +57,7 @@ REFUSED = {
 }
 
 
+@pytest.mark.sample(first=1)
 @each_path
 @pytest.mark.parametrize("advisory", REFUSED)
 async def test_what_is_refused(tmp_path, via, advisory):

@@ -182,6 +182,7 @@ async def test_the_library_signs_in_again_when_a_token_is_old(tmp_path, via):
                     await (client.put("a/1", "v") if write else client.get("a/1"))
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("via", ["node", "proxy"])
 async def test_a_running_client_signs_in_again_when_its_token_ends(tmp_path, via):
     """By another password, which may be the same, and when authentication is enabled under it."""

@@ -28,6 +28,7 @@ class Lagging:
         return await self._link.unary(method, request, **options)
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("via", ["node", "proxy"])
 @pytest.mark.parametrize("count", [1, 2, 3])
 async def test_a_client_signs_in_after_lagging_nodes_deny_that_authentication_is_enabled(

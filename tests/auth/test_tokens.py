@@ -100,6 +100,7 @@ async def test_an_open_watch_keeps_its_token_over_days_and_restarts(tmp_path):
             await responses_until(stream, lambda it: any(e.kv.mod_revision == written for e in it.events))
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize(
     "first", [PUT, GET, rpc.RangeRequest(key=b"a/", range_end=b"a0"), rpc.StatusRequest()]
 )
@@ -236,6 +237,7 @@ async def test_users_share_the_connections_of_a_proxy_and_count_in_its_metrics(t
         assert (await channel.unary(COUNTERS, table_pb2.CountersRequest())).counters["writes"] == before + 20
 
 
+@pytest.mark.sample(first=1)
 @each_path
 @pytest.mark.parametrize("consistency", ["linearizable", "serializable"])
 async def test_a_forbidden_get_fails_alone_in_its_batch(tmp_path, via, consistency):

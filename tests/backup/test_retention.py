@@ -53,6 +53,7 @@ def test_the_end_stays_however_long_nothing_can_be_stored():
     assert (span.first, span.last) == (history().snapshots[-1], history().segments[-1])
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("days", [-400, -2, 2, 90])
 def test_a_wrong_clock_deletes_nothing_that_the_right_one_keeps(days):
     """The uploader also stores and verifies a snapshot under that clock."""

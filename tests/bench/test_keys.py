@@ -16,6 +16,7 @@ def test_uniform_touches_every_key_about_equally_often() -> None:
     assert max(counts.values()) < 1150
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("key_space", [1000, 50_000])
 def test_zipfian_frequencies_fall_with_the_rank(key_space: int) -> None:
     """The key of rank i comes with a probability proportional to 1 / i**0.99; of 50,000 keys the sum is an

@@ -156,6 +156,7 @@ def test_show(directory: Path, capfd: pytest.CaptureFixture[str]) -> None:
     assert rows[0]["identity"] == "raftd://blue%20cluster%2F1/node/n1"
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize(
     ("arguments", "status", "line"),
     [

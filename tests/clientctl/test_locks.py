@@ -57,6 +57,7 @@ async def forever():
     await (trio.Event() if trio.lowlevel.in_trio_task() else asyncio.Event()).wait()
 
 
+@pytest.mark.sample(first=1)
 @takes
 @pytest.mark.parametrize("is_given", [False, True])
 @each_client

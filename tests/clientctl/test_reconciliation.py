@@ -135,6 +135,7 @@ async def test_a_node_that_never_starts_blocks_the_rest_and_can_be_taken_back(tm
         assert [it.name for it in (await client.member_list()).members] == ["n1"]
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("only_remove", [False, True])
 async def test_a_misspelled_name_removes_no_running_member(tmp_path, monkeypatch, only_remove):
     monkeypatch.setattr(reconciliation, "POLL_S", 0.05)

@@ -135,6 +135,7 @@ def test_the_blocking_and_the_asyncio_client_share_a_schedule(endpoint_of_either
     assert [*dues, asyncio.run(next_due())] == [NOON + number * MINUTE for number in (1, 2, 3)]
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -285,6 +286,7 @@ async def test_only_an_unchanged_schedule_has_missed_ticks(
     assert ((await anext(client.every(name, **times))).due > restart) == is_changed
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("day", [(3, 29), (10, 25)], ids=["summer time begins", "summer time ends"])
 @pytest.mark.parametrize("cron", ["30 2 * * *", "0 12 * * *", "*/20 * * * *", "10,50 1-3 * * *"])
 def test_pytz_and_seconds_change_nothing_about_summer_time(day, cron):
@@ -302,6 +304,7 @@ def test_pytz_and_seconds_change_nothing_about_summer_time(day, cron):
     assert dues(Times(None, f"5,40 {cron}", berlin))[: len(with_seconds)] == with_seconds
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("day", [(3, 31), (10, 27)], ids=["summer time begins", "summer time ends"])
 @pytest.mark.parametrize("cron", ["30 2 * * *", "0 * * * *", "20 10,50 2 * * *"])
 def test_the_latest_tick_is_the_last_one_due(day, cron):

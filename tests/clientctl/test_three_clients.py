@@ -79,6 +79,7 @@ async def test_a_value_and_a_prefix(client, cluster, other):
     assert (await done(client.top(cluster.endpoint))).ByteSize()
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize(("ttl", "granted"), [(30, 30), (30.0, 30), (29.1, 30), (MINUTE, 60)])
 @each_client
 async def test_a_ttl_as_people_type_it(client, cluster, other, ttl, granted):
@@ -98,6 +99,7 @@ async def test_a_ttl_as_people_type_it(client, cluster, other, ttl, granted):
         assert {other.lease_time_to_live(it).grantedTTL for it in leases} == {granted}
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("ttl", [-1, -0.5, -MINUTE, float("nan"), float("inf"), "30"])
 @each_client
 async def test_a_bad_ttl_is_named(client, cluster, other, ttl):
@@ -137,6 +139,7 @@ async def test_a_closed_watch_delivers_nothing(client, cluster, other):
             ) is None
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("kind", ["watch", "pages", "leaders"])
 def test_an_interrupted_step_loses_no_item(other, kind):
     """The interruption comes at each line in turn, and only once the client's thread has the result."""

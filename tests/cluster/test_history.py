@@ -66,6 +66,7 @@ async def test_the_changes_of_keys(tmp_path, via):
         assert not (await history(client, "a/2")).changes
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize(
     ("version", "waits"),
     [("3.4.23", True), ("3.4.25", False), ("3.5.7", True), ("3.5.8", False), ("3.6.8", False)],

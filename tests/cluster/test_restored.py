@@ -80,6 +80,7 @@ async def node(flags: Sequence[str]) -> AsyncIterator[None]:
         process.shutdown_requested.set()
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("bump", [[], ["--bump-revision", "1000", "--mark-compacted"]])
 async def test_a_watcher_is_notified_of_a_restore(tmp_path: Path, bump: list[str]) -> None:
     """With a bump also once there are as many new revisions as there were before."""

@@ -140,6 +140,7 @@ def test_of_two_equal_pre_candidates_the_lower_id_waits() -> None:
     assert cluster[1].ticks_until_due() in SHORT
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("size", [3, 5])
 def test_failover_takes_a_fraction_of_the_election_timeout(size: int) -> None:
     for seed in range(100):

@@ -277,6 +277,7 @@ def test_a_single_voter_elects_itself_at_once() -> None:
     assert cluster.nodes[1].disk.hard_state == HardState(1, 1)
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("size", [2, 3, 4, 5, 7])
 def test_a_cluster_elects_exactly_one_leader(size: int) -> None:
     """ "Election Safety: at most one leader can be elected in a given term." (Figure 3, hazard 5)"""

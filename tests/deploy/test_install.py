@@ -128,6 +128,7 @@ def test_installing_twice_and_removing_beneath_a_directory(tmp_path: Path) -> No
     assert not (root / "etc/raftd").exists()
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [

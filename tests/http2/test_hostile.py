@@ -36,6 +36,7 @@ FLOODS = {
 }
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("frame", FLOODS.values(), ids=FLOODS)
 def test_floods_exceed_the_rate_limit(frame: bytes) -> None:
     connection = server()

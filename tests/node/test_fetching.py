@@ -108,6 +108,7 @@ async def fetch(store: Store, leader: Leader) -> SnapshotFetcher:
     return fetcher
 
 
+@pytest.mark.slow
 async def test_a_fetch_resumes_where_the_connection_broke(tmp_path: Path, copy: Path) -> None:
     leader = Leader(copy, [8_000, Status(UNAVAILABLE, "gone"), 6_000])
     with opened(tmp_path / "data") as store:

@@ -202,6 +202,7 @@ async def test_leadership_moves_on_request(tmp_path: Path, autojump_clock: MockC
         assert await nodes.leader() is not old
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("of_the_leader", [True, False])
 async def test_reads_see_what_was_acknowledged_before(tmp_path: Path, of_the_leader: bool) -> None:
     """Thesis §6.4, on the leader and on followers. Real writer threads, real clock."""

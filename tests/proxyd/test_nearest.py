@@ -31,6 +31,7 @@ async def readers(setting, **options):
     return {reply.header.member_id for reply in replies}
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize(
     ("read_from", "round_trips_ms", "chosen"),
     [

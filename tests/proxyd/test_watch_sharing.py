@@ -407,6 +407,7 @@ async def test_a_node_is_left_when_another_one_has_been_better_for_a_while(
     assert trio.current_time() - began_at == pytest.approx(patience_s, abs=0.1)
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("order_of_tasks", range(4))  # the seed follows from a test's name
 @pytest.mark.parametrize("from_the_past", [False, True])
 async def test_a_watch_is_not_carried_from_node_to_node_if_each_is_lost(
@@ -430,6 +431,7 @@ async def test_a_watch_is_not_carried_from_node_to_node_if_each_is_lost(
     assert not other.canceled
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("last_dies_after_s", [0.0, 0.01])
 @pytest.mark.parametrize("from_the_past", [False, True])
 async def test_no_watch_is_blamed_when_all_nodes_die(

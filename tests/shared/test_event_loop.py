@@ -111,6 +111,7 @@ def test_deployments_pin_a_tested_trio():
     assert re.search(r"^trio==(\S+)", pins, re.MULTILINE)[1] in event_loop.TESTED_TRIO_VERSIONS
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("has_epoll", [True, False])
 def test_calls_from_a_thread_run_in_order_until_the_end(has_epoll, has_fast_path, monkeypatch):
     if not has_epoll:

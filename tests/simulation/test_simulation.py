@@ -108,6 +108,7 @@ def test_a_broken_core_is_caught(mutant: type[Mutant]) -> None:
     pytest.fail(f"{mutant.__name__} survived {mutant.seeds_max} seeds")
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("seed", [5047404, 5048795, 5056068, 5064038, 5066077])
 def test_a_late_transfer_is_not_blamed_on_removed_nodes(seed: int) -> None:
     simulation = run_seed(seed, 1500, None)  # as long as in a campaign

@@ -92,6 +92,7 @@ def test_trimmed_entries_are_not_loaded(store: Store) -> None:
     assert (previous_term, entries[0].index) == (1, base + 1)
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("writes_after", [0, 1, 5])
 def test_a_crash_undoes_trimming_or_keeps_it_whole(tmp_path: Path, writes_after: int) -> None:
     """LMDB has committed nothing of it: the journal alone tells."""

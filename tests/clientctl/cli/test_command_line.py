@@ -481,6 +481,7 @@ def test_an_interrupt_leaves_no_connection_open(
     assert closed == opened
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize(
     ("shell", "status", "complaint"),
     [

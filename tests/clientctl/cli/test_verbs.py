@@ -57,6 +57,7 @@ def test_completion(shell: str, capfdbinary: pytest.CaptureFixture[bytes]) -> No
     assert b"_CLIENTCTL_COMPLETE" in capfdbinary.readouterr().out
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize(
     ("shell", "shown"), [("bash", b"plain,keep-alive\n"), ("powershell", b"plain\nkeep-alive\n")]
 )

@@ -93,6 +93,7 @@ def test_a_retired_node_keeps_its_data_and_can_be_used_again(ask, etc, tmp_path)
     assert ask("n2").error == ""
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize(
     ("script", "words"),
     [

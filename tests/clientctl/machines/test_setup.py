@@ -92,6 +92,7 @@ def test_another_run_changes_nothing(made, flags):
     assert contents(made) == before
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("way", ["setup", "certs issue", "edit"])
 def test_later_machines_get_folders_like_the_first(made, way):
     key = (made / "n1/peer.key").read_bytes()
@@ -112,6 +113,7 @@ def test_later_machines_get_folders_like_the_first(made, way):
     assert (made / "n1/peer.key").read_bytes() == key
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("newline", ["\n", "\r\n"])
 def test_flags_keep_a_file_as_it_was_written(tmp_path, encoding, newline):
@@ -124,6 +126,7 @@ def test_flags_keep_a_file_as_it_was_written(tmp_path, encoding, newline):
     assert (tmp_path / "ann/client.key").exists()
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize(
     ("old", "new", "words"),
     [
@@ -156,6 +159,7 @@ def test_a_bad_edit_gets_one_line_and_changes_nothing(made, capsys, old, new, wo
     assert contents(made) == before
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("flag", ["--remove=nobody", "--remove=root", "--admin=app", "--admin=cluster.toml"])
 def test_a_bad_flag_changes_nothing(made, flag):
     before = contents(made)
@@ -170,6 +174,7 @@ def test_a_retiring_node_keeps_its_vote(made):
     assert "n3=" in setting(made / "n1/n1.toml", "initial-cluster")
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("command", ["setup --remove p1", "certs revoke p1", "certs revoke n2"])
 def test_a_revoked_server_loses_root_and_no_other_does(made, command):
     assert run([*command.split(), f"--dir={made}"]) == 0
@@ -247,6 +252,7 @@ def test_a_person_is_exported_for_a_browser(made, tmp_path, capsys):
         assert run(["certs", "export", f"--dir={made}", name, str(file)]) == 3
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("command", ["setup --remove app", "certs revoke app"])
 @pytest.mark.parametrize("obstacle", ["authorities/client-ca.key", "n1/client-ca.crt"])
 def test_an_interrupted_revocation_is_completed(made, tmp_path, command, obstacle):

@@ -95,6 +95,7 @@ def damaged(random, data):
     return data[:at] + other + data[at + random.choice((0, 1, 1, 2, len(data))) :]
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("seed", range(3))
 def test_valid_and_damaged_requests_are_read_as_by_protobuf_or_not_at_all(seed):
     random, read, damaged_and_read = Random(seed), 0, 0

@@ -48,6 +48,7 @@ def test_new_rules_apply_only_after_the_first_renewal(is_upgraded):
     assert cluster.machine.policy(cluster.transaction).token_key == (b"" if is_upgraded else b"key")
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("seed", range(20))
 def test_the_quick_check_of_a_lease_agrees_with_a_check_of_each_key(seed):
     """With long keys and NULs, and while a large deletion is in progress."""

@@ -75,6 +75,7 @@ def test_physical_keys_do_not_depend_on_insertion_order(keys: list[bytes], data:
     assert walks[0] == walks[1]
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("byte", [b"\x00", b"k"])
 def test_a_key_as_long_as_a_request(byte: bytes) -> None:
     key = byte * (3 * 512 * 1024)

@@ -70,6 +70,7 @@ async def write(nodes: Nodes, count: int) -> None:
         assert not isinstance(await submit(leader, Kind.PUT, request), Refusal)
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("keep", [KeepRevisions(3), KeepPeriod(10)])
 async def test_the_leader_compacts_by_itself(
     tmp_path: Path, autojump_clock: MockClock, keep: Retention

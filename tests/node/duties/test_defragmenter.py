@@ -52,6 +52,7 @@ async def test_the_file_shrinks_and_nothing_is_lost(tmp_path: Path, count: int) 
             await member.put(b"more", b"value")
 
 
+@pytest.mark.slow
 async def test_a_restart_frees_the_previous_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(config, "DEFRAGMENT_GAIN_BYTES", -(1 << 40))
     async with serving(tmp_path, 3) as members:

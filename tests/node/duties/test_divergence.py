@@ -106,6 +106,7 @@ async def test_a_member_with_writes_that_the_leader_lacks_keeps_them_and_stops_a
         assert await ahead.get(b"key") == b"skipped"
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("size", [1, 3])
 async def test_if_all_members_lack_a_write_the_operator_decides(tmp_path, size):
     async with serving(tmp_path, size) as members:

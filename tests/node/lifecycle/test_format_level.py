@@ -13,6 +13,7 @@ def levels(members):
     return {member.server.membership.cluster.payload_format for member in members.all}
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("founded_with", [PAYLOAD_FORMAT, 0], ids=["this release", "an earlier release"])
 async def test_a_stopped_member_does_not_count_as_old(tmp_path, monkeypatch, founded_with):
     monkeypatch.setattr(bootstrap, "PAYLOAD_FORMAT", founded_with)

@@ -118,6 +118,7 @@ async def test_a_watch_that_has_passed_the_fork_ends(tmp_path, recover, way):
             assert (await anext(watch)).kv.mod_revision == revision
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("recover", [restored, forced])
 @ways
 async def test_a_watch_from_before_the_fork_resumes(tmp_path, recover, way):
@@ -293,6 +294,7 @@ async def test_a_force_flag_that_had_nothing_to_do_does_not_evict_later_members(
         assert len(first.node.raft.voters) == 2
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize(("since", "voters"), [("a moment", 1), ("hours", 3), ("a reboot", 3)])
 async def test_a_refused_force_flag_acts_only_if_it_is_retried_soon(tmp_path, monkeypatch, since, voters):
     async with serving(tmp_path, 3, **FAST) as members:

@@ -95,6 +95,7 @@ async def test_damage_at_two_of_three_members_stops_nobody(tmp_path: Path) -> No
             assert await read_until_served(member, b"key") == b"value"
 
 
+@pytest.mark.slow
 async def test_a_lone_node_has_nobody_to_ask(tmp_path: Path) -> None:
     async with serving(tmp_path, 1) as members:
         (alone,) = members.all

@@ -103,6 +103,7 @@ def test_a_replay_ends_when_the_change_is_applied_or_overwritten(index, term, is
     assert replay.is_pending == is_pending
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("way", ["node", "proxy"])
 async def test_a_snapshot_without_a_quorum_says_what_it_lacks(tmp_path, monkeypatch, way):
     monkeypatch.setattr(clocks, "LEADERLESS_TIMEOUTS", 1)

@@ -117,6 +117,7 @@ async def test_a_wiped_leader_returns_and_its_old_disk_is_refused(tmp_path: Path
         assert (tmp_path / "old" / "data.mdb").exists()
 
 
+@pytest.mark.slow
 async def test_an_empty_majority_forms_no_cluster_with_a_member_that_is_starting(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

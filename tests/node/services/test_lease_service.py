@@ -189,6 +189,7 @@ async def test_leases_are_listed_by_expiry(tmp_path: Path) -> None:
             assert [lease.ID for lease in listed.leases] == [9, 5, 7, 3, 1]
 
 
+@pytest.mark.slow
 async def test_keepalives_that_require_a_leader_end_without_one(tmp_path: Path) -> None:
     """Whether the stream is idle or a renewal waits, at a node and at a proxy."""
 

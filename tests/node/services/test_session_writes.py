@@ -21,6 +21,7 @@ async def version(member, key):
     return reply.kvs[0].version
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("size", [1, LIMITS.max_request_bytes // 4])
 @pytest.mark.parametrize("is_replicated", [True, False])
 async def test_a_write_at_a_follower_survives_its_leader(tmp_path, size, is_replicated):
@@ -91,6 +92,7 @@ async def test_users_that_share_a_batch_keep_their_permissions(tmp_path, monkeyp
         assert (await call("root", rpc_pb2.RangeRequest(key=b"secret"))).kvs[0].version == 40
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("is_known", [True, False])
 async def test_writes_are_forwarded_to_a_leader_of_an_older_release(tmp_path, monkeypatch, is_known):
     """A node learns a member's release when that one connects, which may be after the first write."""

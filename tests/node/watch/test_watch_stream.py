@@ -261,6 +261,7 @@ async def test_a_watch_that_begins_too_early_takes_nothing_from_those_beside_it(
         assert events == {0: [], 1: [5, 6, 7], 2: [6, 7]}
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("compactions", [[7], [4, 7]])
 @pytest.mark.parametrize("bound", ["", "WATCH_ENTRY_BYTES", "WATCH_QUEUED_BYTES"])
 async def test_a_compaction_does_not_affect_a_synced_watcher(
@@ -304,6 +305,7 @@ async def test_an_event_does_not_wait_for_a_flush(tmp_path: Path) -> None:
             assert node.tables.flushed_revision < revision
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("bound", ["", "WATCH_ENTRY_BYTES", "WATCH_QUEUED_BYTES"])
 async def test_a_watcher_of_the_past_catches_up_during_puts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, bound: str

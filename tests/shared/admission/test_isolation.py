@@ -145,6 +145,7 @@ async def json_put(address, value):
         raise Status(error["code"], error["message"], errors.NOT_DONE_OUTCOME)
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("sender", ["stock", "library", "json"])
 @pytest.mark.parametrize("cause", ["memory", "time"])
 async def test_every_protocol_is_refused_by_the_same_rules(server, monkeypatch, sender, cause):

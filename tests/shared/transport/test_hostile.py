@@ -53,6 +53,7 @@ async def test_nonsense_on_the_port_disturbs_nobody(said: bytes) -> None:
         assert host.failures == []
 
 
+@pytest.mark.slow
 async def test_half_open_and_silent_connections_do_not_keep_the_server_from_stopping() -> None:
     async with hosting() as host:
         silent = await trio.open_tcp_stream("127.0.0.1", host.port)
