@@ -13,8 +13,8 @@ PACKAGES := proto raftd proxyd clientctl bench
 help:
 	@echo 'make demo    a cluster on this machine, its leader killed under load'
 	@echo 'make test    the tests in process, a sample of each simulation and one real cluster: some three minutes'
-	@echo 'make test-slow   the seeds, matrices and seeded bugs that make test only samples, and rare cases: some five minutes'
-	@echo 'make test-processes   the tests of real programs, installations and stock clients: some 25 minutes'
+	@echo 'make test-slow   the seeds, matrices and seeded bugs that make test only samples, and rare cases: some eight minutes'
+	@echo 'make test-processes   the tests of real programs, installations and stock clients: up to 45 minutes'
 	@echo 'make test-oldest   some of them with the oldest versions of all dependencies that setup.cfg allows'
 	@echo 'make test-pods   as root: the image, the Helm chart and kubeadm on a real Kubernetes: some 12 minutes'
 	@echo 'make campaign MINUTES=30   new random simulations and examples, exhaustive searches, comparisons with etcd'
