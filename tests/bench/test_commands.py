@@ -26,7 +26,8 @@ from raftd.shared.transport.call import Call
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.service import Service
 
-BOUND_S = 60.0
+BOUND_S = 300.0
+"""Detects a hang. The longest command, `growth` beside an etcd, takes a minute on two loaded cores."""
 """Far above what it takes; that it ends at all is what counts."""
 
 
