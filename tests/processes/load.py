@@ -23,11 +23,15 @@ PUTS_AT_ONCE = 4
 
 class Load:
     """Each writer is a client of its own and puts every key once, so that a key's version must be 1, and no
-    transaction may find its key: more would be a command that was executed twice (hazard 87)."""
+    transaction may find its key: more would be a command that was executed twice (hazard 87).
 
-    def __init__(self, address: str, prefix: str, dial: Dial | None = None) -> None:
+    `pause_s` between puts leaves CPU time to a test that runs for minutes beside the load.
+    """
+
+    def __init__(self, address: str, prefix: str, dial: Dial | None = None, *, pause_s: float = 0) -> None:
         self.address = address
         self._dial = dial
+        self._pause_s = pause_s
         self.prefix = prefix
         self.acknowledged: dict[bytes, bytes] = {}
         self.per_writer = [0] * WRITERS
@@ -60,6 +64,7 @@ class Load:
 
     async def _put(self, client: Client, writer: int, numbers: Iterator[int]) -> None:
         for number in numbers:
+            await trio.sleep(self._pause_s)
             key = f"{self.prefix}/{writer}/{number}".encode()
             value = b"value of " + key
             # What is in flight when the load ends may have been done or not.

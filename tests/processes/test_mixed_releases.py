@@ -108,7 +108,7 @@ class Mixture:
 
 def of(release: Path) -> dict[str, str]:
     """The environment in which a program of that release runs."""
-    return {**os.environ, "PYTHONPATH": str(release), "PYTHONDONTWRITEBYTECODE": "1"}
+    return {**os.environ, "PYTHONPATH": str(release)}
 
 
 @pytest.fixture(params=REFUSALS)

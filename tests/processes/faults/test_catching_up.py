@@ -25,6 +25,8 @@ SMALL_PUTS = 100
 LAST_PUTS = 6
 """So many large ones make the log's database show that."""
 
+PAUSE_S = 0.25
+"""The load still appends several times KEPT_ENTRIES a second."""
 ROUNDS = 8
 ROUNDS_OF_A_CLUSTER = 20
 """After them a new cluster begins, because snapshots grow with all that is written meanwhile."""
@@ -108,7 +110,7 @@ async def test_killed_again_and_again(tmp_path: Path, kills: int | None) -> None
 async def kill_often(directory: Path, rounds: range) -> None:
     strace = shutil.which("strace")
     async with running_cluster(directory) as cluster:
-        load = Load(cluster.address("p1"), "load")
+        load = Load(cluster.address("p1"), "load", pause_s=PAUSE_S)
         async with load.running():
             for number in rounds:
                 leader = await cluster.leader()
