@@ -8,6 +8,8 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import suppress
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -94,13 +96,26 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_collection() -> Iterator[None]:
+def pytest_collection(session: pytest.Session) -> Iterator[None]:
     """Collect without the garbage collector: importing the tests creates many objects and little garbage."""
     gc.disable()
     try:
+        import_share_of_worker(session.config)
         return (yield)
     finally:
         gc.enable()
+
+
+def import_share_of_worker(config: pytest.Config) -> None:
+    """Let each worker compile its share of the test modules first, and load the others' bytecode. In a fresh
+    clone they would otherwise all compile every module, in lockstep."""
+    worker = getattr(config, "workerinput", None)
+    if worker is None or config.getoption("file_or_dir"):
+        return
+    first = int(worker["workerid"].removeprefix("gw"))
+    for path in sorted(TESTS.rglob("test_*.py"))[first :: worker["workercount"]]:
+        with suppress(Exception, pytest.skip.Exception):  # the collection reports it
+            import_module(".".join(path.relative_to(TESTS.parent).with_suffix("").parts))
 
 
 def is_in_sample(item: pytest.Item) -> bool:
