@@ -8,7 +8,7 @@ READY := $(VENV)/.ready
 UV := build/uv/bin/uv
 PACKAGES := proto raftd proxyd clientctl bench
 
-.PHONY: help venv demo test test-slow test-processes test-pods test-oldest campaign torture lint docs reference figures wheel release proto requirements clean
+.PHONY: help venv demo test test-slow test-processes test-machines test-pods test-oldest campaign torture lint docs reference figures wheel release proto requirements clean
 
 help:
 	@echo 'make demo    a cluster on this machine, its leader killed under load'
@@ -16,6 +16,7 @@ help:
 	@echo 'make test-slow   the seeds, matrices and seeded bugs that make test only samples, and rare cases: some eight minutes'
 	@echo 'make test-processes   the tests of real programs, installations and stock clients: up to 45 minutes'
 	@echo 'make test-oldest   some of them with the oldest versions of all dependencies that setup.cfg allows'
+	@echo 'make test-machines   as root: all tests with a real systemd, also those too long for CI: some 30 minutes'
 	@echo 'make test-pods   as root: the image, the Helm chart and kubeadm on a real Kubernetes: some 12 minutes'
 	@echo 'make campaign MINUTES=30   new random simulations and examples, exhaustive searches, comparisons with etcd'
 	@echo 'make torture MINUTES=30   as root: real clusters on links and disks that fail, and power losses of the store'
@@ -76,7 +77,12 @@ INSTALLED = build/compiled
 test-processes: $(READY)
 	@echo 'make test-processes: real programs, installations, stock clients'
 	@deploy/install.sh --root $(INSTALLED) --python $(BIN)/python $(INSTALL)
-	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(PYTEST) --numprocesses 2 -m 'processes and not pods and not campaign' $(ARGS)
+	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(PYTEST) --numprocesses 2 -m 'processes and not on_demand and not pods and not campaign' $(ARGS)
+
+test-machines: $(READY)
+	@echo 'make test-machines: the guides, the package and the EC2 stack on machines with a real systemd'
+	@deploy/install.sh --root $(INSTALLED) --python $(BIN)/python $(INSTALL)
+	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(PYTEST) tests/machines $(ARGS)
 
 # PODS keeps the downloads and the image's layers between runs.
 PODS ?= build/pods

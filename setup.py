@@ -156,8 +156,10 @@ class BuildOnAllCores(build_ext):
 if os.environ.get("RAFTD_COMPILE") and not {"dist_info", "egg_info"} & set(sys.argv):
     from mypyc.build import mypycify
 
+    # CI sets level 0, at which gcc takes a quarter of the time.
+    level = os.environ.get("MYPYC_OPT_LEVEL") or "2"
     # gcc takes nearly twice as long for a single C file as for one file per module.
-    modules = mypycify(hot_modules(), opt_level="2", debug_level="0", multi_file=True, group_name="raftd")
+    modules = mypycify(hot_modules(), opt_level=level, debug_level="0", multi_file=True, group_name="raftd")
     for module in modules:
         # Lets calls between the files bypass the procedure linkage table.
         module.extra_compile_args = [*module.extra_compile_args, "-fvisibility=hidden"]

@@ -128,7 +128,7 @@ END
 find_compiled_wheel() {
     local kept
     kept=$(cd "$here/.." && find "${sources[@]}" -type f -not -name '*.pyc' -print0 | sort -z | xargs -0 sha256sum)
-    kept=$base/wheels/$("$found" --version | cat - <(echo "$kept") "$here"/requirements*.txt | sha256sum | cut -c1-12)
+    kept=$base/wheels/$("$found" --version | cat - <(echo "$kept${MYPYC_OPT_LEVEL:-}") "$here"/requirements*.txt | sha256sum | cut -c1-12)
     if [[ ! -e $kept ]]; then
         echo 'install.sh: compiling raftd takes some minutes; --pure leaves it out'
         nice "$here/install.sh" --build "$scratch/compiled" --compiled --python "$found" ${wheels:+--wheels "$wheels"} || {

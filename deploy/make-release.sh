@@ -23,7 +23,7 @@ readonly version name=raftd-$version
 (($(grep -cxF -e "version: $version" -e "appVersion: $version" "$here/helm/Chart.yaml") == 2)) ||
     fail "set version and appVersion in deploy/helm/Chart.yaml to $version, as in setup.cfg"
 
-unset PYTHONPATH PYTHONHOME RAFTD_COMPILE
+unset PYTHONPATH PYTHONHOME RAFTD_COMPILE MYPYC_OPT_LEVEL
 export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$EPOCHSECONDS}
 umask 022
 scratch=$(mktemp -d)

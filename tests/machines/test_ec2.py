@@ -17,6 +17,7 @@ from tests.manual.console import DOCS, Step, sections
 
 pytestmark = [
     *ON_MACHINES,
+    pytest.mark.on_demand,
     needs_aws,
     pytest.mark.needs("flask", "nft"),
     pytest.mark.filterwarnings("ignore:Tried to parse:UserWarning"),
