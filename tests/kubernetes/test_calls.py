@@ -84,7 +84,6 @@ async def test_a_list_that_a_compaction_has_overtaken(server: ApiServer) -> None
     assert (raised.value.code, raised.value.text) == errors.COMPACTED
 
 
-@pytest.mark.sample("nodes")
 @pytest.mark.slow
 async def test_consistent_lists_from_the_cache(server: ApiServer, etcd_cluster: Cluster) -> None:
     """While objects change, and the leader is killed and comes back: each list is what the store had at its

@@ -122,7 +122,6 @@ def digest_on_lmdb(seed: int, directory: Path, entries_per_commit: int) -> str:
     return digest(tables, results)
 
 
-@pytest.mark.sample("1")
 @pytest.mark.parametrize("seed", [1, 2, 3])
 @pytest.mark.slow
 def test_memory_and_lmdb_hold_the_same(seed: int, tmp_path: Path) -> None:

@@ -276,7 +276,6 @@ def comparable(transaction: MemoryTransaction) -> dict[str, dict[bytes, Any]]:
     return tables
 
 
-@pytest.mark.sample("0-write sets in the log", "1-commands in the log")
 @pytest.mark.parametrize(
     "logs_write_sets", [True, False], ids=["write sets in the log", "commands in the log"]
 )

@@ -54,7 +54,6 @@ def run(folder: Path, program: str, **environment: str) -> None:
     assert done.returncode == 0, done.stderr
 
 
-@pytest.mark.sample("True-aetcd", "False-etcd3 in Python")
 @pytest.mark.parametrize(
     ("theirs", "environment"),
     [
@@ -73,7 +72,6 @@ def test_other_clients(tmp_path: Path, theirs: str, environment: dict[str, str],
     run(tmp_path, "\n".join([*program, OLD_PATHS]), **environment)
 
 
-@pytest.mark.sample("False-proto/rpc_pb2.py")
 @pytest.mark.parametrize("file", ["proto/rpc_pb2.py", "proto/errors.py", "proto/__init__.py", "proto.py"])
 @pytest.mark.parametrize("are_we_first", [True, False])
 @pytest.mark.slow

@@ -106,7 +106,6 @@ CHUNKS = 4
 """Lets several workers share the graphs."""
 
 
-@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("chunk", range(CHUNKS))
 @pytest.mark.slow
 def test_three_nodes_in_every_directed_graph(chunk: int) -> None:

@@ -39,7 +39,6 @@ def check(store, random, keys):
         assert reader.count_between("keys", b"", None) == len(keys)
 
 
-@pytest.mark.sample("0")
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.slow
 def test_a_range_has_as_many_rows_as_are_there(tmp_path, seed):

@@ -69,7 +69,6 @@ def tables(reader: Reader) -> dict[str, list[tuple[bytes, Any]]]:
     return {table: list(reader.scan(table, b"", None)) for table in TABLES}
 
 
-@pytest.mark.sample("0", "3")
 @pytest.mark.parametrize("seed", range(12))
 @pytest.mark.slow
 def test_lazy_and_eager_deletion_are_indistinguishable(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:

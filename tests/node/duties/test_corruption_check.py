@@ -96,7 +96,6 @@ async def alarms(member: Member, **request: Any) -> set[int]:
     return {it.memberID for it in reply.alarms}
 
 
-@pytest.mark.sample("False-damaged", "True-wrong")
 @pytest.mark.parametrize("change", [wrong, damaged])
 @pytest.mark.parametrize("leads", [False, True])
 @pytest.mark.slow

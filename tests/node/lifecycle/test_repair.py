@@ -217,7 +217,6 @@ def remove(*files: str) -> Harm:
     return change
 
 
-@pytest.mark.sample("an entry", "no log at all")
 @pytest.mark.parametrize(
     "harm",
     [
