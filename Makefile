@@ -14,7 +14,7 @@ help:
 	@echo 'make demo    a cluster on this machine, its leader killed under load'
 	@echo 'make test    the tests in process, a sample of each simulation and one real cluster: some three minutes'
 	@echo 'make test-slow   the seeds, matrices and seeded bugs that make test only samples, and rare cases: some eight minutes'
-	@echo 'make test-processes   the tests of real programs, installations and stock clients: up to 45 minutes'
+	@echo 'make test-processes   the tests of real programs, installations and stock clients: some 45 minutes, ten of them to compile'
 	@echo 'make test-oldest   some of them with the oldest versions of all dependencies that setup.cfg allows'
 	@echo 'make test-machines   as root: all tests with a real systemd, also those too long for CI: some 30 minutes'
 	@echo 'make test-pods   as root: the image, the Helm chart and kubeadm on a real Kubernetes: some 12 minutes'
