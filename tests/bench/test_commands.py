@@ -26,8 +26,7 @@ from raftd.shared.transport.call import Call
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.service import Service
 
-BOUND_S = 300.0
-"""Detects a hang. The longest command, `growth` beside an etcd, takes a minute on two loaded cores."""
+BOUND_S = 60.0
 """Far above what it takes; that it ends at all is what counts."""
 
 
