@@ -16,7 +16,7 @@ help:
 	@echo 'make test-slow   the seeds, matrices and seeded bugs that make test only samples, and rare cases: some eight minutes'
 	@echo 'make test-processes   the tests of real programs, installations and stock clients: some 45 minutes, ten of them to compile'
 	@echo 'make test-oldest   some of them with the oldest versions of all dependencies that setup.cfg allows'
-	@echo 'make test-machines   as root: all tests with a real systemd, also those too long for CI: some 30 minutes'
+	@echo 'make test-machines   as root: all tests with a real systemd, also those too long for CI'
 	@echo 'make test-pods   as root: the image, the Helm chart and kubeadm on a real Kubernetes: some 12 minutes'
 	@echo 'make campaign MINUTES=30   new random simulations and examples, exhaustive searches, comparisons with etcd'
 	@echo 'make torture MINUTES=30   as root: real clusters on links and disks that fail, and power losses of the store'
@@ -74,14 +74,15 @@ test-slow: $(READY)
 # They run from an installation, compiled if possible, which takes minutes after each change. `INSTALL=--pure` skips
 # compiling.
 INSTALLED = build/compiled
+INSTALL_PROGRAMS = deploy/install.sh --root $(INSTALLED) --python $(BIN)/python $(INSTALL)
 test-processes: $(READY)
 	@echo 'make test-processes: real programs, installations, stock clients'
-	@deploy/install.sh --root $(INSTALLED) --python $(BIN)/python $(INSTALL)
+	@$(INSTALL_PROGRAMS)
 	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(PYTEST) --numprocesses 2 -m 'processes and not on_demand and not pods and not campaign' $(ARGS)
 
 test-machines: $(READY)
 	@echo 'make test-machines: the guides, the package and the EC2 stack on machines with a real systemd'
-	@deploy/install.sh --root $(INSTALLED) --python $(BIN)/python $(INSTALL)
+	@$(INSTALL_PROGRAMS)
 	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(PYTEST) tests/machines $(ARGS)
 
 # PODS keeps the downloads and the image's layers between runs.
@@ -112,7 +113,7 @@ STATES ?= 10000
 torture: export PYTHONDONTWRITEBYTECODE =
 torture: $(READY)
 	@echo 'make torture: real clusters under faults for MINUTES=$(MINUTES), then STATES=$(STATES) power losses of the store'
-	@deploy/install.sh --root $(INSTALLED) --python $(BIN)/python $(INSTALL)
+	@$(INSTALL_PROGRAMS)
 	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(BIN)/python -m tests.torture --minutes $(MINUTES) $(ARGS)
 	@$(BIN)/python -m tests.torture.crashes --states $(STATES)
 
@@ -147,7 +148,7 @@ COMPARE = $(INSTALLED)/opt/raftd/venv/bin/bench compare --quick --peer-load buil
   --seconds 1 --warmup 0.3 --trials 5
 DISTANT = --rounds 1 --task '1 client' --task 'put, 64 clients'
 figures: $(READY) build/etcdload
-	@deploy/install.sh --root $(INSTALLED) --python $(BIN)/python $(INSTALL)
+	@$(INSTALL_PROGRAMS)
 	@$(BIN)/python -m pip install -qq --disable-pip-version-check 'matplotlib >= 3.8'
 	@mkdir -p build/figures
 	@$(COMPARE) --production --rounds $(ROUNDS) --seconds 4 --json build/figures/production.json

@@ -156,7 +156,7 @@ class BuildOnAllCores(build_ext):
 if os.environ.get("RAFTD_COMPILE") and not {"dist_info", "egg_info"} & set(sys.argv):
     from mypyc.build import mypycify
 
-    # CI sets level 0, at which gcc takes a quarter of the time.
+    # CI sets level 0, at which gcc is two to five times as fast.
     level = os.environ.get("MYPYC_OPT_LEVEL") or "2"
     # gcc takes nearly twice as long for a single C file as for one file per module.
     modules = mypycify(hot_modules(), opt_level=level, debug_level="0", multi_file=True, group_name="raftd")

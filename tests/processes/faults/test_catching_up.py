@@ -26,7 +26,7 @@ LAST_PUTS = 6
 """So many large ones make the log's database show that."""
 
 PAUSE_S = 0.25
-"""The load still appends several times KEPT_ENTRIES a second."""
+"""Limits the load to 128 puts a second."""
 ROUNDS = 8
 ROUNDS_OF_A_CLUSTER = 20
 """After them a new cluster begins, because snapshots grow with all that is written meanwhile."""
