@@ -20,7 +20,7 @@ from raftd.node.node import Node
 from raftd.peers.links import PeerLinks
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
-from raftd.shared.limits import CAUGHT_UP_ENTRIES, INTERVAL_S, REQUEST_TIMEOUT_S, RETRY_S
+from raftd.shared.limits import CAUGHT_UP_ENTRIES, INTERVAL_S, REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.tasks.events import any_of
@@ -213,6 +213,4 @@ class MemberChanges:
         """Transfer leadership to another node, which can then remove this one."""
         with trio.move_on_at(deadline):
             while self._node.leads:
-                self._node.transfer_leadership()
-                with trio.move_on_after(RETRY_S):
-                    await self._node.soft_state_changed.wait()
+                await self._node.attempt_transfer()

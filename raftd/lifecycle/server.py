@@ -470,10 +470,11 @@ class Server:
         self.node.leave()
         log.info(event, name=self._config.name, role=self.node.soft_state.role.value)
         if self.node.leads and len(self.node.raft.voters) > 1:
-            self.node.transfer_leadership(self._priority.successor())
+            successor = self._priority.successor()
             with trio.move_on_after(SHUTDOWN_STEP_S):
                 while self.node.soft_state.leader in (None, self.node.raft.node_id):
-                    await self.node.soft_state_changed.wait()
+                    await self.node.attempt_transfer(successor)
+                    successor = None  # the preferred member may have stalled, so a retry takes any
             await trio.sleep(config.SHUTDOWN_SETTLE_S)
         with trio.move_on_after(SHUTDOWN_STEP_S / 4):
             await self._watch.hand_over()

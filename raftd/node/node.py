@@ -42,6 +42,7 @@ from raftd.node.read_scheduler import ReadScheduler
 from raftd.node.slow_work import SlowWork
 from raftd.node.writer_link import Report, StartWriter, WriterLink
 from raftd.shared.admission.unsent import UnsentBytes
+from raftd.shared.limits import RETRY_S
 from raftd.shared.log import get_logger
 from raftd.store import (
     AppliedEntries,
@@ -244,6 +245,14 @@ class Node:
         """Transfer leadership (thesis §3.10), by default to the most up-to-date follower."""
         self._arrived.append(lambda: void(self.raft.transfer_leadership(to)))
         self._clock.wake()
+
+    async def attempt_transfer(self, to: int | None = None) -> None:
+        """Ask for a leadership transfer, and return when the soft state changes or a retry is due. Call it in
+        a loop: Raft declines while it has no contact with the successor, and aborts a transfer after an
+        election timeout."""
+        self.transfer_leadership(to)
+        with trio.move_on_after(RETRY_S):
+            await self.soft_state_changed.wait()
 
     async def await_replicas(self, index: int, deadline: float) -> None:
         """On the leader: wait until it and all followers that keep up have the entries through `index` on

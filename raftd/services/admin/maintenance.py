@@ -19,7 +19,6 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.version import ETCD_VERSION
 from raftd.shared.frontend.parsing import parse
-from raftd.shared.limits import RETRY_S
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
@@ -151,10 +150,7 @@ class Maintenance:
             return rpc_pb2.MoveLeaderResponse()
         with trio.move_on_at(self._writes.deadline(call.deadline)):
             while self._node.soft_state.leader != request.targetID:
-                # Retry, because Raft declines until it has had contact with a node that has just returned.
-                self._node.transfer_leadership(request.targetID)
-                with trio.move_on_after(RETRY_S):
-                    await self._node.soft_state_changed.wait()
+                await self._node.attempt_transfer(request.targetID)
             return rpc_pb2.MoveLeaderResponse()
         raise Status(*errors.TIMEOUT)
 

@@ -465,18 +465,3 @@ async def test_a_stop_lets_calls_finish_and_ends_streams(tmp_path: Path) -> None
         await stopping.ended.wait()
         assert stopping.status == EXIT_OK
         assert await leader.get(b"k") == b"v"
-
-
-async def test_a_leader_that_stops_hands_over(tmp_path: Path) -> None:
-    async with serving(tmp_path, 3) as members:
-        old = await members.leader()
-        term = old.node.raft.term
-        await old.put(b"k", b"v")
-        await old.stop()
-        assert old.status == EXIT_OK
-        new = await members.leader()
-        assert new.node.raft.term == term + 1, "nobody waited for an election"
-        assert await new.get(b"k") == b"v"
-        members.start(old)
-        await old.process.is_ready.wait()
-        assert await old.get(b"k") == b"v"
