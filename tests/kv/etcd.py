@@ -3,7 +3,6 @@
 import queue
 import socket
 import subprocess
-import tempfile
 from pathlib import Path
 from types import TracebackType
 
@@ -13,6 +12,7 @@ from google.protobuf.message import Message
 from raftd.kv.mvcc.events import Compacted
 from raftd.shared.errors import Status
 from raftd.shared.pb import kv_pb2, rpc_pb2
+from tests.support.memory_directory import memory_directory
 
 START_S = 30.0
 CALL_S = 30.0
@@ -43,8 +43,7 @@ class RealEtcd:
     with which it is to begin."""
 
     def __init__(self, data: Path | None = None) -> None:
-        memory = Path("/dev/shm")
-        self._directory = tempfile.TemporaryDirectory(dir=memory if memory.is_dir() else None)
+        self._directory = memory_directory()
         client_port, peer_port = _free_ports()
         self.address = f"127.0.0.1:{client_port}"
         client, peer = f"http://127.0.0.1:{client_port}", f"http://127.0.0.1:{peer_port}"

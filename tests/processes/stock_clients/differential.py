@@ -12,7 +12,6 @@ sides.
 
 import argparse
 import sys
-import tempfile
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -44,6 +43,7 @@ from tests.kv.operations import (
 from tests.kv.replies import Reply, comparable
 from tests.processes.cluster import BOUND_S, running_cluster
 from tests.processes.wire import WatchTalk, call, renew
+from tests.support.memory_directory import memory_directory
 from tests.support.needs import reason_to_skip
 
 WATCHES_PER_STREAM = 6
@@ -382,8 +382,7 @@ async def campaign(seed: int, operations: int) -> int:
             said = done
             print(f"{done} of {operations} operations", file=sys.stderr)
 
-    memory = Path("/dev/shm")
-    with tempfile.TemporaryDirectory(dir=memory if memory.is_dir() else None) as directory:
+    with memory_directory() as directory:
         async with both(Path(directory)) as (ours, etcd):
             run = Differential(ours, etcd, seed)
             differences: list[BaseException] = []
