@@ -11,7 +11,7 @@ from clientctl.config import DEADLINE_GRAIN_S, ClientLimits
 from clientctl.connection.leader_check import with_leader_check
 from clientctl.connection.link import Link
 from clientctl.connection.shared_link import SharedLink
-from clientctl.errors import error_of_unary_write, never_sent, not_done
+from clientctl.errors import KeyValueError, error_of_unary_write, never_sent, not_done
 from raftd.shared import errors
 from raftd.shared.errors import Status
 
@@ -54,16 +54,19 @@ async def attempt(
 ) -> _Value:
     """Like `call`, for any function that takes a connection and the remaining seconds."""
     pause_s = limits.redial_pause_min_s
+    leaderless: str | None = None
     while True:
         link = await shared_link.get_by(deadline)
         if link is None or trio.current_time() >= deadline:
-            raise not_done(*errors.TIMEOUT)
-        once = partial(_until, deadline, operate, link)
+            raise _not_served(Status(*errors.TIMEOUT), leaderless)
+        address, once = shared_link.address, partial(_until, deadline, operate, link)
         try:
             return await _reported(
                 shared_link, link, with_leader_check(link, once) if checks_leader else once()
             )
         except Status as status:
+            if _names_no_leader(status):
+                leaderless = f"{address}: {errors.NO_LEADER.text}"
             if (
                 status.code == errors.UNAVAILABLE
                 and (is_read or never_sent(status))
@@ -72,7 +75,20 @@ async def attempt(
                 await trio.sleep(min(pause_s, max(0.0, deadline - trio.current_time())))
                 pause_s = min(pause_s * 2, limits.redial_pause_max_s)
                 continue
-            raise (not_done(status.code, status.text) if is_read else error_of_unary_write(status)) from None
+            raise (_not_served(status, leaderless) if is_read else error_of_unary_write(status)) from None
+
+
+def _not_served(last: Status, leaderless: str | None) -> KeyValueError:
+    """Return the error for a call whose last attempt ended with `last`. `leaderless` is an earlier refusal
+    for lack of a leader, which explains more than an endpoint that is down or had no time left."""
+    is_outage = last.code in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED)
+    if leaderless and is_outage and not _names_no_leader(last):
+        return not_done(last.code, f"{errors.TIMEOUT.text}: {leaderless}")
+    return not_done(last.code, last.text)
+
+
+def _names_no_leader(status: Status) -> bool:
+    return status.text.endswith(errors.NO_LEADER.text)
 
 
 async def _until(deadline: float, operate: Callable[[Link, float], Awaitable[_Value]], link: Link) -> _Value:
