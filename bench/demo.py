@@ -155,7 +155,7 @@ class Load:
         while not self.stopping:
             number += 1
             try:
-                await self.client.put(key, b"%d" % number, timeout=5.0)
+                await self.client.put(key, b"%d" % number)
             except KeyValueError as error:
                 self.errors.append(str(error))
             else:
@@ -202,7 +202,7 @@ async def measure(endpoint: str, operation: str, clients: int) -> Measured:
     """Measure a closed loop of `clients` tasks through the proxy, with 256-byte values."""
     latencies: list[float] = []
 
-    async with Client([endpoint]) as client:
+    async with Client([endpoint], timeout=STEP_BOUND_S) as client:
         await client.put(b"measure/0", VALUE)
         begin = time.monotonic()
 
@@ -255,7 +255,7 @@ async def demonstrate(directory: Path) -> None:
         await clientctl(proxy, "get", "greeting")
         await clientctl(nodes, "endpoint", "status", "-w", "table")
 
-        async with Client([proxy]) as client:
+        async with Client([proxy], timeout=STEP_BOUND_S) as client:
             load = Load(client)
             async with trio.open_nursery() as writers:
                 for writer in range(WRITERS):
