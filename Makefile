@@ -4,19 +4,24 @@ VENV ?= .venv
 # What to install beside the project; `aws` checks the CloudFormation template as well.
 EXTRAS ?= dev
 BIN := $(VENV)/bin
-READY := $(VENV)/.ready
+# Markers of what the environment has: raftd with its dependencies, and on top of that the extras.
+RUNNABLE := $(VENV)/.runnable
+READY := $(VENV)/.ready-$(EXTRAS)
 UV := build/uv/bin/uv
 PACKAGES := proto raftd proxyd clientctl bench
+# Allow bytecode caching: otherwise each process would recompile all modules.
+export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: help venv demo test test-slow test-processes test-machines test-pods test-oldest campaign torture lint docs reference figures wheel release proto requirements clean
+.PHONY: help venv demo test test-slow test-processes test-all test-machines test-pods test-oldest campaign torture lint docs reference figures wheel release proto requirements clean
 
 help:
 	@echo 'make demo    a cluster on this machine, its leader killed under load'
-	@echo 'make test    the tests in process, a sample of each simulation and one real cluster: some three minutes'
-	@echo 'make test-slow   the seeds, matrices and seeded bugs that make test only samples, and rare cases: some eight minutes'
-	@echo 'make test-processes   the tests of real programs, installations and stock clients: some 45 minutes, ten of them to compile'
-	@echo 'make test-oldest   some of them with the oldest versions of all dependencies that setup.cfg allows'
-	@echo 'make test-machines   as root: all tests with a real systemd, also those too long for CI'
+	@echo 'make test    the tests in process, a sample of each simulation and one real cluster'
+	@echo 'make test-slow   the seeds, matrices and seeded bugs that make test only samples, and rare cases'
+	@echo 'make test-processes   a test of each kind that needs real programs: kills, upgrades, stock clients, the package'
+	@echo 'make test-all   those three, test-oldest and all other tests of real programs, compiled as they ship'
+	@echo 'make test-oldest   part of make test, with the oldest versions of all dependencies that setup.cfg allows'
+	@echo 'make test-machines   as root: the part of test-all that runs on a real systemd'
 	@echo 'make test-pods   as root: the image, the Helm chart and kubeadm on a real Kubernetes: some 12 minutes'
 	@echo 'make campaign MINUTES=30   new random simulations and examples, exhaustive searches, comparisons with etcd'
 	@echo 'make torture MINUTES=30   as root: real clusters on links and disks that fail, and power losses of the store'
@@ -51,34 +56,43 @@ define create_venv
 	$$found -m venv --clear $(@D)
 endef
 
-$(READY): setup.cfg pyproject.toml
+# Python compiles the few modules that are used when it first imports them; pip would compile all.
+PIP_INSTALL = $(BIN)/python -m pip install -qq --disable-pip-version-check --no-compile
+$(RUNNABLE): setup.cfg pyproject.toml
 	$(create_venv)
-	@$(BIN)/python -m pip install -qq --disable-pip-version-check --editable '.[$(EXTRAS)]'
+	@echo 'Installing raftd and the packages that it runs on'
+	@$(PIP_INSTALL) --editable .
 	@touch $@
 
-# Allow bytecode caching: otherwise each of the demo's processes would recompile all modules.
-demo: export PYTHONDONTWRITEBYTECODE =
-demo: $(READY)
+$(READY): $(RUNNABLE)
+	@echo 'Adding the development tools to $(VENV) (extras: $(EXTRAS)); this takes a minute'
+	@$(PIP_INSTALL) --editable '.[$(EXTRAS)]'
+	@touch $@
+
+demo: $(RUNNABLE)
 	@$(BIN)/python -m bench demo
 
-PYTEST = $(BIN)/python -m pytest --quiet --dist loadgroup
+PYTEST = $(BIN)/python -m pytest --quiet --dist loadgroup --durations=5
 test: $(READY)
-	@echo 'make test: in process, with simulated clusters and one real one; the others: make test-slow test-processes'
-	@$(PYTEST) --numprocesses auto --durations=5 -m 'not slow and not processes and not campaign' $(ARGS)
+	@echo 'make test: in process, with simulated clusters and one real one; make test-all runs all'
+	@$(PYTEST) --numprocesses auto -m 'not slow and not processes and not campaign' $(ARGS)
 
 test-slow: $(READY)
 	@echo 'make test-slow: the seeds, matrices and seeded bugs that make test only samples'
 	@$(PYTEST) --numprocesses auto -m 'slow and not processes and not campaign' $(ARGS)
 
-# One test starts up to eight programs.
-# They run from an installation, compiled if possible, which takes minutes after each change. `INSTALL=--pure` skips
-# compiling.
+# The programs run from an installation, compiled if possible, which takes minutes after each change. `INSTALL=--pure`
+# skips compiling, and `ON_DEMAND=yes` adds the tests that are too long for CI.
 INSTALLED = build/compiled
 INSTALL_PROGRAMS = deploy/install.sh --root $(INSTALLED) --python $(BIN)/python $(INSTALL)
+PROCESS_TESTS = processes and not pods and not campaign$(if $(ON_DEMAND),, and not on_demand)
 test-processes: $(READY)
 	@echo 'make test-processes: real programs, installations, stock clients'
 	@$(INSTALL_PROGRAMS)
-	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(PYTEST) --numprocesses 2 -m 'processes and not on_demand and not pods and not campaign' $(ARGS)
+	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(PYTEST) --numprocesses auto -m '$(PROCESS_TESTS)' $(ARGS)
+
+test-all:
+	@$(MAKE) --no-print-directory --keep-going test test-slow test-oldest test-processes ON_DEMAND=yes MYPYC_OPT_LEVEL=
 
 test-machines: $(READY)
 	@echo 'make test-machines: the guides, the package and the EC2 stack on machines with a real systemd'
@@ -110,7 +124,6 @@ campaign: $(READY)
 	@$(PYTEST) --numprocesses auto --minutes $(MINUTES) -m 'campaign or hypothesis or kills' $(ARGS)
 
 STATES ?= 10000
-torture: export PYTHONDONTWRITEBYTECODE =
 torture: $(READY)
 	@echo 'make torture: real clusters under faults for MINUTES=$(MINUTES), then STATES=$(STATES) power losses of the store'
 	@$(INSTALL_PROGRAMS)
@@ -149,7 +162,7 @@ COMPARE = $(INSTALLED)/opt/raftd/venv/bin/bench compare --quick --peer-load buil
 DISTANT = --rounds 1 --task '1 client' --task 'put, 64 clients'
 figures: $(READY) build/etcdload
 	@$(INSTALL_PROGRAMS)
-	@$(BIN)/python -m pip install -qq --disable-pip-version-check 'matplotlib >= 3.8'
+	@$(PIP_INSTALL) 'matplotlib >= 3.8'
 	@mkdir -p build/figures
 	@$(COMPARE) --production --rounds $(ROUNDS) --seconds 4 --json build/figures/production.json
 	@$(COMPARE) --rounds $(ROUNDS) --json build/figures/0.json

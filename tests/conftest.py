@@ -5,7 +5,6 @@ import os
 import secrets
 import signal
 import sys
-import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
@@ -17,16 +16,16 @@ import trio
 from hypothesis import settings
 
 from raftd.shared.process.daemon import GC_THRESHOLDS
-from tests.support import steady_clock
+from tests.support import steady_clock, temporary_files
 from tests.support.needs import reason_to_skip
 from tests.support.programs import environment_of, installed_packages
+from tests.support.waiting import block_until
 
 RUN = "RUN_OF_TESTS"
 """Environment variable by which processes that a test started are found."""
 TESTS = Path(__file__).parent
 OF_PROGRAMS = ("bench", "clientctl", "kubernetes", "processes", "auth/test_authentication.py")
 """Tests that use the programs as users do, and change nothing inside them."""
-EXIT_BOUND_S = 10.0
 EXAMPLES_PER_MINUTE = 200
 KILLS_PER_MINUTE = 10
 COUNTED = ("simulation", "full stack", "search", "decoders")
@@ -37,6 +36,7 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 steady_clock.use()
+temporary_files.keep_in_memory()
 
 # Tests start many processes, and each would recompile all modules.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -155,6 +155,18 @@ def installed_programs(request: pytest.FixtureRequest) -> Iterator[None]:
 
 
 @pytest.fixture
+def cheap_hashes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Use bcrypt's lowest cost: a millisecond for a hash instead of sixty."""
+    monkeypatch.setattr("raftd.services.auth.passwords.HASH_ROUNDS", 4)
+
+
+@pytest.fixture
+def no_pause_after_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a client try again at once after a wrong password."""
+    monkeypatch.setattr("raftd.services.auth.passwords.PAUSE_AFTER_FAILURE_S", 0.0)
+
+
+@pytest.fixture
 def kills(request: pytest.FixtureRequest) -> int | None:
     """The number of kills under load; None leaves it to the test."""
     if minutes := request.config.getoption("--minutes"):
@@ -186,20 +198,20 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
 
 def processes_left() -> list[str]:
     """Command lines of the processes that tests of this run started and that do not end."""
+    with suppress(AssertionError):
+        block_until(lambda: not processes_of_this_run())
+    return processes_of_this_run()
+
+
+def processes_of_this_run() -> list[str]:
     mark = f"{RUN}={os.environ[RUN]}".encode()
-    give_up = time.monotonic() + EXIT_BOUND_S
-    while True:
-        left = []
-        for directory in Path("/proc").glob("[0-9]*"):
-            try:
-                if mark in (directory / "environ").read_bytes().split(b"\0"):
-                    command_line = (directory / "cmdline").read_bytes().replace(b"\0", b" ")
-                    left.append(f"{directory.name} {command_line.decode(errors='replace')}")
-            except OSError:
-                continue  # ended, or not ours
-        if not left or time.monotonic() > give_up:
-            return left
-        time.sleep(0.1)
+    found = []
+    for directory in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):  # ended, or not ours
+            if mark in (directory / "environ").read_bytes().split(b"\0"):
+                command_line = (directory / "cmdline").read_bytes().replace(b"\0", b" ")
+                found.append(f"{directory.name} {command_line.decode(errors='replace')}")
+    return found
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

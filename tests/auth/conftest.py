@@ -2,10 +2,7 @@
 
 import pytest
 
-from raftd.services.auth import passwords
-
 
 @pytest.fixture(autouse=True)
-def cheap_hashes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Use bcrypt's lowest cost: a millisecond for a hash instead of sixty."""
-    monkeypatch.setattr(passwords, "HASH_ROUNDS", 4)
+def all_hashes_are_cheap(cheap_hashes):
+    """Apply `cheap_hashes` to the whole folder."""

@@ -20,11 +20,12 @@ from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.transport.client.channel import connect
 from tests.auth.authentication import METHODS
-from tests.clientctl.at_etcd.real_etcd import start_etcd, until_it_serves
 from tests.kv.operations import KEYS, random_request
 from tests.kv.replies import comparable
-from tests.node.serving import BOUND_S, serving
 from tests.support.needs import reason_to_skip
+from tests.support.nodes.serving import serving
+from tests.support.processes.real_etcd import start_etcd, until_it_serves
+from tests.support.waiting import BOUND_S
 
 USERS = ("root", "ann", "bob", "joe")
 ROLES = ("root", "r", "s", "t")

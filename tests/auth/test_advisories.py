@@ -11,9 +11,11 @@ from raftd.shared.errors import Status
 from raftd.shared.frontend.watch_rules import PERMISSION_DENIED_REASON
 from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import rpc_pb2 as rpc
-from tests.auth.test_authentication import WATCH, responses_until, with_users
-from tests.auth.test_etcd_certificates import KEY, programs, serving
-from tests.shared.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.methods import WATCH
+from tests.support.nodes.users import responses_until, with_users
+from tests.support.tls.client_ports import KEY, programs, serving
+from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.waiting import BOUND_S
 
 each_path = pytest.mark.parametrize("via", ["node", "proxy"])
 NOBODY = ""
@@ -133,7 +135,7 @@ async def test_cve_2018_16886_the_servers_own_certificate_signs_nobody_in(tmp_pa
         for name in ("root", "n1"):
             assert (await ask("root", "auth/user/grant", user=name, role="root"))[0] == 200
         assert (await ask("root", "auth/enable"))[0] == 200
-        with trio.fail_after(10):
+        with trio.fail_after(BOUND_S):
             while (await ask("root", "kv/put", key=KEY, value=KEY))[0] != 200:
                 pass
         assert (await ask("nobody", "kv/range", key=KEY))[0] == 403

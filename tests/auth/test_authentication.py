@@ -1,19 +1,13 @@
 """Users, roles and permissions: nodes and proxies answer as etcd does, and a change ends what it forbids."""
 
 import math
-import os
-import re
-import sys
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 
 import pytest
 import trio
 
 from clientctl import Client
 from clientctl.errors import InvalidRequest, OutcomeUnknown
-from proxyd import server as proxyd
-from proxyd.options import ProxyConfiguration
-from raftd.services.auth import passwords
 from raftd.services.auth.authentication import NEEDS
 from raftd.services.auth.tokens import TOKEN_S
 from raftd.shared import errors
@@ -23,88 +17,17 @@ from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import election_pb2 as election
 from raftd.shared.pb import health_pb2, lock_pb2, session_pb2, table_pb2
 from raftd.shared.pb import rpc_pb2 as rpc
-from raftd.shared.process.daemon import Daemon
-from raftd.shared.settings.configuration import load
-from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.service import path_of
-from tests.auth.authentication import ANSWERS, METHODS, answers
+from tests.auth.authentication import ANSWERS, answers
 from tests.auth.differential import compare
-from tests.clientctl.at_etcd.real_etcd import NEEDS_ETCD, start_etcd, until_it_serves
-from tests.clientctl.at_etcd.test_etcd_auth import STEPS
-from tests.node.serving import BOUND_S, serving
+from tests.support.methods import WATCH
+from tests.support.nodes.users import error_of, responses_until, with_users
+from tests.support.nodes.via import a_server
+from tests.support.processes.real_etcd import NEEDS_ETCD, start_etcd, until_it_serves
+from tests.support.processes.tools import STEPS, run
+from tests.support.waiting import BOUND_S
 
-WATCH = rpc.DESCRIPTOR.services_by_name["Watch"].methods_by_name["Watch"]
-OF_ONE_CLUSTER = re.compile(r"[0-9a-f]{8,16}|^\||^\+--|http://|^{|Revision|RaftTerm")
-"""Addresses, revisions, the IDs of members and leases, and tables that are as wide as these."""
-
-
-@pytest.fixture(autouse=True)
-def no_pause_after_failure(monkeypatch):
-    monkeypatch.setattr(passwords, "PAUSE_AFTER_FAILURE_S", 0.0)
-
-
-@asynccontextmanager
-async def a_server(directory, via, *more):
-    """The address of one node, or of a proxy before it with `more` flags, and the node."""
-    async with serving(directory, 1) as members, address_of(members, via, *more) as address:
-        yield address, members.all[0].node
-
-
-@asynccontextmanager
-async def address_of(members, via, *more):
-    """The address of the first member, or of a proxy before all with `more` flags."""
-    if via == "node":
-        yield members.all[0].address
-        return
-    endpoints = ",".join(member.address for member in members.all)
-    flags = ["--endpoints", endpoints, "--listen-addr", "127.0.0.1:0", *more]
-    proxy = Daemon({})
-    async with trio.open_nursery() as nursery:
-        port = await nursery.start(proxyd.run, load(ProxyConfiguration, "proxyd", "0", "", flags, {}), proxy)
-        yield f"127.0.0.1:{port}"
-        proxy.shutdown_requested.set()
-
-
-@asynccontextmanager
-async def with_users(directory, via, size=1):
-    """A server with the users root and ann, who may use all keys that begin with "a/". Yields a function for
-    calls by one of them, the channel, and their tokens."""
-    async with (
-        serving(directory, size) as members,
-        address_of(members, via) as address,
-        connect(address, isolated=True) as channel,
-    ):
-        tokens = {}
-
-        async def call(name, request):
-            metadata = {"token": tokens[name]} if name else None
-            method = METHODS[request.DESCRIPTOR.full_name]
-            return await channel.unary(method, request, metadata=metadata, timeout=BOUND_S)
-
-        permission = auth.Permission(permType=auth.Permission.READWRITE, key=b"a/", range_end=b"a0")
-        for request in (
-            auth.AuthUserAddRequest(name="root", password="of root"),
-            auth.AuthUserAddRequest(name="ann", password="of ann"),
-            auth.AuthRoleAddRequest(name="a"),
-            auth.AuthRoleGrantPermissionRequest(name="a", perm=permission),
-            auth.AuthUserGrantRoleRequest(user="ann", role="a"),
-            auth.AuthUserGrantRoleRequest(user="root", role="root"),
-            auth.AuthEnableRequest(),
-        ):
-            await call("", request)
-        for name in ("root", "ann"):
-            request = auth.AuthenticateRequest(name=name, password=f"of {name}")
-            tokens[name] = (await call("", request)).token
-        assert await error_of(call("", rpc.RangeRequest(key=b"a/"))) == errors.USER_EMPTY
-        channel.node, channel.members = members.all[0].node, members
-        yield call, channel, tokens
-
-
-async def error_of(call):
-    """Return code and text of the error that an awaitable raises."""
-    with pytest.raises(Status) as refused:
-        await call
-    return refused.value.code, refused.value.text
+pytestmark = pytest.mark.usefixtures("no_pause_after_failure")
 
 
 @pytest.mark.sample(first=1)
@@ -214,14 +137,6 @@ async def test_a_running_client_signs_in_again_when_its_token_ends(tmp_path, via
                 await works(b"enabled")
 
 
-async def responses_until(stream, condition):
-    told = []
-    with trio.fail_after(BOUND_S):
-        while not (told and condition(told[-1])):
-            told += await stream.receive_all()
-    return told
-
-
 @pytest.mark.parametrize("via", ["node", "proxy"])
 async def test_locks_and_elections_need_their_keys(tmp_path, via):
     async with with_users(tmp_path, via) as (_, channel, tokens):
@@ -265,22 +180,6 @@ async def test_etcdctl_gets_the_same_results_as_from_etcd(tmp_path, via):
 
 def words(step):
     return [word.strip('"') for word in step.split()]
-
-
-async def run(tool, address, *arguments):
-    """The exit status and output of etcdctl or clientctl, without what no two clusters have in common."""
-    kept = {name: value for name, value in os.environ.items() if not name.startswith(("CLIENTCTL", "ETCD"))}
-    program = ["etcdctl"] if tool == "etcdctl" else [sys.executable, "-m", "clientctl.main"]
-    ended = await trio.run_process(
-        [*program, "--endpoints", address, *arguments],
-        stdin=b"changed\n",
-        capture_stdout=True,
-        capture_stderr=True,
-        check=False,
-        env={**kept, "ETCDCTL_API": "3"},
-    )
-    lines = (ended.stdout + ended.stderr).decode().splitlines()
-    return ended.returncode, [line for line in lines if not OF_ONE_CLUSTER.search(line)]
 
 
 @pytest.mark.slow

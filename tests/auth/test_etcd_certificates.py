@@ -1,11 +1,7 @@
 """A node, and a proxy in front of one, with ordinary etcd certificates that carry no raftd identity."""
 
-import base64
 import json
 import ssl
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -14,65 +10,11 @@ import trio
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from clientctl.client import Client
-from clientctl.tls import Tls
-from raftd.shared.process.daemon import Daemon
-from tests.processes.cluster import run, run_python
-from tests.shared.certificates import SERVING
-from tests.shared.etcd_certificates import TOOLS, EtcdAuthority
-from tests.shared.http import Answer, get
 from tests.support.client_port import serving_by_tls
-
-PORT_FLAGS = ("--cert-file", "--key-file", "--trusted-ca-file")
-KEY = base64.b64encode(b"k").decode()
-MASTERS = {"O": "system:masters", "CN": "kube-apiserver-etcd-client"}
-
-programs = pytest.mark.parametrize("program", ["raftd", "proxyd"])
-
-
-@dataclass(frozen=True)
-class Port:
-    """A client port. `made` has the certificates of its clients."""
-
-    address: str
-    process: Daemon
-    made: EtcdAuthority
-
-    def tls(self, name: str) -> Tls:
-        """Return the files that a client with this certificate gives; without a name it has none."""
-        cert, key = (str(self.made.directory / f"{name}.{ending}") for ending in ("crt", "key"))
-        return Tls(str(self.made.path), cert, key) if name else Tls(str(self.made.path))
-
-    def context(self, name: str) -> ssl.SSLContext:
-        """Return the same for HTTP/1.1."""
-        files = self.tls(name)
-        context = ssl.create_default_context(cafile=files.cacert)
-        if name:
-            context.load_cert_chain(files.cert, files.key)
-        return context
-
-    async def ask(self, name: str, path: str, request: Any = None) -> Answer:
-        context = self.context(name)
-        if request is None:
-            return await get(self.address, path, tls=context)
-        return await get(self.address, path, method="POST", body=json.dumps(request).encode(), tls=context)
-
-
-@asynccontextmanager
-async def serving(
-    program: str, made: EtcdAuthority, more: Sequence[str] = (), flags: Sequence[str] = PORT_FLAGS
-) -> AsyncIterator[Port]:
-    """Start the node with a certificate of `made`, and the proxy, which the node knows by its name."""
-    made.issue_server()
-    node = made.flags("server", *flags)
-    proxy = None
-    if program == "proxyd":
-        made.issue("proxy", {"CN": "root"}, uris=["raftd://t/proxy/p1"])
-        node, proxy = made.flags("server", *PORT_FLAGS), [*node, *more]
-        proxy += made.flags("proxy", "--cert", "--key", "--cacert")
-    else:
-        node += more
-    async with serving_by_tls(made.directory, "t", node, proxy) as (address, process):
-        yield Port(address, process, made)
+from tests.support.processes.commands import run, run_python
+from tests.support.tls.certificates import SERVING
+from tests.support.tls.client_ports import KEY, MASTERS, PORT_FLAGS, Port, programs, serving
+from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
 
 
 async def may_do_everything(port: Port, name: str) -> None:

@@ -14,9 +14,10 @@ from raftd.shared.pb import peer_pb2
 from raftd.shared.tls.etcd_peers import PeerRules
 from raftd.shared.tls.loader import CertificateRefused, load_caller
 from raftd.shared.transport.client.channel import connect
-from tests.node.serving import BOUND_S, serving, until
-from tests.shared.certificates import CALLING, SERVING
-from tests.shared.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.nodes.serving import serving
+from tests.support.tls.certificates import CALLING, SERVING
+from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.waiting import BOUND_S, until
 
 IDENTIFY = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name["Identify"]
 

@@ -9,8 +9,8 @@ from clientctl.connection.link import dial
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import auth_pb2 as auth
-from tests.auth.test_authentication import with_users
-from tests.node.serving import BOUND_S
+from tests.support.nodes.users import with_users
+from tests.support.waiting import BOUND_S
 
 
 class Lagging:

@@ -17,15 +17,12 @@ from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.pb import table_pb2
 from tests.auth.authentication import METHODS
-from tests.auth.test_authentication import (
-    WATCH,
-    error_of,
-    no_pause_after_failure,  # noqa: F401
-    responses_until,
-    with_users,
-)
-from tests.node.serving import BOUND_S, KV, until
-from tests.shared.http import get
+from tests.support.http import get
+from tests.support.methods import KV, WATCH
+from tests.support.nodes.users import error_of, responses_until, with_users
+from tests.support.waiting import BOUND_S, until
+
+pytestmark = pytest.mark.usefixtures("no_pause_after_failure")
 
 each_path = pytest.mark.parametrize("via", ["node", "proxy"])
 GET, PUT = rpc.RangeRequest(key=b"a/k"), rpc.PutRequest(key=b"a/k")

@@ -27,10 +27,10 @@ from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.service import path_of
-from tests.auth.test_etcd_certificates import programs, serving
-from tests.node.serving import BOUND_S
-from tests.shared.etcd_certificates import TOOLS, EtcdAuthority
-from tests.shared.http import ask, get, open_stream
+from tests.support.http import ask, get, open_stream
+from tests.support.tls.client_ports import programs, serving
+from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.waiting import BOUND_S
 
 # Session.Stream, for clients of ours alone, has the requests of the others. test_authentication has it.
 MODULES = (

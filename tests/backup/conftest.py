@@ -4,8 +4,9 @@ import trio
 from clientctl.backup import config
 from clientctl.client import Client
 from raftd.testing import Cluster
-from tests.backup.uploading import Backup
-from tests.clientctl.at_etcd.real_etcd import NEEDS_ETCD, start_etcd, until_it_serves
+from tests.support.backup.uploading import Backup
+from tests.support.processes.real_etcd import NEEDS_ETCD, start_etcd, until_it_serves
+from tests.support.waiting import BOUND_S
 
 
 @pytest.fixture
@@ -18,7 +19,7 @@ def backup(tmp_path, monkeypatch):
 @pytest.fixture
 async def client():
     with Cluster() as cluster:
-        async with Client(cluster.endpoints) as client:
+        async with Client(cluster.endpoints, timeout=BOUND_S) as client:
             yield client
 
 

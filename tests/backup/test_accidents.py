@@ -17,9 +17,9 @@ from clientctl.client import Client
 from clientctl.main import run
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.testing import Cluster
-from tests.backup.test_continuous import cluster_from, write
-from tests.backup.uploading import Backup, keys_in, until
-from tests.clientctl.at_etcd.real_etcd import NEEDS_ETCD, free_ports, start_etcd, until_it_serves
+from tests.support.backup.uploading import Backup, cluster_from, keys_in, until_reported, write
+from tests.support.processes.real_etcd import NEEDS_ETCD, free_ports, start_etcd, until_it_serves
+from tests.support.waiting import BOUND_S
 
 pytestmark = pytest.mark.slow
 
@@ -49,7 +49,7 @@ HARMS = {
 
 @pytest.mark.parametrize("harm", HARMS)
 async def test_a_loss_in_the_storage_is_noticed_and_repaired(either, backup, harm):
-    async with Client([either]) as client:
+    async with Client([either], timeout=BOUND_S) as client:
         async with backup.running(client):
             pass
         shutil.copytree(backup.path, backup.directory / "earlier")
@@ -58,9 +58,9 @@ async def test_a_loss_in_the_storage_is_noticed_and_repaired(either, backup, har
                 await write(client, 1)
                 await backup.caught_up()
             HARMS[harm](backup)
-            await until(health, lambda: health.is_lost)
+            await until_reported(health, lambda: health.is_lost)
             assert (health.revision, health.complete_ms, health.verified_ms) == (0, 0, 0)
-            await until(health, lambda: not health.is_lost)
+            await until_reported(health, lambda: not health.is_lost)
             await backup.caught_up()
             await backup.assert_is_current(client)
     assert (health.failures > 0, backup.timeline().id.number) == (True, 1)
@@ -92,7 +92,7 @@ async def test_a_full_storage_is_freed_by_retention(client, backup):
         for count in range(1, 4):
             await client.put("large", os.urandom(20_000))
             backup.time_ms += config.DAY_S * 1000
-            await until(health, lambda count=count: len(backup.timeline().snapshots) > count)
+            await until_reported(health, lambda count=count: len(backup.timeline().snapshots) > count)
             await backup.verified()
     backup.storage.bytes_max = backup.storage.used()
     await client.put("small", "1")
@@ -107,7 +107,7 @@ async def test_a_wrong_clock_at_the_start_deletes_nothing_and_stops_no_snapshots
     for count, days in enumerate((90, -90), 2):
         backup.time_ms += days * config.DAY_S * 1000
         async with backup.running(client) as health:
-            await until(health, lambda count=count: len(backup.timeline().snapshots) >= count)
+            await until_reported(health, lambda count=count: len(backup.timeline().snapshots) >= count)
             await write(client, 1)
             await backup.verified()
     await backup.assert_restores(client, first)
@@ -123,12 +123,12 @@ async def test_a_copy_of_the_cluster_under_the_same_url_takes_nothing_over(clien
     async with backup.running(client) as health:
         await client.put("app", "production")
         backup.time_ms += config.DAY_S * 1000
-        await until(health, lambda: len(backup.timeline().snapshots) > 1)
+        await until_reported(health, lambda: len(backup.timeline().snapshots) > 1)
         await backup.verified()
         before, theirs = set(backup.timeline().entries), Backup(backup.directory)
         theirs.time_ms = backup.clock()
         with cluster_from(backup.restore()[0]) as cluster:
-            async with Client(cluster.endpoints) as copy:
+            async with Client(cluster.endpoints, timeout=BOUND_S) as copy:
                 await copy.delete("app")
                 assert await undelete(copy, backup) == b"production"
                 async with theirs.running(copy, keep_s=0.01, keep_daily=0, keep_weekly=0):
@@ -139,7 +139,7 @@ async def test_a_copy_of_the_cluster_under_the_same_url_takes_nothing_over(clien
                     for it, value in ((client, b"production"), (copy, b"staging")):
                         await it.delete("app")
                         assert await undelete(it, backup) == value
-        await until(health, lambda: max(backup.repository.marks(), key=lambda it: it.turn).is_live)
+        await until_reported(health, lambda: max(backup.repository.marks(), key=lambda it: it.turn).is_live)
         await backup.caught_up()
         await backup.assert_is_current(client)
     assert before <= set(backup.repository.timelines()[0].entries)
@@ -150,7 +150,7 @@ async def test_undelete_takes_nothing_that_the_cluster_never_had(client, backup)
         revision = (await client.put("app", "shared")).header.revision
         await client.put("app", "dropped")
     with cluster_from(backup.restore(revision)[0]) as cluster:
-        async with Client(cluster.endpoints) as restored:
+        async with Client(cluster.endpoints, timeout=BOUND_S) as restored:
             await restored.delete("app")
             assert await undelete(restored, backup, f"--rev={revision + 1}") == 3
             assert await undelete(restored, backup) == b"shared"
@@ -172,7 +172,7 @@ async def test_undelete_searches_the_ancestors_up_to_the_fork(client, backup, bu
             await client.put(key, "dropped")
             await client.delete(key)
     with cluster_from(backup.restore(revision)[0], bump) as cluster:
-        async with Client(cluster.endpoints) as restored:
+        async with Client(cluster.endpoints, timeout=BOUND_S) as restored:
             await restored.delete("app")
             async with backup.running(restored):
                 assert await undelete(restored, backup, "--prefix") == b"shared"
@@ -189,7 +189,7 @@ async def test_an_undone_restore_makes_the_old_timeline_the_default(client, back
     async with backup.running(client):
         await write(client, 1)
     with cluster_from(backup.restore()[0], 1000) as cluster:
-        async with Client(cluster.endpoints) as restored, backup.running(restored):
+        async with Client(cluster.endpoints, timeout=BOUND_S) as restored, backup.running(restored):
             await restored.put("a", "mistake")
     async with backup.running(client):  # without a write
         await backup.assert_is_current(client)
@@ -201,11 +201,11 @@ async def test_the_mark_of_a_killed_uploader_is_retired(client, backup, monkeypa
         await write(client, 1)
     backup.repository.put_mark(Mark(backup.timeline().id, 0, 1, 1, "0"))
     with cluster_from(backup.restore()[0]) as cluster:
-        async with Client(cluster.endpoints) as restored, backup.running(restored) as health:
+        async with Client(cluster.endpoints, timeout=BOUND_S) as restored, backup.running(restored) as health:
             with pytest.raises(Ambiguous):
                 backup.restore()
             monkeypatch.setattr(config, "LIVE_S", 0)
-            await until(health, lambda: not backup.repository.timelines()[0].is_live)
+            await until_reported(health, lambda: not backup.repository.timelines()[0].is_live)
             await backup.assert_is_current(restored)
 
 
@@ -224,19 +224,22 @@ async def test_two_uploaders_that_have_each_begun_a_timeline_agree_on_one(client
         second = TimelineId(2, first.cluster_id)
         shutil.copytree(backup.path / first.folder, backup.path / second.folder)
         backup.repository.put_mark(Mark(second, first.cluster_id, 1, 1, "0"))
-        await until(health, lambda: not backup.repository.timelines()[0].is_live)
+        await until_reported(health, lambda: not backup.repository.timelines()[0].is_live)
         await write(client, 1)
     await backup.assert_is_current(client)
 
 
 async def test_clones_of_a_disk_do_not_go_on_sharing_a_timeline(backup, tmp_path):
     with Cluster(directory=tmp_path / "original") as cluster:
-        async with Client(cluster.endpoints) as client:
+        async with Client(cluster.endpoints, timeout=BOUND_S) as client:
             await write(client, 1)
     shutil.copytree(tmp_path / "original", tmp_path / "clone")
     theirs = Backup(backup.directory)
     with Cluster(directory=tmp_path / "original") as original, Cluster(directory=tmp_path / "clone") as clone:
-        async with Client(original.endpoints) as one, Client(clone.endpoints) as other:
+        async with (
+            Client(original.endpoints, timeout=BOUND_S) as one,
+            Client(clone.endpoints, timeout=BOUND_S) as other,
+        ):
             async with backup.running(one), theirs.running(other):
                 await one.put("of", "the original")
                 await other.put("of", "the clone")
@@ -252,7 +255,7 @@ async def test_clones_of_a_disk_do_not_go_on_sharing_a_timeline(backup, tmp_path
 
                 await backup.verified()
                 await theirs.verified()
-                await until(backup.health, has_each_its_own)
+                await until_reported(backup.health, has_each_its_own)
 
 
 @asynccontextmanager
@@ -262,7 +265,7 @@ async def etcd(directory, ports):
     process, endpoint = start_etcd(directory, ports)
     try:
         await until_it_serves(endpoint)
-        async with Client([endpoint]) as client:
+        async with Client([endpoint], timeout=BOUND_S) as client:
             yield client
     finally:
         process.kill()
@@ -297,7 +300,7 @@ async def test_an_etcd_with_the_same_id_and_last_change_is_not_spliced_on(
             await ending(old)
             await backup.caught_up()
         async with etcd(tmp_path / "new", ports) as new:
-            await until(backup.health, lambda: backup.health.revision == revision)
+            await until_reported(backup.health, lambda: backup.health.revision == revision)
             await backup.assert_is_current(new)
         nursery.cancel_scope.cancel()
     first, second = backup.repository.timelines()
@@ -317,7 +320,7 @@ async def test_a_restarted_etcd_continues_its_timeline(backup, tmp_path, back):
             await backup.caught_up()
             await direct.compact(revision - back, physical=True)
         async with etcd(tmp_path / "etcd", ports) as direct:
-            await until(backup.health, lambda: sum("backing up" in it for it in backup.said) == 2)
+            await until_reported(backup.health, lambda: sum("backing up" in it for it in backup.said) == 2)
             await write(direct, 1)
             await backup.caught_up()
             await backup.assert_is_current(direct)

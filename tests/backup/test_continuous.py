@@ -2,7 +2,6 @@
 
 import json
 import os
-from contextlib import contextmanager
 
 import pytest
 import trio
@@ -15,47 +14,22 @@ from clientctl.backup.storage.directory import Directory
 from clientctl.backup.uploader import OtherCluster, observer
 from clientctl.backup.uploader.chain import Chain
 from clientctl.backup.uploader.recorder import Recorder
-from clientctl.backup.verification import verify
 from clientctl.client import Client
-from clientctl.requests import delete_request, put_request
 from raftd.backup.__main__ import main as fill_directory
 from raftd.shared.pb import auth_pb2
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.store import StoreRefused
 from raftd.testing import Cluster
-from tests.auth.test_authentication import a_server
-from tests.backup.uploading import BOUND_S, Backup, until
-from tests.clientctl.at_etcd.real_etcd import NEEDS_ETCD, free_ports, start_etcd, until_it_serves
-from tests.shared.http import get
-
-AUTH = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name
-
-
-@contextmanager
-def cluster_from(path, bump_revision=0):
-    directory = path.with_suffix(".cluster")
-    fill_directory(path, directory / "n1", bump_revision=bump_revision)
-    with Cluster(directory=directory) as cluster:
-        yield cluster
-
-
-async def write(client, count=3):
-    """Make puts, transactions and deletions of several keys, and return the last revision."""
-    for number in range(count):
-        await client.put(f"k/{number}", f"{number}")
-        await client.txn(
-            [], [put_request("t/b", "1"), delete_request(f"k/{number - 1}"), put_request("t/a", "")]
-        )
-        await client.delete("t/", prefix=True)
-    return (await client.put("last", "write")).header.revision
-
-
-def problems(backup):
-    return [str(it) for it in verify(backup.repository, backup.timeline()) if isinstance(it, BackupError)]
+from tests.support.backup.uploading import Backup, cluster_from, problems, until_reported, write
+from tests.support.http import get
+from tests.support.methods import AUTH
+from tests.support.nodes.via import a_server
+from tests.support.processes.real_etcd import NEEDS_ETCD, free_ports, start_etcd, until_it_serves
+from tests.support.waiting import BOUND_S
 
 
 async def test_every_revision_restores_to_the_hash_of_the_server(either, backup):
-    async with Client([either]) as client:
+    async with Client([either], timeout=BOUND_S) as client:
         first = await write(client, 1)
         async with backup.running(client):
             last = await write(client)
@@ -67,7 +41,7 @@ async def test_every_revision_restores_to_the_hash_of_the_server(either, backup)
 
 @pytest.mark.slow
 async def test_verification_follows_compaction(either, backup):
-    async with Client([either]) as client, backup.running(client) as health:
+    async with Client([either], timeout=BOUND_S) as client, backup.running(client) as health:
         for everything in (False, True):
             revision = await write(client)
             await backup.caught_up()
@@ -81,7 +55,7 @@ async def test_verification_follows_compaction(either, backup):
 @pytest.mark.slow
 async def test_a_time_has_its_keys_leases_and_users(either, backup):
     """A lease that has ended since must not take its keys out of the past."""
-    async with Client([either]) as client, backup.running(client) as health:
+    async with Client([either], timeout=BOUND_S) as client, backup.running(client) as health:
         await client.lease_grant(500, lease_id=7)
         await client.lease_grant(600, lease_id=8)
         await client.put("held", "1", lease=7)
@@ -89,7 +63,7 @@ async def test_a_time_has_its_keys_leases_and_users(either, backup):
         options = auth_pb2.UserAddOptions(no_password=True)
         await client.call_once(AUTH["UserAdd"], auth_pb2.AuthUserAddRequest(name="ann", options=options))
         with_user_ms = await backup.caught_up()
-        await until(health, lambda: len(backup.timeline().snapshots) > 1)
+        await until_reported(health, lambda: len(backup.timeline().snapshots) > 1)
         await client.lease_revoke(7)
     for time_ms, leases, users in [
         (without_user_ms, {7: 500, 8: 600}, []),
@@ -101,7 +75,7 @@ async def test_a_time_has_its_keys_leases_and_users(either, backup):
         with SnapshotFile(path) as file:
             assert (file.leases(), [name for name, _ in file.rows(b"authUsers")]) == (leases, users)
     with cluster_from(backup.restore(time_ms=without_user_ms)[0]) as cluster:
-        async with Client(cluster.endpoints) as client:
+        async with Client(cluster.endpoints, timeout=BOUND_S) as client:
             assert list((await client.lease_time_to_live(7, keys=True)).keys) == [b"held"]
 
 
@@ -133,7 +107,7 @@ async def test_a_ttl_that_was_recorded_only_later_is_restored(client, backup, mo
                 await backup.caught_up()
             if kind == SNAPSHOT:
                 backup.time_ms += config.DAY_S * 1000
-                await until(health, lambda: len(backup.timeline().snapshots) > 1)
+                await until_reported(health, lambda: len(backup.timeline().snapshots) > 1)
                 await client.lease_revoke(9)
                 await backup.caught_up()
     path, restored = backup.restore(revision)
@@ -212,7 +186,7 @@ async def test_a_failing_storage_is_outlasted_with_bounded_memory(client, tmp_pa
     async with backup.running(client) as health:
         storage.fault = fault
         await client.put("first", "1")
-        await until(health, lambda: health.failures)
+        await until_reported(health, lambda: health.failures)
         for _ in range(8):
             await client.put("large", bytes(1000))
         assert health.revision == 1
@@ -288,7 +262,7 @@ async def test_an_audit_in_flight_does_not_take_our_failed_verification_for_anot
         monkeypatch.setattr(client, "hash_kv", wrong_once)
         if ends_after == "the failure":
             nursery.start_soon(backup.verified)
-            await until(health, lambda: health.failures)
+            await until_reported(health, lambda: health.failures)
         else:
             await backup.verified()
         released.set()
@@ -301,7 +275,7 @@ async def test_a_bumped_cluster_passes_verification_with_and_without_live_keys(c
     async with backup.running(client):
         revision = await write(client, 1)
     with cluster_from(backup.restore(revision)[0], bump_revision=1000) as cluster:
-        async with Client(cluster.endpoints) as restored, backup.running(restored):
+        async with Client(cluster.endpoints, timeout=BOUND_S) as restored, backup.running(restored):
             for key in (await restored.get(b"\0", from_key=True)).kvs:
                 await restored.delete(key.key)
                 await backup.caught_up()
@@ -316,7 +290,7 @@ async def test_a_restored_cluster_begins_a_new_timeline(client, backup, bump_rev
         last = await write(client, 1)
     before = set(backup.storage.list())
     with cluster_from(backup.restore(revision)[0], bump_revision) as cluster:
-        async with Client(cluster.endpoints) as restored, backup.running(restored):
+        async with Client(cluster.endpoints, timeout=BOUND_S) as restored, backup.running(restored):
             await restored.put("in", "the new timeline")
     assert before < set(backup.storage.list())
     assert [it.id.number for it in backup.repository.timelines()] == [1, 2]
@@ -333,10 +307,10 @@ async def test_a_restored_cluster_is_recognised_despite_a_damaged_old_snapshot(c
         await write(client, 1)
         await backup.caught_up()
         backup.time_ms += config.DAY_S * 1000
-        await until(backup.health, lambda: len(backup.timeline().snapshots) > 1)
+        await until_reported(backup.health, lambda: len(backup.timeline().snapshots) > 1)
     (backup.path / backup.timeline().snapshots[0].name).write_bytes(b"damaged")
     with cluster_from(backup.restore()[0]) as cluster:
-        async with Client(cluster.endpoints) as restored, backup.running(restored):
+        async with Client(cluster.endpoints, timeout=BOUND_S) as restored, backup.running(restored):
             assert backup.timeline().id.number == 2
 
 
@@ -351,7 +325,7 @@ async def test_a_stopped_uploader_stores_what_it_has_received(client, backup, mo
 
         monkeypatch.setattr(Recorder, "_take", take_and_stop)
         nursery.start_soon(backup.uploader(client, interval_s=1000).run)
-        await until(backup.health, lambda: backup.health.complete_ms)
+        await until_reported(backup.health, lambda: backup.health.complete_ms)
         await client.put("last", "write")
     assert backup.restore()[1].revision == 2
 
@@ -363,7 +337,7 @@ async def test_another_cluster_is_refused(client, backup):
         pass
     before = set(backup.storage.list())
     with Cluster() as cluster:
-        async with Client(cluster.endpoints) as other:
+        async with Client(cluster.endpoints, timeout=BOUND_S) as other:
             for _ in range(2):  # first while it is empty
                 with pytest.raises(OtherCluster, match="--new-timeline"), trio.fail_after(BOUND_S):
                     await backup.uploader(other).run()
@@ -384,7 +358,7 @@ async def test_a_restore_leaves_a_node_with_data_alone(client, backup, tmp_path)
     with pytest.raises(StoreRefused, match="has the data of a member"):
         fill_directory(backup.restore()[0], tmp_path / "used" / "n1")
     with Cluster(directory=tmp_path / "used") as cluster:
-        async with Client(cluster.endpoints) as used:
+        async with Client(cluster.endpoints, timeout=BOUND_S) as used:
             assert (await used.get("key")).kvs[0].value == b"of the node"
 
 
@@ -398,7 +372,7 @@ async def test_a_compacted_deletion_keeps_its_revision(client, backup):
     with SnapshotFile(path) as file:
         assert (restored.revision, list(file.rows(VERSIONS))) == (revision, [])
     with cluster_from(path) as cluster:
-        async with Client(cluster.endpoints) as client:
+        async with Client(cluster.endpoints, timeout=BOUND_S) as client:
             assert (await client.put("b", "1")).header.revision == revision + 1
 
 
@@ -413,7 +387,7 @@ async def test_old_changes_expire_but_foreign_files_stay(client, backup):
         old = await write(client, 1)
         await backup.caught_up()
         await write(client, 1)
-        await until(health, lambda: backup.timeline().entries[0].revision > old)
+        await until_reported(health, lambda: backup.timeline().entries[0].revision > old)
     assert all(path.exists() for path in foreign)
     assert problems(backup) == []
     await backup.assert_restores(client)
@@ -421,7 +395,7 @@ async def test_old_changes_expire_but_foreign_files_stay(client, backup):
 
 @pytest.mark.slow
 async def test_a_proxy_shows_the_age(backup, tmp_path):
-    async with a_server(tmp_path, "proxy") as (address, _), Client([address]) as client:
+    async with a_server(tmp_path, "proxy") as (address, _), Client([address], timeout=BOUND_S) as client:
 
         async def age_s():
             return json.loads((await get(address, "/status.json")).text)["backup_age_s"]
@@ -454,7 +428,7 @@ async def test_etcd_restores_the_file_and_begins_a_timeline_despite_its_old_id(b
         process, endpoint = start_etcd(tmp_path / name, ports)
         try:
             await until_it_serves(endpoint)
-            async with Client([endpoint]) as client:
+            async with Client([endpoint], timeout=BOUND_S) as client:
                 if name == "restored":
                     await backup.assert_restores(client)
                     await write(client, 2)  # now it is ahead of the old timeline

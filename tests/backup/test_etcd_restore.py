@@ -11,9 +11,10 @@ from raftd.lifecycle.startup import _open_store
 from raftd.options import NodeConfiguration
 from raftd.shared.pb import rpc_pb2
 from raftd.store import StoreRefused
-from tests.backup.test_snapshot import saved
-from tests.kv.replica import Replica
-from tests.node.serving import serving, until
+from tests.support.backup.snapshots import saved
+from tests.support.kv.replica import Replica
+from tests.support.nodes.serving import serving
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.needs("etcdctl")
 

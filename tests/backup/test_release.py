@@ -9,9 +9,9 @@ from clientctl.backup.lineage import current_header
 from clientctl.backup.objects import TimelineId
 from clientctl.backup.snapshot_file import SnapshotFile
 from clientctl.client import Client
-from tests.backup.test_continuous import cluster_from, problems, write
-from tests.backup.uploading import keys_in
 from tests.support.archives import unpack
+from tests.support.backup.uploading import cluster_from, keys_in, problems, write
+from tests.support.waiting import BOUND_S
 
 RELEASES = Path(__file__).parents[1] / "releases"
 DIGESTS = {193: (61, "5b2fe47bf7897443"), None: (63, "b76e75ca0e857580")}
@@ -42,7 +42,7 @@ async def test_an_uploader_continues_it(backup):
     (old,) = backup.repository.timelines()
     backup.time_ms = old.last_ms
     with cluster_from(backup.restore()[0]) as cluster:
-        async with Client(cluster.endpoints) as client:
+        async with Client(cluster.endpoints, timeout=BOUND_S) as client:
             identity = TimelineId(1, (await current_header(client)).cluster_id)
             (backup.path / old.id.folder).rename(backup.path / identity.folder)
             async with backup.running(client):

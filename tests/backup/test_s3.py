@@ -15,10 +15,10 @@ from clientctl.backup.errors import Damaged, StorageError
 from clientctl.backup.storage import open_storage
 from clientctl.client import Client
 from raftd.testing import Cluster
-from tests.backup.test_continuous import problems, write
-from tests.backup.uploading import Backup
-from tests.clientctl.at_etcd.real_etcd import free_ports
-from tests.processes.cluster import until_text
+from tests.support.backup.uploading import Backup, problems, write
+from tests.support.processes.commands import until_text
+from tests.support.processes.real_etcd import free_ports
+from tests.support.waiting import BOUND_S
 
 pytestmark = [pytest.mark.needs("minio", "boto3"), pytest.mark.xdist_group("s3")]
 
@@ -102,7 +102,7 @@ async def test_a_backup_survives_throttling_and_broken_uploads(relay, tmp_path, 
     monkeypatch.setattr(config, "S3_PAGE_OBJECTS", 2)
     backup = Backup(tmp_path, open_storage("s3://bucket/some/prefix", relay.url))
     with Cluster() as cluster:
-        async with Client(cluster.endpoints) as client:
+        async with Client(cluster.endpoints, timeout=BOUND_S) as client:
             for _ in range(10):  # incompressible, so that the snapshot is uploaded in parts
                 await client.put("large", os.urandom(1 << 20))
             await write(client, 1)

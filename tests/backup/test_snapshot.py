@@ -8,7 +8,6 @@ import pytest
 from raftd.backup import restore
 from raftd.backup.__main__ import main
 from raftd.backup.snapshot_reader import NotRestorable, checked_digest, restored_rows
-from raftd.backup.snapshot_writer import write_snapshot
 from raftd.kv import TABLES
 from raftd.kv.auth.commands import encode_change
 from raftd.kv.mvcc.events import Compacted, read_changes
@@ -22,8 +21,9 @@ from raftd.shared.bolt.writer import write_bolt
 from raftd.shared.pb import auth_pb2, rpc_pb2
 from raftd.store import Store, StoreRefused, verify
 from raftd.store.bulk_load import fill
-from tests.kv.invariants import check_versions
-from tests.kv.replica import Replica
+from tests.support.backup.snapshots import saved
+from tests.support.kv.invariants import check_versions
+from tests.support.kv.replica import Replica
 
 KEYS = [b"a", b"b", b"b\x00", b"c\xff", b"k" * CHUNK_BYTES, b"k" * (3 * CHUNK_BYTES), b"l"]
 ALL = {"key": b"\x00", "range_end": b"\x00"}
@@ -46,12 +46,6 @@ def a_history(seed):
             revision = replica.machine.current_revision(replica.transaction) - random.randrange(20)
             replica.call(rpc_pb2.CompactionRequest(revision=revision))
     return replica
-
-
-def saved(replica, path):
-    with path.open("w+b") as file:
-        size_bytes = write_snapshot(replica.transaction, file)
-    assert path.stat().st_size == size_bytes
 
 
 def restored(path, bump_revision=0):

@@ -7,7 +7,9 @@ import pytest
 
 from bench.cluster import reason_in, stop_and_report
 from bench.clusters import process
-from tests.bench.test_process import BOUND_S, SLEEP, STUBBORN, until_text
+from tests.bench.children import SLEEP, STUBBORN
+from tests.support.processes.commands import until_text
+from tests.support.waiting import BOUND_S
 
 LOGGED = '{"event": "starting"}\n'
 

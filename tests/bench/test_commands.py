@@ -4,6 +4,7 @@ import json
 import os
 import signal
 import sys
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial
@@ -25,16 +26,8 @@ from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, Range
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.service import Service
-
-BOUND_S = 60.0
-"""Far above what it takes; that it ends at all is what counts."""
-
-
-def refused(*arguments: str) -> str:
-    """The complaint of a command that does not start."""
-    result = CliRunner().invoke(main, arguments)
-    assert result.exit_code != 0
-    return result.output
+from tests.bench.commands import bench, refused
+from tests.support.waiting import BOUND_S
 
 
 @pytest.mark.parametrize(
@@ -134,19 +127,10 @@ class FakeEtcd:
             nursery.cancel_scope.cancel()
 
 
-async def bench(*arguments: str) -> tuple[int, str, str]:
-    """Exit status, output and complaints of `bench`."""
-    with trio.fail_after(BOUND_S):
-        done = await trio.run_process(
-            [sys.executable, "-m", "bench", *arguments], capture_stdout=True, capture_stderr=True, check=False
-        )
-    return done.returncode, done.stdout.decode(), done.stderr.decode()
-
-
 SUMMARY = {"p50", "p90", "p99", "p999", "p9999", "mean", "max"}
 
 
-def check_schema(document: dict[str, Any]) -> None:
+def check_schema(document: dict[str, Any], *, interrupted: bool = False) -> None:
     """The fields of the JSON that readers rely on."""
     assert (document["schema"], document["schema_version"], document["kind"]) == (
         "raftd-bench",
@@ -161,7 +145,7 @@ def check_schema(document: dict[str, Any]) -> None:
     assert {"fdatasync_p50_ms", "lmdb_commit_p99_ms"} <= set(document["disk"])
     assert {"operation", "clients", "rate", "processes", "endpoints"} <= set(document["flags"])
     assert "commit" in document
-    assert document["interrupted"] in (True, False)
+    assert document["interrupted"] is interrupted
     for second, point in enumerate(document["series"]):
         assert set(point) == {"second", "operations", "errors", "p50_ms", "p99_ms"}
         assert point["second"] == second
@@ -235,20 +219,20 @@ async def test_a_server_that_fails_in_mid_run_shows_as_errors(tmp_path: Path, pr
     path = tmp_path / "run.json"
     async with FakeEtcd(fails_from=50).serving() as endpoint:
         status, output, _ = await bench(
-            *("put", "--endpoints", endpoint, "--protocol", protocol, "--seconds", "1", "--warmup", "0"),
+            *("put", "--endpoints", endpoint, "--protocol", protocol, "--total", "60", "--warmup", "0"),
             *("--json", str(path)),
         )
     assert status == 0
     document = json.loads(path.read_text())
     check_schema(document)
     assert document["operations"] == 49
-    assert set(document["errors"]) == {"UNAVAILABLE: etcdserver: no leader"}
+    assert document["errors"] == {"UNAVAILABLE: etcdserver: no leader": 11}
     assert "× UNAVAILABLE: etcdserver: no leader" in output
 
 
 @pytest.mark.processes
 async def test_a_run_cut_short_by_ctrl_c_still_reports(tmp_path: Path) -> None:
-    path, etcd = tmp_path / "run.json", FakeEtcd()
+    path, etcd, began = tmp_path / "run.json", FakeEtcd(), time.monotonic()
     async with etcd.serving() as endpoint:
         process = await trio.lowlevel.open_process(
             [
@@ -261,9 +245,10 @@ async def test_a_run_cut_short_by_ctrl_c_still_reports(tmp_path: Path) -> None:
             os.kill(process.pid, signal.SIGINT)
             assert await process.wait() == 0
     document = json.loads(path.read_text())
-    check_schema(document)
-    assert document["interrupted"]
-    assert document["duration_s"] < 3600
+    check_schema(document, interrupted=True)
+    # Its one client may have had a put in flight.
+    assert etcd.puts - 1 <= document["operations"] <= etcd.puts
+    assert document["duration_s"] <= time.monotonic() - began
 
 
 @pytest.mark.processes

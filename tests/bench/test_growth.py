@@ -10,16 +10,11 @@ import pytest
 import trio
 
 from bench.ranges.measurement import (
-    CATCH_UP,
-    DELETE,
-    GET_MEANWHILE,
     OPERATIONS,
-    PUT_BEFORE,
-    PUT_BESIDE,
-    PUT_MEANWHILE,
     TITLES,
 )
-from tests.bench.test_commands import BOUND_S, bench, refused
+from tests.bench.commands import bench, refused
+from tests.support.waiting import BOUND_S
 
 
 def test_few_keys_are_fewer() -> None:
@@ -31,6 +26,7 @@ def test_flags_for_an_etcd_need_one() -> None:
 
 
 @pytest.mark.processes
+@pytest.mark.on_demand
 async def test_both_clusters_are_filled_loaded_and_their_nodes_restarted(tmp_path: Path) -> None:
     path, page = tmp_path / "growth.json", tmp_path / "growth.md"
     status, output, complaint = await bench(
@@ -64,26 +60,20 @@ async def test_both_clusters_are_filled_loaded_and_their_nodes_restarted(tmp_pat
 
 
 @pytest.mark.needs("etcd")
-@pytest.mark.parametrize(
-    "left_out",
-    [{CATCH_UP, PUT_BEFORE, PUT_BESIDE}, {DELETE, PUT_MEANWHILE, GET_MEANWHILE}],
-    ids=["with deletion", "with catch-up"],
-)
-async def test_operations_on_all_keys_beside_an_etcd(tmp_path: Path, left_out: set[str]) -> None:
-    """What it refuses is shown: it takes no transaction of 100 puts here. The two long operations have a run
-    each: together they take about BOUND_S."""
+@pytest.mark.on_demand
+async def test_operations_on_all_keys_beside_an_etcd(tmp_path: Path) -> None:
+    """What it refuses is shown: it takes no transaction of 100 puts here."""
     path = tmp_path / "growth.json"
     status, output, complaint = await bench(
         *("growth", "--keys", "300", "--few-keys", "5", "--rounds", "2", "--peer", "etcd"),
-        *(argument for name in OPERATIONS if name not in left_out for argument in ("--operation", name)),
+        *(argument for name in OPERATIONS for argument in ("--operation", name)),
         *("--peer-flags", "--max-txn-ops=99", "--data-dir", str(tmp_path), "--json", str(path)),
     )
     assert status == 0, complaint
     document = json.loads(path.read_text())
     assert (document["runs"], document["restarts"], document["interrupted"]) == ([], [], False)
     times = {(run["operation"], run["server"], run["keys"]): run["ms"] for run in document["ranges"]}
-    measured = TITLES.keys() - left_out
-    done = {(name, *where) for name in measured for where in (("raftd", 5), ("etcd", 5), ("raftd", 300))}
+    done = {(name, *where) for name in TITLES for where in (("raftd", 5), ("etcd", 5), ("raftd", 300))}
     assert times.keys() == done | {("load", "etcd", 300)}
     assert all(times[name] > 0 for name in done)
     refusal = "INVALID_ARGUMENT: etcdserver: too many operations in txn request"
@@ -100,6 +90,7 @@ async def test_operations_on_all_keys_beside_an_etcd(tmp_path: Path, left_out: s
 
 
 @pytest.mark.processes
+@pytest.mark.on_demand
 async def test_ctrl_c_leaves_the_finished_figures(tmp_path: Path) -> None:
     path = tmp_path / "growth.json"
     process = await trio.lowlevel.open_process(

@@ -10,12 +10,9 @@ import pytest
 import trio
 
 from bench.clusters import process, programs
-
-BOUND_S = 30.0
-
-SLEEP = "import signal; print('up', flush=True); signal.pause()"
-
-STUBBORN = f"import signal; signal.signal(signal.SIGTERM, signal.SIG_IGN); {SLEEP}"
+from tests.bench.children import SLEEP, STUBBORN
+from tests.support.processes.commands import until_text
+from tests.support.waiting import BOUND_S
 
 PARENT = f"""
 import signal, sys
@@ -25,12 +22,6 @@ child = process.start([sys.executable, "-c", {SLEEP!r}], Path(sys.argv[1]))
 print(child.pid, flush=True)
 signal.pause()
 """
-
-
-async def until_text(path: Path, text: str) -> None:
-    with trio.fail_after(BOUND_S):
-        while text not in path.read_text():
-            await trio.sleep(0.01)
 
 
 async def until_gone(pid: int) -> None:

@@ -4,9 +4,9 @@ import re
 
 import pytest
 
-from tests.processes.cluster import run_python
+from tests.support.processes.commands import run_python
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("profile")]
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("profile"), pytest.mark.on_demand]
 
 
 async def test_each_part_has_its_share() -> None:

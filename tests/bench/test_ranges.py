@@ -19,7 +19,8 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.rpc_pb2 import PutResponse, RangeRequest, TxnResponse
 from raftd.shared.transport.client.channel import Channel
-from tests.node.serving import KV, serving
+from tests.support.methods import KV
+from tests.support.nodes.serving import serving
 
 KEYS = 450
 

@@ -8,9 +8,9 @@ import pytest
 import trio
 
 from raftd.testing import Cluster
-from tests.clientctl.at_etcd.real_etcd import NEEDS_ETCD, Clientctl, Etcd, start_etcd, until_it_serves
 from tests.clientctl.command_line import CommandLine
 from tests.clientctl.servers import Network, Node, Store, connect_only_to
+from tests.support.processes.real_etcd import NEEDS_ETCD, Clientctl, Etcd, start_etcd, until_it_serves
 
 
 @pytest.fixture(params=["sessions", "etcd"])

@@ -25,8 +25,8 @@ from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
 from raftd.shared.session.messages import Command, Kind, ReadResult, Result, encode_reply
 from raftd.shared.transport.stream import StreamEnded
-from tests.kv.replica import named
-from tests.support.memory_transaction import MemoryTransaction
+from tests.support.kv.memory_transaction import MemoryTransaction
+from tests.support.kv.replica import named
 from tests.support.session_messages import asked
 from tests.support.streams import InMemoryStream, in_memory_pair
 

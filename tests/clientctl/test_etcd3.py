@@ -17,6 +17,7 @@ from clientctl.etcd3.exceptions import ConnectionFailedError, RevisionCompactedE
 from clientctl.etcd3.watch import WatchResponse
 from clientctl.watch import Stage
 from raftd.testing import Cluster
+from tests.support.waiting import BOUND_S
 
 PROGRAM = Path(__file__).parents[1] / "processes" / "stock_clients" / "python_etcd3.py"
 
@@ -29,7 +30,7 @@ def cluster() -> Iterator[Cluster]:
 
 @pytest.fixture
 def client(cluster: Cluster) -> Iterator[etcd3.Etcd3Client]:
-    with etcd3.client(cluster.host, cluster.port, timeout=30) as client:
+    with etcd3.client(cluster.host, cluster.port, timeout=BOUND_S) as client:
         yield client
         client.delete_prefix("/")
 
@@ -65,7 +66,7 @@ def test_events_by_iterator_and_callback(client: etcd3.Etcd3Client) -> None:
     assert (seen[1].value, seen[1].prev_value, seen[2].prev_value) == (b"b", b"a", b"b")
     cancel()
     assert list(events) == []
-    answer = called.get(timeout=30)
+    answer = called.get(timeout=BOUND_S)
     assert isinstance(answer, WatchResponse)
     client.cancel_watch(watch_id)
 
@@ -101,7 +102,7 @@ def test_locks(client: etcd3.Etcd3Client) -> None:
     with first:
         assert first.is_acquired()
         assert not second.acquire(timeout=0)
-    assert second.acquire(timeout=30)
+    assert second.acquire(timeout=BOUND_S)
     assert second.release()
     assert not second.release()
 
@@ -158,4 +159,4 @@ def test_unread_events_wait_at_the_server(cluster: Cluster, monkeypatch: pytest.
         while watch._watch.stage is not Stage.RESTING:
             client.get("k")
         may_resume.set()
-        assert [values.get(timeout=60) for _ in range(20)] == [b"%d" % number for number in range(20)]
+        assert [values.get(timeout=BOUND_S) for _ in range(20)] == [b"%d" % number for number in range(20)]

@@ -10,8 +10,8 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from raftd.testing import Cluster
+from tests.support.waiting import BOUND_S
 
-BOUND_S = 30
 PATCHES = {
     "gevent": "from gevent import monkey; monkey.patch_all()",
     "eventlet": "import eventlet; eventlet.monkey_patch()",

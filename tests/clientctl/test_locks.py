@@ -17,7 +17,8 @@ from clientctl.etcd3.exceptions import WatchTimedOut
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse
 from raftd.testing import Cluster
-from tests.clientctl.three_clients import BOUND_S, block, done, each_async_client, each_client
+from tests.clientctl.three_clients import block, done, each_async_client, each_client
+from tests.support.waiting import BOUND_S
 
 takes = pytest.mark.parametrize(
     "take",

@@ -5,30 +5,17 @@ import os
 import stat
 import subprocess
 import sys
-import threading
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from clientctl.internal.output_file import OutputFile, check_writable, write_output
+from tests.support.fifos import reading
+from tests.support.waiting import BOUND_S
 
 CONTENT = b"new" * 100_000
 """More than a FIFO holds."""
-
-
-def reading(fifo: Path) -> Callable[[], bytes]:
-    """Read a FIFO in a thread; the result waits for its end."""
-    found: list[bytes] = []
-    thread = threading.Thread(target=lambda: found.append(fifo.read_bytes()), daemon=True)
-    thread.start()
-
-    def result() -> bytes:
-        thread.join(timeout=30)
-        return found[0]
-
-    return result
 
 
 @pytest.mark.parametrize("is_there", [True, False])
@@ -101,7 +88,9 @@ write_output({name!r}, b"new")
 print(" after")
 """
     with (tmp_path / "file").open("wb") as file:
-        subprocess.run([sys.executable, "-c", program], stdout=file, cwd=tmp_path, check=True, timeout=30)
+        subprocess.run(
+            [sys.executable, "-c", program], stdout=file, cwd=tmp_path, check=True, timeout=BOUND_S
+        )
     assert (tmp_path / "file").read_bytes() == b"before\nnew after\n"
 
 

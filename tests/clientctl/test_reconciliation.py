@@ -18,8 +18,9 @@ from clientctl.members.reconciliation import (
     next_step,
     reconcile,
 )
-from tests.node.lifecycle.test_members import growing
-from tests.node.serving import BOUND_S, serving
+from tests.support.nodes.growing import growing
+from tests.support.nodes.serving import serving
+from tests.support.waiting import BOUND_S
 
 DOWN = {"is_in_contact": False, "is_healthy": False}
 

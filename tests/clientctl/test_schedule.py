@@ -16,8 +16,8 @@ from clientctl.client import Client
 from clientctl.errors import NotDone, OutcomeUnknown
 from clientctl.schedule import Times
 from raftd.testing import Cluster
-from tests.clientctl.test_sync import at_line
-from tests.clientctl.three_clients import BOUND_S
+from tests.support.interruptions import at_line
+from tests.support.waiting import BOUND_S
 
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
 MINUTE = timedelta(minutes=1)

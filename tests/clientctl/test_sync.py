@@ -4,7 +4,6 @@ import _thread
 import pydoc
 import re
 import socket
-import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -16,6 +15,8 @@ from clientctl.errors import ClientClosed, InvalidRequest, LeaseLost, NotDone, W
 from clientctl.requests import compare, put_request
 from clientctl.sync import Client
 from raftd.testing import Cluster
+from tests.support.interruptions import at_line
+from tests.support.waiting import BOUND_S
 
 
 @pytest.fixture(scope="module")
@@ -151,7 +152,7 @@ def test_a_watch_stays_open_after_a_timeout(client):
         with pytest.raises(TimeoutError):
             watch.receive(timeout=0)
         client.put("k", "v")
-        assert watch.receive(timeout=60).events[0].kv.value == b"v"
+        assert watch.receive(timeout=BOUND_S).events[0].kv.value == b"v"
 
 
 def test_a_watch_says_that_no_server_is_there():
@@ -177,7 +178,7 @@ def test_a_dropped_client_warns_and_ends_its_thread(cluster):
     thread = client.thread
     with pytest.warns(ResourceWarning, match="unclosed"):
         del client
-    assert thread._over.wait(60)
+    assert thread._over.wait(BOUND_S)
 
 
 def test_help_describes_blocking_use():
@@ -201,7 +202,10 @@ def test_a_closed_client_refuses_to_be_used(cluster: Cluster) -> None:
 
 @pytest.mark.parametrize("first", ["put", "watch", "lease"])
 def test_a_user_is_served_while_authentication_is_off(endpoint_of_either, first):
-    with Client([endpoint_of_either], user="ann", password="pw", timeout=60) as client, ExitStack() as stack:
+    with (
+        Client([endpoint_of_either], user="ann", password="pw", timeout=BOUND_S) as client,
+        ExitStack() as stack,
+    ):
         if first != "put":
             stack.enter_context(client.watch("k") if first == "watch" else client.lease(60))
         assert client.put("k", "v").header.revision
@@ -212,9 +216,6 @@ def test_a_put_continues_in_a_new_session_when_its_own_has_expired(cluster, clie
     cluster.advance_clock(3600)
     client.put("a", "2")
     assert client.get("a").kvs[0].version == 2
-
-
-BOUND_S = 30
 
 
 def wait_until_gone(client, prefix):
@@ -237,30 +238,6 @@ def test_closing_a_client_ends_its_waits_and_leaves_their_queues(cluster, client
         other.close()
         assert [type(it.exception(BOUND_S)) for it in waiting] == [ClientClosed] * 3
         assert client.get("name/", prefix=True).count == 1
-
-
-def at_line(number, act, function):
-    """Call `function`, and `act` before its nth line in our code. Return False if it has fewer lines."""
-    lines = 0
-
-    def trace(frame, event, _):
-        nonlocal lines
-        if not frame.f_globals["__name__"].startswith(("clientctl", "raftd")):
-            return None
-        lines += event == "line"
-        if event == "line" and lines == number:
-            act()
-        return trace
-
-    before = sys.gettrace()
-    sys.settrace(trace)
-    try:
-        function()
-    except KeyboardInterrupt:
-        pass
-    finally:
-        sys.settrace(before)
-    return lines >= number
 
 
 def test_ctrl_c_at_any_line_leaves_no_lock_held(client):

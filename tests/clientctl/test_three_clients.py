@@ -3,19 +3,19 @@
 import inspect
 import os
 import threading
-from contextlib import suppress
 from datetime import timedelta
 
 import pytest
 import trio
 
 from clientctl import aio, election, lock, sync, watch
-from clientctl.errors import NotDone, WaitTimeout
+from clientctl.errors import WaitTimeout
 from clientctl.internal import machine_settings
 from clientctl.tls import Tls
 from raftd.testing import Cluster
-from tests.clientctl.test_sync import at_line
-from tests.clientctl.three_clients import BOUND_S, CLIENTS, block, done, each_client, following
+from tests.clientctl.three_clients import CLIENTS, block, done, each_client, following
+from tests.support.interruptions import at_line
+from tests.support.waiting import BOUND_S
 
 ONLY_ON_TRIO = {
     # For this project's own programs: they take callbacks, or times on Trio's clock.
@@ -165,46 +165,6 @@ def test_an_interrupted_step_loses_no_item(other, kind):
             watchdog.cancel()
         items.close()
     assert number > 20
-
-
-@pytest.fixture(scope="module")
-def without_quorum():
-    """The endpoints of three nodes. Only the first is running, and it knows that it has no leader."""
-    with Cluster(3) as cluster:
-        endpoints, (member, *others) = cluster.endpoints, cluster.members
-        for other in others:
-            other.kill()
-        with sync.Client([member.endpoint]) as client:
-            for _ in range(BOUND_S * 10):
-                if not client.leader_table(member.endpoint).leader:
-                    break
-                with suppress(NotDone):
-                    client.get("k", timeout=0.1)
-        yield endpoints
-
-
-STALLED_CALLS = {
-    "get": lambda client: client.get("k"),
-    "health": lambda client: client.health(client.endpoints[0]),
-    "leases": lambda client: client.leases(),
-    "lease_keep_alive": lambda client: client.lease_keep_alive(1),
-    "lease_time_to_live": lambda client: client.lease_time_to_live(1),
-    "member_list": lambda client: client.member_list(),
-}
-
-
-@pytest.mark.parametrize("call", STALLED_CALLS)
-@pytest.mark.parametrize("count", [1, 3], ids=["the survivor", "all nodes"])
-@pytest.mark.slow
-def test_a_stalled_call_says_that_there_is_no_leader(without_quorum, count, call):
-    """A node holds a read until its deadline, so its own error comes too late."""
-    with sync.Client(without_quorum[:count], timeout=0.7) as client:
-        for _ in range(10):  # on a busy machine, the answer about the leader may come too late as well
-            with pytest.raises(NotDone) as raised:
-                STALLED_CALLS[call](client)
-            if "no leader" in raised.value.text:
-                break
-        assert "no leader" in raised.value.text
 
 
 @pytest.fixture

@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from clientctl import aio, client, sync
+from tests.support.waiting import BOUND_S
 
-BOUND_S = 60
 CLIENTS = {"trio": client.Client, "asyncio": aio.Client, "blocking": sync.Client}
 
 

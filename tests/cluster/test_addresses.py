@@ -11,8 +11,9 @@ import trio
 from clientctl.client import Client
 from raftd.shared.transport.server.listener import AddressInUse, CannotListen, listen
 from raftd.store.files import fence
-from tests.node.serving import BOUND_S, proxy_of, serving
-from tests.shared import http
+from tests.support import http
+from tests.support.nodes.serving import proxy_of, serving
+from tests.support.waiting import BOUND_S
 
 
 @pytest.fixture

@@ -14,8 +14,8 @@ import trio
 from bench.clusters.certificates import ADMIN, CLIENT, client_tls, make_certificates, node_flags, proxy_flags
 from raftd.shared import errors
 from raftd.shared.process.daemon import Daemon
-from tests.shared.http import Answer, get
 from tests.support.client_port import serving_by_tls
+from tests.support.http import Answer, get
 
 pytestmark = pytest.mark.parametrize("program", ["raftd", "proxyd"])
 

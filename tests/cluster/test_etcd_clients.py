@@ -9,11 +9,11 @@ from raftd.shared.limits import MIB
 from raftd.shared.metadata import CLIENT_API_VERSION
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.client.channel import connect
-from tests.node.duties.test_space import MAINTENANCE
-from tests.node.serving import BOUND_S, KV, proxy_of, serving
-from tests.shared.http import get
+from tests.support.http import get
+from tests.support.methods import KV, MAINTENANCE, WATCH
+from tests.support.nodes.serving import proxy_of, serving
+from tests.support.waiting import BOUND_S
 
-WATCH = rpc_pb2.DESCRIPTOR.services_by_name["Watch"].methods_by_name["Watch"]
 GO_CLIENT = {CLIENT_API_VERSION: "3.5"}
 
 

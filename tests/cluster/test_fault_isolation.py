@@ -39,7 +39,8 @@ from raftd.shared.session.messages import (
 from raftd.shared.settings.configuration import load
 from raftd.shared.transport.client.channel import Channel, connect
 from raftd.shared.transport.stream import MessageStream, StreamEnded, ends_its_call
-from tests.node.serving import BOUND_S, Process
+from tests.support.nodes.serving import Process
+from tests.support.waiting import BOUND_S
 
 PACKAGES = {
     "raftd": (

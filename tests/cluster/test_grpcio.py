@@ -14,8 +14,8 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoRe
 
 from clientctl.etcd3 import etcdrpc
 from raftd.testing import Cluster
-from tests.auth.test_etcd_certificates import MASTERS, programs, serving
-from tests.shared.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.tls.client_ports import MASTERS, programs, serving
+from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
 
 MANUAL = (Path(__file__).parents[2] / "docs/guides/python.md").read_text()
 

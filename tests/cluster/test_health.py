@@ -2,61 +2,21 @@
 
 import json
 import sys
-from contextlib import asynccontextmanager
-from dataclasses import dataclass
 
 import pytest
-import trio
 
 from clientctl import Client
 from clientctl.connection.link import MAINTENANCE
 from clientctl.errors import NotDone
 from clientctl.user import AUTH
-from proxyd import server as proxyd
-from proxyd.options import ProxyConfiguration
 from raftd.shared import errors
 from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import rpc_pb2 as rpc
-from raftd.shared.process.daemon import Daemon
-from raftd.shared.process.ports import PortGuard
-from tests.node.serving import BOUND_S, serving, until
-from tests.processes.cluster import run
-from tests.shared.http import get
-
-
-@dataclass
-class Ports:
-    node: str
-    proxy: str
-    all: list[str]
-
-
-@asynccontextmanager
-async def node_and_proxy(directory, whitelist=()):
-    """Yield the addresses of a node and a proxy that listen on every kind of port."""
-    guard = PortGuard()
-    node_metrics, proxy, proxy_http, proxy_metrics = (f"127.0.0.1:{guard.take_free()}" for _ in range(4))
-    options = {"host_whitelist": whitelist, "listen_metrics_urls": (f"http://{node_metrics}",)}
-    try:
-        async with serving(directory, 1, **options) as members, trio.open_nursery() as nursery:
-            node = members.all[0].address
-            options["listen_metrics_urls"] = (f"http://{proxy_metrics}",)
-            configuration = ProxyConfiguration(
-                endpoints=(node,), listen_addr=proxy, listen_http_addr=proxy_http, **options
-            )
-            daemon = Daemon({})
-            await nursery.start(proxyd.run, configuration, daemon)
-            await until_health(proxy, "")
-            yield Ports(node, proxy, [node, node_metrics, proxy, proxy_http, proxy_metrics])
-            daemon.shutdown_requested.set()
-    finally:
-        guard.close()
-
-
-async def until_health(address, reason):
-    with trio.fail_after(BOUND_S):
-        while json.loads((await get(address, "/health")).text)["reason"] != reason:
-            await trio.lowlevel.checkpoint()
+from tests.support.http import get
+from tests.support.nodes.ports import node_and_proxy, until_health
+from tests.support.nodes.serving import serving
+from tests.support.processes.commands import run
+from tests.support.waiting import BOUND_S, until
 
 
 async def enable_authentication(address):
@@ -67,7 +27,9 @@ async def enable_authentication(address):
 
 
 async def clientctl(address, *arguments):
-    return await run(sys.executable, "-m", "clientctl", f"--endpoints={address}", "--timeout=60s", *arguments)
+    return await run(
+        sys.executable, "-m", "clientctl", f"--endpoints={address}", f"--timeout={BOUND_S}s", *arguments
+    )
 
 
 @pytest.mark.parametrize("has_users", [False, True])

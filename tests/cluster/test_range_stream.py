@@ -8,7 +8,9 @@ from raftd.shared.frontend.range_stream import PAGE_BYTES
 from raftd.shared.pb.rpc_pb2 import CompactionRequest, PutRequest, RangeRequest, RangeResponse, TxnRequest
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.stream import StreamEnded
-from tests.node.serving import BOUND_S, KV, proxy_of, serving
+from tests.support.methods import KV
+from tests.support.nodes.serving import proxy_of, serving
+from tests.support.waiting import BOUND_S
 
 ALL = {"key": b"k", "range_end": b"l"}
 SUPPORTED = (

@@ -18,10 +18,10 @@ from raftd.shared.process.daemon import Daemon
 from raftd.shared.process.ports import PortGuard
 from raftd.shared.settings.configuration import load
 from raftd.shared.transport.client.channel import Channel, connect
-from tests.node.serving import BOUND_S, Process
+from tests.support.methods import KV, WATCH
+from tests.support.nodes.serving import Process
+from tests.support.waiting import BOUND_S
 
-KV = rpc_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name
-WATCH = rpc_pb2.DESCRIPTOR.services_by_name["Watch"].methods_by_name["Watch"]
 SNAPSHOT = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name["Snapshot"]
 
 

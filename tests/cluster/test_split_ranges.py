@@ -8,8 +8,8 @@ from proxyd.routing.split_ranges import PARTS_MAX, joined_replies, parts_of, spl
 from raftd.kv.requests import split_points
 from raftd.kv.schema.key_encoding import CHUNK_BYTES
 from raftd.shared.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse
-from tests.kv.mvcc.test_range_scan import LONG, SHORT, a_history
-from tests.kv.replica import Replica
+from tests.support.kv.histories import LONG, SHORT, a_history
+from tests.support.kv.replica import Replica
 
 MAX = (1 << 64) - 1
 BY_KEY = {"keys_only": True, "sort_order": RangeRequest.ASCEND}

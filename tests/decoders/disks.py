@@ -15,8 +15,8 @@ from raftd.store.meta.records import decode_entry, encode_entry, log_key, seal, 
 from raftd.store.snapshot import copy_tables, crc_of_file, stage_snapshot
 from raftd.store.tables import row_encoding
 from tests.decoders.trial import Target
-from tests.kv.replica import Replica
-from tests.store.directories import TABLES, entry, open_member, write
+from tests.support.kv.directories import TABLES, entry, open_member, write
+from tests.support.kv.replica import Replica
 
 ENTRY = Entry(300, 70_000, EntryKind.COMMANDS, b"payload" * 5)
 STATE = b"state"

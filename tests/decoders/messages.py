@@ -16,8 +16,8 @@ from raftd.shared.session.fast_codec import plain_get, plain_put
 from raftd.shared.session.kinds import Kind
 from tests.decoders.trial import Target
 from tests.http2 import wire
-from tests.kv.replica import Replica
-from tests.kv.requests.test_parser import is_read_as_by_protobuf, update
+from tests.support.kv.parsing import is_read_as_by_protobuf, update
+from tests.support.kv.replica import Replica
 
 ENTRY = raft.Entry(5, 2, raft.EntryKind.COMMANDS, b"payload")
 PEER_MESSAGES = (

@@ -12,8 +12,8 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from tests.deploy.stack import DEPLOY
+from tests.support.waiting import BOUND_S
 
-BOUND_S = 300
 INSTALL = str(DEPLOY / "install.sh")
 SETTINGS = configparser.ConfigParser()
 SETTINGS.read(DEPLOY.parent / "setup.cfg")
@@ -99,6 +99,7 @@ def run(*arguments: str) -> str:
 
 
 @pytest.mark.processes
+@pytest.mark.on_demand
 def test_installing_twice_and_removing_beneath_a_directory(tmp_path: Path) -> None:
     """Packages come from the registry. Nothing outside of the directory changes, and root is not needed."""
     root = tmp_path / "root"

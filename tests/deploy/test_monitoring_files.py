@@ -15,8 +15,8 @@ from bench.clusters.readiness import until_healthy
 from clientctl.backup.health import Health
 from raftd.shared.process.ports import PortGuard
 from tests.deploy.stack import DEPLOY
-from tests.processes.cluster import BOUND_S
-from tests.shared.http import get
+from tests.support.http import get
+from tests.support.waiting import BOUND_S
 
 pytestmark = [pytest.mark.processes]
 

@@ -17,7 +17,7 @@ from tests.full_stack.script import Script
 from tests.full_stack.shrinking import shrink
 from tests.full_stack.stage import check
 from tests.full_stack.story import TOLD_EVENTS
-from tests.simulation.test_campaigns import SEEDS
+from tests.support.seeds import SEEDS
 
 ROOT = Path(__file__).parents[2]
 STORIES = Path(__file__).parent / "stories"
@@ -54,6 +54,17 @@ def test_all_features_work_together() -> None:
         "they are restored",
     )
     assert [sign for sign in signs if sign not in story] == []
+
+
+def test_a_leader_hands_over_and_servers_end_within_5_s() -> None:
+    story = simulate("--replay", STORIES / "stops.txt")
+
+    def moment(event: str) -> float:
+        return float(re.findall(rf"(\d+\.\d+) {event}", story)[0])
+
+    stopped = moment("leader is stopped")
+    assert stopped < moment(r"n\d leads in term 3") < moment(r"n\d has ended") < stopped + 5
+    assert moment("p1 has ended") < moment("p1 is stopped") + 5
 
 
 @pytest.mark.slow

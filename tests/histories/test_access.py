@@ -9,9 +9,9 @@ from raftd.shared import errors
 from raftd.shared.pb.auth_pb2 import AuthenticateRequest, AuthenticateResponse
 from tests.histories.access import ENABLED
 from tests.histories.check import check
+from tests.histories.examples import A1, A_GONE, HELD, LEASED, answered, get, put, renew, request_for
 from tests.histories.facts import Change
 from tests.histories.records import Call, Credentials, Delivery, History, Hold, Jump, Outcome, Watch
-from tests.histories.test_check import A1, A_GONE, HELD, LEASED, answered, get, put, renew, request_for
 
 ANN = Credentials("ann", "old", "token", issued_by=0)
 ACCESS, PASSWORD, ROLE = ("access", "ann", "a..c"), ("password", "ann"), ("role", "ann")

@@ -24,10 +24,9 @@ from raftd.shared.pb.rpc_pb2 import (
 )
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.stream import MessageStream, StreamEnded
-from tests.node.serving import BOUND_S
+from tests.support.methods import KV, WATCH
+from tests.support.waiting import BOUND_S
 
-KV = rpc_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name
-WATCH = rpc_pb2.DESCRIPTOR.services_by_name["Watch"].methods_by_name["Watch"]
 RETRY_S = 0.01
 PROGRESS_S = 0.1
 """While a list waits, progress is asked for so often."""

@@ -18,9 +18,9 @@ from cryptography.hazmat.primitives import serialization
 from bench.clusters import process
 from clientctl.tls import Tls
 from raftd.shared.process.ports import PortGuard
-from tests.processes.cluster import BOUND_S
-from tests.shared.etcd_certificates import PEM, TOOLS
-from tests.shared.http import get
+from tests.support.http import get
+from tests.support.tls.etcd_certificates import PEM, TOOLS
+from tests.support.waiting import BOUND_S
 
 PROGRAMS = Path(os.environ.get("KUBERNETES_PROGRAMS", ""))
 TOKEN = "token-of-the-tests"

@@ -8,7 +8,9 @@ from itertools import cycle
 
 import trio
 
-from tests.processes.cluster import BOUND_S, LocalCluster, run_python
+from tests.support.processes.cluster import LocalCluster
+from tests.support.processes.commands import run_python
+from tests.support.waiting import BOUND_S
 
 AWAY_S = 2.0
 PAUSE_S = 3.0

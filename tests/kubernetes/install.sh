@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Puts the programs that the tests of Kubernetes and of the chart run into DIR/bin, and changes nothing outside DIR. Programs that are there stay.
 #
-#   tests/kubernetes/install.sh DIR && KUBERNETES_PROGRAMS=DIR/bin make test-processes
+#   tests/kubernetes/install.sh DIR && KUBERNETES_PROGRAMS=DIR/bin make test-all
 #
 # helm, kubeadm, kube-apiserver and kube-controller-manager come from conda-forge, etcd and etcdutl from Debian unstable.
 set -euo pipefail

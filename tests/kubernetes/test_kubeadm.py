@@ -13,9 +13,14 @@ import yaml
 from bench.clusters import process
 from bench.clusters.netns import Network
 from tests.kubernetes.control_plane import PROGRAMS
-from tests.processes.cluster import BOUND_S, run
+from tests.support.processes.commands import run
+from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.needs("kubernetes", "root", "ip", "curl")]
+pytestmark = [
+    pytest.mark.processes,
+    pytest.mark.needs("kubernetes", "root", "ip", "curl"),
+    pytest.mark.on_demand,
+]
 
 NUMBERS = (1, 2, 3)
 PKI = "etc/kubernetes/pki"

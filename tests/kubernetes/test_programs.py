@@ -16,9 +16,10 @@ from raftd.shared.process.ports import PortGuard
 from tests.kubernetes import faults
 from tests.kubernetes.control_plane import PROGRAMS, ControlPlane
 from tests.kubernetes.trial import Trial
-from tests.processes.cluster import LocalCluster, run, run_python, running_cluster
+from tests.support.processes.cluster import LocalCluster, running_cluster
+from tests.support.processes.commands import run, run_python
 
-pytestmark = [pytest.mark.processes, pytest.mark.needs("kubernetes")]
+pytestmark = [pytest.mark.processes, pytest.mark.needs("kubernetes"), pytest.mark.on_demand]
 
 FAULTS_S = 30.0
 KINDS = (

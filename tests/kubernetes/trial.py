@@ -11,7 +11,7 @@ from typing import Any
 import trio
 
 from tests.kubernetes.control_plane import ControlPlane, Refused
-from tests.processes.cluster import BOUND_S
+from tests.support.waiting import BOUND_S
 
 NAMESPACES = 4
 REPLICAS_MAX = 8
@@ -21,7 +21,7 @@ WIDGETS = 20
 LEASES = 30
 PAUSE_S = 0.05
 LOOK_S = 0.5
-SETTLE_S = 2 * BOUND_S
+SETTLE_S = BOUND_S
 DONE_BEFORE = {"POST": (409,), "DELETE": (404, 409)}
 """What a repeated request is told if its first attempt was successful."""
 CHECKS = "apiserver_storage_consistency_checks_total"

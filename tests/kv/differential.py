@@ -18,7 +18,6 @@ from raftd.kv.mvcc.events import Compacted
 from raftd.shared.errors import Status
 from raftd.shared.pb import kv_pb2, rpc_pb2
 from tests.kv.etcd import RealEtcd
-from tests.kv.invariants import check_tables
 from tests.kv.model import in_range
 from tests.kv.operations import (
     LEASES,
@@ -28,8 +27,9 @@ from tests.kv.operations import (
     random_request,
     random_watch,
 )
-from tests.kv.replica import Replica, events_from
 from tests.kv.replies import Reply, comparable
+from tests.support.kv.invariants import check_tables
+from tests.support.kv.replica import Replica, events_from
 from tests.support.needs import reason_to_skip
 
 Events = list[kv_pb2.Event] | int

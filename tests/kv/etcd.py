@@ -12,10 +12,8 @@ from google.protobuf.message import Message
 from raftd.kv.mvcc.events import Compacted
 from raftd.shared.errors import Status
 from raftd.shared.pb import kv_pb2, rpc_pb2
-from tests.support.memory_directory import memory_directory
-
-START_S = 30.0
-CALL_S = 30.0
+from tests.support.temporary_files import memory_directory
+from tests.support.waiting import BOUND_S
 
 _METHODS: dict[type[Message], tuple[str, type[Message]]] = {
     rpc_pb2.RangeRequest: ("KV/Range", rpc_pb2.RangeResponse),
@@ -63,7 +61,7 @@ class RealEtcd:
         self._channel = grpc.insecure_channel(self.address)
 
     def __enter__(self) -> "RealEtcd":
-        self.call(rpc_pb2.RangeRequest(key=b"ready"), timeout_s=START_S)
+        self.call(rpc_pb2.RangeRequest(key=b"ready"), timeout_s=BOUND_S)
         return self
 
     def __exit__(
@@ -74,7 +72,7 @@ class RealEtcd:
         self._process.wait()
         self._directory.cleanup()
 
-    def call(self, request: Message, timeout_s: float = CALL_S) -> Message:
+    def call(self, request: Message, timeout_s: float = BOUND_S) -> Message:
         method, response_type = _METHODS[type(request)]
         call: grpc.UnaryUnaryMultiCallable[Message, Message] = self._channel.unary_unary(
             f"/etcdserverpb.{method}",
@@ -102,7 +100,7 @@ class RealEtcd:
                 response_deserializer=rpc_pb2.WatchResponse.FromString,
             )
         )
-        responses = method(iter(asked.get, None), timeout=CALL_S)
+        responses = method(iter(asked.get, None), timeout=BOUND_S)
         events: list[kv_pb2.Event] = []
         try:
             for response in responses:

@@ -6,7 +6,7 @@ from raftd.kv.apply import _EXECUTORS, INTERNAL_ERROR_TEXT
 from raftd.kv.schema.log_entry import Kind
 from raftd.shared import errors
 from raftd.shared.pb import rpc_pb2
-from tests.kv.replica import Replica, put, replay
+from tests.support.kv.replica import Replica, put, replay
 
 LEASE = rpc_pb2.LeaseGrantRequest(ID=7, TTL=60).SerializeToString()
 

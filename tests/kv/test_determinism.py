@@ -21,10 +21,10 @@ from raftd.kv.sessions import RESULTS, SESSION_AGES, SESSIONS
 from raftd.shared.encoding.msgpack_packer import pack
 from raftd.shared.pb import rpc_pb2, session_pb2
 from raftd.store import Store
-from tests.kv.invariants import check_tables
 from tests.kv.operations import random_compaction, random_request
-from tests.kv.replica import Replica, group_of, named
-from tests.store.directories import commit
+from tests.support.kv.directories import commit
+from tests.support.kv.invariants import check_tables
+from tests.support.kv.replica import Replica, group_of, named
 
 LIMITS = Limits(
     max_sessions=4,

@@ -38,11 +38,11 @@ from raftd.node.proposals import Proposals, Refusal, Submission
 from raftd.services.request_decoding import check_command
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
-from tests.kv.invariants import check_tables
 from tests.kv.operations import LEASES, random_compaction, random_delete_range, random_put, random_txn
-from tests.kv.replica import Replica, one_by_one
-from tests.kv.requests.test_validation import op_get, op_put, txn
-from tests.support.memory_transaction import MemoryTransaction
+from tests.support.kv.invariants import check_tables
+from tests.support.kv.memory_transaction import MemoryTransaction
+from tests.support.kv.replica import Replica, one_by_one
+from tests.support.kv.requests import op_get, op_put, txn
 
 LIMITS = Limits(
     max_sessions=4,

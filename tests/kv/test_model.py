@@ -24,9 +24,9 @@ from raftd.shared.pb.rpc_pb2 import (
     TxnResponse,
 )
 from tests.kv import model
-from tests.kv.invariants import check_tables
 from tests.kv.model import EtcdModel, Snapshot, Version
-from tests.kv.replica import Replica, events_from
+from tests.support.kv.invariants import check_tables
+from tests.support.kv.replica import Replica, events_from
 
 keys = st.sampled_from(
     [

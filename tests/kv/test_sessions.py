@@ -9,8 +9,8 @@ from raftd.kv.limits import Limits
 from raftd.kv.schema.log_entry import Command, Group, Kind, Outcome, Result, Written
 from raftd.shared.errors import FAILED_PRECONDITION, RESOURCE_EXHAUSTED
 from raftd.shared.pb import rpc_pb2, session_pb2
-from tests.kv.invariants import check_sessions
-from tests.kv.replica import Replica, Sent, put, replay
+from tests.support.kv.invariants import check_sessions
+from tests.support.kv.replica import Replica, Sent, put, replay
 
 DEFINITE, UNKNOWN, EXPIRED = Outcome.DEFINITE, Outcome.UNKNOWN, Outcome.SESSION_EXPIRED
 

@@ -19,15 +19,16 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager
 
 from tests.deploy.stack import REGION, template
-from tests.machines.commands import BOUND_S, call
+from tests.machines.commands import call
 from tests.machines.fleet import each
+from tests.support.waiting import BOUND_S
 
 ADDRESS = "10.80.0.2"
 ENVIRONMENT = {
     "AWS_ENDPOINT_URL": f"http://{ADDRESS}:443",
     "AWS_EC2_METADATA_SERVICE_ENDPOINT": f"http://{ADDRESS}:443/",
-    # The default of a second is too short for a busy host.
-    "AWS_METADATA_SERVICE_TIMEOUT": "60",
+    # The default of a second is too short for a busy host. The scripts must raise it (ON_AN_INSTANCE).
+    "AWS_METADATA_SERVICE_TIMEOUT": "30",
     "AWS_PAGER": "",
 }
 USER_DATA = "/var/lib/cloud/instance/scripts/part-001"
@@ -48,6 +49,12 @@ PROGRAMS = {
     "dnf": """mkdir /var/lib/dnf-has-failed 2>/dev/null || exec touch /var/lib/dnf-has-installed
 echo "error: can't create transaction lock on /var/lib/rpm/.rpm.lock" >&2; exit 1""",
 }
+ON_AN_INSTANCE = f"""#!/bin/sh
+[ "$AWS_METADATA_SERVICE_TIMEOUT" -ge 60 ] && [ "${{AWS_METADATA_SERVICE_NUM_ATTEMPTS:-1}}" -gt 1 ] ||
+    {{ echo 'Unable to locate credentials: a slow metadata service would not be waited for' >&2; exit 255; }}
+{PROGRAMS["aws"]}
+"""
+"""The AWS CLI of an instance, which fails unless its caller lets it outlast a slow metadata service."""
 FILTER = """table ip groups {{
     chain input {{ type filter hook input priority 0; iif lo accept
         {}; tcp flags & (syn | ack) == syn drop; }}
@@ -102,6 +109,7 @@ class Cloud:
             # moto does not know wait conditions.
             script = self.stack.user_data(instance).replace("${Signal}", f"http://{ADDRESS}:443/signal")
             machine.write(USER_DATA, script, 0o700)
+            machine.write("/usr/local/bin/aws", ON_AN_INSTANCE, 0o755)
             machine.write("/var/lib/cloud/data/instance-id", f"{instance['InstanceId']}\n")
         each(lambda it: (it.boot(), it.run(USER_DATA)), machines)
 

@@ -4,13 +4,13 @@ The tests of a module share their machines and depend on their order, so one fai
 """
 
 import os
-import shutil
 from pathlib import Path
 
 import pytest
 
 from tests.machines import fleet as fleets
 from tests.machines.images import Images
+from tests.support.temporary_files import disk_directory
 
 JOURNAL_LINES = 40
 FAILED = pytest.StashKey[str]()
@@ -35,13 +35,12 @@ def pytest_runtest_makereport(item, call):
 
 
 @pytest.fixture(scope="session")
-def images(tmp_path_factory):
-    kept = os.environ.get("RAFTD_MACHINES_CACHE")
-    cache = Path(kept).resolve() if kept else tmp_path_factory.mktemp("images")
-    cache.mkdir(parents=True, exist_ok=True)
-    yield Images(cache)
-    if not kept:
-        shutil.rmtree(cache)
+def images():
+    # On disk, because the images take gigabytes, and /dev/shm seldom allows their device files.
+    with disk_directory() as temporary:
+        cache = Path(os.environ.get("RAFTD_MACHINES_CACHE") or temporary).resolve()
+        cache.mkdir(parents=True, exist_ok=True)
+        yield Images(cache)
 
 
 @pytest.fixture(scope="module")

@@ -12,7 +12,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from tests.machines.commands import BOUND_S, call, until
+from tests.machines.commands import call
+from tests.support.waiting import BOUND_S, block_until
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 HOLD = """
@@ -104,7 +105,7 @@ class Machine:
             printed.append(done.stdout + done.stderr)
             return text in printed[-1]
 
-        until(prints, lambda: f"{self.name}# {line}\n{printed[-1]}")
+        block_until(prints, lambda: f"{self.name}# {line}\n{printed[-1]}")
 
     def shown(self, unit, what):
         return self.run("systemctl", "show", "--value", f"--property={what}", unit).strip()
@@ -125,7 +126,7 @@ class Machine:
         console = self._fleet.path(f"machines/{self.name}/console")
         with console.open("wb") as output:
             self._nspawn = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
-        until(self._has_booted, console.read_text)
+        block_until(self._has_booted, console.read_text)
 
     def _has_booted(self):
         assert self._nspawn.poll() is None, self._fleet.path(f"machines/{self.name}/console").read_text()

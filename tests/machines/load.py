@@ -6,7 +6,7 @@ import re
 import subprocess
 from pathlib import Path
 
-from tests.machines.commands import BOUND_S, until
+from tests.support.waiting import BOUND_S, block_until
 
 # The resolved path keeps the writer on one release while another is installed.
 START = 'exec "$(readlink -f /opt/raftd/venv)/bin/python" /root/writer.py "$1"'
@@ -46,13 +46,15 @@ class Load:
 
     def wait_for_a_write(self):
         before = len(self.acknowledged())
-        until(lambda: len(self.acknowledged()) > before, lambda: f"the last writes: {self._results()[-3:]}")
+        block_until(
+            lambda: len(self.acknowledged()) > before, lambda: f"the last writes: {self._results()[-3:]}"
+        )
 
     def wait_for_the_backup(self, machine, url):
         """Wait until the backup has all acknowledged writes. Returns the last one's revision."""
         last = max(self.acknowledged().values())
         trial = f"rm -f /root/trial.db; clientctl backup restore {url} /root/trial.db"
-        until(lambda: restored_revision(machine.attempt(trial).stdout) >= last)
+        block_until(lambda: restored_revision(machine.attempt(trial).stdout) >= last)
         return last
 
     def excuse(self, lost=lambda revision: False):

@@ -1,6 +1,6 @@
 """Follows the `console` blocks of the manual on machines."""
 
-from tests.machines.commands import until
+from tests.support.waiting import block_until
 
 NODES = ("n1", "n2", "n3")
 REPORTS = ("systemctl status", "clientctl doctor")
@@ -38,7 +38,7 @@ def _type(machine, step):
         return f"{machine.name}# {step.command}\n{attempts[-1].stdout}{attempts[-1].stderr}"
 
     if step.command.startswith(WAITS):
-        until(goes_as_printed, explain)
+        block_until(goes_as_printed, explain)
     else:
         assert goes_as_printed(), explain()
     return attempts[-1].stdout

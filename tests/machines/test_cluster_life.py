@@ -15,13 +15,13 @@ from pathlib import Path
 import pytest
 
 from tests.machines import WITH_PACKAGE
-from tests.machines.commands import until
 from tests.machines.fleet import each
 from tests.machines.load import Load, restored_revision
 from tests.machines.manual import follow
 from tests.manual.console import Step, sections
+from tests.support.waiting import block_until
 
-pytestmark = WITH_PACKAGE
+pytestmark = [*WITH_PACKAGE, pytest.mark.on_demand]
 
 FIRST = {"n1": 11, "n2": 12, "n3": 13, "p1": 10, "app": 20}
 LATER = {"n4": 14, "n5": 15, "p2": 9}
@@ -133,7 +133,7 @@ class Site:
             found = self.refusals(self.revoked_clients, self.revoked_peers)
             return [call for call, is_refused in found.items() if not is_refused]
 
-        until(lambda: not accepted(), accepted)
+        block_until(lambda: not accepted(), accepted)
 
 
 @pytest.fixture(scope="module")
@@ -231,7 +231,7 @@ def test_a_machine_that_cannot_be_reached_is_a_failure(site):
             r"^(.+): its revocation list", site.admin.attempt("clientctl doctor").stdout, re.MULTILINE
         )
 
-    until(lambda: outdated() == [f"proxy {site.urls(['p2'], 5379)[0]}"], outdated)
+    block_until(lambda: outdated() == [f"proxy {site.urls(['p2'], 5379)[0]}"], outdated)
 
 
 def test_the_power_of_all_is_cut(site):
@@ -264,7 +264,7 @@ def test_the_timer_renews(site):
     )
     site.admin.write("/etc/systemd/system/raftd-renewal.timer.d/now.conf", "[Timer]\nRandomizedDelaySec=0\n")
     site.admin.boot()
-    until(lambda: site.admin.shown("raftd-renewal", "ExecMainExitTimestampMonotonic") != "0")
+    block_until(lambda: site.admin.shown("raftd-renewal", "ExecMainExitTimestampMonotonic") != "0")
     assert site.admin.shown("raftd-renewal", "Result") == "success"
     assert not [path for path, text in certificates().items() if text == before[path]]
     for name in invocations:

@@ -1,8 +1,10 @@
 """Machines that were set up by hand from the folders of an earlier release come under a description."""
 
+import pytest
+
 from tests.machines import ON_MACHINES
 
-pytestmark = ON_MACHINES
+pytestmark = [*ON_MACHINES, pytest.mark.on_demand]
 
 DIRECTORY = "--dir /etc/raftd/certs"
 

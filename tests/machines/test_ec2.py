@@ -10,10 +10,11 @@ import pytest
 from tests.deploy.stack import REGION, created, needs_aws
 from tests.machines import ON_MACHINES
 from tests.machines.cloud import LOGICAL, USER_DATA, VOLUME_BYTES, serving
-from tests.machines.commands import call, until
+from tests.machines.commands import call
 from tests.machines.load import Load
 from tests.machines.manual import NODES, follow
 from tests.manual.console import DOCS, Step, sections
+from tests.support.waiting import block_until
 
 pytestmark = [
     *ON_MACHINES,
@@ -106,7 +107,7 @@ def test_only_the_security_groups_ports_are_open(fleet):
         line = f"timeout 2 bash -c ': >/dev/tcp/{fleet.machines[target].address}/{port}'"
         return fleet.machines[source].attempt(line).returncode == 0
 
-    until(lambda: connects("p1", "n1", 2379))
+    block_until(lambda: connects("p1", "n1", 2379))
     assert not any(connects(*it) for it in (("client", "n1", 2379), ("p1", "n1", 22), ("p1", "n1", 2380)))
 
 

@@ -1,5 +1,5 @@
 """The release's files, and its Debian package on a machine with a real systemd, no compiler and no network:
-installation, upgrade, rollback and removal. The tests share the machine and depend on their order."""
+installation, upgrade, rollback and removal. The tests share their machines and depend on their order."""
 
 import re
 import tarfile
@@ -10,6 +10,7 @@ from tests.deploy.stack import DEPLOY
 from tests.kubernetes.control_plane import PROGRAMS
 from tests.machines import WITH_PACKAGE
 from tests.machines.commands import call
+from tests.support.waiting import BOUND_S
 
 pytestmark = WITH_PACKAGE
 
@@ -17,13 +18,24 @@ SHARE = "/opt/raftd/venv/share/raftd"
 INSTALL = "apt-get install --yes ./raftd_*.deb"
 UPGRADE = "apt-get install --yes ./next/raftd_*.deb"
 UNITS = ("raftd@n1", "proxyd")
-CLIENTCTL = "clientctl --endpoints 127.0.0.1:5379 --timeout 60s"
+CLIENTCTL = f"clientctl --endpoints 127.0.0.1:5379 --timeout {BOUND_S}s"
 
 
 @pytest.fixture(scope="module")
 def machine(fleet, images):
-    made = fleet.create("host", "10.0.1.1", images.packaged(), images.next_package())
+    made = fleet.create("host", "10.0.1.1", images.packaged())
     made.boot()
+    return made
+
+
+@pytest.fixture(scope="module")
+def upgradable(fleet, images):
+    """A machine that runs the examples, and has the next package at hand. Building that takes a minute."""
+    made = fleet.create("upgradable", "10.0.1.3", images.packaged(), images.next_package())
+    made.boot()
+    made.shell(INSTALL)
+    start_the_examples(made)
+    made.shell(f"{CLIENTCTL} put greeting hello")
     return made
 
 
@@ -96,27 +108,6 @@ def test_the_examples_run(machine):
     assert machine.shell("dpkg --verify raftd") == ""
 
 
-def test_an_upgrade_leaves_the_running_services_and_their_files_alone(machine):
-    before, release = invocations(machine), running_release(machine)
-    files = checksums(machine, release, "/etc/raftd")
-    assert "rolling-restart.sh" in machine.shell(UPGRADE)
-    assert machine.shell("clientctl --version") == "clientctl 0.1.0.1\n"
-    assert invocations(machine) == before
-    assert checksums(machine, release, "/etc/raftd") == files
-    machine.shell(f"{SHARE}/rolling-restart.sh")
-    assert running_release(machine).startswith("/opt/raftd/releases/0.1.0.1-")
-    assert machine.shell(f"{CLIENTCTL} get greeting") == "greeting\nhello\n"
-
-
-def test_a_rollback_keeps_a_unit_of_the_administrator(machine):
-    own = "/etc/systemd/system/proxyd.service"
-    machine.shell(f"cp /usr/lib/systemd/system/proxyd.service {own}")
-    machine.shell(f"{INSTALL} --allow-downgrades && {SHARE}/rolling-restart.sh")
-    assert running_release(machine).startswith("/opt/raftd/releases/0.1.0-")
-    assert machine.shown("proxyd", "FragmentPath") == own
-    machine.shell(f"rm {own} && systemctl daemon-reload")
-
-
 def test_a_backup_volume_that_is_missing_does_not_fail_the_package(machine):
     machine.write("/etc/raftd/backup.env", "BACKUP_URL=/srv/volume/backup\n", 0o600)
     assert "configure.sh" in machine.shell("dpkg-reconfigure raftd 2>&1")
@@ -137,6 +128,30 @@ def test_removing_and_purging_keep_the_data(machine):
     assert machine.shell(f"{CLIENTCTL} get greeting") == "greeting\nhello\n"
 
 
+@pytest.mark.on_demand
+def test_an_upgrade_leaves_the_running_services_and_their_files_alone(upgradable):
+    before, release = invocations(upgradable), running_release(upgradable)
+    files = checksums(upgradable, release, "/etc/raftd")
+    assert "rolling-restart.sh" in upgradable.shell(UPGRADE)
+    assert upgradable.shell("clientctl --version") == "clientctl 0.1.0.1\n"
+    assert invocations(upgradable) == before
+    assert checksums(upgradable, release, "/etc/raftd") == files
+    upgradable.shell(f"{SHARE}/rolling-restart.sh")
+    assert running_release(upgradable).startswith("/opt/raftd/releases/0.1.0.1-")
+    assert upgradable.shell(f"{CLIENTCTL} get greeting") == "greeting\nhello\n"
+
+
+@pytest.mark.on_demand
+def test_a_rollback_keeps_a_unit_of_the_administrator(upgradable):
+    own = "/etc/systemd/system/proxyd.service"
+    upgradable.shell(f"cp /usr/lib/systemd/system/proxyd.service {own}")
+    upgradable.shell(f"{INSTALL} --allow-downgrades && {SHARE}/rolling-restart.sh")
+    assert running_release(upgradable).startswith("/opt/raftd/releases/0.1.0-")
+    assert upgradable.shown("proxyd", "FragmentPath") == own
+    upgradable.shell(f"rm {own} && systemctl daemon-reload")
+
+
+@pytest.mark.on_demand
 def test_the_package_takes_over_from_the_installer(fleet, images):
     release = images.present()
     machine = fleet.create("script", "10.0.1.2", release, images.next_package())

@@ -10,11 +10,11 @@ import pytest
 from raftd.store.files.directory import FENCE_FILE
 from tests.deploy.stack import DEPLOY
 from tests.machines import ON_MACHINES
-from tests.machines.commands import until
 from tests.machines.fleet import Machine
 from tests.machines.load import Load
+from tests.support.waiting import block_until
 
-pytestmark = ON_MACHINES
+pytestmark = [*ON_MACHINES, pytest.mark.on_demand]
 
 NAMES = ("n1", "n2", "n3")
 INSTALL = "/releases/present/deploy/install.sh"
@@ -67,7 +67,7 @@ def release_of(machine: Machine, unit: str) -> str:
 def until_led(machine: Machine) -> None:
     """Wait until all nodes run and know a leader. The status text of a dead node is still its last one."""
     units = [f"raftd@{name}.service" for name in NAMES]
-    until(
+    block_until(
         lambda: all(
             machine.shown(unit, "SubState") == "running" and ", leader n" in machine.shown(unit, "StatusText")
             for unit in units
@@ -98,7 +98,7 @@ def test_a_node_is_ready_before_its_peers_start(machine: Machine) -> None:
 
 
 def test_logs_can_be_filtered_by_field(machine: Machine) -> None:
-    until(lambda: bool(journal(machine, "RAFTD_EVENT=role changed", "RAFTD_ROLE=leader")))
+    block_until(lambda: bool(journal(machine, "RAFTD_EVENT=role changed", "RAFTD_ROLE=leader")))
     entries = journal(machine, "RAFTD_EVENT=role changed", "RAFTD_ROLE=leader")
     for entry in entries:
         event = json.loads(entry["MESSAGE"])
@@ -111,7 +111,7 @@ def reload(machine: Machine, unit: str, event: str, count: int = 1) -> list[dict
     """Reload and wait for `count` events of this name, which `systemctl reload` itself does not."""
     machine.run("systemctl", "reload", unit)
     matches = (f"RAFTD_EVENT={event}", f"_SYSTEMD_UNIT={unit}.service")
-    until(lambda: len(journal(machine, *matches)) >= count)
+    block_until(lambda: len(journal(machine, *matches)) >= count)
     return journal(machine, *matches)
 
 
@@ -160,14 +160,14 @@ def test_renewed_certificates(machine: Machine) -> None:
 
 def test_a_node_that_was_killed_comes_back_and_one_whose_disk_failed_does_not(machine: Machine) -> None:
     machine.run("systemctl", "kill", "--signal=SIGKILL", "raftd@n3")
-    until(lambda: machine.shown("raftd@n3", "NRestarts") == "1")
+    block_until(lambda: machine.shown("raftd@n3", "NRestarts") == "1")
     until_led(machine)
     # The service sees the kernel's boot ID in its own /proc, not the one that nspawn mounts over it.
     boot_id = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     machine.write(f"/var/lib/raftd/n3/{FENCE_FILE}", f"{boot_id}\nthe disk failed\n", 0o600)
     machine.run("chown", "raftd:raftd", f"/var/lib/raftd/n3/{FENCE_FILE}")
     machine.run("systemctl", "kill", "--signal=SIGKILL", "raftd@n3")
-    until(lambda: machine.shown("raftd@n3", "ActiveState") == "failed")
+    block_until(lambda: machine.shown("raftd@n3", "ActiveState") == "failed")
     assert machine.shown("raftd@n3", "ExecMainStatus") == "4"
     assert machine.shown("raftd@n3", "SubState") == "failed"
     machine.run("rm", f"/var/lib/raftd/n3/{FENCE_FILE}")
@@ -181,11 +181,11 @@ def test_the_watchdog_kills_a_node_that_hangs(machine: Machine) -> None:
     machine.write(drop_in, "[Service]\nWatchdogSec=4s\nRestartSec=0\n")
     machine.run("systemctl", "daemon-reload")
     machine.run("systemctl", "restart", "raftd@n2")
-    until(lambda: machine.shown("raftd@n2", "WatchdogTimestampMonotonic") not in ("", "0"))
+    block_until(lambda: machine.shown("raftd@n2", "WatchdogTimestampMonotonic") not in ("", "0"))
     machine.run("systemctl", "kill", "--kill-whom=main", "--signal=SIGSTOP", "raftd@n2")
-    until(lambda: machine.shown("raftd@n2", "NRestarts") == "1")
+    block_until(lambda: machine.shown("raftd@n2", "NRestarts") == "1")
     # The journal has the stack of every thread.
-    until(
+    block_until(
         lambda: "Fatal Python error: Aborted" in machine.run("journalctl", "--unit=raftd@n2", "--output=cat")
     )
     machine.run("rm", drop_in)

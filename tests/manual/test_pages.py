@@ -9,9 +9,9 @@ import pytest
 
 from tests.manual import reference
 from tests.manual.console import DOCS, Step, sections
+from tests.support.waiting import BOUND_S
 
 ROOT = DOCS.parent
-BOUND_S = 600
 
 
 def test_the_reference_is_current():
@@ -29,6 +29,7 @@ def test_a_step_accepts_only_the_output_that_it_shows():
 
 @pytest.mark.processes
 @pytest.mark.needs("root", "unshare", "ip", "curl")
+@pytest.mark.on_demand
 def test_the_tutorial(tmp_path):
     """The tutorial uses fixed ports, so it runs in its own namespaces, which also end all its processes."""
     create, install, *steps = (step for section in sections("tutorial.md").values() for step in section)

@@ -11,22 +11,14 @@ import pytest
 import trio
 
 from raftd.testing import Cluster
-from tests.auth.test_etcd_certificates import MASTERS, serving
-from tests.manual.console import DOCS
-from tests.shared.etcd_certificates import TOOLS, EtcdAuthority
+from tests.manual.programs import PROGRAMS, ROOT
+from tests.support.tls.client_ports import MASTERS, serving
+from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.waiting import BOUND_S
 
-ROOT = DOCS.parent
-BOUND_S = 600
 TLS_ENDPOINT = "https://10.0.1.10:5379"
 
 
-def programs():
-    for page in (ROOT / "README.md", *sorted(DOCS.rglob("*.md"))):
-        found = re.findall(r"^ *```py(?:thon)?\n(.+?)^ *```$", page.read_text(), re.MULTILINE | re.DOTALL)
-        yield from ((f"{page.stem}_{number}", program) for number, program in enumerate(found, 1))
-
-
-PROGRAMS = dict(programs())
 PRINTS = {
     "README_1": ["b'hello'\n"] * 2,
     "python_1": ["b'1'\n{b'a': b'1'}\n.*b'jobs/1'\n"] * 2,

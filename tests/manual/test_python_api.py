@@ -7,8 +7,8 @@ import re
 import pytest
 
 from tests.manual.console import DOCS
+from tests.manual.programs import PROGRAMS
 from tests.manual.python_api import MODULES, ON_TRIO, described, is_alias, members
-from tests.manual.test_programs import PROGRAMS
 
 PAGE = (DOCS / "reference/python.md").read_text()
 DECLARING = [

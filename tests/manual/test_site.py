@@ -11,10 +11,10 @@ import pytest
 
 from tests.manual.console import DOCS, sections
 from tests.support.browser import a_browser
+from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("site")]
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("site"), pytest.mark.on_demand]
 
-BOUND_S = 300
 PAGES = sorted(str(it.relative_to(DOCS)) for it in DOCS.rglob("*.md"))
 PHONE, DESKTOP = 390, 1280
 PROSE_CHARACTERS = 90
@@ -45,7 +45,7 @@ def path_of(page):
 
 async def visit(browser, url):
     await browser.call("Page.navigate", url=url)
-    await browser.until(f"location.href === {json.dumps(url)} && document.readyState === 'complete'")
+    await browser.until_true(f"location.href === {json.dumps(url)} && document.readyState === 'complete'")
 
 
 @pytest.mark.parametrize("page", PAGES)
@@ -101,7 +101,7 @@ async def test_every_page_fits_the_screen_and_loads_nothing_from_other_sites(ori
 async def test_the_copy_buttons_copy_the_commands_without_prompts_or_output(origin, tmp_path, page):
     async with a_browser(tmp_path) as browser:
         await browser.open(origin + path_of(page))
-        await browser.until("!!document.querySelector('[data-clipboard-target]')")
+        await browser.until_true("!!document.querySelector('[data-clipboard-target]')")
         copied = await browser.evaluate(
             """{
                 const copied = [];

@@ -32,6 +32,7 @@ from raftd.node.node import Node
 from raftd.node.proposals import Refusal, Submission
 from raftd.node.writer_link import Apply, Report, WriterThread
 from raftd.store import AppliedEntries, Flushed, Logged, Member, Store, WriteJob, form_cluster
+from tests.support.waiting import until
 
 T = TypeVar("T")
 
@@ -127,15 +128,8 @@ class Nodes:
     def all(self) -> list[Node]:
         return [self.network.nodes[node_id] for node_id in sorted(self.network.nodes)]
 
-    async def until(self, condition: Callable[[], object]) -> None:
-        """Waits until the condition holds, looking after every tick of virtual or real time."""
-        with trio.fail_after(60):
-            while not condition():
-                with trio.move_on_after(0.005):
-                    await trio.sleep_forever()
-
     async def leader(self) -> Node:
-        await self.until(lambda: self._leaders())
+        await until(lambda: self._leaders())
         return self._leaders()[0]
 
     def _leaders(self) -> list[Node]:

@@ -17,7 +17,7 @@ from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.store import Store, snapshot
 from raftd.store.files.directory import SNAPSHOT_FILE
 from raftd.store.snapshot import copy_tables, crc_of_file
-from tests.store.directories import TOKEN, Member, entry, form_cluster, writing
+from tests.support.kv.directories import TOKEN, Member, entry, form_cluster, writing
 
 SENT_INDEX = 30
 

@@ -16,9 +16,10 @@ import trio
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
-from tests.node.serving import Member, Members, serving, until
+from tests.support.methods import MAINTENANCE
+from tests.support.nodes.serving import Member, Members, serving
+from tests.support.waiting import until
 
-MAINTENANCE = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name
 WRITES = 150
 KEYS = (b"a", b"b", b"c")
 READERS_PER_KEY = 3

@@ -30,6 +30,7 @@ from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.stream import StreamEnded
 from raftd.store import Member
+from tests.support.waiting import BOUND_S
 
 CLUSTER = 77
 PEER = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name
@@ -56,8 +57,8 @@ class FakeNode:
         news, self.news = self.news, trio.Event()
         news.set()
 
-    async def until(self, count: int) -> None:
-        with trio.fail_after(60):
+    async def until_heard(self, count: int) -> None:
+        with trio.fail_after(BOUND_S):
             while len(self.heard) < count:
                 await self.news.wait()
 
@@ -82,7 +83,7 @@ class Peer:
 
     async def say_until_heard(self, to: "Peer", message: Message) -> None:
         """Raft repeats what is lost while streams come up; so does this."""
-        with trio.fail_after(60):
+        with trio.fail_after(BOUND_S):
             while (self.node_id, message) not in to.node.heard:
                 self.links.send([Envelope(to.node_id, message)])
                 with trio.move_on_after(0.05):
@@ -109,7 +110,7 @@ async def test_questions_and_answers_arrive() -> None:
     async with linked(one, two):
         await one.say_until_heard(two, Heartbeat(3, 9, 1))
         two.links.send([Envelope(1, HeartbeatReply(3, 1))])
-        await one.node.until(1)
+        await one.node.until_heard(1)
         assert one.node.heard == [(2, HeartbeatReply(3, 1))]
 
 
@@ -154,7 +155,7 @@ async def test_entries_arrive_in_order() -> None:
             for index in range(1, 20)
         ]
         one.links.send([Envelope(2, message) for message in sent])
-        await two.node.until(heard + len(sent))
+        await two.node.until_heard(heard + len(sent))
         assert [message for _, message in two.node.heard[heard:]] == sent
 
 
@@ -169,7 +170,7 @@ async def test_a_broken_stream_is_reported() -> None:
             second.start_soon(two.links.run)
             await two.say_until_heard(one, Heartbeat(1, 0, 0))
             second.cancel_scope.cancel()
-        with trio.fail_after(60):
+        with trio.fail_after(BOUND_S):
             while one.node.broken != [2]:
                 await one.node.news.wait()
         nursery.cancel_scope.cancel()
@@ -200,7 +201,7 @@ async def test_strangers_are_refused_and_counted(metadata: dict[str, str], reaso
             sent = {f"raftd-{key}": value for key, value in named.items()}
             async with channel.stream(PEER[plane], metadata=sent) as stream:
                 await stream.send(peer_pb2.Batch(messages=b"noise"))
-                with pytest.raises(Status, match=reason) as refused, trio.fail_after(60):
+                with pytest.raises(Status, match=reason) as refused, trio.fail_after(BOUND_S):
                     await stream.receive_all()
             assert refused.value.code == errors.FAILED_PRECONDITION
             assert one.links.counters["peer_streams_refused"] == before + 1
@@ -220,7 +221,7 @@ async def test_a_malformed_message_is_dropped_and_counted() -> None:
         async with channel.stream(PEER["Control"], metadata=named) as stream:
             await stream.send(peer_pb2.Batch(messages=b"noise"))
             await stream.send(peer_pb2.Batch.FromString(encode([RequestVote(5, 1, 0, False, False)])))
-            await one.node.until(1)
+            await one.node.until_heard(1)
     assert one.node.heard == [(2, RequestVote(5, 1, 0, False, False))]
     assert one.links.counters["peer_messages_malformed"] == 1
 
@@ -231,7 +232,10 @@ async def test_a_peer_that_has_not_formed_its_cluster_is_not_there_yet() -> None
         (port,) = await nursery.start(serve, ["127.0.0.1:0"], [one.service.service()])
         async with connect(f"127.0.0.1:{port}") as channel:
             async with channel.stream(PEER["Control"]) as stream:
-                with pytest.raises((Status, StreamEnded), match="not formed") as refused, trio.fail_after(60):
+                with (
+                    pytest.raises((Status, StreamEnded), match="not formed") as refused,
+                    trio.fail_after(BOUND_S),
+                ):
                     await stream.receive_all()
         assert isinstance(refused.value, Status)
         assert refused.value.code == errors.UNAVAILABLE

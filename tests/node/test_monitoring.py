@@ -1,43 +1,20 @@
 """The pages that a node serves by HTTP, in a cluster that serves and in one that cannot."""
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
 import trio
-from prometheus_client.parser import text_string_to_metric_families
 
-from raftd.monitoring.endpoints import NodeMonitoring
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.process.metrics import of_traffic
 from raftd.shared.transport.client.channel import connect
-from tests.node.serving import BOUND_S, KV, Member, serving, until
-from tests.shared.http import get
+from tests.support.http import get
+from tests.support.methods import KV
 from tests.support.metrics_page import unexplained
-
-
-@asynccontextmanager
-async def pages(member: Member, *, formed: bool = True) -> AsyncIterator[str]:
-    monitoring = NodeMonitoring(member.node._store)
-    if formed:
-        monitoring.show(member.node, member.server.metrics, member.server.membership)
-    async with trio.open_nursery() as nursery:
-        (address,) = await nursery.start(monitoring.pages.serve, ["127.0.0.1:0"])
-        with trio.fail_after(30):
-            yield address
-        nursery.cancel_scope.cancel()
-
-
-async def metrics(address: str) -> dict[str, float]:
-    """The values of metrics; a label's value follows the name."""
-    text = (await get(address, "/metrics")).text
-    return {
-        " ".join((sample.name, *sample.labels.values())): sample.value
-        for family in text_string_to_metric_families(text)
-        for sample in family.samples
-    }
+from tests.support.nodes.monitoring import metrics, pages
+from tests.support.nodes.serving import serving
+from tests.support.waiting import BOUND_S, until
 
 
 async def test_a_serving_node_is_ready_and_counts(tmp_path: Path) -> None:

@@ -16,6 +16,7 @@ from raftd.node.read import Read, read_nothing, run_read
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2, session_pb2
 from tests.node.harness import LazyWriter, running_nodes, submit
+from tests.support.waiting import until
 
 
 def put(key: bytes, value: bytes) -> bytes:
@@ -53,7 +54,7 @@ async def test_a_put_is_applied_on_every_node(tmp_path: Path, autojump_clock: Mo
         answer = await submit(leader, Kind.PUT, put(b"k", b"v"))
         assert not isinstance(answer, Refusal)
         assert answer[0].code == 0
-        await nodes.until(lambda: len({node.tables.applied_index for node in nodes.all}) == 1)
+        await until(lambda: len({node.tables.applied_index for node in nodes.all}) == 1)
 
 
 async def test_a_put_is_answered_before_it_is_applied(tmp_path: Path, autojump_clock: MockClock) -> None:
@@ -68,7 +69,7 @@ async def test_a_put_is_answered_before_it_is_applied(tmp_path: Path, autojump_c
             answers: list[GroupResults | Refusal] = []
             command = Command(Kind.PUT, number, b"%d" % number, b"k")
             leader.submit(Submission(Group.of(session, number, [command]), 9, answers.append))
-            await nodes.until(partial(bool, answers))
+            await until(partial(bool, answers))
             assert answers == [Written(session, (number,), number + 1)]
             assert leader.revision == number + 1
             unapplied.append(leader.answered_index - leader.tables.applied_index)
@@ -84,7 +85,7 @@ async def test_a_new_leader_applies_all_that_was_before_it(tmp_path: Path, autoj
         await submit(old, Kind.PUT, put(b"k", b"v"))
         nodes.network.isolate(old.raft.node_id)
         new = await nodes.leader()
-        await nodes.until(lambda: new.tables.applied_index == new.raft.last_index)
+        await until(lambda: new.tables.applied_index == new.raft.last_index)
         assert new.revision == old.revision == 2
 
 
@@ -129,7 +130,7 @@ async def test_proposals_of_an_isolated_leader_are_reported_as_overwritten(
             await submit(new, Kind.PUT, put(b"k", b"new"))
             assert not answers, "the old leader cannot know yet"
             nodes.network.isolated.clear()
-            await nodes.until(lambda: answers)
+            await until(lambda: answers)
         assert answers == [Refusal.OVERWRITTEN]
 
 
@@ -138,10 +139,10 @@ async def test_the_log_says_why_a_leader_gave_up(tmp_path: Path, autojump_clock:
         with structlog.testing.capture_logs() as lines:
             old = await nodes.leader()
             old.transfer_leadership()
-            await nodes.until(lambda: not old.leads)
+            await until(lambda: not old.leads)
             new = await nodes.leader()
             nodes.network.isolate(new.raft.node_id)
-            await nodes.until(lambda: not new.leads)
+            await until(lambda: not new.leads)
     reasons = [line["reason"] for line in lines if line["event"] == "role changed" and "reason" in line]
     assert reasons == ["there is a newer term", "no contact with a majority"]
 
@@ -190,7 +191,7 @@ async def test_a_leader_that_was_stopped_for_longer_steps_down(
     async with running_nodes(tmp_path) as nodes:
         leader = await nodes.leader()
         autojump_clock.jump(0.4)
-        await nodes.until(lambda: not leader.leads)
+        await until(lambda: not leader.leads)
 
 
 async def test_leadership_moves_on_request(tmp_path: Path, autojump_clock: MockClock) -> None:
@@ -198,7 +199,7 @@ async def test_leadership_moves_on_request(tmp_path: Path, autojump_clock: MockC
     async with running_nodes(tmp_path) as nodes:
         old = await nodes.leader()
         old.transfer_leadership()
-        await nodes.until(lambda: not old.leads)
+        await until(lambda: not old.leads)
         assert await nodes.leader() is not old
 
 
@@ -207,16 +208,12 @@ async def test_leadership_moves_on_request(tmp_path: Path, autojump_clock: MockC
 async def test_reads_see_what_was_acknowledged_before(tmp_path: Path, of_the_leader: bool) -> None:
     """Thesis §6.4, on the leader and on followers. Real writer threads, real clock."""
     async with running_nodes(tmp_path, threads=True) as nodes:
-        acknowledged = 0
         for number in range(50):
             leader = await nodes.leader()
             value = b"%d" % number
-            if isinstance(await submit(leader, Kind.PUT, put(b"k", value)), Refusal):
-                continue  # surely not done: on a busy machine the leader may change
-            acknowledged += 1
+            assert not isinstance(await submit(leader, Kind.PUT, put(b"k", value)), Refusal)
             reader = leader if of_the_leader else next(node for node in nodes.all if node is not leader)
             assert await read(reader, b"k") == value
-        assert acknowledged
 
 
 async def test_a_lone_survivor_serves_serializable_reads(tmp_path: Path) -> None:
@@ -225,7 +222,7 @@ async def test_a_lone_survivor_serves_serializable_reads(tmp_path: Path) -> None
         await submit(leader, Kind.PUT, put(b"k", b"v"))
         survivor = next(node for node in nodes.all if node is not leader)
         survivor.await_flush(leader.tables.applied_revision)
-        await nodes.until(lambda: survivor.tables.flushed_index == leader.tables.applied_index)
+        await until(lambda: survivor.tables.flushed_index == leader.tables.applied_index)
         for node in nodes.all:
             if node is not survivor:
                 nodes.network.isolate(node.raft.node_id)

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.processes.cluster import LocalCluster, lasting_cluster
+from tests.support.processes.cluster import LocalCluster, lasting_cluster
 
 
 @pytest.fixture(scope="module")

@@ -10,8 +10,9 @@ import trio
 
 from clientctl.connection.link import KV
 from raftd.shared.pb.rpc_pb2 import PutRequest
-from tests.processes.cluster import BOUND_S, running_cluster
 from tests.processes.nginx import KINDS, Front, both, make_certificates, watching
+from tests.support.processes.cluster import running_cluster
+from tests.support.waiting import BOUND_S
 
 
 async def measure(directory: Path, idle_s: float) -> None:

@@ -16,7 +16,9 @@ from raftd.shared.process.ports import PortGuard
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.stream import MessageStream
-from tests.processes.cluster import BOUND_S, LocalCluster, run
+from tests.support.processes.cluster import LocalCluster
+from tests.support.processes.commands import run
+from tests.support.waiting import BOUND_S
 
 KINDS = ("grpc.conf", "passthrough.conf")
 PLAIN_PROXIES = {"grpc_pass grpcs://": "grpc_pass grpc://"}

@@ -12,10 +12,12 @@ from clientctl.client import Client
 from clientctl.requests import delete_request, put_request
 from raftd.shared.pb import auth_pb2
 from raftd.shared.process.ports import PortGuard
-from tests.backup.test_continuous import AUTH
-from tests.backup.uploading import Backup
-from tests.processes.cluster import BOUND_S, run, running_cluster, until_text
-from tests.shared.http import get
+from tests.support.backup.uploading import Backup
+from tests.support.http import get
+from tests.support.methods import AUTH
+from tests.support.processes.cluster import running_cluster
+from tests.support.processes.commands import run, until_text
+from tests.support.waiting import BOUND_S, until
 
 pytestmark = [pytest.mark.processes, pytest.mark.kills]
 
@@ -73,9 +75,11 @@ async def test_random_revisions_restore_after_kills(tmp_path, kills, monkeypatch
                             await direct.get("c")
                         await until_text(log, "backing up", start)
                 last = (await current_header(client)).revision
-                with trio.fail_after(BOUND_S):
-                    while f"raftd_backup_revision {last}.0" not in (await get(metrics, "/metrics")).text:
-                        await trio.sleep(0.02)
+
+                async def has_all():
+                    return f"raftd_backup_revision {last}.0" in (await get(metrics, "/metrics")).text
+
+                await until(has_all)
                 for revision in random.sample(range(1, last + 1), 100 if kills else 20):
                     await backup.assert_restores(client, revision)
         finally:

@@ -16,17 +16,13 @@ from raftd.shared.pb.rpc_pb2 import PutRequest
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.identity import Role
 from raftd.shared.transport.client.channel import connect
-from tests.processes.cluster import (
-    BOUND_S,
-    LocalCluster,
-    lasting_cluster,
-    run,
-    run_python,
-    until_text,
-)
-from tests.processes.load import Load
 from tests.processes.nginx import watching
-from tests.shared.certificates import CALLING, Issued, issue, period
+from tests.support.processes.cluster import LocalCluster, lasting_cluster
+from tests.support.processes.commands import run, run_python, until_text
+from tests.support.processes.etcdctl import TIMEOUTS
+from tests.support.processes.load import Load
+from tests.support.tls.certificates import CALLING, Issued, issue, period
+from tests.support.waiting import BOUND_S
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("certificates")]
 
@@ -61,7 +57,7 @@ def log_of(cluster: LocalCluster, name: str) -> Path:
 @pytest.mark.parametrize("target", ["n1", "p1"])
 async def test_etcdctl_by_its_own_flags(cluster: LocalCluster, target: str) -> None:
     endpoint = ("--endpoints", cluster.process(target).client_url)
-    etcdctl = ("etcdctl", *endpoint, *flags(cluster))
+    etcdctl = ("etcdctl", *endpoint, *TIMEOUTS, *flags(cluster))
     assert (await run(*etcdctl, "put", target, "hello")).stdout == "OK\n"
     assert (await run(*etcdctl, "get", target)).stdout == f"{target}\nhello\n"
     assert "is healthy" in (await run(*etcdctl, "endpoint", "health")).stderr
@@ -127,6 +123,7 @@ async def test_a_revoked_client_loses_what_it_has_open(cluster: LocalCluster, ta
 
 
 @pytest.mark.parametrize(("target", "role"), [("n1", Role.NODE), ("p1", Role.PROXY)])
+@pytest.mark.on_demand
 async def test_certificate_expiry_is_visible_in_advance(
     cluster: LocalCluster, target: str, role: Role
 ) -> None:
@@ -145,14 +142,14 @@ async def test_new_certificates_for_all_under_load_and_a_leader_killed(cluster: 
     seen = {name: len(cluster.log(name)) for name in (*cluster.names, "p1")}
     load = Load(cluster.address("p1"), "renewed", cluster.dial)
     async with load.running():
-        await load.until(ACKNOWLEDGED_PER_WRITER)
+        await load.until_acknowledged(ACKNOWLEDGED_PER_WRITER)
         kept(cluster).renew([], 1, all_of_them=True)
         for name, start in seen.items():
             await until_text(log_of(cluster, name), '"event": "certificates reloaded"', start)
-        await load.until(2 * ACKNOWLEDGED_PER_WRITER)
+        await load.until_acknowledged(2 * ACKNOWLEDGED_PER_WRITER)
         leader = await cluster.leader()
         await cluster.kill(leader)
-        await load.until(3 * ACKNOWLEDGED_PER_WRITER)
+        await load.until_acknowledged(3 * ACKNOWLEDGED_PER_WRITER)
         await cluster.restart(leader)
     await load.check(cluster.address("n1"), tls=cluster.record.tls)
 

@@ -31,8 +31,17 @@ from raftd.shared.transport.call import NOT_SENT_TEXTS
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.service import path_of
 from raftd.shared.transport.stream import StreamEnded
-from tests.processes.cluster import BOUND_S, LocalCluster, lasting_cluster
-from tests.shared.certificates import CALLING, SERVING, Issued, issue, period, self_signed, without_identity
+from tests.support.processes.cluster import LocalCluster, lasting_cluster
+from tests.support.tls.certificates import (
+    CALLING,
+    SERVING,
+    Issued,
+    issue,
+    period,
+    self_signed,
+    without_identity,
+)
+from tests.support.waiting import BOUND_S
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("certificates matrix")]
 

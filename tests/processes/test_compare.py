@@ -7,8 +7,10 @@ import sys
 import pytest
 
 from bench.clusters import programs
+from tests.support.processes.commands import patient_environment
+from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.needs("etcd", "etcdctl")]
+pytestmark = [pytest.mark.processes, pytest.mark.needs("etcd", "etcdctl"), pytest.mark.on_demand]
 
 LOAD = """
 import json, subprocess, sys
@@ -43,7 +45,9 @@ def test_both_clusters_serve_a_restricted_user_over_mutual_tls(tmp_path):
         str(results),
     )
     command = programs.command("bench", "compare", "--peer-load", f"{sys.executable} {load}", *flags)
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
+    done = subprocess.run(
+        command, capture_output=True, text=True, check=False, timeout=BOUND_S, env=patient_environment()
+    )
     assert done.returncode == 0, done.stderr
     runs = json.loads(results.read_text())["runs"]
     assert {

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.processes.cluster import run
+from tests.support.processes.commands import run
 
 pytestmark = pytest.mark.processes
 

@@ -7,30 +7,24 @@ import socket
 from pathlib import Path
 
 import pytest
-import trio
 
 from bench.clusters import process
 from bench.clusters.records import read_record
 from clientctl.client import Client
-from tests.processes.cluster import (
-    LocalCluster,
-    run_python,
-    running_cluster,
-    start_cluster,
-    until_dead,
-    until_text,
-)
+from tests.support.processes.cluster import LocalCluster, running_cluster, start_cluster
+from tests.support.processes.commands import run_python, until_dead, until_text
+from tests.support.waiting import BOUND_S
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.on_demand]
 
 
 async def put(cluster: LocalCluster, key: bytes, value: bytes) -> None:
-    async with Client([cluster.address("p1")], timeout=30.0) as client:
+    async with Client([cluster.address("p1")], timeout=BOUND_S) as client:
         await client.put(key, value)
 
 
 async def get(cluster: LocalCluster, key: bytes) -> list[bytes]:
-    async with Client([cluster.address("p1")], timeout=30.0) as client:
+    async with Client([cluster.address("p1")], timeout=BOUND_S) as client:
         return [pair.value for pair in (await client.get(key)).kvs]
 
 
@@ -71,7 +65,7 @@ async def test_a_node_that_dies_is_reported_and_left_alone(tmp_path: Path) -> No
         await cluster.restart("n2")
         restarted = cluster.process("n2").pid
         await put(cluster, b"k", b"v")
-        await process.stop(cluster.launcher, 30.0)
+        await process.stop(cluster.launcher, BOUND_S)
         await until_dead(restarted)
 
 
@@ -122,8 +116,7 @@ async def test_a_node_that_does_not_start_ends_the_launch_with_its_reason(tmp_pa
         pass
     (tmp_path / "n2").rename(tmp_path / "elsewhere")
     (tmp_path / "n2").write_text("a file in the place of the data directory")
-    with trio.fail_after(60.0):
-        ended = await run_python("bench", "cluster", "--data-dir", str(tmp_path))
+    ended = await run_python("bench", "cluster", "--data-dir", str(tmp_path))
     assert ended.status == 1
     [line] = ended.stderr.splitlines()
     assert line.startswith("bench cluster: n2 (pid ")
@@ -134,7 +127,7 @@ async def test_a_node_that_does_not_start_ends_the_launch_with_its_reason(tmp_pa
 
 async def test_a_cluster_continues_without_a_member_that_was_removed(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, nodes=3, proxies=1) as cluster:
-        async with Client([cluster.address("p1")], timeout=30.0) as client:
+        async with Client([cluster.address("p1")], timeout=BOUND_S) as client:
             members = {member.name: member.ID for member in (await client.member_list()).members}
             await client.member_remove(members["n2"])
         await put(cluster, b"kept", b"yes")

@@ -13,8 +13,9 @@ from bench.clusters import process
 from bench.clusters.readiness import until_healthy
 from clientctl.client import Client
 from raftd.shared.process.ports import PortGuard
-from tests.processes.cluster import BOUND_S, run_python
-from tests.processes.load import Load
+from tests.support.processes.commands import patient_environment, run_python
+from tests.support.processes.load import Load
+from tests.support.waiting import BOUND_S, until
 
 pytestmark = pytest.mark.processes
 
@@ -55,7 +56,9 @@ class Machines:
         )
 
     def _start(self, name: str, *argv: str) -> None:
-        self._running[name] = process.start([sys.executable, "-m", *argv], self.directory / f"{name}.log")
+        self._running[name] = process.start(
+            [sys.executable, "-m", *argv], self.directory / f"{name}.log", environ=patient_environment()
+        )
 
     def kill(self, name: str) -> None:
         self._running[name].kill()
@@ -73,7 +76,7 @@ class Machines:
 
     async def member(self, *arguments: str) -> str:
         """Run `clientctl member` at the proxy."""
-        flags = (f"--endpoints={self.proxy}", "--timeout=30s")
+        flags = (f"--endpoints={self.proxy}", f"--timeout={BOUND_S}s")
         done = await run_python("clientctl", *flags, "member", *arguments)
         assert done.status == 0, (arguments, done.stderr)
         return done.stdout
@@ -81,12 +84,12 @@ class Machines:
     async def until_voters(self, *names: str) -> None:
         """Wait until exactly these are members, and all of them vote."""
         async with Client([self.proxy], timeout=BOUND_S) as client:
-            with trio.fail_after(BOUND_S):
-                while True:
-                    members = (await client.member_list()).members
-                    if {it.name for it in members} == set(names) and not any(it.isLearner for it in members):
-                        return
-                    await trio.sleep(0.05)
+
+            async def are_voters() -> bool:
+                members = (await client.member_list()).members
+                return {it.name for it in members} == set(names) and not any(it.isLearner for it in members)
+
+            await until(are_voters)
 
     async def add(self, name: str, *others: str) -> None:
         await self.member("add", name, f"--peer-urls={self.peer_url(name)}")
@@ -105,6 +108,7 @@ def machines(tmp_path: Path) -> Iterator[Machines]:
         ports.close()
 
 
+@pytest.mark.on_demand
 async def test_from_one_to_five_and_back_to_three(machines: Machines) -> None:
     """The first node, which every other one and the proxy began with, is gone in the end, and disturbs nobody
     (hazard 49)."""
@@ -116,7 +120,7 @@ async def test_from_one_to_five_and_back_to_three(machines: Machines) -> None:
     async def proceed() -> None:
         nonlocal done
         done = min(load.per_writer) + PUTS_BETWEEN
-        await load.until(done)
+        await load.until_acknowledged(done)
 
     async with load.running():
         await proceed()
@@ -134,6 +138,7 @@ async def test_from_one_to_five_and_back_to_three(machines: Machines) -> None:
         await load.check(machines.address(name))
 
 
+@pytest.mark.on_demand
 async def test_the_members_follow_a_declaration(machines):
     def listed(*names):
         return ",".join(f"{name}={machines.peer_url(name)}" for name in names)
@@ -164,15 +169,15 @@ async def test_a_lost_machine_is_replaced(machines: Machines) -> None:
     await machines.add("n3", "n1", "n2")
     load = Load(machines.proxy, "load")
     async with load.running():
-        await load.until(PUTS_BETWEEN)
+        await load.until_acknowledged(PUTS_BETWEEN)
         machines.kill("n3")
         shutil.rmtree(machines.directory / "n3")
         machines.start("n3", "n1", "n2")
-        await load.until(2 * PUTS_BETWEEN)
+        await load.until_acknowledged(2 * PUTS_BETWEEN)
         assert "Member" in await machines.member("replace", "n3")
         await machines.until_voters("n1", "n2", "n3")
-        await load.until(3 * PUTS_BETWEEN)
+        await load.until_acknowledged(3 * PUTS_BETWEEN)
         machines.kill("n1")
-        await load.until(4 * PUTS_BETWEEN)
+        await load.until_acknowledged(4 * PUTS_BETWEEN)
     assert load.refused == 0
     await load.check(machines.address("n3"))

@@ -13,10 +13,11 @@ import trio
 from bench.clusters import process
 from clientctl.client import Client
 from clientctl.errors import KeyValueError
-from tests.clientctl.at_etcd.real_etcd import free_ports, start_etcd, until_it_serves
-from tests.processes.cluster import BOUND_S, LocalCluster
+from tests.support.processes.cluster import LocalCluster
+from tests.support.processes.real_etcd import free_ports, start_etcd, until_it_serves
+from tests.support.waiting import BOUND_S, until
 
-pytestmark = [pytest.mark.processes, pytest.mark.needs("etcd")]
+pytestmark = [pytest.mark.processes, pytest.mark.needs("etcd"), pytest.mark.on_demand]
 
 
 class SingleEtcd:
@@ -97,18 +98,14 @@ async def test_nothing_is_missed_or_repeated(
         async with mirroring(source, destination, prefix, tmp_path / "mirror.log"):
             for writer in range(4):
                 nursery.start_soon(write, client, writer)
-            await until_mirrored(destination, f"{prefix}0/")
+            await until(lambda: contents(destination, f"{prefix}0/"))
             await etcd.restart()
             leader = await cluster.leader()
             await cluster.kill(leader)
             await cluster.restart(leader)
             is_over.set()
-            with trio.fail_after(BOUND_S):
-                while await contents(source, prefix) != await contents(destination, prefix):
-                    await trio.sleep(0.1)
 
+            async def is_mirrored() -> bool:
+                return await contents(source, prefix) == await contents(destination, prefix)
 
-async def until_mirrored(destination: str, prefix: str) -> None:
-    with trio.fail_after(BOUND_S):
-        while not await contents(destination, prefix):
-            await trio.sleep(0.05)
+            await until(is_mirrored)

@@ -1,10 +1,8 @@
 """Nodes, proxies and clients of an earlier release and of this one in one cluster, as during an upgrade."""
 
-import os
 import shutil
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from itertools import cycle
@@ -16,8 +14,9 @@ from bench.clusters import process
 from clientctl.requests import compare, put_request, range_request
 from clientctl.sync import Client
 from raftd.shared.process.ports import PortGuard
-from tests.processes.cluster import BOUND_S
+from tests.support.processes.commands import patient_environment
 from tests.support.programs import unpack_release
+from tests.support.waiting import BOUND_S, block_until
 
 pytestmark = pytest.mark.processes
 
@@ -67,7 +66,7 @@ class Mixture:
             self.stop(name)
 
     def run(self, release: Path, name: str, *arguments: str) -> "subprocess.CompletedProcess[str]":
-        flags = ["--endpoints", self.addresses[name], "--timeout=30s", "--dial-timeout=30s"]
+        flags = ["--endpoints", self.addresses[name], f"--timeout={BOUND_S}s", f"--dial-timeout={BOUND_S}s"]
         argv = [sys.executable, "-P", "-m", "clientctl", *flags, *arguments]
         return subprocess.run(
             argv,
@@ -108,7 +107,7 @@ class Mixture:
 
 def of(release: Path) -> dict[str, str]:
     """The environment in which a program of that release runs."""
-    return {**os.environ, "PYTHONPATH": str(release)}
+    return {**patient_environment(), "PYTHONPATH": str(release)}
 
 
 @pytest.fixture(params=REFUSALS)
@@ -122,6 +121,7 @@ def mixture(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Mixture]
         yield made
 
 
+@pytest.mark.on_demand
 def test_a_rolling_upgrade(mixture: Mixture) -> None:
     """Each release is the leader at some stage. The earlier one refuses migrated data."""
     for release, names in ((mixture.earlier, ("n1", "n2", "p1")), (mixture.present, ("n3", "p2"))):
@@ -134,15 +134,15 @@ def test_a_rolling_upgrade(mixture: Mixture) -> None:
         mixture.stop(name)
         mixture.start(mixture.present, name)
         mixture.check(name)
-    deadline = time.monotonic() + BOUND_S
-    while mixture.run(*add_user).returncode:  # until n3 has heard of the new releases
-        assert time.monotonic() < deadline
+    block_until(lambda: mixture.run(*add_user).returncode == 0)  # until n3 has heard of the new releases
     mixture.stop("n1")
     mixture.start(mixture.earlier, "n1")
     assert REFUSALS[mixture.earlier.name] in mixture.refusal("n1")
 
 
-@pytest.mark.parametrize("mixture", ["490e3d1", "7c876be1"], indirect=True)
+@pytest.mark.parametrize(
+    "mixture", [pytest.param("490e3d1", marks=pytest.mark.on_demand), "7c876be1"], indirect=True
+)
 def test_a_rolling_upgrade_with_authentication(mixture: Mixture) -> None:
     """Between restarts it waits as rolling-restart.sh does, without a user."""
     for name in mixture.addresses:
@@ -161,6 +161,7 @@ def test_a_rolling_upgrade_with_authentication(mixture: Mixture) -> None:
 
 
 @pytest.mark.parametrize("mixture", ["7c876be1"], indirect=True)
+@pytest.mark.on_demand
 def test_a_member_can_go_back_to_the_last_release(mixture):
     """It ignores the format level in the membership."""
     for name in mixture.addresses:
@@ -173,6 +174,7 @@ def test_a_member_can_go_back_to_the_last_release(mixture):
 
 
 @pytest.mark.parametrize("mixture", ["7c876be1"], indirect=True)
+@pytest.mark.on_demand
 def test_clients_outlive_the_restore_of_a_mixed_cluster(mixture, tmp_path):
     """They use a proxy of the earlier release, which checks no history."""
     nodes = {"n1": mixture.earlier, "n2": mixture.earlier, "n3": mixture.present}
@@ -196,6 +198,7 @@ def test_clients_outlive_the_restore_of_a_mixed_cluster(mixture, tmp_path):
 
 
 @pytest.mark.parametrize("mixture", ["7c876be1"], indirect=True)
+@pytest.mark.on_demand
 def test_the_last_release_refuses_a_directory_until_its_automatic_bump_is_done(mixture, tmp_path):
     """It would skip the bump, and so differ from the other members."""
     nodes, snapshot = ("n1", "n2", "n3"), str(tmp_path / "backup.db")

@@ -15,11 +15,13 @@ from raftd.shared.pb.rpc_pb2 import PutRequest
 from raftd.shared.process.ports import PortGuard
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.transport.client.channel import connect
-from tests.processes.cluster import BOUND_S, LocalCluster, lasting_cluster, run
-from tests.processes.load import Load
 from tests.processes.nginx import KINDS, SHORT_DEFAULTS, Front, both, make_certificates, watching
+from tests.support.processes.cluster import LocalCluster, lasting_cluster
+from tests.support.processes.commands import run
+from tests.support.processes.load import Load
+from tests.support.waiting import BOUND_S, until
 
-pytestmark = [pytest.mark.processes, pytest.mark.needs("nginx", "openssl")]
+pytestmark = [pytest.mark.processes, pytest.mark.needs("nginx", "openssl"), pytest.mark.on_demand]
 
 ACKNOWLEDGED_PER_WRITER = 20
 
@@ -69,17 +71,15 @@ async def test_put_get_and_one_of_two_proxies_killed(front: Front, cluster: Loca
 
             nursery.start_soon(read)
             async with load.running():
-                await load.until(ACKNOWLEDGED_PER_WRITER)
+                await load.until_acknowledged(ACKNOWLEDGED_PER_WRITER)
                 await cluster.kill("p1")
-                await load.until(2 * ACKNOWLEDGED_PER_WRITER)
+                await load.until_acknowledged(2 * ACKNOWLEDGED_PER_WRITER)
                 await cluster.restart("p1")
                 await cluster.kill("p2")
-                await load.until(3 * ACKNOWLEDGED_PER_WRITER)
+                await load.until_acknowledged(3 * ACKNOWLEDGED_PER_WRITER)
             await cluster.restart("p2")
             await load.check(cluster.address("n1"))
-            with trio.fail_after(BOUND_S):
-                while not load.acknowledged.keys() <= {key for _, key in seen}:
-                    await trio.sleep(0.02)
+            await until(lambda: load.acknowledged.keys() <= {key for _, key in seen})
             nursery.cancel_scope.cancel()
         assert len(seen) == len({key for _, key in seen})
         assert seen == sorted(seen)
@@ -176,9 +176,7 @@ async def test_connections_per_client_are_limited(
         front.dial(nginx.address) as second,
     ):
         # nginx may still count the connection by which it was seen to listen.
-        with trio.fail_after(BOUND_S):
-            while not await is_served(first, put):
-                pass
+        await until(lambda: is_served(first, put))
         with pytest.raises(Status) as failed:
             await second.unary(KV["Put"], put, timeout=BOUND_S)
         assert failed.value.code == errors.UNAVAILABLE

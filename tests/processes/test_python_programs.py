@@ -17,7 +17,8 @@ import pytest
 from clientctl import Client, sync
 from raftd.shared.pb import auth_pb2 as auth
 from raftd.testing import Cluster
-from tests.processes.cluster import BOUND_S, lasting_cluster
+from tests.support.processes.cluster import lasting_cluster
+from tests.support.waiting import BOUND_S
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("python programs")]
 
@@ -133,7 +134,7 @@ def test_gunicorn_with_preload(save, tmp_path):
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
 def test_multiprocessing(save, method):
     with running(save(POOL), method) as program:
-        assert program.wait(4 * BOUND_S) == 0
+        assert program.wait(BOUND_S) == 0
 
 
 def test_a_child_that_exits_leaves_the_lock_and_the_watch_to_its_parent(save):

@@ -3,11 +3,12 @@
 import json
 
 import pytest
-import trio
 
 from clientctl.client import Client
-from tests.processes.cluster import BOUND_S, LocalCluster, run_python
-from tests.shared.http import get
+from tests.support.http import get
+from tests.support.processes.cluster import LocalCluster
+from tests.support.processes.commands import run_python
+from tests.support.waiting import BOUND_S, until
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("etcdctl")]
 
@@ -24,31 +25,30 @@ async def reads_served(cluster: LocalCluster) -> dict[str, int]:
     }
 
 
-async def followers_are_nearest(cluster: LocalCluster) -> bool:
-    """True if the proxy has measured every node, and found both followers equally near."""
-    members = json.loads((await get(cluster.address("p1"), "/status.json")).text)["members"]
-    return all(it["round_trip_s"] and it["is_nearest"] == (it["role"] == "follower") for it in members)
-
-
-async def test_followers_serve_nine_gets_of_ten(cluster: LocalCluster) -> None:
+async def test_followers_serve_nine_gets_of_ten(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """By default the proxy also weighs round trips, which a busy machine distorts. That choice, and the turns
+    among the followers, are tested in simulated time in tests/proxyd/test_nearest.py and test_reads.py."""
+    monkeypatch.setenv("PROXYD_READ_FROM", "followers")
+    await cluster.kill("p1")
+    await cluster.restart("p1")
     leader = await cluster.leader()
-    async with Client([cluster.address("p1")], timeout=BOUND_S) as client:
+    async with cluster.client("p1") as client:
         await client.put(b"read", b"often")
-        # On a busy machine, early pings can make one follower seem distant. Only a round during which the
-        # proxy sees the true distances counts.
-        with trio.fail_after(BOUND_S):
-            while True:
-                before = await reads_served(cluster)
-                was_settled = await followers_are_nearest(cluster)
-                for _ in range(GETS):
-                    assert (await client.get(b"read")).kvs[0].value == b"often"
-                if was_settled and await followers_are_nearest(cluster):
-                    break
+        await until(lambda: proxy_reads_at_a_follower(cluster))
+        before = await reads_served(cluster)
+        for _ in range(GETS):
+            assert (await client.get(b"read")).kvs[0].value == b"often"
     after = await reads_served(cluster)
     served = {name: after[name] - before[name] for name in cluster.names}
     assert sum(served.values()) >= GETS
     assert served[leader] <= 0.1 * sum(served.values())
-    assert all(count for name, count in served.items() if name != leader), "one follower did all the work"
+
+
+async def proxy_reads_at_a_follower(cluster: LocalCluster) -> bool:
+    members = json.loads((await get(cluster.address("p1"), "/status.json")).text)["members"]
+    return any(member["is_nearest"] and member["role"] == "follower" for member in members)
 
 
 async def test_gets_continue_while_a_follower_dies(cluster: LocalCluster) -> None:

@@ -13,9 +13,16 @@ from bench.clusters import process
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.process.ports import PortGuard
 from tests.kv.etcd import RealEtcd
-from tests.processes.cluster import BOUND_S, lasting_cluster, run, run_python, until_text
+from tests.support.processes.cluster import lasting_cluster
+from tests.support.processes.commands import run, run_python, until_text
+from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.needs("etcdctl", "etcd")]
+pytestmark = [
+    pytest.mark.processes,
+    pytest.mark.needs("etcdctl", "etcd"),
+    pytest.mark.on_demand,
+    pytest.mark.xdist_group("snapshot"),
+]
 
 ALL = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")
 V3 = {"ETCDCTL_API": "3"}

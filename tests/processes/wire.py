@@ -11,7 +11,7 @@ from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.kv_pb2 import Event
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchRequest, WatchResponse
 from raftd.shared.transport.client.channel import Channel
-from tests.processes.cluster import BOUND_S
+from tests.support.waiting import BOUND_S
 
 _SERVICES = rpc_pb2.DESCRIPTOR.services_by_name
 _WATCH = _SERVICES["Watch"].methods_by_name["Watch"]

@@ -16,7 +16,9 @@ import pytest
 
 from clientctl.requests import put_request, range_request
 from raftd.shared.transport.client.channel import connect
-from tests.node.serving import BOUND_S, KV, proxy_of, serving
+from tests.support.methods import KV
+from tests.support.nodes.serving import proxy_of, serving
+from tests.support.waiting import BOUND_S
 
 ROOT = Path(__file__).parents[2]
 CALLS = 20

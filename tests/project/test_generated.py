@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.waiting import BOUND_S
+
 ROOT = Path(__file__).parents[2]
 
 
@@ -15,12 +17,12 @@ def generated(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """What `make proto` writes, in an empty directory."""
     directory = tmp_path_factory.mktemp("generated")
     # `make` must not renew the environment in which this runs.
-    environment = ("--old-file", f"{sys.prefix}/.ready", f"VENV={sys.prefix}")
+    environment = (f"VENV={sys.prefix}", "READY=")
     subprocess.run(
         ["make", "proto", *environment, f"GENERATED={directory}", f"STUBS={directory}"],
         cwd=ROOT,
         check=True,
-        timeout=60,
+        timeout=BOUND_S,
     )
     return directory
 

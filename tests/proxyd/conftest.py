@@ -21,6 +21,7 @@ from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, Range
 from raftd.shared.transport.local_calls import invoke, own_call
 from raftd.shared.transport.service import Handler, in_task
 from tests.proxyd.fake_nodes import FakeCluster
+from tests.support.waiting import until
 
 
 def caller(deadline=math.inf, peer="ipv4:127.0.0.1:50000", metadata=None, user=""):
@@ -66,12 +67,6 @@ class Setting:
         running = Running()
         self.nursery.start_soon(running.run, function, arguments)
         return running
-
-    async def until(self, condition: Callable[[], Any]) -> None:
-        """On virtual time: the clock jumps whenever everybody waits."""
-        with trio.fail_after(60):
-            while not condition():  # noqa: ASYNC110 - any state of any fake
-                await trio.sleep(0.001)
 
     def logged(self, event: str) -> list[Any]:
         return [entry for entry in self.log if entry["event"] == event]
@@ -144,6 +139,6 @@ async def bare(cluster: FakeCluster, notify_s: float) -> AsyncIterator[Setting]:
 async def setting(bare: Setting) -> Setting:
     """A running proxy that knows three healthy nodes; n1 leads in term 1."""
     bare.cluster.elect(1, term=1)
-    await bare.until(lambda: bare.proxy.table.leader and len(bare.proxy.endpoints.links) == 3)
-    await bare.until(lambda: all(link.connected for link in bare.proxy.endpoints.links.values()))
+    await until(lambda: bare.proxy.table.leader and len(bare.proxy.endpoints.links) == 3)
+    await until(lambda: all(link.connected for link in bare.proxy.endpoints.links.values()))
     return bare

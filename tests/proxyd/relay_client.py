@@ -1,8 +1,5 @@
 """A client of our own that speaks to a proxy in a session stream."""
 
-from collections.abc import Callable
-from typing import Any
-
 import trio
 
 from raftd.shared.errors import Status
@@ -19,6 +16,7 @@ from raftd.shared.transport.stream import StreamEnded
 from tests.proxyd.conftest import Running, Setting
 from tests.support.session_messages import answered
 from tests.support.streams import InMemoryStream, admit, in_memory_pair
+from tests.support.waiting import until
 
 
 class FakeClient:
@@ -53,7 +51,7 @@ class FakeClient:
 
     async def register(self) -> int:
         await self.send(0, Command(sequence=9, kind=Kind.REGISTER))
-        await self.until(lambda: self.results)
+        await until(lambda: self.results)
         result = self.results.pop()
         assert (result.session, result.sequence) == (0, 9)
         return Registered.FromString(result.body).session
@@ -61,9 +59,6 @@ class FakeClient:
     async def send(self, session: int, *commands: Command, first_outstanding: int = 1) -> None:
         batch = Batch.of(session, first_outstanding, commands)
         await self.stream.send(encode_request(batches=[batch]))
-
-    async def until(self, condition: Callable[[], Any]) -> None:
-        await self.setting.until(condition)
 
 
 def put(sequence: int, remaining_ms: int = 0) -> Command:

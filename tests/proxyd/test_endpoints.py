@@ -13,6 +13,7 @@ from proxyd.proxy import Proxy
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from tests.proxyd.conftest import Setting, caller
+from tests.support.waiting import until
 
 
 async def test_it_starts_before_the_nodes(autojump_clock: MockClock, bare: Setting) -> None:
@@ -38,7 +39,7 @@ async def test_a_lost_node_is_redialled_with_bounded_pauses(
     assert 80 <= node.dials - dials <= 126
     node.up = True
     began = trio.current_time()
-    await setting.until(lambda: node.address in setting.proxy.endpoints.links)
+    await until(lambda: node.address in setting.proxy.endpoints.links)
     assert trio.current_time() - began <= 0.13
     assert [entry["address"] for entry in setting.logged("node down")] == [node.address]
 
@@ -62,7 +63,7 @@ async def test_members_that_are_no_endpoints_are_watched_as_well(
 ) -> None:
     proxy = Proxy([setting.cluster.nodes[2].address], setting.cluster.dial, structlog.get_logger())
     setting.nursery.start_soon(proxy.run)
-    await setting.until(lambda: len(proxy.endpoints.links) == 3)
+    await until(lambda: len(proxy.endpoints.links) == 3)
     assert len(proxy.table.live_nodes()) == 3
 
 
@@ -80,7 +81,7 @@ async def test_a_silent_node_is_unhealthy_and_then_dialled_again(
     await trio.sleep(1.0)
     assert node.dials > dials
     node.muted = False
-    await setting.until(lambda: node.address in setting.proxy.endpoints.links)
+    await until(lambda: node.address in setting.proxy.endpoints.links)
 
 
 async def test_a_change_of_leader_is_logged_once(autojump_clock: MockClock, setting: Setting) -> None:
@@ -131,7 +132,7 @@ async def test_when_all_endpoints_are_refused_requests_fail_at_once(
         node.kill()
         node.watch_error = Status(errors.FAILED_PRECONDITION, "a proxyd cannot be its own endpoint")
         node.up = True
-    await bare.until(lambda: len(bare.logged("endpoint refused")) == 3)
+    await until(lambda: len(bare.logged("endpoint refused")) == 3)
     status = bare.handler("Status")
     calls = [
         bare.start(bare.put, b"k"),
@@ -147,7 +148,7 @@ async def test_when_all_endpoints_are_refused_requests_fail_at_once(
         assert running.took_s < 0.2
     bare.cluster.nodes[2].watch_error = None
     bare.cluster.elect(2, term=1)
-    await bare.until(lambda: bare.proxy.table.leader)
+    await until(lambda: bare.proxy.table.leader)
     await bare.put(b"k")
 
 
@@ -159,7 +160,7 @@ async def test_a_refused_endpoint_beside_one_that_is_down_does_not_end_the_wait(
     refusing = bare.cluster.nodes[3]
     refusing.watch_error = Status(errors.FAILED_PRECONDITION, "a proxyd cannot be an endpoint of a proxyd")
     refusing.up = True
-    await bare.until(lambda: bare.logged("endpoint refused"))
+    await until(lambda: bare.logged("endpoint refused"))
     put = bare.start(bare.put, b"k")
     await trio.sleep(1.0)
     bare.cluster.nodes[1].up = bare.cluster.nodes[2].up = True
@@ -174,7 +175,7 @@ async def test_a_node_of_another_cluster_is_not_used(autojump_clock: MockClock, 
     own_cluster, setting.cluster.cluster_id = setting.cluster.cluster_id, 0xC2
     setting.cluster.nodes[1].muted = setting.cluster.nodes[2].muted = True
     stranger.up = True
-    await setting.until(lambda: setting.logged("endpoint refused"))
+    await until(lambda: setting.logged("endpoint refused"))
     setting.cluster.cluster_id = own_cluster
     assert setting.logged("endpoint refused")[0]["reason"] == "cluster c2, but this proxyd serves cluster c1"
     assert setting.proxy.table.leader == Leader(1, 1)

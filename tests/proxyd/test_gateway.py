@@ -22,6 +22,7 @@ from raftd.shared.process.http_server import serve_http
 from raftd.shared.tls.identity import Identity, Role
 from raftd.shared.transport.server.listener import AddressInUse
 from tests.proxyd.conftest import Setting
+from tests.support.waiting import until
 
 
 def b64(text: bytes) -> str:
@@ -238,11 +239,11 @@ async def test_health_and_version(autojump_clock: MockClock, setting: Setting) -
 
 async def test_a_watch_is_a_line_for_each_response(autojump_clock: MockClock, setting: Setting) -> None:
     watch = post(setting, "/v3/watch", {"create_request": {"key": b64(b"a")}})
-    await setting.until(lambda: watch.lines)
+    await until(lambda: watch.lines)
     assert watch.lines[0]["result"]["created"] is True
     setting.cluster.write(b"a", b"1")
     revision = setting.cluster.erase(b"a")
-    await setting.until(lambda: f'"{revision}"' in watch.text)
+    await until(lambda: f'"{revision}"' in watch.text)
     events = [event for line in watch.lines[1:] for event in line["result"]["events"]]
     assert [event.get("type", "PUT") for event in events] == ["PUT", "DELETE"]
     assert events[0]["kv"]["value"] == b64(b"1")
@@ -259,7 +260,7 @@ async def test_several_requests_on_one_stream(autojump_clock: MockClock, setting
     )
     assert len(parse(body, WatchRequest)) == 2
     watch = post(setting, "/v3/watch", body)
-    await setting.until(lambda: len(watch.lines) == 2)
+    await until(lambda: len(watch.lines) == 2)
     assert [line["result"].get("watch_id", "0") for line in watch.lines] == ["0", "1"]
     watch.leave()
     await watch.running.wait()
@@ -284,7 +285,7 @@ async def test_replies_that_are_ready_together_have_a_chunk_each(
     autojump_clock: MockClock, setting: Setting, path: str, request_: Any
 ) -> None:
     exchange = post(setting, path, json.dumps(request_).encode() * 20)
-    await setting.until(lambda: exchange.text.count("\n") == 20)
+    await until(lambda: exchange.text.count("\n") == 20)
     assert len(exchange.lines) == 20
     exchange.leave()
     await exchange.running.wait()

@@ -10,14 +10,13 @@ from clientctl import Client
 from clientctl.config import TXN_OPERATIONS
 from clientctl.requests import put_request
 from raftd.shared.pb import auth_pb2 as auth
-from tests.auth.test_authentication import a_server
-from tests.node.serving import BOUND_S
-from tests.proxyd.test_server import cluster_and_proxy
+from tests.proxyd.running_proxy import cluster_and_proxy
 from tests.support.browser import a_browser
+from tests.support.methods import AUTH
+from tests.support.nodes.via import a_server
+from tests.support.waiting import BOUND_S
 
-AUTH = auth.DESCRIPTOR.services_by_name["Auth"].methods_by_name
-
-pytestmark = [pytest.mark.processes, pytest.mark.needs("chromium")]
+pytestmark = [pytest.mark.processes, pytest.mark.needs("chromium"), pytest.mark.on_demand]
 
 
 @asynccontextmanager
@@ -45,7 +44,7 @@ def says(text):
 async def test_the_metrics_port_says_where_the_keys_are(tmp_path):
     async with cluster_and_proxy() as (_, proxy), a_browser(tmp_path / "profile") as browser:
         await browser.open(f"http://{proxy.monitoring_address}/keys")
-        await browser.until(says("Open /keys at the proxy's address for clients"))
+        await browser.until_true(says("Open /keys at the proxy's address for clients"))
 
 
 async def test_folders_and_names(tmp_path):
@@ -54,19 +53,19 @@ async def test_folders_and_names(tmp_path):
             await client.put(key, "v")
         await client.put(b"\xff\0", "v")
         await browser.click("Show")
-        await browser.until(rows("a/: 4 keys", "top: revision 6", "\\xff\\x00: revision 7"))
+        await browser.until_true(rows("a/: 4 keys", "top: revision 6", "\\xff\\x00: revision 7"))
         await browser.click("a/")
-        await browser.until(rows("b/: 2 keys", "c: revision 4", "\xff<i>x: revision 5"))
+        await browser.until_true(rows("b/: 2 keys", "c: revision 4", "\xff<i>x: revision 5"))
         await browser.fill("#prefix", "a/b/1")
         await browser.click("Show")
-        await browser.until(rows("(this key): revision 2"))
+        await browser.until_true(rows("(this key): revision 2"))
         await browser.fill("#prefix", "a")
         await browser.fill("#separator", "b/")
         await browser.click("Show")
-        await browser.until(rows("/b/: 2 keys", "/c: revision 4", "/\xff<i>x: revision 5"))
+        await browser.until_true(rows("/b/: 2 keys", "/c: revision 4", "/\xff<i>x: revision 5"))
         await browser.fill("#separator", "")
         await browser.click("Show")
-        await browser.until(
+        await browser.until_true(
             rows("/b/1: revision 2", "/b/2: revision 3", "/c: revision 4", "/\xff<i>x: revision 5")
         )
 
@@ -91,10 +90,10 @@ async def test_a_page_at_a_time(tmp_path, count):
         for folder in range(50):
             await put_all(client, [f"{folder:02}/{number:05}" for number in range(count)])
         await browser.click("Show")
-        await browser.until(rows(*(f"{folder:02}/: {count:,} keys" for folder in range(50))))
+        await browser.until_true(rows(*(f"{folder:02}/: {count:,} keys" for folder in range(50))))
         await browser.click("31/")
         for shown in (100, 200, 250):
-            await browser.until(f"document.querySelectorAll('#shown tr').length >= {shown}")
+            await browser.until_true(f"document.querySelectorAll('#shown tr').length >= {shown}")
             await browser.click("Show more" if shown < 250 else "31/")
 
 
@@ -141,7 +140,7 @@ async def test_values(tmp_path):
             await browser.fill("#prefix", f"k{number}")
             await browser.click("Show")
             await browser.click("(this key)")
-            await browser.until(says(shown))
+            await browser.until_true(says(shown))
             assert await browser.evaluate("document.querySelector('dd').textContent") == kind
 
 
@@ -150,10 +149,10 @@ async def test_long_bytes_are_shown_to_their_end(tmp_path):
         await client.put("k", b"\0" * 30_000 + b"z")
         await browser.click("Show")
         await browser.click("k")
-        await browser.until(says("This is only the beginning."))
+        await browser.until_true(says("This is only the beginning."))
         assert not await browser.evaluate(says("00007530  7a"))
         await browser.click("Show all of it")
-        await browser.until(says("00007530  7a"))
+        await browser.until_true(says("00007530  7a"))
         assert not await browser.evaluate(says("This is only the beginning."))
 
 
@@ -179,14 +178,14 @@ async def test_only_equal_values_are_reported_as_equal(tmp_path):
             await browser.click(f"Revision {revision}:")
             for kind, text in (("del", gone), ("ins", come)):
                 shown = f"document.querySelector('details {kind}')?.textContent"
-                await browser.until(f"{shown}?.includes({json.dumps(text)})")
+                await browser.until_true(f"{shown}?.includes({json.dumps(text)})")
         await client.put("spaces", '{"a":1}')
         revision = (await client.put("spaces", '{"a": 1}')).header.revision
         await browser.fill("#prefix", "spaces")
         await browser.click("Show")
         await browser.click("(this key)")
         await browser.click(f"Revision {revision}:")
-        await browser.until(says("Only spaces differ"))
+        await browser.until_true(says("Only spaces differ"))
 
 
 async def test_the_past_of_a_key_and_its_changes_now(tmp_path):
@@ -196,14 +195,14 @@ async def test_the_past_of_a_key_and_its_changes_now(tmp_path):
         await browser.click("Show")
         await browser.click("k")
         await browser.click("Revision 3: 9 bytes")
-        await browser.until("document.querySelector('details del').textContent === '− two\\n'")
+        await browser.until_true("document.querySelector('details del').textContent === '− two\\n'")
         assert await browser.evaluate("document.querySelector('details ins').textContent") == "+ three\n"
         await client.delete("k")
-        await browser.until(says("Somebody has just deleted this key."))
+        await browser.until_true(says("Somebody has just deleted this key."))
         await browser.click("Revision 3: 9 bytes")
         await browser.click("Revision 2: 7 bytes")
         await browser.click("Show this version")
-        await browser.until("document.querySelector('section pre')?.textContent === 'one\\ntwo'")
+        await browser.until_true("document.querySelector('section pre')?.textContent === 'one\\ntwo'")
 
 
 async def test_a_deleted_folder_comes_back(tmp_path):
@@ -214,24 +213,24 @@ async def test_a_deleted_folder_comes_back(tmp_path):
         await client.put("a/new", "stays")
         await browser.click("Show")
         await browser.click("a/")
-        await browser.until(rows("new: revision 73"))
+        await browser.until_true(rows("new: revision 73"))
         await browser.click("All keys")
         await browser.click("What was deleted here")
-        await browser.until(says("70 keys, revision 72"))
+        await browser.until_true(says("70 keys, revision 72"))
         await browser.click("Restore")
-        await browser.until(says("Restore 70 keys to revision 71?"))
+        await browser.until_true(says("Restore 70 keys to revision 71?"))
         await browser.click("a/00: restored")
-        await browser.until("document.querySelector('dialog ins')?.textContent === '+ 0\\n'")
+        await browser.until_true("document.querySelector('dialog ins')?.textContent === '+ 0\\n'")
         await browser.click_in_dialog("Restore")
-        await browser.until(says("Restored."))
+        await browser.until_true(says("Restored."))
         found = await client.get("a/", prefix=True)
         assert [pair.value for pair in found.kvs] == [*(b"%d" % number for number in range(70)), b"stays"]
         await browser.fill("#revision", "71")
         await browser.click("Show")
         await browser.click("Restore all of this")
-        await browser.until(says("a/new: deleted again"))
+        await browser.until_true(says("a/new: deleted again"))
         await browser.click_in_dialog("Restore")
-        await browser.until(says("Restored."))
+        await browser.until_true(says("Restored."))
         assert (await client.get("a/", prefix=True)).count == 70
 
 
@@ -244,11 +243,11 @@ async def test_one_deletion_comes_back_without_the_next(tmp_path):
         await client.put("t/2", "written again")
         await browser.click("Show")
         await browser.click("What was deleted here")
-        await browser.until(says("3 keys, revision 6"))
+        await browser.until_true(says("3 keys, revision 6"))
         await browser.evaluate("document.querySelector('#shown tr:last-child button').click()")
-        await browser.until(says("Restore 2 keys to revision 5?"))
+        await browser.until_true(says("Restore 2 keys to revision 5?"))
         await browser.click_in_dialog("Restore")
-        await browser.until(says("Restored."))
+        await browser.until_true(says("Restored."))
         found = await client.get("t/", prefix=True)
         assert [pair.value for pair in found.kvs] == [b"1", b"written again", b"3"]
 
@@ -270,10 +269,10 @@ async def test_a_key_that_is_deleted_during_an_edit(tmp_path):
     async with an_edit(tmp_path) as (browser, client, lease):
         await client.lease_revoke(lease)
         await browser.click("Save")
-        await browser.until(says("this key was deleted meanwhile"))
+        await browser.until_true(says("this key was deleted meanwhile"))
         assert await browser.evaluate(says("Saving it now creates it again, without its lease."))
         await browser.click("Save")
-        await browser.until(says("Saved."))
+        await browser.until_true(says("Saved."))
         (pair,) = (await client.get("k")).kvs
         assert (pair.value, pair.lease) == (b"mine", 0)
 
@@ -290,16 +289,16 @@ async def test_the_past_after_a_compaction(tmp_path):
         await browser.click("Show")
         await browser.click("a/")
         await browser.click("What was deleted here")
-        await browser.until(says("What was before revision 5 is compacted"))
-        await browser.until(says("found\trevision 7"))
+        await browser.until_true(says("What was before revision 5 is compacted"))
+        await browser.until_true(says("found\trevision 7"))
         assert not await browser.evaluate(says("lost"))
         await browser.click("k")
-        await browser.until(says("What was before revision 5 is compacted"))
+        await browser.until_true(says("What was before revision 5 is compacted"))
         await browser.click("Revision 3: 1 byte")
         await client.put("a/k", "written again")
-        await browser.until("document.querySelector('section pre')?.textContent === 'written again'")
+        await browser.until_true("document.querySelector('section pre')?.textContent === 'written again'")
         await browser.click("Show this version")
-        await browser.until("document.querySelector('section pre')?.textContent === '2'")
+        await browser.until_true("document.querySelector('section pre')?.textContent === '2'")
 
 
 HIDE = "Object.defineProperty(document, 'hidden', {{ value: {}, configurable: true }})"
@@ -313,30 +312,30 @@ async def test_hidden_tabs_leave_connections_to_others(tmp_path):
         url = f"http://{await browser.evaluate('location.host')}/keys#key=aw=="
         for _ in range(7):
             await browser.open(url)
-            await browser.until(says("Revision 2: 3 bytes"))
+            await browser.until_true(says("Revision 2: 3 bytes"))
             await browser.evaluate(f"{HIDE.format('true')}; {LOOK}")
         await client.put("k", "new")
         await browser.evaluate(f"{HIDE.format('false')}; {LOOK}")
-        await browser.until(says("Somebody has just changed this key"))
+        await browser.until_true(says("Somebody has just changed this key"))
 
 
 async def test_two_people_change_one_key(tmp_path):
     async with an_edit(tmp_path) as (browser, client, lease):
-        await browser.until("document.querySelector('dialog del').textContent === '− old\\n'")
+        await browser.until_true("document.querySelector('dialog del').textContent === '− old\\n'")
         await client.put("k", "theirs", lease=lease)
         await browser.click("Save")
-        await browser.until(says("Nothing was saved: somebody has written this key"))
+        await browser.until_true(says("Nothing was saved: somebody has written this key"))
         assert (await client.get("k")).kvs[0].value == b"theirs"
         assert await browser.evaluate("document.querySelector('dialog del').textContent") == "− theirs\n"
         assert await browser.evaluate("document.querySelector('textarea').value") == "mine"
         await browser.click("Save")
-        await browser.until(says("Saved."))
+        await browser.until_true(says("Saved."))
         (pair,) = (await client.get("k")).kvs
         assert (pair.value, pair.lease) == (b"mine", lease)
         await browser.click("Delete")
-        await browser.until(says("Delete k?"))
+        await browser.until_true(says("Delete k?"))
         await browser.click_in_dialog("Delete")
-        await browser.until(says("Deleted."))
+        await browser.until_true(says("Deleted."))
         assert not (await client.get("k")).kvs
 
 
@@ -347,7 +346,7 @@ async def test_a_new_key_with_a_lease(tmp_path):
         await browser.fill("#ttl", "1000")
         await browser.fill("textarea", "v")
         await browser.click("Save")
-        await browser.until(says("Saved."))
+        await browser.until_true(says("Saved."))
         (pair,) = (await client.get("\xfc/k")).kvs
         assert (pair.value, bool(pair.lease)) == (b"v", True)
 
@@ -357,7 +356,7 @@ async def test_without_authentication_nothing_is_changed(tmp_path):
         await client.put("k", "v")
         await browser.click("Show")
         await browser.click("k")
-        await browser.until(says("History, newest"))
+        await browser.until_true(says("History, newest"))
         buttons = await browser.evaluate(
             "[...document.querySelectorAll('button')].map((it) => it.textContent)"
         )
@@ -408,27 +407,27 @@ async def test_permissions_are_those_of_the_signed_in_user(tmp_path):
         await client.put("w/1", "v")
         await with_users(client)
         await browser.click("Show")
-        await browser.until(says("Sign in to see the keys."))
+        await browser.until_true(says("Sign in to see the keys."))
         await browser.click("Sign in")
         await sign_in(browser, "ann", "wrong")
-        await browser.until(says("authentication failed"))
+        await browser.until_true(says("authentication failed"))
         await sign_in(browser, "ann", "pw")
-        await browser.until(rows("a/: read", "b: read", "w/: read and write"))
+        await browser.until_true(rows("a/: read", "b: read", "w/: read and write"))
         await browser.click("b")
-        await browser.until(says("one key's value"))
+        await browser.until_true(says("one key's value"))
         await browser.fill("#prefix", "a/")
         await browser.click("Show")
-        await browser.until(rows("1: revision 2"))
+        await browser.until_true(rows("1: revision 2"))
         assert not await browser.evaluate(says("New key"))
         await browser.click("1")
-        await browser.until(says("History, newest"))
+        await browser.until_true(says("History, newest"))
         assert not await browser.evaluate(says("Delete"))
         await browser.fill("#prefix", "w/")
         await browser.click("Show")
-        await browser.until(says("New key"))
+        await browser.until_true(says("New key"))
         await change_password(address, "new")
         await browser.click("Show")
-        await browser.until(says("Sign in to see the keys."))
+        await browser.until_true(says("Sign in to see the keys."))
         assert await browser.evaluate("document.querySelector('#sign').textContent") == "Sign in"
 
 
@@ -446,11 +445,11 @@ async def test_a_session_that_ends_takes_no_text_away(tmp_path):
         await browser.fill("textarea", "a long text")
         await change_password(address, "new")
         await browser.click_in_dialog("Save")
-        await browser.until("document.querySelector('dialog [type=password]') !== null")
+        await browser.until_true("document.querySelector('dialog [type=password]') !== null")
         await sign_in(browser, "ann", "new")
-        await browser.until("document.querySelector('textarea')?.value === 'a long text'")
+        await browser.until_true("document.querySelector('textarea')?.value === 'a long text'")
         await browser.click_in_dialog("Save")
-        await browser.until(says("Saved."))
+        await browser.until_true(says("Saved."))
         async with Client([address], user="root", password="pw") as root:
             assert (await root.get("w/1")).kvs[0].value == b"a long text"
 
@@ -460,13 +459,13 @@ async def test_what_changes_in_a_folder_is_marked(tmp_path):
         for key in ("a/1", "b", "c", "e"):
             await client.put(key, "v")
         await browser.click("Show")
-        await browser.until(rows("a/: 1 key", "b: revision 3", "c: revision 4", "e: revision 5"))
+        await browser.until_true(rows("a/: 1 key", "b: revision 3", "c: revision 4", "e: revision 5"))
         await client.put("a/2", "v")
         await client.delete("c")
         await client.put("d", "v")
         # The page looks again at once when the person comes back to it.
         await browser.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
-        await browser.until(
+        await browser.until_true(
             rows("a/: 2 keys", "b: revision 3", "c: deleted", "d: revision 8", "e: revision 5")
         )
         marks = await browser.evaluate(
@@ -479,13 +478,13 @@ async def test_a_proxy_that_is_away_for_a_while(tmp_path):
     async with a_page(tmp_path) as (browser, client):
         await client.put("a", "v")
         await browser.click("Show")
-        await browser.until(rows("a: revision 2"))
+        await browser.until_true(rows("a: revision 2"))
         looks_again = "document.dispatchEvent(new Event('visibilitychange'))"
         await browser.evaluate("window.real = fetch; fetch = async () => { throw new TypeError('lost'); }")
-        await browser.until(f"{looks_again}; {says('The proxy does not answer.')}")
+        await browser.until_true(f"{looks_again}; {says('The proxy does not answer.')}")
         await client.put("b", "v")
         await browser.evaluate("fetch = real")
-        await browser.until(f"{looks_again}; {rows('a: revision 2', 'b: revision 3')}")
+        await browser.until_true(f"{looks_again}; {rows('a: revision 2', 'b: revision 3')}")
         assert not await browser.evaluate(says("The proxy does not answer."))
 
 
@@ -501,18 +500,18 @@ async def test_long_and_binary_keys(tmp_path):
         await browser.click("Show")
         for begin, value in (("lll", "of the long key"), ("\\xff", "of the binary key")):
             await browser.click("All keys")
-            await browser.until("document.querySelectorAll('#shown tr').length === 2")
+            await browser.until_true("document.querySelectorAll('#shown tr').length === 2")
             await browser.click(begin)
-            await browser.until("document.querySelectorAll('#shown tr').length === 1")
+            await browser.until_true("document.querySelectorAll('#shown tr').length === 1")
             await browser.evaluate("document.querySelector('#shown tr a').click()")
-            await browser.until(says(value))
+            await browser.until_true(says(value))
             assert await browser.evaluate("document.documentElement.scrollWidth <= innerWidth")
         await browser.click("Show")  # the field has the bytes as they are shown
-        await browser.until(rows("(this key): revision 3"))
+        await browser.until_true(rows("(this key): revision 3"))
         await browser.click("(this key)")
         await browser.click("Delete")
         await browser.click_in_dialog("Delete")
-        await browser.until(says("Deleted."))
+        await browser.until_true(says("Deleted."))
         assert not (await client.get(binary, prefix=True)).kvs
 
 
@@ -525,11 +524,11 @@ async def test_lines_keep_their_ends(tmp_path):
         await browser.click("Edit")
         await browser.fill("textarea", "one\n2\n")
         await browser.click_in_dialog("Save")
-        await browser.until(says("Saved."))
+        await browser.until_true(says("Saved."))
         assert (await client.get("k")).kvs[0].value == b"one\r\n2\r\n"
         await browser.click("All keys")
         await browser.click("mixed")
-        await browser.until(says("Delete"))
+        await browser.until_true(says("Delete"))
         assert not await browser.evaluate(says("Edit"))
 
 
@@ -538,9 +537,9 @@ async def test_names_and_addresses_that_are_odd(tmp_path):
         await client.put(" ", "of the space")
         await browser.click("Show")
         await browser.click("␣")
-        await browser.until(says("of the space"))
+        await browser.until_true(says("of the space"))
         await browser.evaluate("location.hash = '#key=%%%'")
-        await browser.until(says("This address names no key"))
+        await browser.until_true(says("This address names no key"))
 
 
 async def test_lists_say_that_there_is_more(tmp_path):
@@ -550,16 +549,16 @@ async def test_lists_say_that_there_is_more(tmp_path):
         await client.delete("large/", prefix=True)
         await browser.click("Show")
         await browser.click("What was deleted here")
-        await browser.until(says("4,097 keys"))
+        await browser.until_true(says("4,097 keys"))
         await browser.click("Restore")
-        await browser.until(says("Restore its folders one at a time"))
+        await browser.until_true(says("Restore its folders one at a time"))
         for _ in range(501):
             await client.put("k", "v")
             await client.delete("k")
-        await browser.until(says("Only the newest 500 are shown."))
+        await browser.until_true(says("Only the newest 500 are shown."))
         await browser.evaluate("location.hash = '#key=aw=='")
-        await browser.until(says("History, newest"))
-        await browser.until(says("Only the newest 500 are shown."))
+        await browser.until_true(says("History, newest"))
+        await browser.until_true(says("Only the newest 500 are shown."))
 
 
 async def test_escape_asks_before_it_takes_text_away(tmp_path):
@@ -578,11 +577,11 @@ async def test_escape_asks_before_it_takes_text_away(tmp_path):
         await browser.click("Edit")
         await browser.fill("textarea", "a long text")
         await escape()
-        await browser.until("asked.length === 1")
+        await browser.until_true("asked.length === 1")
         assert await browser.evaluate("document.querySelector('dialog').open")
         await browser.fill("textarea", "old")
         await escape()
-        await browser.until("!document.querySelector('dialog').open")
+        await browser.until_true("!document.querySelector('dialog').open")
         assert await browser.evaluate("asked.length") == 1
 
 
@@ -599,7 +598,7 @@ async def test_lists_have_sizes_and_previews(tmp_path):
         for key, value in (("a/1", "x" * 30_000), ("a/b/2", "x" * 20_000), ("b", "<b>\n1"), ("c", b"\0\xff")):
             await client.put(key, value)
         await browser.click("Show")
-        await browser.until(
+        await browser.until_true(
             details(["folder", "50 kB", None], ["key", "5 B", "<b> 1"], ["key", "2 B", "00 ff"])
         )
 
@@ -610,26 +609,26 @@ async def test_a_sign_in_lasts_over_reloads_and_both_pages(tmp_path):
         await client.put("a/<i>/1", "v")
         await with_users(client)
         await browser.click("Cluster")
-        await browser.until(says("Sign in as a user with the role root"))
+        await browser.until_true(says("Sign in as a user with the role root"))
         await browser.click("Sign in")
         await sign_in(browser, "ann", "pw")
-        await browser.until(says("Sign out ann"))
+        await browser.until_true(says("Sign out ann"))
         await browser.click("Keys")
-        await browser.until(rows("a/: read", "b: read", "w/: read and write"))
+        await browser.until_true(rows("a/: read", "b: read", "w/: read and write"))
         await browser.evaluate("window.isOld = true")
         await browser.call("Page.reload")
-        await browser.until(f"!window.isOld && {says('Sign out ann')}")
+        await browser.until_true(f"!window.isOld && {says('Sign out ann')}")
         await browser.click("Cluster")
-        await browser.until(says("Sign in as a user with the role root"))
+        await browser.until_true(says("Sign in as a user with the role root"))
         assert not await browser.evaluate(says("a/<i>/"))
         await browser.click("Sign out")
         await browser.click("Sign in")
         await sign_in(browser, "root", "pw")
-        await browser.until(says("user ann"))
-        await browser.until(says("a/<i>/"))
+        await browser.until_true(says("user ann"))
+        await browser.until_true(says("a/<i>/"))
 
 
 async def test_the_metrics_port_names_no_clients(tmp_path):
     async with cluster_and_proxy() as (_, proxy), a_browser(tmp_path / "profile") as browser:
         await browser.open(f"http://{proxy.monitoring_address}/status")
-        await browser.until(says("This port names no clients."))
+        await browser.until_true(says("This port names no clients."))

@@ -16,6 +16,7 @@ from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest
 from raftd.shared.transport.local_calls import invoke
 from tests.proxyd.conftest import caller
+from tests.support.waiting import until
 
 WHOLE = RangeRequest(key=b"a", range_end=b"b")
 
@@ -93,7 +94,7 @@ async def test_a_node_that_is_lost_while_another_is_asked_is_skipped(setting):
     async def lose_both(*_):
         for node in followers:
             node.kill()
-        await setting.until(lambda: len(setting.proxy.endpoints.links) == 1)
+        await until(lambda: len(setting.proxy.endpoints.links) == 1)
         raise Status(errors.UNAVAILABLE, "lost")
 
     answers(setting, lambda _: b"")

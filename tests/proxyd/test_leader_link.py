@@ -5,6 +5,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from proxyd import config
 from raftd.shared.limits import RETRY_S
+from tests.support.waiting import until
 
 
 async def test_a_new_leader_need_not_be_dialled(autojump_clock, setting):
@@ -25,7 +26,7 @@ async def test_unanswered_commands_move_to_the_new_leader(autojump_clock, settin
     await setting.put(b"first")
     setting.cluster.nodes[1].forgets_replies = True
     put = setting.start(setting.put, b"k")
-    await setting.until(lambda: len(setting.cluster.executed) == 2)
+    await until(lambda: len(setting.cluster.executed) == 2)
     setting.cluster.elect(3, term=2, told=(2, 3))
     assert (await put.wait()).header.member_id == 3
     assert len(setting.cluster.executed) == 2
@@ -43,6 +44,6 @@ async def test_a_stream_that_breaks_is_replaced_after_a_pause(autojump_clock, se
 async def test_a_node_that_is_silent_keeps_no_stream(autojump_clock, setting):
     node = setting.cluster.nodes[3]
     node.muted = True
-    await setting.until(lambda: node.streams == 0)
+    await until(lambda: node.streams == 0)
     node.muted = False
-    await setting.until(lambda: node.streams == 1)
+    await until(lambda: node.streams == 1)

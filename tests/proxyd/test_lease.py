@@ -20,6 +20,7 @@ from raftd.shared.session.messages import Kind
 from raftd.shared.transport.stream import StreamEnded
 from tests.proxyd.conftest import Setting, caller, handler_of
 from tests.support.streams import in_memory_pair
+from tests.support.waiting import until
 
 
 def handler(setting, name):
@@ -60,7 +61,7 @@ class KeepAliveClient:
             await self.stream.send(LeaseKeepAliveRequest(ID=lease))
 
     async def until_answered(self, count: int) -> list[tuple[int, int]]:
-        await self._setting.until(lambda: len(self.received) >= count)
+        await until(lambda: len(self.received) >= count)
         return [(response.ID, response.TTL) for response in self.received]
 
 
@@ -74,7 +75,7 @@ async def test_grant_and_revoke_are_commands_of_a_session(
     revoke = setting.start(
         handler(setting, "LeaseRevoke"), LeaseRevokeRequest(ID=7).SerializeToString(), call()
     )
-    await setting.until(lambda: len(setting.cluster.executed) == 2)
+    await until(lambda: len(setting.cluster.executed) == 2)
     setting.cluster.nodes[1].kill()
     setting.cluster.elect(2, term=2, told=(2, 3))
     await revoke.wait()

@@ -25,6 +25,7 @@ from raftd.shared.session.limits import READ_BATCH_MIN
 from raftd.shared.transport.local_calls import AwaitedCall, invoke
 from raftd.shared.transport.service import Method
 from tests.proxyd.conftest import Setting, caller
+from tests.support.waiting import until
 
 
 def served(setting: Setting) -> list[int]:
@@ -130,7 +131,7 @@ async def test_a_read_on_a_node_that_dies_is_answered_by_another(
     setting.cluster.nodes[3].deaf = False
     before = trio.current_time()
     setting.cluster.nodes[2].kill()
-    await setting.until(lambda: sum(get.done.is_set() for get in gets) == 2)
+    await until(lambda: sum(get.done.is_set() for get in gets) == 2)
     assert trio.current_time() - before <= 0.001
     assert setting.proxy.counters()["reads_moved"] == 2
     setting.cluster.nodes[3].break_sessions()

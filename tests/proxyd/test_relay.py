@@ -22,6 +22,7 @@ from raftd.shared.session.messages import (
 )
 from tests.proxyd.conftest import Setting
 from tests.proxyd.relay_client import FakeClient, put
+from tests.support.waiting import until
 
 
 @pytest.fixture
@@ -32,7 +33,7 @@ async def client(setting: Setting) -> FakeClient:
 async def test_a_clients_session_is_carried_as_it_is(autojump_clock: MockClock, client: FakeClient) -> None:
     session = await client.register()
     await client.send(session, put(1), put(2))
-    await client.until(lambda: len(client.results) == 2)
+    await until(lambda: len(client.results) == 2)
     assert [(result.session, result.sequence, result.code) for result in client.results] == [
         (session, 1, 0),
         (session, 2, 0),
@@ -53,13 +54,13 @@ async def test_pending_commands_go_to_the_new_leader(autojump_clock: MockClock, 
     cluster = client.setting.cluster
     cluster.nodes[1].forgets_replies = True
     await client.send(session, put(1), put(2))
-    await client.until(lambda: len(cluster.executed) == 2)
+    await until(lambda: len(cluster.executed) == 2)
     cluster.nodes[1].kill()
     await client.send(session, put(3))
     await trio.sleep(0.5)
     assert not client.results
     cluster.elect(3, term=2, told=(2, 3))
-    await client.until(lambda: len(client.results) == 3)
+    await until(lambda: len(client.results) == 3)
     assert [entry[:2] for entry in cluster.executed] == [(session, 1), (session, 2), (session, 3)]
     assert all(result.outcome == Outcome.DEFINITE for result in client.results)
 
@@ -72,12 +73,12 @@ async def test_a_command_that_another_proxy_had_sent_is_not_executed_again(
     session = await client.register()
     setting.cluster.nodes[1].forgets_replies = True
     await client.send(session, put(1))
-    await setting.until(lambda: setting.cluster.executed)
+    await until(lambda: setting.cluster.executed)
     client.handler.scope.cancel()
     setting.cluster.nodes[1].forgets_replies = False
     again = FakeClient(setting)
     await again.send(session, put(1))
-    await setting.until(lambda: again.results)
+    await until(lambda: again.results)
     assert len(setting.cluster.executed) == 1
 
 
@@ -99,14 +100,14 @@ async def test_results_go_to_the_stream_on_which_the_client_spoke_last(
     assert len(setting.proxy.leader_link.pipeline) == 3
     setting.cluster.nodes[1].deaf = False
     setting.cluster.nodes[1].break_sessions()
-    await setting.until(lambda: len(after.results) == 3)
+    await until(lambda: len(after.results) == 3)
     assert not before.results
     assert len(setting.cluster.executed) == 3
 
 
 async def test_only_registrations_go_without_a_session(autojump_clock: MockClock, client: FakeClient) -> None:
     await client.send(0, put(4))
-    await client.until(lambda: client.results)
+    await until(lambda: client.results)
     assert (client.results[0].sequence, client.results[0].outcome) == (4, Outcome.NOT_DONE)
     assert client.results[0].code == errors.INVALID_ARGUMENT
 
@@ -131,7 +132,7 @@ async def test_an_expired_session_is_reported(autojump_clock: MockClock, client:
     """It is the client's session, and the client's decision: never registered again under a pending
     command."""
     await client.send(12345, put(1))
-    await client.until(lambda: client.results)
+    await until(lambda: client.results)
     assert client.results[0].outcome == Outcome.SESSION_EXPIRED
 
 
@@ -143,13 +144,13 @@ async def test_the_deadline_ends_a_command_and_says_what_is_known(
     cluster = client.setting.cluster
     cluster.nodes[1].forgets_replies = True
     await client.send(session, put(1, remaining_ms=500))
-    await client.until(lambda: client.results)
+    await until(lambda: client.results)
     assert client.results[0].outcome == Outcome.UNKNOWN
     cluster.nodes[1].kill()
     cluster.elect(0, term=1, told=(2, 3))
     await wait_all_tasks_blocked()
     await client.send(session, put(2, remaining_ms=500))
-    await client.until(lambda: len(client.results) == 2)
+    await until(lambda: len(client.results) == 2)
     assert client.results[1].outcome == Outcome.NOT_DONE
     assert (client.results[1].code, client.results[1].text) == errors.NO_LEADER
 
@@ -161,7 +162,7 @@ async def test_reads_of_a_stream_go_to_followers_and_keep_their_ids(
     request = RangeRequest(key=b"k").SerializeToString()
     reads = [Read(id=100 + number, request=request, min_revision=3) for number in range(10)]
     await client.stream.send(encode_request(reads=reads))
-    await client.until(lambda: len(client.reads) == 10)
+    await until(lambda: len(client.reads) == 10)
     assert sorted(result.id for result in client.reads) == [100 + number for number in range(10)]
     nodes = {RangeResponse.FromString(result.body).header.member_id for result in client.reads}
     assert nodes == {2, 3}
@@ -181,7 +182,7 @@ async def test_nodes_learn_which_client_calls(
     clients = [FakeClient(setting) for _ in range(3)]
     for number, client in enumerate(clients):
         await client.stream.send(encode_request(reads=[Read(id=number, request=request)] * 2))
-        await client.until(lambda client=client: len(client.reads) == 2)
+        await until(lambda client=client: len(client.reads) == 2)
     for peer in ("ipv4:127.0.0.1:1", "ipv4:127.0.0.1:2"):
         await setting.get(b"k", peer=peer)
     clients = [read.client for node in setting.cluster.nodes.values() for read in node.reads]
@@ -203,7 +204,7 @@ async def test_a_busy_client_leaves_capacity_at_the_nodes(
     assert sum(len(link._pipeline) for link in setting.proxy.endpoints.links.values()) == 10
     for node in setting.cluster.nodes.values():
         node.deaf = False
-    await client.until(lambda: len(client.reads) == 25)
+    await until(lambda: len(client.reads) == 25)
 
 
 async def test_serializable_reads_of_a_stream_stay_and_never_go_back(
@@ -214,12 +215,12 @@ async def test_serializable_reads_of_a_stream_stay_and_never_go_back(
     client.setting.cluster.revision = 33
     for number in range(5):
         await client.stream.send(encode_request(reads=[Read(id=number, request=request)]))
-        await client.until(lambda number=number: len(client.reads) == number + 1)
+        await until(lambda number=number: len(client.reads) == number + 1)
     nodes = {RangeResponse.FromString(result.body).header.member_id for result in client.reads}
     assert len(nodes) == 1
     client.setting.cluster.nodes[nodes.pop()].kill()
     await client.stream.send(encode_request(reads=[Read(id=9, request=request)]))
-    await client.until(lambda: len(client.reads) == 6)
+    await until(lambda: len(client.reads) == 6)
     member_id = RangeResponse.FromString(client.reads[-1].body).header.member_id
     assert client.setting.cluster.nodes[member_id].reads[-1].min_revision == 33
 
@@ -230,12 +231,12 @@ async def test_serializable_reads_of_a_stream_show_its_writes(
     """As they do where a client stays at one node of etcd."""
     session = await client.register()
     await client.send(session, put(1), put(2))
-    await client.until(lambda: len(client.results) == 2)
+    await until(lambda: len(client.results) == 2)
     written = PutResponse.FromString(client.results[-1].body).header.revision
     assert written > 1
     request = RangeRequest(key=b"k", serializable=True).SerializeToString()
     await client.stream.send(encode_request(reads=[Read(id=1, request=request)]))
-    await client.until(lambda: client.reads)
+    await until(lambda: client.reads)
     member_id = RangeResponse.FromString(client.reads[-1].body).header.member_id
     assert client.setting.cluster.nodes[member_id].reads[-1].min_revision == written
 
@@ -259,7 +260,7 @@ async def test_one_clients_excess_holds_up_that_client_alone(
     assert len(setting.proxy.leader_link.pipeline) == 3
     cluster.nodes[1].deaf = False
     cluster.nodes[1].break_sessions()
-    await setting.until(lambda: len(greedy.results) == 6 and len(modest.results) == 1)
+    await until(lambda: len(greedy.results) == 6 and len(modest.results) == 1)
 
 
 @pytest.mark.parametrize("batches_of_one", [False, True])
@@ -279,7 +280,7 @@ async def test_one_message_of_very_many_commands_is_taken_piece_by_piece(
     assert len(client.setting.proxy.leader_link.pipeline) == 8
     node.deaf = False
     node.break_sessions()
-    await client.until(lambda: len(client.results) == 30)
+    await until(lambda: len(client.results) == 30)
 
 
 async def test_a_blocked_stream_resumes_when_its_session_advances_elsewhere(
@@ -303,7 +304,7 @@ async def test_a_blocked_stream_resumes_when_its_session_advances_elsewhere(
     assert len(setting.proxy.leader_link.pipeline) == 2
     setting.cluster.nodes[1].deaf = False
     setting.cluster.nodes[1].break_sessions()
-    await setting.until(lambda: len(after.results) == 2)
+    await until(lambda: len(after.results) == 2)
     assert not before.results
 
 
@@ -317,7 +318,7 @@ async def test_a_full_pipeline_refuses(autojump_clock: MockClock, client: FakeCl
     for sequence in range(1, count + 2):
         big = Command(sequence=sequence, kind=Kind.PUT, request=bytes(REQUEST_BYTES_MAX))
         await client.send(session, big)
-    await client.until(lambda: client.results)
+    await until(lambda: client.results)
     assert len(pipeline) == count
     (refused,) = client.results
     assert (refused.sequence, refused.code, refused.text) == (count + 1, *errors.TOO_MANY_REQUESTS)
@@ -333,7 +334,7 @@ async def test_what_is_too_large_is_refused_and_holds_up_nothing(
     batch = Batch.of(session, 1, [Command(1, Kind.PUT, large), put(2)])
     reads = [Read(id=1, request=large), Read(id=2, request=RangeRequest(key=b"k").SerializeToString())]
     await client.stream.send(encode_request(batches=[batch], reads=reads))
-    await client.until(lambda: len(client.results) == 2 and len(client.reads) == 2)
+    await until(lambda: len(client.results) == 2 and len(client.reads) == 2)
     refused, done = sorted(client.results, key=lambda result: result.sequence)
     assert (refused.sequence, refused.code, refused.text) == (1, *errors.REQUEST_TOO_LARGE)
     assert refused.outcome == Outcome.NOT_DONE
@@ -370,7 +371,7 @@ async def test_one_message_in_sixteen_is_measured(autojump_clock: MockClock, cli
     for number in range(1, config.CALLS_PER_SAMPLE + 2):
         await client.send(session, put(number))
         await client.stream.send(encode_request(reads=[Read(id=number, request=request)]))
-        await client.until(lambda number=number: len(client.results) == len(client.reads) == number)
+        await until(lambda number=number: len(client.results) == len(client.reads) == number)
     for durations in (proxy.read_durations, proxy.write_durations):
         assert list(durations.cumulative())[-1] == ("+Inf", 2)
 

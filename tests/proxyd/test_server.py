@@ -1,86 +1,24 @@
 """A whole proxyd on the real transport and the real clock, in front of fake nodes that really listen."""
 
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
-from functools import partial
-from typing import Any
-
 import pytest
-import structlog
-import structlog.testing
 import trio
 
-from proxyd import server
-from proxyd.options import ProxyConfiguration
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.pb import health_pb2, rpc_pb2, session_pb2
+from raftd.shared.pb import health_pb2, session_pb2
 from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest
-from raftd.shared.process.daemon import Daemon
 from raftd.shared.session.messages import Batch, Command, Kind, encode_request
-from raftd.shared.settings.configuration import load
 from raftd.shared.transport.client.channel import Channel, connect
-from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.server.listener import AddressInUse
-from tests.proxyd.fake_nodes import FakeCluster
-from tests.shared.http import get
+from tests.proxyd.running_proxy import RunningProxy, cluster_and_proxy
+from tests.support.http import get
+from tests.support.methods import KV, MAINTENANCE
 from tests.support.metrics_page import unexplained
 from tests.support.session_messages import answered
+from tests.support.waiting import BOUND_S, until
 
-BOUND_S = 30
-"""For what happens in milliseconds."""
-
-KV = rpc_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name
-MAINTENANCE = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name
 CHECK = health_pb2.DESCRIPTOR.services_by_name["Health"].methods_by_name["Check"]
 STREAM = session_pb2.DESCRIPTOR.services_by_name["Session"].methods_by_name["Stream"]
-
-
-class RunningProxy:
-    def __init__(self, nursery: trio.Nursery, log: list[Any]) -> None:
-        self.nursery = nursery
-        self.log = log
-        self.daemon = Daemon({})
-        self.status: int | None = None
-        self.ended = trio.Event()
-        self.address = ""
-
-    async def start(self, endpoints: list[str], listen: str = "127.0.0.1:0") -> None:
-        arguments = [f"--endpoints={','.join(endpoints)}", f"--listen-addr={listen}"]
-        arguments.append("--listen-metrics-urls=http://127.0.0.1:0")
-        configuration = load(ProxyConfiguration, "proxyd", "0", "", arguments, {})
-        port = await self.nursery.start(partial(self._run, configuration))
-        self.address = f"127.0.0.1:{port}"
-
-    async def _run(self, configuration: ProxyConfiguration, *, task_status: trio.TaskStatus[int]) -> None:
-        self.status = await server.run(configuration, self.daemon, task_status=task_status)
-        self.ended.set()
-
-    @property
-    def monitoring_address(self) -> str:
-        (address,) = next(entry["on"] for entry in self.log if entry["event"] == "serving metrics")
-        return str(address)
-
-
-async def until(condition: Callable[[], Any]) -> None:
-    with trio.fail_after(BOUND_S):
-        while not condition():  # noqa: ASYNC110 - any state of any fake
-            await trio.sleep(0.005)
-
-
-@asynccontextmanager
-async def cluster_and_proxy() -> AsyncIterator[tuple[FakeCluster, RunningProxy]]:
-    cluster = FakeCluster()
-    with structlog.testing.capture_logs() as log:
-        async with trio.open_nursery() as cluster.nursery:
-            for node in cluster.nodes.values():
-                (port,) = await cluster.nursery.start(serve, ["127.0.0.1:0"], node.services())
-                node.address = f"127.0.0.1:{port}"
-            cluster.elect(1, term=1)
-            proxy = RunningProxy(cluster.nursery, log)
-            await proxy.start(cluster.addresses)
-            yield cluster, proxy
-            cluster.nursery.cancel_scope.cancel()
 
 
 async def put(channel: Channel, key: bytes) -> PutResponse:

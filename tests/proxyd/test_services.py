@@ -16,6 +16,7 @@ from raftd.shared.pb.rpc_pb2 import MemberListRequest, MemberListResponse, Statu
 from raftd.shared.pb.table_pb2 import TableUpdate, WatchTableRequest
 from tests.proxyd.conftest import Setting, caller
 from tests.support.streams import in_memory_pair
+from tests.support.waiting import until
 
 
 def call(timeout_s: float = math.inf) -> Any:
@@ -33,7 +34,7 @@ async def test_status_is_the_leaders(autojump_clock: MockClock, setting: Setting
 
 
 async def test_status_without_a_leader_says_so(autojump_clock: MockClock, bare: Setting) -> None:
-    await bare.until(lambda: len(bare.proxy.endpoints.links) == 3)
+    await until(lambda: len(bare.proxy.endpoints.links) == 3)
     await wait_all_tasks_blocked()
     reply = StatusResponse.FromString(await bare.handler("Status")(b"", call()))
     assert reply.leader == 0
@@ -90,7 +91,7 @@ async def test_health_is_serving_while_a_leader_is_known(autojump_clock: MockClo
     for service in ("", "etcdserverpb.KV"):
         assert (await health.check(HealthCheckRequest(service=service), call())).status == 2
     bare.cluster.elect(1, term=1)
-    await bare.until(lambda: bare.proxy.table.leader)
+    await until(lambda: bare.proxy.table.leader)
     for service in ("", "etcdserverpb.KV"):
         assert (await health.check(HealthCheckRequest(service=service), call())).status == 1
     with pytest.raises(Status) as raised:
@@ -160,7 +161,7 @@ async def test_clients_watch_the_table_through_the_proxy(autojump_clock: MockClo
     assert [member.name for member in first.members] == ["n1", "n2", "n3"]
     before = trio.current_time()
     setting.cluster.elect(3, term=2)
-    await setting.until(lambda: watcher.updates[-1].leader == 3)
+    await until(lambda: watcher.updates[-1].leader == 3)
     assert trio.current_time() - before <= 0.001
     assert not watcher.updates[-1].members
 

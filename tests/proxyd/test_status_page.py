@@ -25,11 +25,13 @@ from raftd.shared.pb.table_pb2 import TableUpdate
 from raftd.shared.process.daemon import Daemon
 from raftd.shared.settings.configuration import load
 from raftd.shared.transport.client.channel import connect
-from tests.node.lifecycle.test_members import growing
 from tests.proxyd.conftest import Setting
 from tests.proxyd.fake_nodes import FakeCluster
-from tests.proxyd.test_server import BOUND_S, KV, cluster_and_proxy, until
-from tests.shared.http import get
+from tests.proxyd.running_proxy import cluster_and_proxy
+from tests.support.http import get
+from tests.support.methods import KV
+from tests.support.nodes.growing import growing
+from tests.support.waiting import BOUND_S, until
 
 
 async def status(setting: Setting) -> dict[str, Any]:
@@ -94,7 +96,7 @@ async def test_a_member_that_has_never_answered(cluster: FakeCluster, autojump_c
 
 
 async def test_without_a_leader(autojump_clock: MockClock, bare: Setting) -> None:
-    await bare.until(lambda: len(bare.proxy.endpoints.links) == 3)
+    await until(lambda: len(bare.proxy.endpoints.links) == 3)
     began = trio.current_time()
     shown = await status(bare)
     assert (shown["leader"], shown["alarms"]) == (None, None)

@@ -16,6 +16,7 @@ from raftd.shared.session.messages import (
 )
 from raftd.shared.transport.options import STREAM_MESSAGES
 from tests.proxyd.relay_client import FakeClient
+from tests.support.waiting import until
 
 
 @pytest.fixture(autouse=True)
@@ -42,16 +43,16 @@ async def test_answers_are_not_kept_for_a_client_that_takes_none(
         encode_request(reads=[Read(id=number, request=request) for number in range(many)])
     )
     asked = [node.reads for node in setting.cluster.nodes.values()]
-    await client.until(lambda: sum(map(len, asked)) > many)
+    await until(lambda: sum(map(len, asked)) > many)
     await wait_all_tasks_blocked()
     (stream,) = setting.proxy.relay._streams
     assert stream._replies.backlog.size_bytes < 12 * (size + 200)
     assert await setting.get(b"k"), "other clients are served"
     client.receives.set()
-    await client.until(lambda: len(client.reads) == many)
+    await until(lambda: len(client.reads) == many)
     assert sorted(result.id for result in client.reads) == list(range(many))
     assert sum(map(len, asked)) <= 2 * many
-    await client.until(lambda: not stream._in_flight())
+    await until(lambda: not stream._in_flight())
     assert not stream._reader.held
 
 
@@ -70,7 +71,7 @@ async def test_what_was_dropped_does_not_wait_for_other_reads(autojump_clock, se
     await client.stream.send(encode_request(reads=[Read(id=9 + n, request=request) for n in range(many)]))
     await wait_all_tasks_blocked()
     client.receives.set()
-    await client.until(lambda: len(client.reads) >= many)
+    await until(lambda: len(client.reads) >= many)
     assert {result.code for result in client.reads[:many]} == {errors.OK}
 
 
@@ -91,7 +92,7 @@ async def test_what_all_clients_leave_untaken_is_bounded(autojump_clock, setting
     assert setting.proxy.admission.unsent.total_bytes < (24 + clients) * (size + 200)
     taking = FakeClient(setting)
     await taking.stream.send(encode_request(reads=[Read(id=n, request=request) for n in range(many)]))
-    await taking.until(lambda: len(taking.reads) == many)
+    await until(lambda: len(taking.reads) == many)
     assert {result.code for result in taking.reads} == {errors.OK}
     for client in stalled:
         client.handler.scope.cancel()
@@ -108,7 +109,7 @@ async def test_what_is_held_past_its_deadline_says_so(autojump_clock, setting, m
     await client.stream.send(encode_request(reads=reads))
     await trio.sleep(2)
     client.receives.set()
-    await client.until(lambda: len(client.reads) == many)
+    await until(lambda: len(client.reads) == many)
     late = [result for result in client.reads if result.code]
     assert late
     assert {(result.code, result.text) for result in late} == {errors.TIMEOUT}

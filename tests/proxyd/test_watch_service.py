@@ -14,6 +14,7 @@ from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchRespo
 from tests.proxyd.conftest import Setting
 from tests.proxyd.fake_watching import FakeWatchStream
 from tests.proxyd.watching import WatchClient
+from tests.support.waiting import until
 
 NOTIFY_S = 20.0
 
@@ -109,7 +110,7 @@ async def test_cancel(autojump_clock: MockClock, setting: Setting) -> None:
     await client.create(b"a")
     await client.cancel(99)
     await client.cancel(0)
-    await client.until(lambda: client.canceled)
+    await until(lambda: client.canceled)
     assert [(reply.watch_id, reply.cancel_reason) for reply in client.canceled] == [(0, "")]
     setting.cluster.write(b"a")
     await trio.sleep(1)
@@ -123,7 +124,7 @@ async def test_a_start_below_the_compacted_revision(autojump_clock: MockClock, s
     setting.cluster.history.compacted = 8
     client = WatchClient(setting)
     await client.create(b"a", start_revision=3)
-    await client.until(lambda: client.canceled)
+    await until(lambda: client.canceled)
     assert [(reply.created, reply.canceled) for reply in client.received] == [(True, False), (False, True)]
     assert client.canceled[0].compact_revision == 8
     assert client.canceled[0].cancel_reason == ""
@@ -166,7 +167,7 @@ async def test_a_compaction_that_is_not_in_the_leader_table_yet(autojump_clock, 
     setting.cluster.history.compacted = revisions[5]
     late, exact = WatchClient(setting), WatchClient(setting)
     await late.create(b"a", start_revision=revisions[4])
-    await late.until(lambda: late.canceled)
+    await until(lambda: late.canceled)
     assert late.canceled[0].compact_revision == revisions[5]
     assert late.revisions() == []
     await exact.create(b"a", start_revision=revisions[5])
@@ -202,7 +203,7 @@ async def test_progress_on_request(autojump_clock: MockClock, setting: Setting) 
     for _ in range(7):
         setting.cluster.write(b"other")
     await client.ask_progress()
-    await client.until(lambda: client.progress)
+    await until(lambda: client.progress)
     assert client.progress == [setting.cluster.revision]
 
 
@@ -227,7 +228,7 @@ async def test_no_progress_before_what_the_client_has_seen(
     for node in setting.cluster.nodes.values():
         node.revision = None
         node.watching.changed()
-    await client.until(lambda: client.progress)
+    await until(lambda: client.progress)
     assert client.progress == [setting.cluster.revision]
 
 
@@ -247,7 +248,7 @@ async def test_an_answer_is_not_to_an_earlier_question(autojump_clock: MockClock
     await second.ask_progress()
     await trio.sleep(2 * ATTEMPT_S)
     node.watching.release_progress()
-    await second.until(lambda: second.progress)
+    await until(lambda: second.progress)
     assert (first.progress, second.progress) == ([old], [read])
 
 
@@ -264,7 +265,7 @@ async def test_progress_waits_for_the_first_revision_of_a_watch(
     await trio.sleep(5)
     assert client.progress == []
     last = setting.cluster.write(b"other")
-    await client.until(lambda: client.progress)
+    await until(lambda: client.progress)
     assert client.progress == [last]
 
 
@@ -283,7 +284,7 @@ async def test_progress_waits_for_catch_ups(autojump_clock: MockClock, setting: 
     for node in setting.cluster.nodes.values():
         node.watching.frozen = False
         node.watching.changed()
-    await client.until(lambda: client.progress)
+    await until(lambda: client.progress)
     assert client.progress == [last]
     assert client.revisions() == revisions
     assert client.received[-1].watch_id == -1
@@ -420,7 +421,7 @@ async def test_a_refusal_by_every_node_reaches_the_client(
     client = WatchClient(setting)
     with trio.fail_after(10):
         await client.create(b"a", start_revision=start_revision)
-        await client.until(lambda: client.error or client.canceled)
+        await until(lambda: client.error or client.canceled)
     if ends_stream:
         assert client.error.code == errors.UNAVAILABLE, "clients resume their watches after that"
     else:
@@ -456,13 +457,13 @@ async def test_a_watch_that_catches_up_does_not_join_a_failed_feed(
     await trio.sleep(0.2)  # until the table has the revision
     with trio.fail_after(10):
         await early.create(b"a", start_revision=first)
-        await setting.until(lambda: refused)
+        await until(lambda: refused)
         await trio.sleep(0.2)
         await late.create(b"a")
         for node in setting.cluster.nodes.values():
             node.watching.frozen = False
         await late.until_revision(setting.cluster.write(b"a"))
-        await early.until(lambda: early.canceled)
+        await until(lambda: early.canceled)
     assert early.canceled[0].cancel_reason == reason
 
 
@@ -472,5 +473,5 @@ async def test_a_watch_ends_when_every_node_refuses_the_proxy(autojump_clock, se
     setting.proxy.table.no_endpoint = "n1: the certificate is revoked"
     for node in setting.cluster.nodes.values():
         node.watching.break_streams()
-    await client.until(lambda: client.canceled)
+    await until(lambda: client.canceled)
     assert "the certificate is revoked" in client.canceled[0].cancel_reason

@@ -16,6 +16,7 @@ from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchResponse
 from tests.proxyd.conftest import Setting
 from tests.proxyd.fake_nodes import FakeNode
 from tests.proxyd.watching import WatchClient
+from tests.support.waiting import until
 
 
 def serving(setting: Setting) -> list[FakeNode]:
@@ -59,7 +60,7 @@ async def test_the_last_client_to_leave_ends_the_watch(autojump_clock: MockClock
     await wait_all_tasks_blocked()
     assert [len(stream.watches) for node in serving(setting) for stream in node.watching.streams] == [1]
     await second.cancel(0)
-    await second.until(lambda: second.canceled)
+    await until(lambda: second.canceled)
     await wait_all_tasks_blocked()
     assert [len(stream.watches) for node in serving(setting) for stream in node.watching.streams] == [0]
     assert setting.proxy.shared_watches.watches == 0
@@ -103,7 +104,7 @@ async def test_the_past_comes_first_and_then_the_shared_watch(
     await live.create(b"a")
     await past.create(b"a", start_revision=revisions[10])
     await past.until_revision(revisions[-1])
-    await setting.until(lambda: len(setting.proxy.shared_watches._feeds[b"a", b""].members) == 2)
+    await until(lambda: len(setting.proxy.shared_watches._feeds[b"a", b""].members) == 2)
     revision = setting.cluster.write(b"a")
     await past.until_revision(revision)
     await live.until_revision(revision)
@@ -153,9 +154,9 @@ async def test_what_is_kept_but_compacted_is_not_shown(autojump_clock: MockClock
     revisions = [setting.cluster.write(b"a") for _ in range(5)]
     await live.until_revision(revisions[-1])
     setting.cluster.history.compacted = revisions[3]
-    await setting.until(lambda: setting.proxy.table.compacted_revision == revisions[3])
+    await until(lambda: setting.proxy.table.compacted_revision == revisions[3])
     await late.create(b"a", start_revision=revisions[2])
-    await late.until(lambda: late.canceled)
+    await until(lambda: late.canceled)
     assert [reply.compact_revision for reply in late.canceled] == [revisions[3]]
     await late.create(b"a", start_revision=revisions[3])
     await late.until_revision(revisions[-1], 1)
@@ -186,7 +187,7 @@ async def test_resumes_on_another_node_where_the_first_one_broke_off(
         written += [setting.cluster.write(b"a") for _ in range(3)]
         await client.until_revision(written[-1])
         node.up = True
-        await setting.until(lambda: len(setting.proxy.endpoints.links) == 3)
+        await until(lambda: len(setting.proxy.endpoints.links) == 3)
     assert client.revisions() == written
     assert not client.canceled
 
@@ -199,7 +200,7 @@ async def test_a_change_of_leader_moves_the_watch_off_the_new_leader(
     await wait_all_tasks_blocked()
     (follower,) = serving(setting)
     setting.cluster.elect(follower.member_id, term=2)
-    await setting.until(lambda: serving(setting) and follower not in serving(setting))
+    await until(lambda: serving(setting) and follower not in serving(setting))
     revision = setting.cluster.write(b"a")
     await client.until_revision(revision)
     assert client.revisions() == [revision]
@@ -232,7 +233,7 @@ async def test_the_next_node_may_be_behind(autojump_clock: MockClock, setting: S
         if other is not node:
             other.revision = written[2]
     node.kill()
-    await setting.until(lambda: serving(setting))
+    await until(lambda: serving(setting))
     for other in setting.cluster.nodes.values():
         other.revision = None
     written.append(setting.cluster.write(b"a"))
@@ -272,7 +273,7 @@ async def test_a_compaction_that_took_unseen_events_ends_the_watch(
     for node in setting.cluster.nodes.values():
         node.watching.frozen = False
         node.watching.changed()
-    await behind.until(lambda: behind.canceled)
+    await until(lambda: behind.canceled)
     assert behind.canceled[0].compact_revision == setting.cluster.revision
     assert behind.canceled[0].cancel_reason == ""
     revision = setting.cluster.write(b"a")
@@ -316,7 +317,7 @@ async def test_progress_is_not_about_a_watch_that_the_node_has_yet_to_take(
     assert client.progress == []
     node.watching.release_creates()
     await client.until_revision(revision, watch_id=1)
-    await client.until(lambda: client.progress)
+    await until(lambda: client.progress)
     assert client.received[-1].watch_id == -1
 
 
@@ -384,7 +385,7 @@ async def test_a_node_that_is_lost_after_it_was_chosen(autojump_clock: MockClock
     assert chosen is not None
     for node in setting.cluster.nodes.values():
         node.kill()
-    await setting.until(lambda: not setting.proxy.endpoints.links)
+    await until(lambda: not setting.proxy.endpoints.links)
     await sources.use(chosen, drive=None)
 
 
@@ -422,9 +423,9 @@ async def test_a_watch_is_not_carried_from_node_to_node_if_each_is_lost(
         node.watching.killed_by = b"poison"
     for _ in range(config.WATCH_RECENT_REVISIONS + 5 if from_the_past else 1):
         setting.cluster.write(b"b")
-    await setting.until(lambda: setting.proxy.shared_watches.known_revision == setting.cluster.revision)
+    await until(lambda: setting.proxy.shared_watches.known_revision == setting.cluster.revision)
     await poisonous.create(b"poison", start_revision=1 if from_the_past else 0)
-    await setting.until(lambda: poisonous.canceled)
+    await until(lambda: poisonous.canceled)
     assert [it.cancel_reason for it in poisonous.canceled] == [LOST_TEXT]
     assert [node.up for node in nodes].count(False) == config.WATCH_LOST_NODES_MAX
     await other.until_revision(setting.cluster.write(b"a"))
@@ -443,9 +444,9 @@ async def test_no_watch_is_blamed_when_all_nodes_die(
         node.watching.killed_by = b"key"
     for _ in range(config.WATCH_RECENT_REVISIONS + 5 if from_the_past else 1):
         setting.cluster.write(b"b")
-    await setting.until(lambda: setting.proxy.shared_watches.known_revision == setting.cluster.revision)
+    await until(lambda: setting.proxy.shared_watches.known_revision == setting.cluster.revision)
     await client.create(b"key", start_revision=1 if from_the_past else 0)
-    await setting.until(lambda: sum(node.up for node in nodes) == 1)
+    await until(lambda: sum(node.up for node in nodes) == 1)
     await trio.sleep(last_dies_after_s)
     for node in nodes:
         node.kill()
@@ -463,7 +464,7 @@ async def test_a_watch_that_no_node_can_serve(autojump_clock: MockClock, setting
     for node in setting.cluster.nodes.values():
         node.watching.fails_for = b"broken"
     await broken.create(b"broken")
-    await setting.until(lambda: broken.canceled)
+    await until(lambda: broken.canceled)
     assert "unexpected" in broken.canceled[0].cancel_reason
     await other.until_revision(setting.cluster.write(b"a"))
     assert not other.canceled

@@ -17,6 +17,7 @@ from raftd.shared.session.limits import SERVER_LIMITS, SessionLimits
 from raftd.shared.session.messages import Command, Kind, Result, encode_request
 from raftd.shared.transport.options import RECEIVE_BYTES
 from tests.proxyd.conftest import Setting
+from tests.support.waiting import until
 
 
 async def test_a_put_goes_to_the_leader_alone(autojump_clock: MockClock, setting: Setting) -> None:
@@ -167,7 +168,7 @@ async def test_resent_to_the_new_leader_under_the_same_number(
     await setting.put(b"first")
     setting.cluster.nodes[1].forgets_replies = True
     put = setting.start(setting.put, b"k")
-    await setting.until(lambda: len(setting.cluster.executed) == 2)
+    await until(lambda: len(setting.cluster.executed) == 2)
     setting.cluster.nodes[1].kill()
     setting.cluster.elect(2, term=2, told=(2, 3))
     await put.wait()

@@ -1,6 +1,6 @@
 """A client of the proxy's Watch service, on an in-memory stream."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import trio
@@ -11,6 +11,7 @@ from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchRespo
 from raftd.shared.transport.stream import StreamEnded
 from tests.proxyd.conftest import Setting
 from tests.support.streams import admit, in_memory_pair
+from tests.support.waiting import until
 
 
 class WatchClient:
@@ -54,7 +55,7 @@ class WatchClient:
         create = WatchCreateRequest(key=key, range_end=range_end, **fields)
         seen = len(self.created)
         await self.send(WatchRequest(create_request=create))
-        await self._setting.until(lambda: len(self.created) > seen)
+        await until(lambda: len(self.created) > seen)
         return self.created[-1]
 
     async def cancel(self, watch_id: int) -> None:
@@ -67,11 +68,8 @@ class WatchClient:
         request.progress_request.SetInParent()
         await self.send(request)
 
-    async def until(self, condition: Callable[[], Any]) -> None:
-        await self._setting.until(condition)
-
     async def until_revision(self, revision: int, watch_id: int = 0) -> None:
-        await self.until(lambda: revision in self.revisions(watch_id))
+        await until(lambda: revision in self.revisions(watch_id))
 
     @property
     def created(self) -> list[WatchResponse]:

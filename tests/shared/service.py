@@ -21,6 +21,7 @@ from raftd.shared.transport.client.connection import DialedStream
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import StreamEnded
+from tests.support.waiting import BOUND_S
 
 
 def _batch_window() -> ServiceDescriptor:
@@ -46,8 +47,6 @@ KINDS = {
     "bidirectional": BIDIRECTIONAL,
 }
 
-BOUND_S = 30
-"""Nothing here takes so long; it turns a hang into a failure."""
 
 REFUSAL = (NOT_FOUND, "etcdserver: requested lease not found")
 

@@ -16,8 +16,7 @@ import trio
 
 from raftd.shared.tasks import event_loop
 from raftd.shared.tasks.polling import Poller
-
-BOUND_S = 30
+from tests.support.waiting import BOUND_S
 
 
 @pytest.fixture(autouse=True, params=["installed Trio", "untested Trio"])

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-BOUND_S = 60
+from tests.support.waiting import BOUND_S
+
 OURS = """
 import pickle
 from clientctl.requests import put_request

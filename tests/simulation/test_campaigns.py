@@ -14,10 +14,10 @@ from tests.kv.etcd import RealEtcd
 from tests.processes.stock_clients import differential as cluster
 from tests.simulation.campaign import HistoryFailed, Tally, run_seed
 from tests.simulation.mutants import MUTANTS, Mutant
+from tests.support.seeds import SEEDS
 
 pytestmark = pytest.mark.campaign
 
-SEEDS = 1 << 48
 HISTORIES_FOR_EVERY_FAULT = 500
 OPERATIONS, CLUSTER_OPERATIONS = 10_000, 2_500
 """The number of operations in one comparison with etcd."""

@@ -16,7 +16,7 @@ from unittest import mock
 
 from raftd.core.messages import Entry, HardState
 from raftd.store import Fenced, Flushed, Logged, Store, StoreRefused, WriteTransaction
-from tests.store.directories import WriterUnderTest, entry, open_member, put_payload
+from tests.support.kv.directories import WriterUnderTest, entry, open_member, put_payload
 
 
 def main(directory: str, command: str, count: str = "0") -> None:
@@ -26,7 +26,9 @@ def main(directory: str, command: str, count: str = "0") -> None:
             case "hold":
                 sys.stdin.read()
             case "write":
-                write(store, int(count))
+                # On a slow disk, a commit by age would empty the journal before it has to grow.
+                with mock.patch("raftd.store.log.journaled_database.JOURNAL_COMMIT_DELAY_S", 3600):
+                    write(store, int(count))
             case "commit":
                 with mock.patch("raftd.store.log.journaled_database.JOURNAL_BYTES", 0):
                     write(store, int(count))

@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.store.directories import ROOT, child_command
+from tests.support.kv.directories import ROOT, child_command
+from tests.support.waiting import BOUND_S
 
 needs_strace = pytest.mark.needs("strace")
 
@@ -15,8 +16,6 @@ INJECTION_POINTS = (
 )
 """File and system call. A commit is: data pages by writev or pwrite64, fdatasync, the meta page by pwrite64
 on an O_DSYNC descriptor."""
-
-CHILD_TIMEOUT_S = 60.0
 
 
 def run_injected(
@@ -38,6 +37,6 @@ def run_injected(
         cwd=ROOT,
         capture_output=True,
         text=True,
-        timeout=CHILD_TIMEOUT_S,
+        timeout=BOUND_S,
         check=False,
     )

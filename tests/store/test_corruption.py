@@ -13,7 +13,7 @@ import pytest
 from raftd.store import CorruptRecord, Store, StoreRefused, verify
 from raftd.store.meta.records import encode_entry, log_key
 from raftd.store.tables.row_encoding import encode_rows
-from tests.store.directories import entry, open_member, raw, write
+from tests.support.kv.directories import entry, open_member, raw, write
 
 LAST = 6
 Damage = Callable[["lmdb.Transaction[bytes]", "lmdb._Database"], None]

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from raftd.store import verify
-from tests.store.directories import ROOT, child_command, entry, open_member, writing
 from tests.store.injection import INJECTION_POINTS, needs_strace, run_injected
+from tests.support.kv.directories import ROOT, child_command, entry, open_member, writing
 
 
 def check_recovery(directory: Path, durable: int) -> None:

@@ -15,7 +15,7 @@ import structlog.testing
 
 from raftd.store import Store, StoreRefused
 from raftd.store.files.environment import Environment
-from tests.store.directories import ROOT, TABLES, child_command, open_member, open_store
+from tests.support.kv.directories import ROOT, TABLES, child_command, open_member, open_store
 
 NOBODY = 65534
 

@@ -11,12 +11,12 @@ import pytest
 
 from raftd.store import Store, StoreRefused
 from raftd.store.limits import MAP_SIZE_BYTES, MAX_READERS
-from tests.store.directories import ROOT, TABLES, open_member, open_store, raw
+from tests.support.kv.directories import ROOT, TABLES, open_member, open_store, raw
 
 SHOW_LIB_VERSION = """
 import sys
 from pathlib import Path
-from tests.store.directories import open_member
+from tests.support.kv.directories import open_member
 with open_member(Path(sys.argv[1])) as store:
     print(store.log.lmdb.lib_version()[:2], store.data.lmdb.lib_version()[:2])
 """
@@ -125,7 +125,7 @@ from pathlib import Path
 resource.setrlimit(resource.RLIMIT_AS, ({addresses_gib} << 30, {addresses_gib} << 30))
 from raftd.store.files.environment import Environment
 from raftd.store import Store
-from tests.store.directories import TABLES
+from tests.support.kv.directories import TABLES
 with Store.open(Path(sys.argv[1]) / "data", tables=TABLES, runtime=Path(sys.argv[1])) as store:
     (Path(sys.argv[1]) / "copy").mkdir()
     copy = Environment(Path(sys.argv[1]) / "copy", "data.mdb", TABLES, 1 << 40)

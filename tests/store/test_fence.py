@@ -11,8 +11,8 @@ import pytest
 
 from raftd.store import Fenced, Logged, Store
 from raftd.store.files.fence import FenceMark, boot_id, runtime_directory
-from tests.store.directories import TABLES, entry, open_member, open_store, writing
 from tests.store.injection import INJECTION_POINTS, needs_strace, run_injected
+from tests.support.kv.directories import TABLES, entry, open_member, open_store, writing
 
 EARLIER_BOOT = "00000000-0000-4000-8000-000000000000"
 

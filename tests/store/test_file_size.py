@@ -9,8 +9,8 @@ import pytest
 
 from raftd.store import Damaged, StoreRefused, verify
 from raftd.store.limits import PREALLOCATE_BYTES
-from tests.store.directories import entry, open_member, write
 from tests.store.injection import needs_strace, run_injected
+from tests.support.kv.directories import entry, open_member, write
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from raftd.core.messages import Entry, HardState
 from raftd.store import CorruptRecord, Store, verify
 from raftd.store.limits import MAX_JOURNAL_BYTES
 from raftd.store.log.journal import BLOCK_BYTES
-from tests.store.directories import entry, open_member
+from tests.support.kv.directories import entry, open_member
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import pytest
 from raftd.store import CorruptRecord, Damaged
 from raftd.store.tables.row_counts import Blocks
 from raftd.store.tables.row_encoding import encode_rows
-from tests.store.directories import open_member, raw
+from tests.support.kv.directories import open_member, raw
 
 
 @pytest.mark.parametrize("file", ["data.mdb", "log.mdb"])

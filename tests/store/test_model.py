@@ -24,7 +24,7 @@ from hypothesis.stateful import (
 
 from raftd.core.messages import Entry, HardState
 from raftd.store import WriteTransaction, verify
-from tests.store.directories import WriterUnderTest, entry, open_member, put_payload
+from tests.support.kv.directories import WriterUnderTest, entry, open_member, put_payload
 
 KEYS = st.sampled_from([b"a", b"b", b"c"])
 PAYLOADS = st.builds(lambda key, value: key + b"=" + value, KEYS, st.binary(max_size=20))

@@ -7,7 +7,7 @@ import pytest
 
 from raftd.store import verify
 from raftd.store.tables import block_cache, row_counts
-from tests.store.directories import open_member
+from tests.support.kv.directories import open_member
 
 
 @pytest.fixture(autouse=True)

@@ -11,8 +11,9 @@ from raftd.core.messages import Entry, HardState
 from raftd.store import CorruptRecord, Store, StoreRefused, verify
 from raftd.store.files.directory import SNAPSHOT_FILE, SNAPSHOT_PART_FILE
 from raftd.store.snapshot import copy_tables, crc_of_file, stage_snapshot
-from tests.store.directories import ROOT, TABLES, child_command, entry, open_member, raw, write
 from tests.store.injection import needs_strace
+from tests.support.kv.directories import ROOT, TABLES, child_command, entry, open_member, raw, write
+from tests.support.waiting import BOUND_S
 
 SENT_INDEX = 40
 
@@ -159,7 +160,9 @@ def test_killed_at_each_system_call(tmp_path: Path, sent: Path, system_call: str
         inject = f"inject={system_call}:signal=KILL:when={nth}"
         strace = ["strace", "-f", "-qq", "-o", "/dev/null", "-e", f"trace={system_call}", "-e", inject]
         command = [*strace, *child_command(directory, "hold")]
-        ended = subprocess.run(command, cwd=ROOT, capture_output=True, timeout=60, check=False, input=b"")
+        ended = subprocess.run(
+            command, cwd=ROOT, capture_output=True, timeout=BOUND_S, check=False, input=b""
+        )
         with open_member(directory) as store:
             assert rows(store) == EXPECTED
             assert store.position.last_index == SENT_INDEX

@@ -11,7 +11,8 @@ from raftd.core.messages import Entry, EntryKind, HardState
 from raftd.store import Member, Store, StoreRefused, form_cluster, verify
 from raftd.store.meta.membership import encode_membership
 from raftd.store.meta.records import FORMAT, log_key
-from tests.store.directories import TOKEN, entry, open_member, open_store, raw, write, writing
+from tests.support.kv.directories import TOKEN, entry, open_member, open_store, raw, write, writing
+from tests.support.waiting import BOUND_S
 
 
 def test_a_directory_gets_a_random_id_once(tmp_path: Path) -> None:
@@ -143,7 +144,7 @@ def test_readers_of_other_threads_see_the_last_flush(tmp_path: Path) -> None:
 
     def look() -> None:
         with store.read() as reader:
-            barrier.wait(30)
+            barrier.wait(BOUND_S)
             seen.append(reader.get("keys", b"a"))
 
     with open_member(tmp_path / "data") as store:

@@ -15,8 +15,8 @@ from raftd.store.tables import immutable_memtable, memtable
 from raftd.store.tables import transaction as transactions
 from raftd.store.tables.immutable_memtable import TableChanges
 from raftd.store.tables.row_encoding import crc_of
-from tests.store.directories import TABLES, commit, open_store
-from tests.support.memory_transaction import MemoryTransaction
+from tests.support.kv.directories import TABLES, commit, open_store
+from tests.support.kv.memory_transaction import MemoryTransaction
 
 
 @pytest.fixture(scope="module", autouse=True, params=[0, MAX_UNSORTED_SCANS])

@@ -8,7 +8,7 @@ import pytest
 
 from raftd.store import Store, Trimmed, WriteJob, verify
 from raftd.store.limits import TRIM_BATCH_ENTRIES
-from tests.store.directories import WriterUnderTest, entry, open_member, writing
+from tests.support.kv.directories import WriterUnderTest, entry, open_member, writing
 
 
 @pytest.fixture

@@ -10,7 +10,8 @@ import pytest
 from raftd.core.messages import Entry, HardState
 from raftd.store import AppliedEntries, Fenced, Flushed, Logged, Store, WriteTransaction, applier
 from raftd.store.tables import memtable, transaction
-from tests.store.directories import REPORT_TIMEOUT_S, WriterUnderTest, entry, open_member, write, writing
+from tests.support.kv.directories import WriterUnderTest, entry, open_member, write, writing
+from tests.support.waiting import BOUND_S
 
 
 class Gate:
@@ -26,7 +27,7 @@ class Gate:
     def _held_back(self, writes: Iterable[tuple[HardState | None, Sequence[Entry]]]) -> None:
         self.commits += 1
         self.entered.set()
-        assert self.open.wait(REPORT_TIMEOUT_S)
+        assert self.open.wait(BOUND_S)
         self._write_log(writes)
 
 
@@ -69,9 +70,9 @@ def test_a_read_sees_what_is_applied_before_it_is_flushed(
                 seen.put([transaction.get("keys", key) for key in (*keys, b"new")])
 
             under_test.submit(committed=[entry(52, b"new=2")], read=read)
-            assert seen.get(timeout=REPORT_TIMEOUT_S) == [b"1"] * len(keys) + [b"2"]
+            assert seen.get(timeout=BOUND_S) == [b"1"] * len(keys) + [b"2"]
             under_test.submit(read=lambda it: seen.put(it.memtables["keys"].known.copy()))
-            assert seen.get(timeout=REPORT_TIMEOUT_S) == {b"new": b"2"}
+            assert seen.get(timeout=BOUND_S) == {b"new": b"2"}
 
 
 def test_entries_are_applied_while_the_log_is_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -241,14 +242,14 @@ class HeldCommit:
 
     def _held_back(self, applied_index: int) -> None:
         self.entered.set()
-        assert self.resume.wait(REPORT_TIMEOUT_S)
+        assert self.resume.wait(BOUND_S)
         self._commit(applied_index)
 
     def begin(self, under_test: WriterUnderTest, first: Entry) -> None:
         """Return when the flush of this entry blocks."""
         under_test.submit(committed=[first], flush_now=True)
         assert under_test.next_completion() == applied(first)
-        assert self.entered.wait(REPORT_TIMEOUT_S)
+        assert self.entered.wait(BOUND_S)
 
 
 def test_entries_are_applied_while_the_tables_are_flushed(
@@ -308,7 +309,7 @@ def test_flushed_data_takes_no_memory(tmp_path: Path, monkeypatch: pytest.Monkey
             under_test.submit(committed=entries, flush_now=True)
             under_test.next_completion()
             assert under_test.next_visible() == 6
-            assert all(freed.acquire(timeout=REPORT_TIMEOUT_S) for _ in entries)
+            assert all(freed.acquire(timeout=BOUND_S) for _ in entries)
 
 
 def test_too_much_unflushed_data_waits_for_the_running_flush(
@@ -402,7 +403,7 @@ def test_what_is_left_to_do_later_is_done_without_further_entries(
             with writing(store, background_step=steps_up_to(last)) as under_test:
                 if last == 10:
                     under_test.submit(committed=[entry(2, b"a=1")])
-                assert is_done.wait(REPORT_TIMEOUT_S)
+                assert is_done.wait(BOUND_S)
     with open_member(tmp_path / "data") as store, store.read() as reader:
         assert reader.get("results", b"step") == reader.count("results") - 1 == 30
         assert reader.get("keys", b"a") == b"1"

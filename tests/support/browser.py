@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager, suppress
 
 import trio
 
-from tests.node.serving import BOUND_S
+from tests.support.waiting import BOUND_S
 
 
 class Navigated(Exception):
@@ -59,7 +59,7 @@ class Browser:
         await self.call("Runtime.enable")
         await self.call("Page.enable")
         await self.call("Page.navigate", url=url)
-        await self.until(f"location.href === {json.dumps(url)} && document.readyState === 'complete'")
+        await self.until_true(f"location.href === {json.dumps(url)} && document.readyState === 'complete'")
 
     async def evaluate(self, script):
         """Return the value of a script, as JSON can have it."""
@@ -67,7 +67,7 @@ class Browser:
         assert "exceptionDetails" not in answer, answer["exceptionDetails"]
         return answer["result"].get("value")
 
-    async def until(self, script):
+    async def until_true(self, script):
         """Return the value of a script as soon as it is true."""
         with trio.move_on_after(BOUND_S):
             while True:
@@ -83,17 +83,17 @@ class Browser:
             "[...document.querySelectorAll('button, a, summary')]"
             f".find((it) => it.checkVisibility() && it.textContent.startsWith({json.dumps(text)}))"
         )
-        await self.until(f"{{ const found = {found}; found?.click(); !!found; }}")
+        await self.until_true(f"{{ const found = {found}; found?.click(); !!found; }}")
 
     async def click_in_dialog(self, text):
         """Click the button of the dialog that says so."""
         buttons = "[...document.querySelectorAll('dialog button')]"
         found = f"{buttons}.find((it) => it.textContent === {json.dumps(text)})"
-        await self.until(f"{{ const found = {found}; found?.click(); !!found; }}")
+        await self.until_true(f"{{ const found = {found}; found?.click(); !!found; }}")
 
     async def fill(self, selector, text):
         """Type over what an input has."""
-        await self.until(f"!!document.querySelector({json.dumps(selector)})")
+        await self.until_true(f"!!document.querySelector({json.dumps(selector)})")
         await self.evaluate(
             f"{{ const it = document.querySelector({json.dumps(selector)}); it.value = {json.dumps(text)};"
             " it.dispatchEvent(new Event('input')); }"

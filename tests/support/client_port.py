@@ -13,7 +13,8 @@ from raftd.options import NodeConfiguration
 from raftd.shared.process.daemon import Daemon
 from raftd.shared.process.ports import PortGuard
 from raftd.shared.settings.configuration import load
-from tests.node.serving import BOUND_S, Process
+from tests.support.nodes.serving import Process
+from tests.support.waiting import BOUND_S
 
 
 @asynccontextmanager

@@ -7,18 +7,23 @@ import trio
 
 
 class SteadyClock(trio.abc.Clock):
-    """Real time, in which a stop of the whole process counts as `STOP_S` at most.
+    """A clock that runs while Trio sleeps or computes, but not while it waits for a core.
 
-    On a busy machine a process may get no CPU for more than a second. Real nodes notice that of each other
-    and elect a leader. Nodes that share a process stop together, and would lose their leader for no reason.
+    On a busy machine a process may get no CPU for more than a second. Servers and clients that share the
+    process stop together, and would blame each other for the silence. For the same reason, one step on a slow
+    processor counts as `STEP_S` at most.
     """
 
-    STOP_S = 0.02
+    STEP_S = 0.02
 
-    def __init__(self, real_time: Callable[[], float] = time.perf_counter) -> None:
-        self._real_time = real_time
-        self._last_s = real_time()
-        self._stopped_s = 0.0
+    def __init__(
+        self,
+        real_time: Callable[[], float] = time.perf_counter,
+        cpu_time: Callable[[], float] = time.thread_time,
+    ) -> None:
+        self._real_time, self._cpu_time = real_time, cpu_time
+        self._now_s = self._real_s = real_time()
+        self._cpu_s = cpu_time()
         self._sleep_s = 0.0
         """How long Trio may have slept since the last look at the clock."""
 
@@ -26,10 +31,11 @@ class SteadyClock(trio.abc.Clock):
         """Nothing is to be started."""
 
     def current_time(self) -> float:
-        now_s = self._real_time()
-        self._stopped_s += max(0.0, now_s - self._last_s - self._sleep_s - self.STOP_S)
-        self._last_s, self._sleep_s = now_s, 0.0
-        return now_s - self._stopped_s
+        real_s, cpu_s = self._real_time(), self._cpu_time()
+        computed_s = min(cpu_s - self._cpu_s, self.STEP_S)
+        self._now_s += min(real_s - self._real_s, self._sleep_s + computed_s)
+        self._real_s, self._cpu_s, self._sleep_s = real_s, cpu_s, 0.0
+        return self._now_s
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
         sleep_s = deadline - self.current_time()

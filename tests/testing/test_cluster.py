@@ -13,6 +13,7 @@ import structlog
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.process.ports import PortGuard
 from raftd.testing import Cluster
+from tests.support.waiting import BOUND_S
 
 pytest_plugins = ["pytester"]
 
@@ -24,7 +25,7 @@ def test_a_stock_client_connects() -> None:
             rpc_pb2.PutRequest.SerializeToString,
             rpc_pb2.PutResponse.FromString,
         )
-        assert put(rpc_pb2.PutRequest(key=b"k"), timeout=30, wait_for_ready=True).header.revision == 2
+        assert put(rpc_pb2.PutRequest(key=b"k"), timeout=BOUND_S, wait_for_ready=True).header.revision == 2
 
 
 def test_each_server_is_fresh() -> None:

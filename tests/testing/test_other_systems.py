@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.waiting import BOUND_S
+
 ROOT = Path(__file__).parents[2]
 CLUSTER = """
 from raftd.testing import Cluster
@@ -22,7 +24,8 @@ import sys
 from pathlib import Path
 import trio
 from raftd.shared.tls.identity import Role
-from tests.shared.tls.test_tls import Listener, issue
+from tests.support.tls.certificates import issue
+from tests.support.tls.listener import Listener
 async def main():
     listener = Listener(Path(sys.argv[1]))
     async with listener.running():
@@ -35,4 +38,4 @@ trio.run(main)
 @pytest.mark.parametrize("program", [CLUSTER, CERTIFICATES], ids=["cluster", "certificates"])
 def test_without_what_only_linux_has(program: str, tmp_path: Path) -> None:
     lines = f"import tests.support.other_system\n{program}"
-    subprocess.run([sys.executable, "-c", lines, tmp_path], cwd=ROOT, check=True, timeout=60)
+    subprocess.run([sys.executable, "-c", lines, tmp_path], cwd=ROOT, check=True, timeout=BOUND_S)

@@ -57,6 +57,7 @@ def test_a_missing_sync_is_caught(tmp_path):
 
 
 @pytest.mark.needs(*NEEDS)
+@pytest.mark.on_demand
 async def test_a_cluster_keeps_its_guarantees_under_faults(tmp_path):
     plan = Plan(seed=1, nodes=3, faults=SLICE, seconds=0, rate=30, election_timeout_ms=1200)
     summary = await run(plan, tmp_path / "run")

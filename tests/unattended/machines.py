@@ -17,6 +17,7 @@ from clientctl.client import Client
 from clientctl.main import run
 from clientctl.tls import Tls
 from tests.support.programs import environment_of, installed_packages
+from tests.support.waiting import BOUND_S
 
 NODES, PROXIES = ("n1", "n2", "n3"), ("p1", "p2")
 DISK_BYTES = 80 << 20
@@ -88,7 +89,7 @@ class Site:
 
     def client(self, holder: str, *proxies: str) -> Client:
         tls = Tls(*(str(self.certs / holder / it) for it in ("server-ca.crt", "client.crt", "client.key")))
-        return Client([f"{self.hosts[it]}:5379" for it in proxies or PROXIES], tls=tls, timeout=30)
+        return Client([f"{self.hosts[it]}:5379" for it in proxies or PROXIES], tls=tls, timeout=BOUND_S)
 
     async def renew(self) -> None:
         """Do what raftd-renewal.timer does, until cancelled. The servers read the folders in place."""

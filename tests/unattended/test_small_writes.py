@@ -12,7 +12,8 @@ from raftd.core.log import Log
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.transport.client.channel import connect
 from raftd.store.tables import immutable_memtable, memtable
-from tests.node.serving import proxy_of, serving, until
+from tests.support.nodes.serving import proxy_of, serving
+from tests.support.waiting import BOUND_S, until
 
 WRITERS, WRITES = 20, 50
 """In each round, for the library and for a stock client each."""
@@ -55,7 +56,7 @@ async def test_small_writes_leave_no_objects_behind(tmp_path, monkeypatch):
     async with (
         serving(tmp_path, 3) as members,
         proxy_of(members) as proxy,
-        Client([proxy], timeout=60) as library,
+        Client([proxy], timeout=BOUND_S) as library,
         connect(proxy) as channel,
     ):
         blocks = [await blocks_after_a_round(members, library, channel) for _ in range(ROUNDS)]

@@ -1,7 +1,7 @@
 """The storage interface of the state machine: transactions over ordered tables.
 
 `raftd.kv` knows nothing of LMDB, files or threads. It sees tables that map bytes to plain values, ordered by
-key. `raftd.store` implements them; `tests/support/memory_transaction.py` is a fake that passes the same
+key. `raftd.store` implements them; `tests/support/kv/memory_transaction.py` is a fake that passes the same
 tests. Keys are 1 to `MAX_KEY_BYTES` bytes long. A plain value is an int, a string, bytes or a tuple of those,
 which msgpack round-trips unchanged. So a row that is written often is encoded only when it is flushed.
 """

@@ -4,14 +4,14 @@ output."""
 import json
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
 import pytest
 import trio
 
 from clientctl.client import Client
 from clientctl.errors import NotDone
-from tests.clientctl.at_etcd.real_etcd import NEEDS_ETCD, START_TIMEOUT_S, Clientctl, Etcd, start_etcd
+from tests.support.processes.real_etcd import NEEDS_ETCD, Clientctl, Etcd, normalised, start_etcd
+from tests.support.waiting import BOUND_S
 
 pytestmark = NEEDS_ETCD
 
@@ -54,17 +54,6 @@ STEPS: Sequence[tuple[Sequence[str], bytes]] = [
     (["del", "absent"], b""),
     (["del", "", "--prefix", "--prev-kv"], b""),
 ]
-
-
-def normalised(value: Any) -> Any:
-    """Replace the values that differ between any two clusters."""
-    if isinstance(value, dict):
-        return {
-            name: normalised(found)
-            for name, found in value.items()
-            if name not in ("cluster_id", "member_id")
-        }
-    return [normalised(found) for found in value] if isinstance(value, list) else value
 
 
 @pytest.mark.parametrize("write_out", ["simple", "json"])
@@ -151,7 +140,7 @@ async def test_the_library_works_against_etcd(both: tuple[Etcd, Etcd]) -> None:
 async def test_an_etcd_that_is_gone_is_certainly_not_done(tmp_path: Path) -> None:
     process, endpoint = start_etcd(tmp_path)
     try:
-        async with Client([endpoint], timeout=START_TIMEOUT_S) as client:
+        async with Client([endpoint], timeout=BOUND_S) as client:
             await client.put("k", "v")
             process.kill()
             process.wait()

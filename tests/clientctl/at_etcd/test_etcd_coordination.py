@@ -16,18 +16,18 @@ import trio
 from clientctl.client import Client
 from clientctl.errors import Compacted, KeyValueError, LeaseLost
 from clientctl.watch import Watch
-from tests.clientctl.at_etcd.real_etcd import (
+from tests.support.processes.real_etcd import (
     NEEDS_ETCD,
-    START_TIMEOUT_S,
     Clientctl,
     Etcd,
     free_ports,
+    normalised,
     start_etcd,
     until_it_serves,
 )
-from tests.clientctl.at_etcd.test_etcd import normalised
+from tests.support.waiting import BOUND_S
 
-pytestmark = NEEDS_ETCD
+pytestmark = [NEEDS_ETCD, pytest.mark.on_demand]
 
 Both = tuple[Etcd, Etcd]
 
@@ -366,7 +366,7 @@ async def test_a_watch_outlives_its_server(tmp_path: Path) -> None:
 
     try:
         await until_it_serves(endpoint)
-        async with Client([endpoint], timeout=START_TIMEOUT_S) as client:
+        async with Client([endpoint], timeout=BOUND_S) as client:
             async with client.watch("w") as watch, trio.open_nursery() as nursery:
                 nursery.start_soon(follow, watch)
                 for number in range(300):

@@ -2,8 +2,9 @@
 
 from urllib.request import urlopen
 
-from tests.clientctl.at_etcd.real_etcd import NEEDS_ETCD, START_TIMEOUT_S, Etcd
 from tests.clientctl.command_line import CommandLine
+from tests.support.processes.real_etcd import NEEDS_ETCD, Etcd
+from tests.support.waiting import BOUND_S
 
 
 def test_alarms_are_shown_and_cleared(clientctl: CommandLine) -> None:
@@ -29,7 +30,7 @@ def test_an_alarm_whose_reason_stays_is_named(clientctl: CommandLine) -> None:
 def test_the_same_lines_as_etcdctl(both: tuple[Etcd, Etcd]) -> None:
     for etcd in both:
         body = b'{"action": "ACTIVATE", "memberID": "7", "alarm": "NOSPACE"}'
-        with urlopen(f"http://{etcd.endpoint}/v3/maintenance/alarm", body, START_TIMEOUT_S) as reply:
+        with urlopen(f"http://{etcd.endpoint}/v3/maintenance/alarm", body, BOUND_S) as reply:
             assert reply.status == 200
         for arguments in (["alarm", "list"], ["alarm", "list", "-w", "json"], ["alarm", "disarm"]):
             done = etcd(*arguments)

@@ -18,8 +18,8 @@ from clientctl.connection import metrics
 from clientctl.errors import NotDone
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import PutResponse
-from tests.clientctl.at_etcd.real_etcd import NEEDS_ETCD, Etcd
 from tests.clientctl.command_line import CommandLine
+from tests.support.processes.real_etcd import NEEDS_ETCD, Etcd
 
 SMALL = Load(clients=5, writes_per_s=10, seconds=6)
 

@@ -18,6 +18,7 @@ from raftd.shared import errors
 from tests.clientctl.command_line import CommandLine
 from tests.clientctl.servers import Network
 from tests.support.session_messages import answered
+from tests.support.waiting import BOUND_S
 
 
 def test_put_get_del(clientctl: CommandLine) -> None:
@@ -424,7 +425,7 @@ async def test_a_watch_ends_with_the_reader_of_its_pipe(monkeypatch: pytest.Monk
     reader, writer = os.pipe()
     with os.fdopen(writer, "w") as stdout:
         monkeypatch.setattr(sys, "stdout", stdout)
-        with trio.fail_after(5):
+        with trio.fail_after(BOUND_S):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(until_stdout_closes, trio.sleep_forever)
                 await trio.testing.wait_all_tasks_blocked()

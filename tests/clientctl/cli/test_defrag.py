@@ -1,7 +1,7 @@
 """The command defrag, on servers in memory and beside etcdctl."""
 
-from tests.clientctl.at_etcd.real_etcd import NEEDS_ETCD, Etcd
 from tests.clientctl.command_line import CommandLine
+from tests.support.processes.real_etcd import NEEDS_ETCD, Etcd
 
 
 def test_each_endpoint_is_asked_and_named(clientctl: CommandLine) -> None:

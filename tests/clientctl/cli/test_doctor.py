@@ -13,7 +13,8 @@ from raftd.monitoring.report import growth_per_day
 from raftd.shared.limits import MIB
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.table_pb2 import NodeReport, RevocationList, ServerReport, TableMember, TableUpdate
-from tests.node.serving import proxy_of, serving, until
+from tests.support.nodes.serving import proxy_of, serving
+from tests.support.waiting import until
 
 
 def healthy() -> Survey:

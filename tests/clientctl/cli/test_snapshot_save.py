@@ -17,7 +17,7 @@ from raftd.shared.errors import UNAVAILABLE, Status
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.transport.stream import StreamEnded
 from raftd.testing import Cluster
-from tests.clientctl.test_output_file import reading
+from tests.support.fifos import reading
 
 DOWN = "127.0.0.1:1"
 SNAPSHOT = b"database" * 1000

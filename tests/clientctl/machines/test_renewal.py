@@ -18,7 +18,7 @@ from raftd.shared.tls import reloader
 from raftd.shared.tls.loader import Usage
 from raftd.shared.tls.options import CertificateFiles
 from tests.clientctl.machines.conftest import certificate
-from tests.node.serving import until
+from tests.support.waiting import until
 
 RENEW = Path(__file__).parents[3] / "deploy" / "renew-certificates.sh"
 SSH = """#!/bin/sh

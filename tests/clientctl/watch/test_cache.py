@@ -10,8 +10,7 @@ from clientctl.client import Client
 from clientctl.errors import ClientClosed, WaitTimeout
 from clientctl.requests import delete_request, put_request
 from raftd.testing import Cluster
-
-BOUND_S = 60
+from tests.support.waiting import BOUND_S
 
 
 @pytest.fixture

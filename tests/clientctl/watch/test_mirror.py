@@ -26,9 +26,9 @@ from raftd.shared.pb.rpc_pb2 import (
     WatchCreateRequest,
     WatchResponse,
 )
-from tests.clientctl.at_etcd.real_etcd import NEEDS_ETCD, Etcd
 from tests.clientctl.command_line import CommandLine
 from tests.clientctl.servers import Network, Node, Store
+from tests.support.processes.real_etcd import NEEDS_ETCD, Etcd
 
 
 class Source:

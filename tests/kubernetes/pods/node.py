@@ -3,15 +3,14 @@
 import json
 import os
 import subprocess
-import time
 from pathlib import Path
+
+from tests.support.waiting import BOUND_S
 
 DIRECTORY = Path(os.environ.get("PODS", "")).absolute()
 ROOT = Path(__file__).parents[3]
 SCRIPT = Path(__file__).with_name("node.sh")
 IMAGE = "localhost/raftd:test"
-BOUND_S = 180
-POLL_S = 0.5
 
 
 def script(verb, *arguments):
@@ -32,10 +31,3 @@ def start(*command, **options):
 
 def get(*what):
     return json.loads(run("kubectl", "get", "--output=json", *what))
-
-
-def until(holds, what):
-    deadline = time.monotonic() + BOUND_S
-    while not holds():
-        assert time.monotonic() < deadline, f"still waiting for {what}"
-        time.sleep(POLL_S)

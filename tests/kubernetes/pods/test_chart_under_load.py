@@ -10,7 +10,8 @@ from contextlib import contextmanager
 import pytest
 import yaml
 
-from tests.kubernetes.pods.node import BOUND_S, IMAGE, get, run, start, until
+from tests.kubernetes.pods.node import IMAGE, get, run, start
+from tests.support.waiting import BOUND_S, block_until
 
 pytestmark = [pytest.mark.pods, pytest.mark.needs("pods", "root"), pytest.mark.timeout(1800)]
 
@@ -101,7 +102,7 @@ class Load:
 
     def survives(self, event, *, without_errors=True):
         wanted = len(self.keys) + PUTS_BETWEEN
-        until(lambda: len(self.keys) >= wanted, f"writes after {event}")
+        block_until(lambda: len(self.keys) >= wanted, lambda: f"writes after {event}")
         print(f"{time.monotonic() - self._began:4.0f} s, {wanted} puts, {len(self.errors)} errors: {event}")
         assert not (without_errors and self.errors), event
 
@@ -147,9 +148,8 @@ def replace_proxies(release, load):
 def wait_for_backup(release):
     revision = json.loads(release.clientctl("put", "/last", "", "-w", "json"))["header"]["revision"]
     command = ("kubectl", "exec", f"deployment/{release.name}-backup", "--", "clientctl", "backup", "list")
-    until(
+    block_until(
         lambda: json.loads(run(*command, "/backup/raftd", "-w", "json"))[-1]["last_revision"] >= revision,
-        "the backup",
     )
 
 

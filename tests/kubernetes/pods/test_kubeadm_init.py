@@ -7,7 +7,8 @@ import pytest
 import yaml
 
 from raftd.store.files.directory import DATA_FILE
-from tests.kubernetes.pods.node import DIRECTORY, IMAGE, ROOT, get, run, start, until
+from tests.kubernetes.pods.node import DIRECTORY, IMAGE, ROOT, get, run, start
+from tests.support.waiting import block_until
 
 pytestmark = [pytest.mark.pods, pytest.mark.needs("pods", "root")]
 
@@ -65,7 +66,7 @@ def test_the_control_plane_runs_and_keeps_its_data_over_a_restart(bare_node, tmp
 
     (container,) = store_containers()
     run("ctr", "tasks", "kill", "--signal=SIGKILL", container)
-    until(lambda: store_containers() - {container}, "a new container")
-    until(lambda: start("kubectl", "get", "--raw=/readyz/etcd").wait() == 0, "the API server")
+    block_until(lambda: store_containers() - {container})
+    block_until(lambda: start("kubectl", "get", "--raw=/readyz/etcd").wait() == 0)
     assert get("configmap", "kept")["data"] == {"key": "value"}
     run("kubectl", "create", "configmap", "later")

@@ -21,8 +21,8 @@ from raftd.kv.schema.log_entry import Applied, Kind, encode_payload
 from raftd.shared.pb import rpc_pb2
 from raftd.store import Store
 from tests.kv.measure_apply import entries_of_puts
-from tests.kv.replica import group_of
-from tests.store.directories import commit
+from tests.support.kv.directories import commit
+from tests.support.kv.replica import group_of
 
 PUTS_PER_ENTRY = 128
 

@@ -14,9 +14,9 @@ from raftd.kv.schema.log_entry import Kind, encode_payload
 from raftd.kv.schema.version_rows import NO_REVISION_KEY, REVISIONS, key_of, put_row
 from raftd.shared.errors import COMPACTED, FUTURE_REVISION, Status
 from raftd.shared.pb import rpc_pb2
-from tests.kv.invariants import check_tables
-from tests.kv.replica import Replica, group_of, replay
-from tests.support.memory_transaction import MemoryTransaction
+from tests.support.kv.invariants import check_tables
+from tests.support.kv.memory_transaction import MemoryTransaction
+from tests.support.kv.replica import Replica, group_of, replay
 
 SMALL_STEPS = Limits(compaction_step_rows=2)
 

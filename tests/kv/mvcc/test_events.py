@@ -10,8 +10,8 @@ from raftd.kv.mvcc.events import Change, Compacted, EventFilter, read_changes
 from raftd.kv.schema.log_entry import Kind, encode_payload
 from raftd.kv.schema.version_rows import REVISIONS
 from raftd.shared.pb import kv_pb2, rpc_pb2
-from tests.kv.invariants import check_tables
-from tests.kv.replica import Replica, events_from, group_of
+from tests.support.kv.invariants import check_tables
+from tests.support.kv.replica import Replica, events_from, group_of
 from tests.support.seeds import seeds
 
 Seen = tuple[str, bytes, int]

@@ -8,7 +8,7 @@ from raftd.kv.mvcc.hashes import HistoryHash
 from raftd.kv.schema import tables
 from raftd.shared.errors import COMPACTED, FUTURE_REVISION, Status
 from raftd.shared.pb import rpc_pb2
-from tests.kv.replica import Replica, replay
+from tests.support.kv.replica import Replica, replay
 
 
 def filled() -> Replica:

@@ -9,8 +9,8 @@ from raftd.kv.mvcc.store import ANCHOR_INTERVAL
 from raftd.kv.schema.key_encoding import CHUNK_BYTES, HISTORY
 from raftd.kv.schema.version_rows import REVISIONS
 from raftd.shared.pb import rpc_pb2
-from tests.kv.invariants import check_tables
-from tests.kv.replica import Replica
+from tests.support.kv.invariants import check_tables
+from tests.support.kv.replica import Replica
 
 KEYS = (
     *(b"a", b"a\x00", b"a\x00b", b"b"),

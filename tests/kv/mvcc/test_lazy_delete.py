@@ -22,8 +22,8 @@ from raftd.kv.schema.version_rows import REVISIONS
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
 from tests.kv import operations
-from tests.kv.invariants import check_tables
-from tests.kv.replica import Replica, events_from, group_of, put
+from tests.support.kv.invariants import check_tables
+from tests.support.kv.replica import Replica, events_from, group_of, put
 
 IN_STEPS = Limits(eager_delete_keys_max=0, deletion_step_rows=1)
 SHORT_KEYS = tuple(key for key in operations.KEYS if len(key) < 100)

@@ -15,7 +15,8 @@ from raftd.kv.limits import LIMITS
 from raftd.kv.schema.log_entry import Command, Group, Kind, Outcome, encode_payload, single
 from raftd.shared import errors
 from raftd.shared.pb import auth_pb2, rpc_pb2, session_pb2
-from tests.kv.replica import Replica, replay
+from tests.support.kv.replica import replay
+from tests.support.kv.users import Cluster, changes
 
 READ, WRITE, BOTH = Access
 NO_END = b"\0"
@@ -61,41 +62,6 @@ def test_a_range_needs_permissions_for_all_of_it(access, key, end, is_permitted)
     assert not its.permits("new", access, key, end)
     assert not its.permits("nobody", access, key, end)
     assert Policy.of_row(its.row()) == its
-
-
-def changes(*requests):
-    """Commands that change users and roles."""
-    return [
-        (Kind.AUTH, 0, 0, encode_change(method, request.SerializeToString())) for method, request in requests
-    ]
-
-
-class Cluster(Replica):
-    """A replica with the users root and ann, who may write "a" and read "b"."""
-
-    def __init__(self):
-        super().__init__()
-        grant = auth_pb2.AuthRoleGrantPermissionRequest
-        self.time_ms = 1
-        for result in self.apply(
-            *changes(
-                ("UserAdd", auth_pb2.AuthUserAddRequest(name="root")),
-                ("UserAdd", auth_pb2.AuthUserAddRequest(name="ann")),
-                ("RoleAdd", auth_pb2.AuthRoleAddRequest(name="r")),
-                ("RoleGrantPermission", grant(name="r", perm={"permType": "WRITE", "key": b"a"})),
-                ("RoleGrantPermission", grant(name="r", perm={"permType": "READ", "key": b"b"})),
-                ("UserGrantRole", auth_pb2.AuthUserGrantRoleRequest(user="ann", role="r")),
-                ("UserGrantRole", auth_pb2.AuthUserGrantRoleRequest(user="root", role="root")),
-                ("AuthEnable", auth_pb2.AuthEnableRequest()),
-            )
-        ):
-            assert not result.code, result.text
-
-    def of(self, user, *commands, session=0):
-        """Return the results of a user's commands, sent together."""
-        group = Group.of(session, 1, commands)
-        payload = encode_payload(self.time_ms, [group], users=[user])
-        return self.apply_entry(Entry(len(self.log) + 2, 1, EntryKind.COMMANDS, payload))
 
 
 def put(number, key, value=b"v"):

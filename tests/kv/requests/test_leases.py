@@ -17,8 +17,8 @@ from raftd.shared.errors import (
     Status,
 )
 from raftd.shared.pb import rpc_pb2, session_pb2
-from tests.kv.invariants import check_tables
-from tests.kv.replica import Replica, events_from, group_of, named
+from tests.support.kv.invariants import check_tables
+from tests.support.kv.replica import Replica, events_from, group_of, named
 
 TERM = 1
 """The term of every entry that a Replica makes."""

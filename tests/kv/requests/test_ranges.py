@@ -6,7 +6,7 @@ from raftd.kv.limits import Limits
 from raftd.kv.requests.inline_reads import INLINE_RANGE_KEYS, INLINE_REPLY_BYTES
 from raftd.shared.errors import REPLY_TOO_LARGE, Status
 from raftd.shared.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse
-from tests.kv.replica import Replica
+from tests.support.kv.replica import Replica
 
 ALL = {"key": b"\x00", "range_end": b"\x00"}
 

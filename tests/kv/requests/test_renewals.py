@@ -13,8 +13,8 @@ from raftd.kv.schema.log_entry import Command, Kind
 from raftd.kv.schema.metadata import STATE
 from raftd.shared.etcd.key_ranges import joined, range_of, range_with
 from raftd.shared.pb import rpc_pb2
-from tests.kv.replica import Replica
-from tests.kv.requests.test_authorization import Cluster
+from tests.support.kv.replica import Replica
+from tests.support.kv.users import Cluster
 
 
 def renew(cluster, *tokens):

@@ -20,7 +20,7 @@ from raftd.shared.pb.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
-from tests.kv.replica import Replica
+from tests.support.kv.replica import Replica
 
 
 def call(replica: Replica, request: TxnRequest) -> TxnResponse:

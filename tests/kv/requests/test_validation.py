@@ -18,30 +18,19 @@ from raftd.shared.pb.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
-from tests.kv.replica import Replica
+from tests.support.kv.replica import Replica
+from tests.support.kv.requests import op_get, op_put, txn
 
 INVALID_ARGUMENT, OUT_OF_RANGE, NOT_FOUND = 3, 11, 5
 LIMIT = ADMITTED.max_request_bytes
-
-
-def op_put(key: bytes, **fields: object) -> RequestOp:
-    return RequestOp(request_put=PutRequest(key=key, **fields))
 
 
 def op_delete(key: bytes, range_end: bytes = b"") -> RequestOp:
     return RequestOp(request_delete_range=DeleteRangeRequest(key=key, range_end=range_end))
 
 
-def op_get(key: bytes, **fields: object) -> RequestOp:
-    return RequestOp(request_range=RangeRequest(key=key, **fields))
-
-
 def op_txn(*success: RequestOp, failure: tuple[RequestOp, ...] = ()) -> RequestOp:
     return RequestOp(request_txn=TxnRequest(success=success, failure=failure))
-
-
-def txn(*success: RequestOp, failure: tuple[RequestOp, ...] = ()) -> TxnRequest:
-    return TxnRequest(success=success, failure=failure)
 
 
 REFUSED: list[tuple[str, Message, int, str]] = [

@@ -8,7 +8,7 @@ from raftd.shared.pb.rpc_pb2 import (
     RangeRequest,
     RangeResponse,
 )
-from tests.kv.replica import Replica
+from tests.support.kv.replica import Replica
 
 
 def put(replica: Replica, **fields: object) -> PutResponse:

@@ -10,7 +10,7 @@ from raftd.kv import TABLES
 from raftd.kv.schema.key_encoding import CHUNK_BYTES, HISTORY, KEYS, find, physical_key, walk
 from raftd.kv.schema.metadata import State
 from raftd.kv.schema.tables import MAX_KEY_BYTES
-from tests.support.memory_transaction import MemoryTransaction
+from tests.support.kv.memory_transaction import MemoryTransaction
 
 # Runs of few different bytes make keys that share chunks, end at chunk borders and differ around escapes.
 _pieces = st.tuples(

@@ -29,7 +29,7 @@ from raftd.shared.session.fast_codec import (
     plain_get,
     plain_put,
 )
-from tests.kv.replica import Replica, put
+from tests.support.kv.replica import Replica, put
 
 U64 = (1 << 64) - 1
 

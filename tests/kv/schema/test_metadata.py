@@ -4,7 +4,7 @@ import pytest
 
 from raftd.kv.schema.log_entry import NewerFormat
 from raftd.kv.schema.metadata import STATE, State
-from tests.support.memory_transaction import MemoryTransaction
+from tests.support.kv.memory_transaction import MemoryTransaction
 
 KEY = b"state"
 

@@ -13,9 +13,9 @@ from raftd.kv.schema.migration import link_step, upgrade_step
 from raftd.shared.pb import rpc_pb2
 from raftd.store import Store, verify
 from raftd.store.bulk_load import rewrite
-from tests.kv.invariants import check_tables
-from tests.kv.replica import Replica
 from tests.support.archives import unpack
+from tests.support.kv.invariants import check_tables
+from tests.support.kv.replica import Replica
 
 ARCHIVE = Path(__file__).parents[2] / "releases" / "899ffae.tar.xz"
 

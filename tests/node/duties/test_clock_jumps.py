@@ -8,8 +8,10 @@ import pytest
 import trio
 
 from raftd.shared.pb import rpc_pb2
-from tests.node.services.test_lease_service import LEASE, grant, keep_alive, time_to_live
-from tests.node.serving import BOUND_S, KV, serving
+from tests.support.methods import KV, LEASE
+from tests.support.nodes.calls import grant, keep_alive, time_to_live
+from tests.support.nodes.serving import serving
+from tests.support.waiting import BOUND_S
 
 YEARS_S = 10 * 365 * 86_400
 

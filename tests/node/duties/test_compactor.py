@@ -19,6 +19,7 @@ from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.messages import Kind
 from raftd.store import Flushed, Store, WriteJob
 from tests.node.harness import InlineWriter, Nodes, running_nodes, submit
+from tests.support.waiting import until
 
 
 def test_revisions_are_kept() -> None:
@@ -80,7 +81,7 @@ async def test_the_leader_compacts_by_itself(
         for node in nodes.all:
             nodes.start_soon(Compactor(node, keep).run)
         await write(nodes, 10)
-        await nodes.until(lambda: all(node.tables.compacted_revision >= 8 for node in nodes.all))
+        await until(lambda: all(node.tables.compacted_revision >= 8 for node in nodes.all))
 
 
 @pytest.mark.slow
@@ -95,7 +96,7 @@ async def test_a_new_leader_resumes_a_compaction(tmp_path: Path, autojump_clock:
         assert leader.tables.compaction_pending
         for node in nodes.all:
             nodes.start_soon(Compactor(node, None).run)
-        await nodes.until(lambda: not any(node.tables.compaction_pending for node in nodes.all))
+        await until(lambda: not any(node.tables.compaction_pending for node in nodes.all))
 
 
 class PatientWriter(InlineWriter):
@@ -125,10 +126,10 @@ async def test_space_is_reclaimed_soon(tmp_path: Path, autojump_clock: MockClock
         assert leader.tables.flushed_index < leader.tables.applied_index
         compaction = rpc_pb2.CompactionRequest(revision=leader.revision)
         assert not isinstance(await submit(leader, Kind.COMPACT, compaction.SerializeToString()), Refusal)
-        await nodes.until(lambda: all(node.tables.compacted_revision > 0 for node in nodes.all))
-        await nodes.until(lambda: not any(node.tables.compaction_pending for node in nodes.all))
+        await until(lambda: all(node.tables.compacted_revision > 0 for node in nodes.all))
+        await until(lambda: not any(node.tables.compaction_pending for node in nodes.all))
         end = leader.tables.applied_index
-        await nodes.until(lambda: all(node.tables.flushed_index >= end for node in nodes.all))
+        await until(lambda: all(node.tables.flushed_index >= end for node in nodes.all))
 
 
 class BusyNode:

@@ -18,14 +18,14 @@ from raftd.shared.errors import NOT_DONE_OUTCOME, Status
 from raftd.shared.pb import peer_pb2, rpc_pb2
 from raftd.shared.pb.peer_pb2 import AGREES, DIFFERS, UNDECIDED
 from raftd.store.tables.row_encoding import decode_row, encode_rows
-from tests.node.duties.test_space import refused
-from tests.node.lifecycle.test_repair import damage, read_until_served
-from tests.node.serving import BOUND_S, KV, Member, Members, serving, until
-from tests.node.test_monitoring import metrics, pages
-from tests.shared.http import get
+from tests.support.http import get
+from tests.support.methods import KV, MAINTENANCE
+from tests.support.nodes.calls import read_until_served, refused
+from tests.support.nodes.corruption import PUT, alarms, compare, damage
+from tests.support.nodes.monitoring import metrics, pages
+from tests.support.nodes.serving import Member, Members, serving
+from tests.support.waiting import BOUND_S, until
 
-MAINTENANCE = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name
-PUT = rpc_pb2.PutRequest(key=b"k", value=b"v")
 A, B = (5, 11), (5, 22)
 
 
@@ -80,20 +80,6 @@ def wrong(directory: Path) -> None:
 
 def damaged(directory: Path) -> None:
     change_version(directory, b"right", lambda row_key, record: damage(record) or b"")
-
-
-async def compare(members: Members) -> None:
-    """Compare all members: one that has just started may not be connected to the leader yet."""
-    with trio.fail_after(BOUND_S):
-        while not await (await members.leader()).server._comparison.compare():
-            pass
-
-
-async def alarms(member: Member, **request: Any) -> set[int]:
-    """The members whose alarms CORRUPT a call returns."""
-    reply = await member.call(MAINTENANCE["Alarm"], rpc_pb2.AlarmRequest(**request))
-    assert {it.alarm for it in reply.alarms} <= {rpc_pb2.CORRUPT}
-    return {it.memberID for it in reply.alarms}
 
 
 @pytest.mark.parametrize("change", [wrong, damaged])

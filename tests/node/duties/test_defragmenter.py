@@ -10,7 +10,10 @@ from raftd import config
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
-from tests.node.serving import BOUND_S, KV, Member, serving, until
+from tests.support.methods import KV
+from tests.support.nodes.serving import Member, serving
+from tests.support.nodes.space import size
+from tests.support.waiting import BOUND_S, until
 
 EVERYTHING = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", count_only=True)
 DEFRAGMENT = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name["Defragment"]
@@ -20,10 +23,6 @@ DEFRAGMENT = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name[
 def small_gain(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(config, "DEFRAGMENT_GAIN_BYTES", 1 << 20)
     monkeypatch.setattr(config, "PEERS_STABLE_S", 0.5)
-
-
-def size(member: Member) -> int:
-    return (member.configuration.directory / "data.mdb").stat().st_size
 
 
 async def until_restarted(member: Member, server: object) -> None:

@@ -9,10 +9,10 @@ from raftd.kv.limits import Limits
 from raftd.lifecycle import server as node_serving
 from raftd.shared.pb import rpc_pb2
 from raftd.store import Writer
-from tests.node.serving import KV, Member, serving, until
+from tests.support.methods import KV, LEASE, MAINTENANCE
+from tests.support.nodes.serving import Member, serving
+from tests.support.waiting import until
 
-MAINTENANCE = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name
-LEASE = rpc_pb2.DESCRIPTOR.services_by_name["Lease"].methods_by_name
 WATCH = rpc_pb2.DESCRIPTOR.services_by_name["Watch"].methods_by_name
 KEYS = [b"many/%04d" % number for number in range(200)]
 ALL = {"key": b"many/", "range_end": b"many0"}

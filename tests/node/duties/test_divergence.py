@@ -11,11 +11,12 @@ from raftd.core.messages import EntryKind
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
 from raftd.shared.pb import auth_pb2, rpc_pb2
-from tests.node.duties.test_corruption_check import MAINTENANCE, PUT, alarms, compare
-from tests.node.duties.test_space import refused
-from tests.node.lifecycle.test_repair import read_until_served
-from tests.node.serving import BOUND_S, KV, serving, until
 from tests.support.archives import unpack
+from tests.support.methods import KV, MAINTENANCE
+from tests.support.nodes.calls import read_until_served, refused
+from tests.support.nodes.corruption import PUT, alarms, compare
+from tests.support.nodes.serving import serving
+from tests.support.waiting import BOUND_S, until
 
 RELEASES = Path(__file__).parents[2] / "releases"
 AUTHENTICATE = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["Authenticate"]

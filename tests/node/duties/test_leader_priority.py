@@ -18,7 +18,8 @@ from raftd.duties.leader_priority import (
 from raftd.duties.timer_advice import TimerAdvice
 from raftd.shared.limits import CHECK_S
 from raftd.shared.process.histogram import Histogram
-from tests.node.serving import serving, until
+from tests.support.nodes.serving import serving
+from tests.support.waiting import until
 
 
 @pytest.fixture

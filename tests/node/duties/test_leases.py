@@ -21,6 +21,7 @@ from raftd.shared import errors
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.messages import Kind
 from tests.node.harness import Nodes, running_nodes, submit
+from tests.support.waiting import until
 
 ELECTION_TIMEOUT_MS = 300
 TTL_S = 5
@@ -42,8 +43,7 @@ class Cluster:
 
     async def end_of(self, lease_id: int) -> float:
         """Does not read, because the virtual clock would jump while a thread reads."""
-        with trio.fail_after(1000):
-            await self.nodes.until(lambda: lease_id in self.ended_at)
+        await until(lambda: lease_id in self.ended_at)
         return self.ended_at[lease_id]
 
     async def command(self, kind: int, request: bytes) -> Result:
@@ -172,6 +172,7 @@ async def test_many_leases_end_in_batches(
     tmp_path: Path, autojump_clock: MockClock, count: int, ttl_s: int
 ) -> None:
     async with cluster_of(tmp_path) as cluster:
+        await cluster.nodes.leader()  # or each grant would poll for it
         async with trio.open_nursery() as nursery:
             for lease_id in range(1, count + 1):
                 nursery.start_soon(cluster.grant, lease_id, ttl_s)

@@ -11,8 +11,11 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import KIB, MIB
 from raftd.shared.pb import rpc_pb2
-from tests.node.duties.test_space import MAINTENANCE, NO_SPACE, Alarm, alarms, refused, txn
-from tests.node.serving import BOUND_S, KV, proxy_of, serving, until
+from tests.support.methods import KV, MAINTENANCE
+from tests.support.nodes.calls import refused
+from tests.support.nodes.serving import proxy_of, serving
+from tests.support.nodes.space import NO_SPACE, Alarm, alarms, txn
+from tests.support.waiting import BOUND_S, until
 
 QUOTA_BYTES = 4 * MIB
 

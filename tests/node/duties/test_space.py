@@ -16,20 +16,20 @@ from raftd.kv.schema.log_entry import Command, Group
 from raftd.node.node import void
 from raftd.services.request_decoding import adds_data, without_new_data
 from raftd.shared import errors
-from raftd.shared.errors import NOT_DONE_OUTCOME, Status
+from raftd.shared.errors import Status
 from raftd.shared.limits import MIB
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.peer_pb2 import AlarmReply, AlarmRequest
 from raftd.shared.session.messages import Kind, Outcome
 from raftd.store import Space, Store
 from raftd.store.limits import MAP_SIZE_BYTES
-from tests.node.serving import KV, Member, Members, serving, until
-from tests.node.test_monitoring import metrics, pages
-from tests.shared.http import get
-
-MAINTENANCE = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name
-LEASE = rpc_pb2.DESCRIPTOR.services_by_name["Lease"].methods_by_name
-Alarm = rpc_pb2.AlarmRequest
+from tests.support.http import get
+from tests.support.methods import KV, LEASE, MAINTENANCE
+from tests.support.nodes.calls import refused
+from tests.support.nodes.monitoring import metrics, pages
+from tests.support.nodes.serving import Member, Members, serving
+from tests.support.nodes.space import NO_SPACE, Alarm, alarms, mib, txn
+from tests.support.waiting import until
 
 QUOTA_BYTES = 1000 * MIB
 PLENTY = Space(used_bytes=MIB, size_bytes=MIB, free_bytes=10_000 * MIB)
@@ -37,28 +37,9 @@ FULL = Space(used_bytes=QUOTA_BYTES, size_bytes=QUOTA_BYTES, free_bytes=100 * MI
 
 PUT = rpc_pb2.PutRequest(key=b"k", value=b"v")
 DELETE = rpc_pb2.DeleteRangeRequest(key=b"old")
-NO_SPACE = (*errors.NO_SPACE, NOT_DONE_OUTCOME)
-
-
-def txn(*operations: rpc_pb2.PutRequest | rpc_pb2.DeleteRangeRequest | rpc_pb2.TxnRequest) -> Any:
-    """Without conditions, so that all of it is done."""
-    request = rpc_pb2.TxnRequest()
-    for operation in operations:
-        match operation:
-            case rpc_pb2.PutRequest():
-                request.success.add(request_put=operation)
-            case rpc_pb2.DeleteRangeRequest():
-                request.success.add(request_delete_range=operation)
-            case _:
-                request.success.add(request_txn=operation)
-    return request
 
 
 # One member's alarm.
-
-
-def mib(used: int, free: int, size: int = 0) -> Space:
-    return Space(used * MIB, max(size, used) * MIB, free * MIB)
 
 
 @pytest.mark.parametrize(
@@ -143,19 +124,6 @@ def disks(monkeypatch: pytest.MonkeyPatch) -> dict[str, Space]:
     monkeypatch.setattr(Store, "space", lambda store: spaces.get(store.directory.name, PLENTY))
     monkeypatch.setattr("raftd.duties.space_alarm.SPACE_CHECK_S", 0.02)
     return spaces
-
-
-async def refused(member: Member, method: Any, request: Any) -> tuple[int, str, str | None]:
-    with pytest.raises(Status) as raised:
-        await member.call(method, request)
-    return raised.value.code, raised.value.text, raised.value.outcome
-
-
-async def alarms(member: Member, **request: Any) -> list[int]:
-    """The members whose alarms a call returns."""
-    reply = await member.call(MAINTENANCE["Alarm"], Alarm(**request))
-    assert {it.alarm for it in reply.alarms} <= {rpc_pb2.NOSPACE}
-    return [it.memberID for it in reply.alarms]
 
 
 async def until_known(members: Members, *, lacks_space: bool) -> None:

@@ -15,9 +15,10 @@ from raftd.shared.limits import MIB
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.peer_pb2 import ReclaimRequest
 from raftd.store import Space
-from tests.node.duties.test_defragmenter import size
-from tests.node.duties.test_space import mib
-from tests.node.serving import KV, serving, until
+from tests.support.methods import KV
+from tests.support.nodes.serving import serving
+from tests.support.nodes.space import mib, size
+from tests.support.waiting import BOUND_S, until
 
 QUOTA = {"quota_backend_bytes": 4 * MIB}
 
@@ -139,7 +140,7 @@ async def test_members_defragment_one_after_the_other(
         before, servers = size(leader), [it.server for it in members.all]
         await leader.call(KV["DeleteRange"], rpc_pb2.DeleteRangeRequest(key=b"large", range_end=b"largf"))
         await leader.call(KV["Compact"], rpc_pb2.CompactionRequest(revision=43, physical=True))
-        with trio.fail_after(60):
+        with trio.fail_after(BOUND_S):
             while any(it.server in servers or not it.node.runs for it in members.all):
                 assert sum(not it.node.runs or it.node.leaving for it in members.all) <= 1
                 await trio.sleep(0.005)

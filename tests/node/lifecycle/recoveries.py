@@ -9,7 +9,8 @@ from clientctl.client import Client
 from clientctl.user import AUTH
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.pb import auth_pb2
-from tests.node.serving import BOUND_S, Member, Members
+from tests.support.nodes.serving import Member, Members
+from tests.support.waiting import BOUND_S
 
 
 async def save(members: Members, name="backup.db"):

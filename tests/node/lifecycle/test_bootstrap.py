@@ -10,6 +10,7 @@ from raftd.peers.bootstrap import FormationRefused, Introductions
 from raftd.services.peer import PeerService
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.store import ClusterIdentity, Member, form_cluster
+from tests.support.waiting import BOUND_S
 
 
 class Newcomer:
@@ -37,7 +38,7 @@ async def among(newcomers: list[Newcomer], act: Callable[[], Awaitable[None]]) -
             addresses[newcomer.name] = f"http://127.0.0.1:{port}"
         for newcomer in newcomers:
             newcomer.members.update(addresses)
-        with trio.fail_after(60):
+        with trio.fail_after(BOUND_S):
             await act()
         nursery.cancel_scope.cancel()
 

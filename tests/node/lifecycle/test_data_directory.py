@@ -13,8 +13,9 @@ from raftd.monitoring.endpoints import NodeMonitoring
 from raftd.store import DirectoryReplaced, Store
 from raftd.store.files.directory import DATA_FILE, LOG_FILE, SNAPSHOT_FILE
 from tests.node.lifecycle.recoveries import start
-from tests.node.lifecycle.test_members import add, growing, join
-from tests.node.serving import BOUND_S, Process, serving, until
+from tests.support.nodes.growing import add, growing, join
+from tests.support.nodes.serving import Process, serving
+from tests.support.waiting import BOUND_S, until
 
 
 def contents(directory):

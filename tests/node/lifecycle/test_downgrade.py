@@ -8,8 +8,8 @@ from raftd.services.admin.downgrade import refusal
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
-from tests.node.duties.test_space import MAINTENANCE
-from tests.node.serving import serving
+from tests.support.methods import MAINTENANCE
+from tests.support.nodes.serving import serving
 
 VALIDATE, ENABLE, CANCEL = (
     rpc_pb2.DowngradeRequest.VALIDATE,

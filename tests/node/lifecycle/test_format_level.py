@@ -6,7 +6,8 @@ from raftd.kv.schema.log_entry import PAYLOAD_FORMAT, USERS_FORMAT, WRITE_SETS_F
 from raftd.peers import bootstrap, links
 from raftd.shared.errors import Status
 from tests.node.lifecycle.recoveries import add_root, crash, start
-from tests.node.serving import serving, until
+from tests.support.nodes.serving import serving
+from tests.support.waiting import until
 
 
 def levels(members):

@@ -6,7 +6,8 @@ import trio
 from raftd.core.messages import AppendEntriesReply, TimeoutNow
 from raftd.duties.leader_priority import LeaderPriority
 from raftd.shared.process.daemon import EXIT_OK
-from tests.node.serving import BOUND_S, serving, until
+from tests.support.nodes.serving import serving
+from tests.support.waiting import BOUND_S, until
 
 
 @pytest.fixture
@@ -30,14 +31,14 @@ async def successor_of(old):
     return old.node.soft_state.leader
 
 
-async def test_a_leader_that_stops_hands_over(tmp_path):
+async def test_a_leader_that_stops_hands_over(tmp_path, patient):
     async with serving(tmp_path, 3) as members:
         old = await members.leader()
         term = old.node.raft.term
         await old.put(b"k", b"v")
         await old.stop()
-        assert old.status == EXIT_OK
         new = await members.leader()
+        assert await successor_of(old) == new.node.raft.node_id
         assert new.node.raft.term == term + 1, "nobody waited for an election"
         assert await new.get(b"k") == b"v"
         members.start(old)

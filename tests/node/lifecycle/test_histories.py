@@ -23,10 +23,10 @@ from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.client.channel import connect
 from raftd.store import Store
 from tests.node.lifecycle.recoveries import crash, enable_users, force, refound, restore, save, sign_in, start
-from tests.node.lifecycle.test_members import MAINTENANCE, growing, join
-from tests.node.serving import BOUND_S, proxy_of, serving, until
-
-FAST = {"heartbeat_interval_ms": 20, "election_timeout_ms": 200}
+from tests.support.methods import MAINTENANCE
+from tests.support.nodes.growing import growing, join
+from tests.support.nodes.serving import FAST, proxy_of, serving
+from tests.support.waiting import BOUND_S, until
 
 
 async def restored(members, snapshot):
@@ -70,7 +70,7 @@ ways = pytest.mark.parametrize("way", ["node", "proxy"])
 @pytest.mark.slow
 async def test_a_session_is_never_shared_with_a_client_of_the_new_history(tmp_path, recover, way):
     async with saved_cluster(tmp_path, way) as (members, address, snapshot), AsyncExitStack() as stack:
-        clients = [await stack.enter_async_context(Client([address], timeout=30)) for _ in range(8)]
+        clients = [await stack.enter_async_context(Client([address], timeout=BOUND_S)) for _ in range(8)]
         for client in clients:
             await client.put("before", "x")
         await recover(members, snapshot)
@@ -85,7 +85,7 @@ async def test_a_session_is_never_shared_with_a_client_of_the_new_history(tmp_pa
 async def test_a_write_in_flight_at_a_fork_is_unknown_and_is_not_repeated(tmp_path):
     async with serving(tmp_path, 2, **FAST) as members:
         leader = await members.leader()
-        async with Client([leader.address], timeout=30) as client, trio.open_nursery() as nursery:
+        async with Client([leader.address], timeout=BOUND_S) as client, trio.open_nursery() as nursery:
             await client.put("key", "acknowledged")
 
             async def put():

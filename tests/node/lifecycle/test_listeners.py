@@ -11,12 +11,13 @@ from raftd.lifecycle import startup
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.process.ports import PortGuard
 from raftd.shared.transport.client.channel import connect
-from tests.cluster.test_etcd_clients import WATCH
-from tests.node.lifecycle.test_options import configured
-from tests.node.serving import BOUND_S, KV, Process
-from tests.shared.certificates import CALLING, SERVING
-from tests.shared.etcd_certificates import TOOLS, EtcdAuthority
-from tests.shared.http import ask, get, open_stream
+from tests.support.http import ask, get, open_stream
+from tests.support.methods import KV, WATCH
+from tests.support.nodes.options import configured
+from tests.support.nodes.serving import Process
+from tests.support.tls.certificates import CALLING, SERVING
+from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.waiting import BOUND_S
 
 
 @pytest.fixture

@@ -8,37 +8,11 @@ from raftd.duties.member_rules import Situation, changed
 from raftd.kv import TABLES, StateMachine
 from raftd.node.membership import Membership
 from raftd.shared import errors
-from raftd.shared.errors import Status
 from raftd.shared.pb.peer_pb2 import MemberChange
 from raftd.store import ClusterIdentity, Member, MemberRole
 from raftd.store.meta.membership import decode_membership, encode_membership
-from tests.support.memory_transaction import MemoryTransaction
-
-NEW_ID = 77
-
-
-def member(number: int, role: MemberRole = MemberRole.VOTER, name: str | None = None) -> Member:
-    name = f"n{number}" if name is None else name
-    return Member(number, name, (f"http://10.0.0.{number}:2380",), (f"http://10.0.0.{number}:2379",), role)
-
-
-CLUSTER = ClusterIdentity(1, (member(1), member(2), member(3)))
-ALL = Situation(reachable=(1, 2, 3), caught_up=(2, 3), new_id=NEW_ID)
-
-
-def change(
-    action: str, cluster: ClusterIdentity = CLUSTER, situation: Situation = ALL, **fields: object
-) -> ClusterIdentity:
-    after, _ = changed(cluster, MemberChange(action=MemberChange.Action.Value(action), **fields), situation)
-    assert decode_membership(encode_membership(after), "log", 1) == after
-    return after
-
-
-def refusal(action: str, *arguments: object, **fields: object) -> tuple[int, str]:
-    with pytest.raises(Status) as refused:
-        change(action, *arguments, **fields)
-    assert refused.value.outcome == errors.NOT_DONE_OUTCOME
-    return refused.value.code, refused.value.text
+from tests.node.lifecycle.member_changes import CLUSTER, NEW_ID, change, member, refusal
+from tests.support.kv.memory_transaction import MemoryTransaction
 
 
 def test_a_new_member_is_a_learner_at_first() -> None:

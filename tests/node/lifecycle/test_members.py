@@ -1,8 +1,6 @@
 """Members come and go while the cluster serves: whole servers in the test's process."""
 
 import shutil
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -19,34 +17,10 @@ from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.process.ports import PortGuard
 from raftd.store import MemberRole, Store, StoreRefused
-from tests.node.serving import Member, Members, serving, until
-
-MAINTENANCE = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name
-CLUSTER = rpc_pb2.DESCRIPTOR.services_by_name["Cluster"].methods_by_name
-
-
-@asynccontextmanager
-async def growing(directory: Path, size: int) -> AsyncIterator[Members]:
-    """A cluster of one, and `size` - 1 members that can join it."""
-    async with serving(directory, size, started=0) as members:
-        first, *others = members.all
-        first.configuration = replace(
-            first.configuration, initial_cluster=first.configuration.initial_cluster[:1]
-        )
-        for other in others:
-            other.configuration = replace(other.configuration, initial_cluster_state="existing")
-        members.start(first)
-        await first.process.is_ready.wait()
-        yield members
-        for member in members.all:
-            member.process.shutdown_requested.set()
-
-
-async def add(asked: Member, new: Member, *, is_learner: bool = False) -> int:
-    request = rpc_pb2.MemberAddRequest(peerURLs=new.configuration.peer_urls, isLearner=is_learner)
-    reply = await asked.call(CLUSTER["MemberAdd"], request)
-    assert reply.member.isLearner
-    return reply.member.ID
+from tests.support.methods import CLUSTER, MAINTENANCE
+from tests.support.nodes.growing import add, growing, join
+from tests.support.nodes.serving import Member, serving
+from tests.support.waiting import BOUND_S, until
 
 
 async def is_learner(asked: Member) -> bool:
@@ -54,14 +28,6 @@ async def is_learner(asked: Member) -> bool:
     status = await asked.call(MAINTENANCE["Status"], rpc_pb2.StatusRequest())
     assert isinstance(status.isLearner, bool)
     return status.isLearner
-
-
-async def join(members: Members, new: Member, *, asked: Member | None = None) -> None:
-    """Add a member, and wait until it votes."""
-    asked = asked or members.all[0]
-    member_id = await add(asked, new)
-    members.start(new)
-    await until(lambda: new.process.is_ready.is_set() and member_id in new.node.raft.voters)
 
 
 async def put_always(member: Member, done: list[int]) -> None:
@@ -83,7 +49,7 @@ async def test_from_one_member_to_three_and_back(tmp_path: Path) -> None:
         listed = await second.call(CLUSTER["MemberList"], rpc_pb2.MemberListRequest())
         first_id = next(member.ID for member in listed.members if member.name == "n1")
         await second.call(CLUSTER["MemberRemove"], rpc_pb2.MemberRemoveRequest(ID=first_id))
-        with trio.fail_after(30):
+        with trio.fail_after(BOUND_S):
             await first.ended.wait()
         assert "was removed from its cluster" in first.refusal.text
         count = len(done)
@@ -290,7 +256,7 @@ async def test_one_member_continues_when_the_others_are_lost(tmp_path: Path) -> 
         assert [member.name for member in first.server.membership.members] == ["n1"]
         second.may_be_refused = True
         members.start(second)
-        with trio.fail_after(30):
+        with trio.fail_after(BOUND_S):
             await second.ended.wait()
         assert "was removed from its cluster" in second.refusal.text
         shutil.rmtree(third.configuration.directory)
@@ -311,7 +277,7 @@ async def test_forcing_a_new_cluster_is_refused_while_the_others_run(tmp_path: P
         first.configuration = replace(first.configuration, force_new_cluster=True)
         first.may_be_refused = True
         members.start(first)
-        with trio.fail_after(30):
+        with trio.fail_after(BOUND_S):
             await first.ended.wait()
         assert "so the majority is not lost" in first.refusal.text
 
@@ -326,7 +292,7 @@ async def test_a_member_that_is_removed_before_it_has_data_stops(tmp_path: Path)
             store.join(first.server.membership.cluster, member_id)
         await first.call(CLUSTER["MemberRemove"], rpc_pb2.MemberRemoveRequest(ID=member_id))
         members.start(second)
-        with trio.fail_after(30):
+        with trio.fail_after(BOUND_S):
             await second.ended.wait()
         assert second.refusal.text.endswith("was removed from this cluster")
 
@@ -341,9 +307,7 @@ async def test_a_wiped_member_is_let_in_again_by_one_command(tmp_path: Path) -> 
         await lost.stop()
         shutil.rmtree(lost.configuration.directory)
         members.start(lost)
-        with trio.fail_after(30):
-            while "joining the cluster" not in lost.process.told:
-                await trio.lowlevel.checkpoint()
+        await until(lambda: "joining the cluster" in lost.process.told)
         leader = await members.leader()
         # As `clientctl member replace` does.
         await leader.call(CLUSTER["MemberRemove"], rpc_pb2.MemberRemoveRequest(ID=lost_id))
@@ -391,5 +355,5 @@ async def test_the_directory_of_another_member_is_refused(tmp_path: Path) -> Non
         await other.stop()
         exchanged = replace(member.configuration, data_dir=other.configuration.data_dir)
         with pytest.raises(StoreRefused, match=f"belongs to node '{other.configuration.name}'"):
-            with trio.fail_after(10):
+            with trio.fail_after(BOUND_S):
                 await startup.run(exchanged, member.process)

@@ -5,14 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from raftd.options import NodeConfiguration
-from raftd.shared.settings.configuration import Answered, ConfigurationError, changed, load
+from raftd.shared.settings.configuration import Answered, ConfigurationError, changed
+from tests.support.nodes.options import configured
 
 THREE = "n1=http://127.0.0.1:2380,n2=http://127.0.0.1:2390,n3=http://127.0.0.1:2400"
-
-
-def configured(*arguments: str, environ: dict[str, str] | None = None) -> NodeConfiguration:
-    return load(NodeConfiguration, "raftd", "1.0", "About.", arguments, environ or {})
 
 
 PEER_FILES = "--peer-cert-file a --peer-key-file b --peer-trusted-ca-file c"

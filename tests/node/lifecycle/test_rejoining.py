@@ -11,8 +11,9 @@ from clientctl.members.reconciliation import reconcile
 from raftd.kv import TABLES
 from raftd.store import Removed, Store
 from raftd.store.files.directory import LOG_FILE
-from tests.node.lifecycle.test_members import add, growing, join
-from tests.node.serving import BOUND_S, serving, until
+from tests.support.nodes.growing import add, growing, join
+from tests.support.nodes.serving import serving
+from tests.support.waiting import BOUND_S, until
 
 
 @pytest.mark.parametrize("state", ["running", "stopped", "damaged", "without data"])

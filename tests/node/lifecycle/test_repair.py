@@ -16,15 +16,13 @@ from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.peer_pb2 import MemberChange
 from raftd.store import CorruptRecord, Fenced, MemberRole
-from tests.node.serving import BOUND_S, Member, Members, serving, until
+from tests.support.nodes.calls import read_until_served
+from tests.support.nodes.corruption import damage
+from tests.support.nodes.serving import Member, Members, serving
+from tests.support.waiting import BOUND_S, until
 
 MOVE_LEADER = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name["MoveLeader"]
 Harm = Callable[[Path], None]
-
-
-def damage(record: bytes) -> bytes | None:
-    """Flip one bit, as a failing disk does."""
-    return bytes([record[0], record[1] ^ 1]) + record[2:]
 
 
 def lose(record: bytes) -> None: ...
@@ -40,15 +38,6 @@ def change_row(directory: Path, key: bytes, change: Callable[[bytes], bytes | No
                 transaction.delete(row_key, db=handle)
             else:
                 transaction.put(row_key, changed, db=handle)
-
-
-async def read_until_served(member: Member, key: bytes) -> bytes | None:
-    with trio.fail_after(BOUND_S):
-        while True:
-            try:
-                return await member.get(key, serializable=True, timeout=5.0)
-            except Status:
-                await trio.sleep(0.01)
 
 
 @pytest.mark.sample("damage")

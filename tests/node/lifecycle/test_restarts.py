@@ -22,8 +22,8 @@ from raftd.shared.process.daemon import Daemon
 from raftd.shared.transport.client.channel import connect
 from raftd.store.applier import Applier
 from tests.node.lifecycle.recoveries import add_root, crash, sign_in, start
-from tests.node.lifecycle.test_histories import FAST
-from tests.node.serving import proxy_of, serving, until
+from tests.support.nodes.serving import FAST, proxy_of, serving
+from tests.support.waiting import until
 
 
 def never_flush(patch):

@@ -16,8 +16,9 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.peer_pb2 import IdentifyRequest, MemberChange
 from raftd.store import ClusterIdentity, MemberRole, Store
-from tests.node.lifecycle.test_member_rules import CLUSTER, NEW_ID, change, member, refusal
-from tests.node.serving import serving, until
+from tests.node.lifecycle.member_changes import CLUSTER, NEW_ID, change, member, refusal
+from tests.support.nodes.serving import serving
+from tests.support.waiting import BOUND_S, until
 
 N3 = {"name": "n3", "peer_urls": member(3).peer_urls, "directory_id": 99, "replace_after_ms": 30_000}
 SILENT = Situation((1, 2), (2,), NEW_ID, silent_ms={3: 30_000}, replace_after_ms=30_000)
@@ -154,6 +155,6 @@ async def test_a_namesake_from_another_cluster_replaces_nobody(tmp_path: Path) -
         shutil.rmtree(lost.configuration.directory)
         other = {"initial_cluster_token": "other", "initial_cluster_state": "existing"}
         lost.configuration = replace(lost.configuration, **other)
-        with capture_logs() as lines, trio.fail_after(30):
+        with capture_logs() as lines, trio.fail_after(BOUND_S):
             members.start(lost)
             await until(lambda: any("replace it by" in line.get("reason", "") for line in lines))

@@ -27,7 +27,8 @@ from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.server.listener import AddressInUse
 from raftd.store import Fenced, Store, StoreRefused
 from raftd.store.tables.row_encoding import encode_rows
-from tests.node.serving import BOUND_S, Member, Process, configurations, serving, until
+from tests.support.nodes.serving import Member, Process, configurations, serving
+from tests.support.waiting import BOUND_S, until
 
 
 @pytest.fixture

@@ -12,38 +12,14 @@ from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2, session_pb2
 from raftd.shared.session.messages import Batch, Command, Kind, Result, encode_request
 from raftd.shared.transport.client.channel import connect
-from tests.node.serving import BOUND_S, Member, Members, proxy_of, serving
+from tests.support.methods import KV, LEASE, MAINTENANCE
+from tests.support.nodes.calls import grant, keep_alive, time_to_live
+from tests.support.nodes.serving import Member, Members, proxy_of, serving
 from tests.support.session_messages import answered
+from tests.support.waiting import BOUND_S
 
-LEASE = rpc_pb2.DESCRIPTOR.services_by_name["Lease"].methods_by_name
-KV = rpc_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name
-MAINTENANCE = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name
 SESSION = session_pb2.DESCRIPTOR.services_by_name["Session"].methods_by_name["Stream"]
 MAX_TTL_S = LIMITS.max_lease_ttl_s
-
-
-async def grant(member: Member, ttl_s: int = 60, lease: int = 0) -> rpc_pb2.LeaseGrantResponse:
-    reply: rpc_pb2.LeaseGrantResponse = await member.call(
-        LEASE["LeaseGrant"], rpc_pb2.LeaseGrantRequest(TTL=ttl_s, ID=lease)
-    )
-    return reply
-
-
-async def keep_alive(member: Member, *leases: int) -> list[rpc_pb2.LeaseKeepAliveResponse]:
-    found: list[rpc_pb2.LeaseKeepAliveResponse] = []
-    async with member.channel.stream(LEASE["LeaseKeepAlive"]) as stream:
-        for lease in leases:
-            await stream.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
-        while len(found) < len(leases):
-            found += await stream.receive_all()
-    return found
-
-
-async def time_to_live(member: Member, lease: int, *, keys: bool = False) -> rpc_pb2.LeaseTimeToLiveResponse:
-    reply: rpc_pb2.LeaseTimeToLiveResponse = await member.call(
-        LEASE["LeaseTimeToLive"], rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=keys)
-    )
-    return reply
 
 
 async def refused(member: Member, method: Any, request: Any) -> tuple[int, str]:

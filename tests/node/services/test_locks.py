@@ -13,11 +13,12 @@ from raftd.services.locks.wait_queue import KeyQueues
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import election_pb2, lock_pb2, rpc_pb2
-from tests.node.serving import BOUND_S, Member, serving, until
+from tests.support.methods import LEASE
+from tests.support.nodes.serving import Member, serving
+from tests.support.waiting import BOUND_S, until
 
 LOCK = lock_pb2.DESCRIPTOR.services_by_name["Lock"].methods_by_name
 ELECTION = election_pb2.DESCRIPTOR.services_by_name["Election"].methods_by_name
-LEASE = rpc_pb2.DESCRIPTOR.services_by_name["Lease"].methods_by_name
 
 
 async def grant(member: Member, ttl_s: int = 60) -> int:
@@ -46,10 +47,11 @@ async def waiting(member: Member, name: bytes, count: int) -> None:
     """Wait until the queue has this many entries."""
     request = rpc_pb2.RangeRequest(key=name + b"/", range_end=name + b"0", count_only=True)
     method = rpc_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name["Range"]
-    with trio.fail_after(BOUND_S):
-        while (await member.call(method, request)).count != count:
-            with trio.move_on_after(0.01):
-                await trio.sleep_forever()
+
+    async def is_reached():
+        return (await member.call(method, request)).count == count
+
+    await until(is_reached)
 
 
 async def test_one_holds_the_lock_and_the_others_wait_in_line(tmp_path: Path) -> None:

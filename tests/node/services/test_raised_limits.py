@@ -10,8 +10,10 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.client.channel import connect
-from tests.node.services.test_services import refused
-from tests.node.serving import BOUND_S, KV, proxy_of, serving, until
+from tests.support.methods import KV
+from tests.support.nodes.calls import refused
+from tests.support.nodes.serving import proxy_of, serving
+from tests.support.waiting import BOUND_S, until
 
 RAISED = {"max_txn_operations": 1 << 40, "max_request_bytes": 1 << 40}
 LARGE = bytes(LIMITS.max_request_bytes - 100)

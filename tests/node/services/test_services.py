@@ -19,22 +19,16 @@ from raftd.shared.pb import health_pb2, rpc_pb2, session_pb2, table_pb2
 from raftd.shared.process.daemon import EXIT_OK
 from raftd.shared.session.messages import Batch, Command, Kind, encode_request
 from raftd.shared.transport.stream import StreamEnded
-from tests.node.serving import BOUND_S, KV, Member, Members, serving, until
+from tests.support.methods import CLUSTER, KV, MAINTENANCE
+from tests.support.nodes.calls import refused
+from tests.support.nodes.serving import Member, Members, serving
+from tests.support.waiting import BOUND_S, ELECTION_TIMEOUT_MS, until
 
-MAINTENANCE = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name
-CLUSTER = rpc_pb2.DESCRIPTOR.services_by_name["Cluster"].methods_by_name
 HEALTH = health_pb2.DESCRIPTOR.services_by_name["Health"].methods_by_name
 TABLE = table_pb2.DESCRIPTOR.services_by_name["LeaderTable"].methods_by_name
 SESSION = session_pb2.DESCRIPTOR.services_by_name["Session"].methods_by_name
 
 Serving = health_pb2.HealthCheckResponse
-
-
-async def refused(member: Member, *arguments: Any, **options: Any) -> tuple[int, str, str | None]:
-    """Code, text and outcome of a call that fails."""
-    with pytest.raises(Status) as raised:
-        await member.call(*arguments, **options)
-    return raised.value.code, raised.value.text, raised.value.outcome
 
 
 @pytest.fixture
@@ -391,7 +385,7 @@ class Updates:
         self._stream = stream
         self.seen: list[table_pb2.TableUpdate] = []
 
-    async def until(self, wanted: Any) -> table_pb2.TableUpdate:
+    async def next_update(self, wanted: Any) -> table_pb2.TableUpdate:
         with trio.fail_after(BOUND_S):
             while not (found := [update for update in self.seen if wanted(update)]):
                 self.seen += await self._stream.receive_all()
@@ -407,29 +401,29 @@ async def test_the_leader_table_is_pushed(tmp_path: Path) -> None:
         request = table_pb2.WatchTableRequest()
         async with watched.channel.stream(TABLE["Watch"], request) as stream:
             table = Updates(stream)
-            first = await table.until(lambda update: True)
+            first = await table.next_update(lambda update: True)
             assert (first.leader, first.term) == (leader.node.raft.node_id, leader.node.raft.term)
             assert {member.id for member in first.members} == set(watched.node.raft.voters)
             assert first.member_id == watched.node.raft.node_id
-            assert first.election_timeout_ms == 300
+            assert first.election_timeout_ms == ELECTION_TIMEOUT_MS
             before = len(table.seen)
             while len(table.seen) < before + 2:
                 table.seen += await stream.receive_all()
             assert not table.seen[-1].members
             await leader.put(b"k", b"v")
-            await table.until(lambda update: update.revision == 2)
+            await table.next_update(lambda update: update.revision == 2)
             assert table.seen[-1].compacted_revision == -1
             await leader.call(KV["Compact"], rpc_pb2.CompactionRequest(revision=2))
-            await table.until(lambda update: update.compacted_revision == 2)
+            await table.next_update(lambda update: update.compacted_revision == 2)
             target = watched.node.raft.node_id
             await leader.call(MAINTENANCE["MoveLeader"], rpc_pb2.MoveLeaderRequest(targetID=target))
-            moved = await table.until(lambda update: update.leader == target)
+            moved = await table.next_update(lambda update: update.leader == target)
             assert moved.term > first.term
             watched.process.shutdown_requested.set()
-            leaving = await table.until(lambda update: update.leaving)
+            leaving = await table.next_update(lambda update: update.leaving)
             assert leaving.member_id == target
             with pytest.raises(Status) as ended:
-                await table.until(lambda update: False)
+                await table.next_update(lambda update: False)
             assert ended.value.code == errors.UNAVAILABLE
 
 

@@ -37,6 +37,7 @@ from raftd.store import ClusterIdentity, Member
 from tests.node.harness import Nodes, running_nodes
 from tests.support.session_messages import answered
 from tests.support.streams import InMemoryStream, admit, in_memory_pair
+from tests.support.waiting import until
 
 
 class Client:
@@ -203,7 +204,7 @@ async def test_a_deposed_leader_gives_its_pending_commands_back(
                 await other.send(session, 1, put(1, b"k", b"v"))
                 assert (await other.result(session, 1)).code == errors.OK
             nodes.network.isolated.clear()
-            await nodes.until(lambda: old.tables.applied_index == new.tables.applied_index)
+            await until(lambda: old.tables.applied_index == new.tables.applied_index)
             assert (session, 1) not in client.results
 
 
@@ -294,7 +295,7 @@ async def test_nothing_is_read_for_a_client_that_takes_no_replies(
             served = leader.reads.served
             request = rpc_pb2.RangeRequest(key=b"k").SerializeToString()
             await client.stream.send(encode_request(reads=[Read(number, request) for number in range(many)]))
-            await nodes.until(lambda: leader.reads._held)
+            await until(lambda: leader.reads._held)
             assert leader.reads.served - served <= STREAM_MESSAGES + 10
             with trio.fail_after(60):
                 while len(client.reads) < many:
@@ -323,7 +324,7 @@ async def test_a_stream_advances_while_others_hold_all_the_memory(
             request = rpc_pb2.RangeRequest(key=b"k").SerializeToString()
             await client.stream.send(encode_request(reads=[Read(number, request) for number in range(many)]))
             stream = client.served._stream
-            await nodes.until(lambda: leader.reads._held and not stream.takes_now())
+            await until(lambda: leader.reads._held and not stream.takes_now())
             assert client.served._replies.backlog.size_bytes < 2 * budgets.SMALL_BYTES
             with trio.fail_after(60):
                 while len(client.reads) < many:
@@ -442,7 +443,7 @@ async def test_a_client_that_takes_no_replies_waits(
             with trio.fail_after(60):
                 while len(client.results) < total:
                     await client.receive()
-        await nodes.until(lambda: served._replies.backlog.size_bytes == 0)
+        await until(lambda: served._replies.backlog.size_bytes == 0)
 
 
 async def test_a_message_of_very_many_batches_lets_others_run(
@@ -485,14 +486,14 @@ async def test_reads_of_one_stream_are_bounded_and_forgotten(
         await nodes.leader()
         node = nodes.all[0]
         nodes.network.isolate(node.raft.node_id)
-        await nodes.until(lambda: node.soft_state.leader is None)
+        await until(lambda: node.soft_state.leader is None)
         async with stream_to(node) as client:
             request = rpc_pb2.RangeRequest(key=b"k").SerializeToString()
             reads = [Read(id=number, request=request) for number in range(10)]
             await client.stream.send(encode_request(reads=reads))
-            await nodes.until(lambda: len(node.reads) == 4)
+            await until(lambda: len(node.reads) == 4)
             with trio.fail_after(60):
                 while len(client.reads) < 6:
                     await client.receive()
             assert {read.text for read in client.reads.values()} == {errors.TIMEOUT[1]}
-        await nodes.until(lambda: len(node.reads) == 0)
+        await until(lambda: len(node.reads) == 0)

@@ -11,9 +11,12 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.frontend import unary_writes
 from raftd.shared.pb import rpc_pb2
-from tests.auth.conftest import cheap_hashes  # noqa: F401
-from tests.auth.test_authentication import error_of, with_users
-from tests.node.serving import KV, serving, until
+from tests.support.methods import KV
+from tests.support.nodes.serving import serving
+from tests.support.nodes.users import error_of, with_users
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.usefixtures("cheap_hashes")
 
 
 async def version(member, key):

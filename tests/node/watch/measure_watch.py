@@ -28,10 +28,8 @@ from raftd.shared.transport.client.channel import Channel, connect
 from raftd.watch.hub import Change, EventBatch, Hub, Watcher, WatchersOutbox
 from raftd.watch.publisher import LIMITS
 from raftd.watch.range_index import key_range
+from tests.support.methods import KV, MAINTENANCE, WATCH
 
-KV = rpc_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name
-WATCH = rpc_pb2.DESCRIPTOR.services_by_name["Watch"].methods_by_name["Watch"]
-MAINTENANCE = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name
 COUNTERS = table_pb2.DESCRIPTOR.services_by_name["LeaderTable"].methods_by_name["Counters"]
 PREFIX, PREFIX_END = b"watched/", b"watched0"
 CHILDREN = 2

@@ -29,6 +29,7 @@ from raftd.watch.publisher import Publisher
 from raftd.watch.range_index import key_range
 from tests.node.harness import Nodes, running_nodes, submit
 from tests.support.streams import InMemoryStream, admit, in_memory_pair
+from tests.support.waiting import until
 
 CLUSTER_ID = 5
 ELECTION_TIMEOUT_MS = 300
@@ -254,7 +255,7 @@ async def test_a_watch_that_begins_too_early_takes_nothing_from_those_beside_it(
         for watch_id, start in enumerate((3, 5, 6)):
             publisher.hub.add(Watcher(outbox, watch_id, key_range(b"k", b""), start))
         nodes.start_soon(publisher.run)
-        await nodes.until(lambda: publisher.hub.counts == (2, 0))
+        await until(lambda: publisher.hub.counts == (2, 0))
         replies = [rpc_pb2.WatchResponse.FromString(outbox.take()) for _ in range(len(outbox))]
         assert [reply.watch_id for reply in replies if reply.canceled] == [0]
         events = {reply.watch_id: [it.kv.mod_revision for it in reply.events] for reply in replies}
@@ -287,7 +288,7 @@ async def test_a_compaction_does_not_affect_a_synced_watcher(
             await compact(nodes, revision)
         await put(nodes, b"k")
         nodes.start_soon(publisher.run)
-        await nodes.until(lambda: publisher.hub.complete_revision == 8)
+        await until(lambda: publisher.hub.complete_revision == 8)
         replies = [rpc_pb2.WatchResponse.FromString(outbox.take()) for _ in range(len(outbox))]
         events = [event for reply in replies for event in reply.events]
         assert [event.kv.mod_revision for event in events] == [2, 3, 4, 5, 6, 7, 8]
@@ -328,10 +329,10 @@ async def test_a_watcher_of_the_past_catches_up_during_puts(
 
             async with trio.open_nursery() as writing:
                 writing.start_soon(write)
-                await nodes.until(lambda: len(written) > 50)
+                await until(lambda: len(written) > 50)
                 await late.create(b"k", start_revision=2, prev_kv=True)
                 seen = await late.events(50)
-                await nodes.until(lambda: service.publisher.hub.counts == (2, 0))
+                await until(lambda: service.publisher.hub.counts == (2, 0))
                 stopped.set()
             while len(seen) < len(written):
                 seen += await late.events(1)

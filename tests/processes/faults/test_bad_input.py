@@ -12,16 +12,9 @@ import trio
 
 from bench.clusters import process
 from clientctl.client import Client
-from tests.processes.cluster import (
-    BOUND_S,
-    Ended,
-    LocalCluster,
-    run,
-    run_python,
-    running_cluster,
-    until_dead,
-    until_text,
-)
+from tests.support.processes.cluster import LocalCluster, running_cluster
+from tests.support.processes.commands import Ended, run, run_python, until_dead, until_text
+from tests.support.waiting import BOUND_S
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("bad input")]
 
@@ -181,7 +174,8 @@ async def test_clients_that_vanish_in_mid_call(cluster: LocalCluster, tmp_path: 
         "import sys, trio\n"
         "from clientctl.client import Client\n"
         "async def main():\n"
-        "    async with Client([sys.argv[1]]) as client, trio.open_nursery() as nursery:\n"
+        f"    client = Client([sys.argv[1]], timeout={BOUND_S})\n"
+        "    async with client, trio.open_nursery() as nursery:\n"
         "        for i in range(200):\n"
         "            nursery.start_soon(client.put, f'vanishing/{i}'.encode(), b'x' * 10000)\n"
         "        await client.put(b'vanishing', b'soon')\n"

@@ -11,8 +11,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from tests.processes.cluster import BOUND_S, LocalCluster, running_cluster, until_dead, until_text
-from tests.processes.load import Load
+from tests.support.processes.cluster import LocalCluster, running_cluster
+from tests.support.processes.commands import until_dead, until_text
+from tests.support.processes.load import Load
+from tests.support.waiting import ELECTION_TIMEOUT_MS, until
 
 pytestmark = [pytest.mark.processes, pytest.mark.kills]
 
@@ -52,9 +54,12 @@ async def until_equal(cluster: LocalCluster, name: str) -> None:
     leader = await cluster.leader()
     async with cluster.client(leader) as client:
         revision = (await client.put("mark", "x")).header.revision
-    with trio.fail_after(BOUND_S):
-        while (status := await cluster.status(name)) is None or status.header.revision < revision:
-            await trio.sleep(0.05)
+
+    async def has_caught_up() -> bool:
+        status = await cluster.status(name)
+        return status is not None and status.header.revision >= revision
+
+    await until(has_caught_up)
     hashes = []
     for each in (leader, name):
         async with cluster.client(each) as client:
@@ -81,12 +86,12 @@ async def test_keys_leases_and_sessions_are_there(tmp_path: Path) -> None:
             lease = await client.lease_grant(600)
             await client.put("leased", "x", lease=lease.ID)
         async with load.running():
-            await load.until(5)
+            await load.until_acknowledged(5)
             await fall_behind(cluster, name)
             term = (await cluster.status(leader)).raftTerm
             await cluster.restart(name)
             await until_equal(cluster, name)
-            await load.until(40)
+            await load.until_acknowledged(40)
         assert took_up_snapshots(cluster, name) == 1
         assert (await cluster.status(leader)).raftTerm == term
         assert load.refused == 0
@@ -96,9 +101,10 @@ async def test_keys_leases_and_sessions_are_there(tmp_path: Path) -> None:
         async with cluster.client(name) as client:
             left = await client.lease_time_to_live(lease.ID, keys=True)
             assert list(left.keys) == [b"leased"]
-            assert 0 < left.TTL <= 600
+            assert 0 < left.TTL <= 600 + ELECTION_TIMEOUT_MS / 1000, "a new leader adds an election timeout"
 
 
+@pytest.mark.on_demand
 async def test_killed_again_and_again(tmp_path: Path, kills: int | None) -> None:
     """Either the member is killed at a system call, or the sending leader is. In the end all members have all
     data."""
@@ -137,7 +143,7 @@ async def restart_and_die(cluster: LocalCluster, name: str, strace: str, number:
     """Restart the member repeatedly, killing it at a later system call each time, until it has caught up."""
     system_call = MOMENTS[number % len(MOMENTS)]
     nth = 1 + number // len(MOMENTS) * 3
-    prefix = (strace, "-D", "-f", "--seccomp-bpf", "-qq", "-o", "/dev/null")
+    prefix = (strace, "-D", "-f", "--seccomp-bpf", "-qq", "-o", str(cluster.directory / f"{name}.strace"))
     inject = f"inject={system_call}:signal=KILL:when={nth}"
     await cluster.restart(name, prefix=(*prefix, "-e", f"trace={system_call}", "-e", inject), wait=False)
     await first_of(until_dead(cluster.process(name).pid), until_equal(cluster, name))

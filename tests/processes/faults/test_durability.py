@@ -5,8 +5,12 @@ strace holds every fdatasync of a node back before the kernel sees it. The log c
 writes.
 """
 
+import os
+import re
 import shutil
-import statistics
+import signal
+import time
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -15,23 +19,25 @@ import trio
 from clientctl.client import Client
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.client.channel import connect
-from tests.processes.cluster import BOUND_S, LocalCluster, running_cluster
+from tests.support.processes.cluster import LocalCluster, running_cluster
+from tests.support.waiting import BOUND_S, until
 
 pytestmark = [pytest.mark.processes, pytest.mark.needs("strace")]
 
 DELAY_S = 0.3
-LONG_DELAY_S = 2.0
+HUNG_SYNC = 20
+"""Which of a thread's syncs hangs. Starting a node takes fewer."""
 PUTS = 60
 
 MOVE_LEADER = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name["MoveLeader"]
 
 
-async def delay_syncs(cluster: LocalCluster, name: str, delay_s: float) -> None:
-    """Restart the node with every sync delayed."""
+async def delay_syncs(cluster: LocalCluster, name: str, delay_s: float, first: int = 1) -> None:
+    """Restart the node with every sync delayed, from each thread's `first` on."""
     strace = shutil.which("strace")
     assert strace is not None
     prefix = (strace, "-D", "-f", "--seccomp-bpf", "-qq", "-o", str(trace_of(cluster, name)))
-    inject = f"inject=fdatasync:delay_enter={int(delay_s * 1_000_000)}"
+    inject = f"inject=fdatasync:delay_enter={int(delay_s * 1_000_000)}:when={first}+"
     await cluster.kill(name)
     await cluster.restart(name, prefix=(*prefix, "-e", "trace=fdatasync", "-e", inject))
 
@@ -53,9 +59,9 @@ async def move_leader(cluster: LocalCluster, name: str) -> None:
 
 
 async def timed_put(client: Client, key: str, took_s: list[float]) -> None:
-    begin = trio.current_time()
+    begin = time.monotonic()
     await client.put(key, b"v")
-    took_s.append(trio.current_time() - begin)
+    took_s.append(time.monotonic() - begin)
 
 
 async def put_alone_and_together(cluster: LocalCluster) -> list[float]:
@@ -96,18 +102,23 @@ async def test_a_slow_leader_and_a_slow_follower_hold_every_put_back(tmp_path: P
         assert delayed_syncs(cluster, first)
 
 
-async def test_one_slow_follower_holds_nobody_back(tmp_path: Path) -> None:
+async def test_one_hung_follower_holds_nobody_back(tmp_path: Path) -> None:
     """Throughput follows the fast majority (hazard 78)."""
     async with running_cluster(tmp_path) as cluster:
-        leader = await cluster.leader()
-        slow = next(name for name in cluster.names if name != leader)
-        await delay_syncs(cluster, slow, LONG_DELAY_S)
-        took_s: list[float] = []
-        async with Client([cluster.address("p1")], timeout=BOUND_S) as client:
-            # Long enough that the slow node must have synced some of it.
-            with trio.fail_after(BOUND_S):
-                before = delayed_syncs(cluster, slow)
-                while delayed_syncs(cluster, slow) < before + 3:
-                    await timed_put(client, f"k{len(took_s)}", took_s)
-        assert statistics.median(took_s) < DELAY_S
-        assert len(took_s) > LONG_DELAY_S / DELAY_S
+        hung, _ = await cluster.followers()
+        await delay_syncs(cluster, hung, 2 * BOUND_S, first=HUNG_SYNC)
+        async with cluster.client("p1") as client:
+
+            async def write_and_see_it_hang() -> bool:
+                await client.put("k", b"v")
+                threads = re.findall(r"^(\d+) +fdatasync", trace_of(cluster, hung).read_text(), re.MULTILINE)
+                return HUNG_SYNC in Counter(threads).values()
+
+            await until(write_and_see_it_hang)
+        await put_alone_and_together(cluster)
+        assert delayed_syncs(cluster, hung) == 0, "its sync has not returned"
+        # A process cannot end while strace delays one of its threads.
+        status = Path(f"/proc/{cluster.process(hung).pid}/status").read_text()
+        (tracer,) = re.findall(r"TracerPid:\s+([1-9]\d*)", status)
+        os.kill(int(tracer), signal.SIGKILL)
+        await cluster.kill(hung)

@@ -16,9 +16,10 @@ from clientctl.client import Client
 from clientctl.errors import NotDone
 from raftd.shared import errors
 from raftd.shared.limits import KIB, MIB
-from tests.processes.cluster import BOUND_S, LocalCluster, running_cluster
+from tests.support.processes.cluster import LocalCluster, running_cluster
+from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.needs("root", "mount", "unshare")]
+pytestmark = [pytest.mark.processes, pytest.mark.needs("root", "mount", "unshare"), pytest.mark.on_demand]
 
 DISK_BYTES = 700 * MIB
 VALUE_BYTES = 512 * KIB

@@ -1,60 +1,36 @@
-"""SIGTERM: leadership is handed over, what is in flight is drained, exit 0 within 5 s."""
+"""SIGTERM under load: the process ends with status 0, and no write fails.
 
-import json
-from collections.abc import Iterator
-from pathlib import Path
+A server that needs more than its grace period of 5 s ends with status 1. How long a stop takes, and that a
+leader has a successor by then, is judged in simulated time (tests/full_stack/stories/stops.txt).
+"""
 
 import pytest
-import trio
 
-from tests.processes.cluster import LocalCluster, running_cluster
-from tests.processes.load import Load
-from tests.support.memory_directory import memory_directory
+from tests.support.processes.cluster import LocalCluster
+from tests.support.processes.load import Load
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("shutdown")]
 
-STOP_BOUND_S = 5.0
-"""The documented time to stop; systemd would kill later."""
+PUTS_BETWEEN = 30
 
 
-def handed_over(cluster: LocalCluster, name: str) -> bool:
-    """Return True if the node followed another leader before it ended."""
-    lines = [json.loads(line) for line in cluster.log(name).splitlines()]
-    stopping = max(number for number, line in enumerate(lines) if line["event"] == "stopping")
-    assert lines[stopping]["role"] == "leader"
-    return any(line.get("role") == "follower" and line["leader"] for line in lines[stopping:])
+async def test_leaders_stop_and_no_write_is_refused(cluster: LocalCluster) -> None:
+    load = Load(cluster.address("p1"), "leaders")
+    async with load.running():
+        for _ in range(4):
+            await load.until_acknowledged(max(load.per_writer) + PUTS_BETWEEN)
+            leader = await cluster.leader()
+            assert await cluster.terminate(leader) == 0, cluster.log(leader)
+            await cluster.restart(leader)
+    await load.check(cluster.address("p1"))
+    assert load.refused == 0
 
 
-@pytest.fixture
-def in_memory() -> Iterator[Path]:
-    """All members share one disk with the other tests. While those stall its syncs, no election succeeds,
-    and a leader rightly stops without a successor."""
-    with memory_directory() as directory:
-        yield Path(directory)
-
-
-async def test_a_leader_hands_over_and_ends_within_5_s(in_memory: Path) -> None:
-    async with running_cluster(in_memory) as cluster:
-        load = Load(cluster.address("p1"), "k")
-        async with load.running():
-            for number in range(1, 5):
-                await load.until(30 * number)
-                leader = await cluster.leader()
-                with trio.fail_after(STOP_BOUND_S):
-                    assert await cluster.terminate(leader) == 0
-                assert handed_over(cluster, leader), cluster.log(leader)
-                await cluster.restart(leader)
-        await load.check(cluster.address("p1"))
-        assert load.refused == 0
-
-
-async def test_a_proxy_drains_and_ends_within_5_s(tmp_path: Path) -> None:
-    async with running_cluster(tmp_path) as cluster:
-        load = Load(cluster.address("p1"), "k")
-        async with load.running():
-            await load.until(30)
-            with trio.fail_after(STOP_BOUND_S):
-                assert await cluster.terminate("p1") == 0
-            await cluster.restart("p1", wait=False)
-            await load.until(60)
-        await load.check(cluster.address("p1"))
+async def test_a_proxy_drains(cluster: LocalCluster) -> None:
+    load = Load(cluster.address("p1"), "proxy")
+    async with load.running():
+        await load.until_acknowledged(PUTS_BETWEEN)
+        assert await cluster.terminate("p1") == 0, cluster.log("p1")
+        await cluster.restart("p1", wait=False)
+        await load.until_acknowledged(max(load.per_writer) + PUTS_BETWEEN)
+    await load.check(cluster.address("p1"))

@@ -29,7 +29,6 @@ from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.kv_pb2 import Event
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from raftd.shared.transport.client.channel import Channel, connect
-from tests.clientctl.at_etcd.real_etcd import start_etcd, until_it_serves
 from tests.kv.model import in_range
 from tests.kv.operations import (
     KEYS,
@@ -41,10 +40,12 @@ from tests.kv.operations import (
     random_watch_of_any_time,
 )
 from tests.kv.replies import Reply, comparable
-from tests.processes.cluster import BOUND_S, running_cluster
 from tests.processes.wire import WatchTalk, call, renew
-from tests.support.memory_directory import memory_directory
 from tests.support.needs import reason_to_skip
+from tests.support.processes.cluster import running_cluster
+from tests.support.processes.real_etcd import start_etcd, until_it_serves
+from tests.support.temporary_files import memory_directory
+from tests.support.waiting import BOUND_S
 
 WATCHES_PER_STREAM = 6
 JOURNAL_ID = 1_000

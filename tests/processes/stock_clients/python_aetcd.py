@@ -5,8 +5,6 @@ import sys
 
 import aetcd
 
-BOUND_S = 60
-
 
 async def use(client: aetcd.Client, prefix: bytes) -> None:
     await client.put(prefix + b"a", b"1")
@@ -39,7 +37,7 @@ async def use(client: aetcd.Client, prefix: bytes) -> None:
 
 async def main() -> None:
     host, port = sys.argv[1].split(":")
-    async with aetcd.Client(host=host, port=int(port), timeout=30) as client, asyncio.timeout(BOUND_S):
+    async with aetcd.Client(host=host, port=int(port)) as client:
         await use(client, b"/python-aetcd/%d/" % int(port))
     sys.stdout.write("done\n")
 

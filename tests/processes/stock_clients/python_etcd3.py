@@ -10,7 +10,7 @@ import etcd3
 def main() -> None:
     host, port = sys.argv[1].split(":")
     prefix = f"/python-etcd3/{port}/"
-    client = etcd3.client(host=host, port=int(port), timeout=30)
+    client = etcd3.client(host=host, port=int(port))
     client.put(prefix + "a", "1")
     client.put(prefix + "b", "2")
     value, metadata = client.get(prefix + "a")

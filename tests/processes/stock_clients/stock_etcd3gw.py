@@ -11,7 +11,7 @@ import etcd3gw
 
 def main() -> None:
     host, port = sys.argv[1].split(":")
-    client = etcd3gw.client(host=host, port=int(port), timeout=30, api_path="/v3/")
+    client = etcd3gw.client(host=host, port=int(port), api_path="/v3/")
     assert client.status()["version"].split(".")[0] == "3"
     assert sorted(member["name"] for member in client.members()) == ["n1", "n2", "n3"]
     client.put("gw/a", "1")

@@ -5,13 +5,11 @@
 import json
 import os
 import sys
-import time
-from collections.abc import Callable
 from typing import Any
 
 from patroni.dcs import get_dcs
 
-BOUND_S = 60
+from tests.support.waiting import block_until
 
 
 def member(address: str, name: str) -> Any:
@@ -29,14 +27,6 @@ def member(address: str, name: str) -> Any:
     )
 
 
-def until(condition: Callable[[], Any]) -> None:
-    """Each member's view of the cluster comes from a watch, a little later."""
-    end = time.monotonic() + BOUND_S
-    while not condition():
-        assert time.monotonic() < end, condition
-        time.sleep(0.05)
-
-
 def main() -> None:
     first, second = (member(sys.argv[1], name) for name in ("pg1", "pg2"))
     assert first.initialize(create_new=True, sysid="1")
@@ -47,21 +37,21 @@ def main() -> None:
     assert first.set_config_value(json.dumps({"ttl": 30}))
     assert first.attempt_to_acquire_leader()
     assert not second.attempt_to_acquire_leader(), "there are two leaders"
-    until(lambda: first.get_cluster().leader)
+    block_until(lambda: first.get_cluster().leader)
     assert first.update_leader(first.get_cluster(), 1234, None, {"pg1": "x"})
-    until(lambda: second.get_cluster().status.last_lsn == 1234)
+    block_until(lambda: second.get_cluster().status.last_lsn == 1234)
     seen = second.get_cluster()
     assert (seen.leader.name, {each.name for each in seen.members}) == ("pg1", {"pg1", "pg2"})
     assert first.write_sync_state("pg1", ["pg2"], 0)
     assert first.manual_failover("pg1", "pg2")
-    until(lambda: second.get_cluster().failover)
+    block_until(lambda: second.get_cluster().failover)
     assert second.get_cluster().failover.candidate == "pg2"
     assert first.delete_leader(first.get_cluster().leader, 1235)
-    until(lambda: second.get_cluster().leader is None)
+    block_until(lambda: second.get_cluster().leader is None)
     assert second.attempt_to_acquire_leader()
-    until(lambda: first.get_cluster().leader and first.get_cluster().leader.name == "pg2")
+    block_until(lambda: first.get_cluster().leader and first.get_cluster().leader.name == "pg2")
     assert second.delete_cluster()
-    until(lambda: not first.get_cluster().members)
+    block_until(lambda: not first.get_cluster().members)
     sys.stdout.write("done\n")
     sys.stdout.flush()
     os._exit(0)  # its threads watch for ever

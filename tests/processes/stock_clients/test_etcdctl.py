@@ -1,83 +1,17 @@
 """Debian's stock etcdctl works against the proxy and against each node."""
 
 import json
-import os
-import subprocess
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from functools import partial
 
 import pytest
-import trio
 
 from raftd.shared.etcd.version import ETCD_VERSION
-from tests.processes.cluster import BOUND_S, Ended, LocalCluster, run
+from tests.support.processes.cluster import LocalCluster
+from tests.support.processes.commands import run
+from tests.support.processes.etcdctl import TIMEOUTS, Etcdctl
 
 pytestmark = [pytest.mark.processes, pytest.mark.needs("etcdctl"), pytest.mark.xdist_group("etcdctl")]
 
 everywhere = pytest.mark.parametrize("server", ["p1", "n1", "n2", "n3"])
-
-
-class Etcdctl:
-    """etcdctl against one server of the cluster, each test below a prefix of its own."""
-
-    def __init__(self, cluster: LocalCluster, server: str, prefix: str) -> None:
-        self._address = cluster.address(server)
-        self.prefix = f"{prefix}-{server}/"
-
-    async def run(self, *arguments: str, stdin: str = "") -> Ended:
-        argv = ["etcdctl", "--endpoints", self._address, *arguments]
-        return await run(*argv, stdin=stdin.encode(), environ={"ETCDCTL_API": "3"})
-
-    async def __call__(self, *arguments: str, stdin: str = "") -> str:
-        """Run a command, assert that it succeeds with empty stderr, and return its output; "~" stands for the
-        prefix."""
-        ended = await self.run(*(word.replace("~", self.prefix) for word in arguments), stdin=stdin)
-        assert (ended.status, ended.stderr) == (0, ""), ended
-        return ended.stdout.replace(self.prefix, "~")
-
-    @asynccontextmanager
-    async def running(self, *arguments: str) -> AsyncIterator["Running"]:
-        """It runs until it ends, or is killed at the end of the block; "~" stands for the prefix."""
-        argv = ["etcdctl", "--endpoints", self._address]
-        argv += [word.replace("~", self.prefix) for word in arguments]
-        async with trio.open_nursery() as nursery:
-            start = partial(
-                trio.run_process,
-                argv,
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                env={**os.environ, "ETCDCTL_API": "3"},
-                check=False,
-            )
-            yield Running(await nursery.start(start), self.prefix)
-            nursery.cancel_scope.cancel()
-
-
-class Running:
-    """A running etcdctl and its output so far."""
-
-    def __init__(self, process: trio.Process, prefix: str) -> None:
-        self.process = process
-        self.stdout = ""
-        self._prefix = prefix
-
-    async def say(self, line: str) -> None:
-        assert self.process.stdin is not None
-        await self.process.stdin.send_all(line.replace("~", self._prefix).encode() + b"\n")
-
-    async def until(self, text: str) -> None:
-        """Wait until it has printed this text; "~" stands for the prefix."""
-        assert self.process.stdout is not None
-        with trio.fail_after(BOUND_S):
-            while text not in self.stdout:
-                received = await self.process.stdout.receive_some()
-                assert received, f"it ended with {self.stdout!r}"
-                self.stdout += received.decode().replace(self._prefix, "~")
-
-    async def ended(self) -> int:
-        with trio.fail_after(BOUND_S):
-            return await self.process.wait()
 
 
 @pytest.fixture
@@ -185,7 +119,7 @@ async def test_endpoint_status_and_health(etcdctl: Etcdctl, cluster: LocalCluste
 async def test_one_endpoint_calls_itself_leader(cluster: LocalCluster) -> None:
     endpoints = ",".join(cluster.address(name) for name in cluster.names)
     ended = await run(
-        *("etcdctl", "--endpoints", endpoints, "endpoint", "status", "-w", "json"),
+        *("etcdctl", "--endpoints", endpoints, *TIMEOUTS, "endpoint", "status", "-w", "json"),
         environ={"ETCDCTL_API": "3"},
     )
     statuses = [answer["Status"] for answer in json.loads(ended.stdout)]

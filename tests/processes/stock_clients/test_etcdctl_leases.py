@@ -6,8 +6,8 @@ import signal
 
 import pytest
 
-from tests.processes.cluster import LocalCluster
-from tests.processes.stock_clients.test_etcdctl import Etcdctl
+from tests.support.processes.cluster import LocalCluster
+from tests.support.processes.etcdctl import Etcdctl
 
 pytestmark = [pytest.mark.processes, pytest.mark.needs("etcdctl"), pytest.mark.xdist_group("etcdctl")]
 
@@ -40,17 +40,20 @@ async def test_watch_the_past(node: Etcdctl) -> None:
 
 
 async def test_the_life_of_a_lease(node: Etcdctl) -> None:
-    granted = re.fullmatch(r"lease ([0-9a-f]+) granted with TTL\(60s\)\n", await node("lease", "grant", "60"))
+    granted = re.fullmatch(
+        r"lease ([0-9a-f]+) granted with TTL\(3600s\)\n", await node("lease", "grant", "3600")
+    )
     assert granted is not None
     lease = granted[1]
     await node("put", "~k", "v", "--lease", lease)
     asked = await node("lease", "timetolive", lease, "--keys")
     assert re.fullmatch(
-        rf"lease {lease} granted with TTL\(60s\), remaining\((60|5\d)s\), attached keys\(\[~k\]\)\n", asked
+        rf"lease {lease} granted with TTL\(3600s\), remaining\(3[3-6]\d\ds\), attached keys\(\[~k\]\)\n",
+        asked,
     )
     assert lease in (await node("lease", "list")).splitlines()
     kept = await node("lease", "keep-alive", "--once", lease)
-    assert kept == f"lease {lease} keepalived with TTL(60)\n"
+    assert kept == f"lease {lease} keepalived with TTL(3600)\n"
     assert await node("lease", "revoke", lease) == f"lease {lease} revoked\n"
     assert await node("get", "~k") == ""
     assert await node("lease", "timetolive", lease) == f"lease {lease} already expired\n"
@@ -78,56 +81,56 @@ async def test_watch_interactively(node: Etcdctl) -> None:
     revision = await revision_of(node, "~past")
     async with node.running("watch", "-i") as watching:
         await watching.say(f"watch ~past --rev {revision}")
-        await watching.until("PUT\n~past\nold\n")
+        await watching.until_printed("PUT\n~past\nold\n")
         await watching.say("progress")
-        await watching.until("progress notify: ")
+        await watching.until_printed("progress notify: ")
         await watching.say("watch ~now --prefix --prev-kv")
         await watching.say("progress")  # answered once the watch is there
-        await watching.until("progress notify: ")
+        await watching.until_printed("progress notify: ")
         await watching.say("bogus")
         while "~now/1\none\n" not in watching.stdout:
             # Nothing says when a watch from now on has begun.
             await node("put", "~now/1", "one")
             await node("put", "~mark", "x")
             await watching.say("watch ~mark --rev 1")
-            await watching.until("~mark\nx\n")
+            await watching.until_printed("~mark\nx\n")
         await node("del", "~past")
-        await watching.until("DELETE\n~past\n\n")
+        await watching.until_printed("DELETE\n~past\n\n")
         watching.process.send_signal(signal.SIGINT)
 
 
 async def test_a_lease_is_kept_alive_until_it_is_revoked(node: Etcdctl) -> None:
     lease = (await node("lease", "grant", "6")).split()[1]
     async with node.running("lease", "keep-alive", lease) as keeping:
-        await keeping.until(f"lease {lease} keepalived with TTL(6)\n" * 2)
+        await keeping.until_printed(f"lease {lease} keepalived with TTL(6)\n" * 2)
         await node("lease", "revoke", lease)
-        await keeping.until(f"lease {lease} expired or revoked.\n")
+        await keeping.until_printed(f"lease {lease} expired or revoked.\n")
         assert await keeping.ended() == 0
 
 
 async def test_an_election_changes_hands(node: Etcdctl) -> None:
     async with node.running("elect", "~office", "first") as first:
-        await first.until("\nfirst\n")
+        await first.until_printed("\nfirst\n")
         async with (
             node.running("elect", "--listen", "~office") as observer,
             node.running("elect", "~office", "second") as second,
         ):
-            await observer.until("\nfirst\n")
+            await observer.until_printed("\nfirst\n")
             assert second.stdout == ""
             first.process.send_signal(signal.SIGINT)
-            await second.until("\nsecond\n")
-            await observer.until("\nsecond\n")
+            await second.until_printed("\nsecond\n")
+            await observer.until_printed("\nsecond\n")
             second.process.send_signal(signal.SIGINT)
             await second.ended()
 
 
 async def test_a_lock_is_held_by_one(node: Etcdctl) -> None:
     async with node.running("lock", "~name") as holder:
-        await holder.until("\n")
+        await holder.until_printed("\n")
         async with node.running("lock", "~name") as waiting:
             holder.process.send_signal(signal.SIGINT)
             await holder.ended()
-            await waiting.until("\n")
+            await waiting.until_printed("\n")
             assert waiting.stdout != holder.stdout
             waiting.process.send_signal(signal.SIGINT)
             await waiting.ended()

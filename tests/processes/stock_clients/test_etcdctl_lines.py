@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 import trio
 
-from tests.clientctl.at_etcd.real_etcd import Clientctl, Etcd
-from tests.processes.cluster import LocalCluster
+from tests.support.processes.cluster import LocalCluster
+from tests.support.processes.real_etcd import Clientctl, Etcd
 
 pytestmark = [pytest.mark.processes, pytest.mark.needs("etcdctl"), pytest.mark.xdist_group("etcdctl_lines")]
 

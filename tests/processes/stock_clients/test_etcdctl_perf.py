@@ -1,31 +1,38 @@
 """Debian's stock `etcdctl check perf` of the smallest load: 150 puts per second for a minute."""
 
+import re
+
 import pytest
 import trio
 
-from tests.processes.cluster import Ended, LocalCluster, run
+from tests.support.processes.cluster import LocalCluster
+from tests.support.processes.etcdctl import Etcdctl
 
-pytestmark = [pytest.mark.processes, pytest.mark.needs("etcdctl")]
+pytestmark = [pytest.mark.processes, pytest.mark.needs("etcdctl"), pytest.mark.on_demand]
+
+
+DURATION_S = 59
+"""A little less than the check's minute."""
 
 
 async def test_check_perf(cluster: LocalCluster) -> None:
-    """At the proxy and at a follower at the same time. Whether it is quick enough is judged where nothing
-    else runs; here nothing may fail, and all of it must be cleaned up."""
-    leader = await cluster.leader()
-    follower = next(name for name in cluster.names if name != leader)
-    done: dict[str, Ended] = {}
+    """At the proxy and at a follower at the same time. Whether it is fast enough is for the benchmarks. Here
+    no put may fail, each put that etcdctl counts must have been executed, and all keys must be deleted."""
+    follower, _ = await cluster.followers()
+    rates = []
 
-    async def check(server: str) -> None:
-        argv = ["etcdctl", "--endpoints", cluster.address(server), "check", "perf", "--load", "s"]
-        prefix = f"check-perf-{server}/"
-        done[server] = await run(*argv, "--prefix", prefix, environ={"ETCDCTL_API": "3"})
-        left = await run(*argv[:3], "get", prefix, "--prefix", environ={"ETCDCTL_API": "3"})
-        assert left.stdout == ""
+    async def check(etcdctl: Etcdctl) -> None:
+        ended = await etcdctl.run("check", "perf", "--load", "s", "--prefix", etcdctl.prefix)
+        assert "ERROR" not in ended.stdout + ended.stderr, ended
+        assert "too many errors" not in ended.stdout, ended
+        (rounded_up,) = re.findall(r"Throughput \D+(\d+) writes/s", ended.stdout)
+        rates.append(int(rounded_up) - 1)
+        assert await etcdctl("get", "~", "--prefix") == ""
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(check, "p1")
-        nursery.start_soon(check, follower)
-    for server, ended in done.items():
-        assert "Throughput" in ended.stdout, (server, ended)
-        assert "ERROR" not in ended.stdout + ended.stderr, (server, ended)
-        assert "too many errors" not in ended.stdout, (server, ended)
+        for server in ("p1", follower):
+            nursery.start_soon(check, Etcdctl(cluster, server, "check-perf"))
+    async with cluster.client("p1") as client:
+        revision = (await client.get("k")).header.revision
+    assert min(rates) > 0
+    assert revision >= DURATION_S * sum(rates)

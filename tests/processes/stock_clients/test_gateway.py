@@ -16,7 +16,9 @@ import trio
 from bench.clusters import process
 from bench.clusters.certificates import CLIENT, client_tls
 from raftd.shared import errors
-from tests.processes.cluster import BOUND_S, LocalCluster, run, run_python, running_cluster
+from tests.support.processes.cluster import LocalCluster, running_cluster
+from tests.support.processes.commands import run, run_python
+from tests.support.waiting import BOUND_S
 
 pytestmark = [pytest.mark.processes, pytest.mark.needs("curl"), pytest.mark.xdist_group("etcdctl")]
 

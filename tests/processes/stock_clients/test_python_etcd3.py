@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.processes.cluster import LocalCluster, run
+from tests.support.processes.cluster import LocalCluster
+from tests.support.processes.commands import run
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("etcdctl")]
 

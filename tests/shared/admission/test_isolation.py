@@ -23,11 +23,12 @@ from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.server import listener
 from raftd.shared.transport.service import path_of
-from tests.auth.test_authentication import a_server
-from tests.node.serving import BOUND_S, KV, until
-from tests.shared import http
+from tests.shared.admission.watches import watches
+from tests.support import http
+from tests.support.methods import KV, WATCH
+from tests.support.nodes.via import a_server
+from tests.support.waiting import BOUND_S, until
 
-WATCH = rpc.DESCRIPTOR.services_by_name["Watch"].methods_by_name["Watch"]
 LIST = rpc.RangeRequest(key=b"/d/", range_end=b"/d0")
 pytestmark = pytest.mark.parametrize("via", ["node", "proxy"])
 
@@ -235,16 +236,6 @@ async def test_a_flood_beyond_the_queue_is_refused_by_name_and_not_done(server, 
         assert (await good.unary(KV["Range"], rpc.RangeRequest(key=b"f"))).kvs[0].version == 60 - len(
             refusals
         )
-
-
-async def watches(stream, count):
-    """Create watches, and return the reason for each refusal, or ""."""
-    creates = [rpc.WatchCreateRequest(key=b"/%d/%d" % (count, number)) for number in range(count)]
-    await stream.send_all([rpc.WatchRequest(create_request=create) for create in creates])
-    reasons = []
-    while len(reasons) < count:
-        reasons += [response.cancel_reason for response in await stream.receive_all()]
-    return reasons
 
 
 async def test_leaked_watches_leave_some_for_others(server, via, monkeypatch):

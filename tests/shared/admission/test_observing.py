@@ -26,12 +26,14 @@ from raftd.shared.transport.client.channel import connect
 from raftd.shared.usage.audit_log import AuditLog, Caller
 from raftd.shared.usage.options import check_audit_log
 from raftd.shared.usage.top import _merge
-from tests.auth.test_authentication import a_server, address_of, with_users
-from tests.node.serving import BOUND_S, KV, serving
-from tests.shared.admission.test_isolation import WATCH, watches
+from tests.shared.admission.watches import watches
+from tests.support.methods import AUTH, KV, WATCH
+from tests.support.nodes.serving import serving
+from tests.support.nodes.users import with_users
+from tests.support.nodes.via import a_server, address_of
+from tests.support.waiting import BOUND_S
 
 USAGE = usage.DESCRIPTOR.services_by_name["Usage"].methods_by_name
-AUTH = auth.DESCRIPTOR.services_by_name["Auth"].methods_by_name
 both = pytest.mark.parametrize("via", ["node", "proxy"])
 
 

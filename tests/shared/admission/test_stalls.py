@@ -25,14 +25,13 @@ from raftd.shared.transport.client import connection as client_connection
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.service import Service
-from tests.shared import http
+from raftd.shared.transport.sockets import Socket
 from tests.shared.service import KV, received
+from tests.support import http
 
 VALUE = bytes(6 << 20)
 """More than the kernel buffers."""
 STEP_BYTES = 128 << 10
-DELAYED_ACK_MAX_S = 0.25
-"""The kernel's timers run on the real clock."""
 PATIENT = options.CLIENT_OPTIONS._replace(liveness=options.Liveness(1e6, 1e6, without_calls=False))
 
 
@@ -157,18 +156,26 @@ async def test_a_slow_reader_gets_everything(mock_clock, nursery, way):
 
 
 @each_way
-async def test_a_reader_that_stops_is_cut_off_and_holds_nothing(mock_clock, nursery, way):
-    link, sizes = Link(mock_clock), []
+async def test_a_reader_that_stops_is_cut_off_and_holds_nothing(mock_clock, nursery, monkeypatch, way):
+    link, sizes, progress = Link(mock_clock), [], [0.0]
+    progress_at = Socket.progress_at
+
+    def recorded(socket):
+        progress.append(progress_at(socket))
+        return progress[-1]
+
+    # The kernel acknowledges the last bytes by the real clock, at any simulated time.
+    monkeypatch.setattr(Socket, "progress_at", recorded)
     async with behind(link) as (address, unsent):
         await link.step(0)
         nursery.start_soon(download, address, way, sizes)
         while not unsent.total_bytes:
             await link.step(0)
         await link.step(0, 0)
-        await wait_all_tasks_blocked(DELAYED_ACK_MAX_S)  # or a late one would be progress, minutes later
         while unsent.total_bytes:
             await link.step(STALL_S / 12, 0)
-        assert STALL_S <= trio.current_time() <= 1.5 * STALL_S
+            assert len(set(progress)) < len(VALUE) // STEP_BYTES, "it sees progress where there is none"
+        assert STALL_S <= trio.current_time() - max(progress) <= 1.5 * STALL_S
         while not sizes:
             await link.step(0, math.inf)
         assert isinstance(sizes[0], Exception)

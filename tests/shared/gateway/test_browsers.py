@@ -7,9 +7,9 @@ import pytest
 from raftd.shared.errors import Status
 from raftd.shared.gateway.origin_checks import check_host, check_site
 from raftd.shared.settings.configuration import host_names
-from tests.auth.test_authentication import a_server
-from tests.cluster.test_health import node_and_proxy
-from tests.shared.http import get
+from tests.support.http import get
+from tests.support.nodes.ports import node_and_proxy
+from tests.support.nodes.via import a_server
 
 
 @pytest.mark.parametrize(

@@ -16,8 +16,8 @@ import trio
 
 from raftd.shared.transport import options
 from raftd.shared.transport.server import grpc_server
+from tests.support.waiting import BOUND_S
 
-BOUND_S = 30
 LARGE = 3 << 20
 
 
@@ -168,7 +168,7 @@ def test_a_client_with_both_versions_gets_http2() -> None:
     from clientctl.internal.certificate_authority import Authority
     from raftd.shared.tls import contexts
     from raftd.shared.tls.identity import Role
-    from tests.shared.certificates import issue, period
+    from tests.support.tls.certificates import issue, period
 
     authority = Authority.make("both", period())
     credentials = issue(authority, Role.NODE, "n1").credentials(authority)

@@ -18,9 +18,9 @@ import structlog
 import trio
 
 from raftd.shared.process.logs import set_level, set_up_logging
+from tests.support.waiting import BOUND_S
 
 ROOT = Path(__file__).parents[3]
-BOUND_S = 30
 
 pytestmark = pytest.mark.processes
 

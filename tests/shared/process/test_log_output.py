@@ -9,8 +9,7 @@ import pytest
 
 from raftd.shared.process import log_output
 from raftd.shared.process.log_output import LogOutput
-
-TIMEOUT_S = 30
+from tests.support.waiting import BOUND_S
 
 
 @pytest.fixture
@@ -41,7 +40,7 @@ def test_a_full_pipe_drops_lines_and_reports_the_gap_when_it_is_read_again(pipe,
     assert LogOutput.dropped_lines - before == 7
     lines = (line for line in reader if line != "\n")
     assert [next(lines) for _ in range(3)] == ["line 0\n", "line 1\n", "line 2\n"]
-    assert reported.get(timeout=TIMEOUT_S) == 7
+    assert reported.get(timeout=BOUND_S) == 7
     output.info("later")
     assert next(lines) == "later\n"
 
@@ -53,7 +52,7 @@ def test_a_closed_pipe_drops_lines(pipe):
     output = LogOutput(writer, pytest.fail)
     output.error("one")
     output.error("two")
-    output.drain(TIMEOUT_S)
+    output.drain(BOUND_S)
     assert LogOutput.dropped_lines - before == 2
 
 

@@ -15,7 +15,8 @@ from raftd.shared.process.histogram import Histogram
 from raftd.shared.process.metrics import counter, counters, gauge, histogram
 from raftd.shared.process.monitoring import Check, Monitoring, Page
 from raftd.shared.transport.server.listener import AddressInUse
-from tests.shared.http import get
+from tests.support.http import get
+from tests.support.waiting import BOUND_S
 
 
 async def good() -> str:
@@ -52,7 +53,7 @@ async def serving(live: Mapping[str, Check], ready: Mapping[str, Check]) -> Asyn
     )
     async with trio.open_nursery() as nursery:
         (address,) = await nursery.start(monitoring.serve, ["127.0.0.1:0"])
-        with trio.fail_after(30):
+        with trio.fail_after(BOUND_S):
             yield address
         nursery.cancel_scope.cancel()
 

@@ -6,13 +6,14 @@ from pathlib import Path
 import trio
 
 from raftd.shared.process.systemd import ServiceManager
+from tests.support.waiting import BOUND_S
 
 
 async def test_a_busy_systemd_gets_the_latest_notification_of_each_kind_later(tmp_path: Path) -> None:
     """Its socket takes a few messages only; a lost one would show a wrong status for as long as the service
     runs, and a lost READY=1 would end it."""
     address = f"{tmp_path}/notify"
-    with trio.fail_after(60), trio.socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+    with trio.fail_after(BOUND_S), trio.socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         await systemd.bind(address)
         service = ServiceManager({"NOTIFY_SOCKET": address})
         async with trio.open_nursery() as nursery:

@@ -23,8 +23,8 @@ from raftd.shared.tls.loader import CertificateRefused, Usage
 from raftd.shared.tls.options import CertificateFiles
 from raftd.shared.tls.refusal_log import RefusalLog
 from raftd.shared.tls.reloader import Certificates
-from tests.shared.certificates import SERVING
-from tests.shared.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.tls.certificates import SERVING
+from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
 
 PUT, HASH = "/etcdserverpb.KV/Put", "/etcdserverpb.Maintenance/Hash"
 IDENTIFY = "/raftd.peer.Peer/Identify"

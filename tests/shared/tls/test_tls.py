@@ -1,8 +1,6 @@
 """A TLS listener: who is accepted, which errors the others get, and reloading while it runs."""
 
 import re
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta, tzinfo
 from pathlib import Path
@@ -37,14 +35,12 @@ from raftd.shared.tls.access_control import Guard
 from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.identity import CLIENT_ROLES, IDENTITY_METADATA, Identity, Role
-from raftd.shared.tls.loader import Usage
 from raftd.shared.tls.method_roles import ALLOWED_ROLES
 from raftd.shared.tls.refusal_log import RefusalLog
-from raftd.shared.tls.reloader import Certificates
 from raftd.shared.transport.client.channel import connect
-from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.service import path_of
-from tests.shared.certificates import (
+from tests.shared.service import BIDIRECTIONAL, SERVER_STREAM, UNARY
+from tests.support.tls.certificates import (
     CALLING,
     CLUSTER,
     SERVING,
@@ -56,60 +52,8 @@ from tests.shared.certificates import (
     self_signed,
     write_files,
 )
-from tests.shared.service import BIDIRECTIONAL, BOUND_S, SERVER_STREAM, UNARY, Host
-
-PUT = rpc_pb2.PutRequest(key=b"do")
-
-
-class Listener:
-    """A listener for clients and proxies, with authorities of its own."""
-
-    def __init__(self, directory: Path) -> None:
-        self.servers = Authority.make("servers", period())
-        self.callers = Authority.make("callers", period())
-        self.host = Host()
-        self.own = issue(self.servers, Role.NODE, "n1", purposes=(SERVING,))
-        self.files = write_files(
-            directory, self.own, authority_pem(self.callers), revoked=list_pem(self.callers)
-        )
-        self.certificates = Certificates(self.files, [Usage.SERVING], lambda _: "")
-        roles = (*CLIENT_ROLES, Role.PROXY)
-        self.guard = Guard("clients", self.certificates, roles, RefusalLog())
-        self.address = ""
-
-    def credentials(self, issued: Issued | None) -> TlsCredentials:
-        authorities = authority_pem(self.servers)
-        if issued is None:
-            return TlsCredentials(authorities=authorities)
-        return TlsCredentials(issued.chain_pem, issued.key_pem, authorities)
-
-    @asynccontextmanager
-    async def running(self) -> AsyncIterator[None]:
-        async with trio.open_nursery() as nursery:
-
-            async def listen(task_status: trio.TaskStatus[list[int]]) -> None:
-                await serve(["127.0.0.1:0"], self.host.services(), guard=self.guard, task_status=task_status)
-
-            [port] = await nursery.start(listen)
-            self.address = f"127.0.0.1:{port}"
-            yield
-            nursery.cancel_scope.cancel()
-
-    async def renew_own_certificate(self) -> None:
-        """This also makes the server check its clients' certificates now, not at the next poll."""
-        renewed = issue(self.servers, Role.NODE, "n1", purposes=(SERVING,))
-        write_files(
-            self.files.key.parent, renewed, authority_pem(self.callers), revoked=list_pem(self.callers)
-        )
-        await self.certificates.reload()
-
-    async def put(self, issued: Issued | None, metadata: dict[str, str] | None = None) -> Identity | None:
-        """Return the caller's identity as the handler sees it. Raises Status."""
-        async with connect(self.address, credentials=self.credentials(issued), isolated=True) as channel:
-            await channel.unary(UNARY, PUT, metadata=metadata, timeout=BOUND_S)
-        identity = self.host.calls[-1].identity
-        assert isinstance(identity, Identity | None)
-        return identity
+from tests.support.tls.listener import PUT, Listener
+from tests.support.waiting import BOUND_S
 
 
 @pytest.fixture

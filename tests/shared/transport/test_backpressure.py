@@ -17,7 +17,8 @@ from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.sockets import Socket
 from raftd.shared.transport.stream import StreamEnded
-from tests.shared.service import BIDIRECTIONAL, BOUND_S, KV, PEER, UNARY, batch, hosting, hosting_and_calling
+from tests.shared.service import BIDIRECTIONAL, KV, PEER, UNARY, batch, hosting, hosting_and_calling
+from tests.support.waiting import BOUND_S
 
 SMALL = batch(b"do")
 LARGE = batch(b"x" * 64 * 1024)

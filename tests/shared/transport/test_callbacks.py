@@ -17,7 +17,8 @@ from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.channel import Channel, connect
 from raftd.shared.transport.service import Service
 from tests.shared import service
-from tests.shared.service import BOUND_S, KV, REFUSAL, UNARY, Bug, Host
+from tests.shared.service import KV, REFUSAL, UNARY, Bug, Host
+from tests.support.waiting import BOUND_S
 
 
 class Starting(Host):

@@ -28,7 +28,6 @@ from raftd.shared.transport.server.listener import AddressInUse, CannotListen
 from raftd.shared.transport.service import Service
 from tests.shared.service import (
     BIDIRECTIONAL,
-    BOUND_S,
     CLIENT_STREAM,
     KINDS,
     KV,
@@ -42,6 +41,7 @@ from tests.shared.service import (
     hosting,
     hosting_and_calling,
 )
+from tests.support.waiting import BOUND_S
 
 every_kind = pytest.mark.parametrize("method", KINDS.values(), ids=KINDS)
 

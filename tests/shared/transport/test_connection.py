@@ -22,7 +22,8 @@ from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.options import LINK_OPTIONS
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.service import Service
-from tests.shared.service import BIDIRECTIONAL, BOUND_S, UNARY, Host, batch, call, hosting
+from tests.shared.service import BIDIRECTIONAL, UNARY, Host, batch, call, hosting
+from tests.support.waiting import BOUND_S
 
 ROOT = Path(__file__).parents[3]
 EMPTY_SETTINGS = b"\0\0\0\x04\0\0\0\0\0"

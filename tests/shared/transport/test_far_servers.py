@@ -14,9 +14,9 @@ from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.identity import Role
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.options import CONNECT_S, CONNECT_S_MAX
-from tests.shared.certificates import issue
 from tests.shared.service import UNARY
-from tests.shared.tls.test_tls import PUT, Listener
+from tests.support.tls.certificates import issue
+from tests.support.tls.listener import PUT, Listener
 
 
 @asynccontextmanager

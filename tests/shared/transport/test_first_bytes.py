@@ -13,8 +13,9 @@ from raftd.shared.tls.access_control import Guard
 from raftd.shared.tls.refusal_log import RefusalLog
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.server import grpc_server
-from tests.shared.http import get
-from tests.shared.service import BOUND_S, UNARY, Host, call, hosting
+from tests.shared.service import UNARY, Host, call, hosting
+from tests.support.http import get
+from tests.support.waiting import BOUND_S
 
 
 async def all_of(stream: trio.abc.ReceiveStream) -> bytes:
@@ -130,7 +131,7 @@ def test_alpn_is_offered():
     from clientctl.internal.certificate_authority import Authority
     from raftd.shared.tls import contexts
     from raftd.shared.tls.identity import Role
-    from tests.shared.certificates import issue, period
+    from tests.support.tls.certificates import issue, period
 
     authority = Authority.make("both", period())
     credentials = issue(authority, Role.NODE, "n1").credentials(authority)

@@ -10,7 +10,8 @@ import trio
 
 from raftd.shared.errors import CANCELLED, UNAVAILABLE, Status
 from raftd.shared.transport.client.channel import connect
-from tests.shared.service import BIDIRECTIONAL, BOUND_S, UNARY, batch, call, hosting, hosting_and_calling
+from tests.shared.service import BIDIRECTIONAL, UNARY, batch, call, hosting, hosting_and_calling
+from tests.support.waiting import BOUND_S
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 SETTINGS = b"\x00\x00\x00\x04\x00\x00\x00\x00\x00"

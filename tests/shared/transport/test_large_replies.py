@@ -17,7 +17,8 @@ from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.service import Service, path_of
 from tests.http2.wire import split
-from tests.shared.service import BOUND_S, KV
+from tests.shared.service import KV
+from tests.support.waiting import BOUND_S
 
 RANGE = KV.methods_by_name["Range"]
 PIECES = [bytes([number]) * 300_000 for number in range(30)]

@@ -7,6 +7,7 @@ import trio
 
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.sockets import Socket
+from tests.support.waiting import BOUND_S
 
 
 async def no_content(scope, receive, send):
@@ -26,5 +27,5 @@ async def test_a_request_may_arrive_byte_by_byte(monkeypatch, nursery, method):
     (port,) = await nursery.start(partial(serve, application=no_content, grace_s=0), ["127.0.0.1:0"], [])
     async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
         await stream.send_all(method + b" / HTTP/1.1\r\nhost: localhost\r\n\r\n")
-        with trio.fail_after(10):
+        with trio.fail_after(BOUND_S):
             assert (await stream.receive_some()).startswith(b"HTTP/1.1 204")

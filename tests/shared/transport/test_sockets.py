@@ -15,7 +15,7 @@ from raftd.shared.tls.contexts import client_context, server_context
 from raftd.shared.transport.server.listener import ACCEPTS_PER_ROUND, listen
 from raftd.shared.transport.sockets import Socket, handshake
 from raftd.shared.transport.tls import TlsSession
-from tests.shared.certificates import issue, period
+from tests.support.tls.certificates import issue, period
 
 
 @pytest.fixture

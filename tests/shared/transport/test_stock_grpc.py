@@ -14,7 +14,6 @@ from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.options import RECEIVE_BYTES
 from tests.shared.service import (
     BIDIRECTIONAL,
-    BOUND_S,
     CLIENT_STREAM,
     REFUSAL,
     SERVER_STREAM,
@@ -24,6 +23,7 @@ from tests.shared.service import (
     counted,
     hosting,
 )
+from tests.support.waiting import BOUND_S
 
 PUT = "/etcdserverpb.KV/Put"
 

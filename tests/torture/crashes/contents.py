@@ -5,7 +5,7 @@ from random import Random
 
 from raftd.core.messages import Entry
 from raftd.store import WriteTransaction
-from tests.store.directories import entry
+from tests.support.kv.directories import entry
 
 FIRST_INDEX = 2
 TABLE = "keys"

@@ -15,7 +15,7 @@ from raftd.core.messages import HardState
 from raftd.store import Flushed, Logged, Store
 from raftd.store.files.directory import SNAPSHOT_PART_FILE, sync_data
 from raftd.store.snapshot import copy_tables, crc_of_file, stage_snapshot
-from tests.store.directories import TABLES, WriterUnderTest, open_member, writing
+from tests.support.kv.directories import TABLES, WriterUnderTest, open_member, writing
 from tests.torture.crashes.contents import FIRST_INDEX, apply, entry_at
 from tests.torture.crashes.promises import LogState, Promises
 from tests.torture.trace import Kind, Record

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from raftd.store import Store, verify
-from tests.store.directories import open_member, writing
+from tests.support.kv.directories import open_member, writing
 from tests.torture.crashes.contents import TABLE, apply, entry_at, rows_at
 from tests.torture.crashes.promises import LogState, Promises
 

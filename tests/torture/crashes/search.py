@@ -12,7 +12,7 @@ from pathlib import Path
 from random import Random
 
 from raftd.store.files.directory import LOCK_FILE, READERS_SUFFIX
-from tests.store.directories import ROOT
+from tests.support.kv.directories import ROOT
 from tests.torture.crashes.promises import Promises
 from tests.torture.crashes.recovery import check_recovery
 from tests.torture.disk import Disk, Image, lay_out

@@ -27,7 +27,7 @@ from raftd.kv.schema.tables import Reader
 from raftd.shared.errors import REPLY_TOO_LARGE, TOO_MUCH_TO_READ, Status
 from raftd.shared.etcd.transactions import is_read_only
 from raftd.shared.pb import kv_pb2, rpc_pb2
-from tests.support.memory_transaction import MemoryTransaction
+from tests.support.kv.memory_transaction import MemoryTransaction
 
 Sent = tuple[Kind | None, int, int, bytes]
 """Kind, session, sequence, request. Without a kind: the client has seen all results below the sequence."""

@@ -21,13 +21,12 @@ from raftd.store import (
     WriteTransaction,
     form_cluster,
 )
+from tests.support.waiting import BOUND_S
 
 TABLES = ("keys", "results")
 TOKEN = "token"
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 """The working directory of child processes, where `tests` can be imported."""
-REPORT_TIMEOUT_S = 30.0
-"""Only how long a broken test hangs."""
 
 Report = Logged | AppliedEntries[bytes] | Flushed | Exception
 
@@ -94,7 +93,7 @@ class WriterUnderTest:
 
     def next_reports(self) -> list[Report]:
         """The arguments of the next call of `done`."""
-        return self.reports.get(timeout=REPORT_TIMEOUT_S)
+        return self.reports.get(timeout=BOUND_S)
 
     def next_completion(self) -> AppliedEntries[bytes]:
         """The same, where it is one of what was applied."""

@@ -14,7 +14,7 @@ from clientctl.connection.link import Dial
 from clientctl.errors import NotDone, OutcomeUnknown
 from clientctl.requests import compare, put_request, range_request
 from clientctl.tls import Tls
-from tests.processes.cluster import BOUND_S
+from tests.support.waiting import BOUND_S
 
 WRITERS = 8
 PUTS_AT_ONCE = 4
@@ -39,7 +39,7 @@ class Load:
         self.refused = 0
         self._progress = trio.Event()
 
-    async def until(self, per_writer: int) -> None:
+    async def until_acknowledged(self, per_writer: int) -> None:
         """Wait until every writer has had that many acknowledgements."""
         with trio.fail_after(BOUND_S):
             while min(self.per_writer) < per_writer:

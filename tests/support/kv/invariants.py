@@ -18,7 +18,7 @@ from raftd.kv.schema.version_rows import (
     previous_of,
 )
 from raftd.kv.sessions import RESULTS, SESSION_AGES, SESSIONS, results_in
-from tests.support.memory_transaction import MemoryTransaction
+from tests.support.kv.memory_transaction import MemoryTransaction
 
 _END = b"\xff" * 17
 

@@ -9,16 +9,16 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryFile
+from typing import Any
 from unittest import mock
 
 import pytest
 
 from clientctl.client import Client
 from clientctl.main import run
+from tests.support.waiting import BOUND_S
 
 NEEDS_ETCD = pytest.mark.needs("etcd", "etcdctl")
-
-START_TIMEOUT_S = 30
 
 
 @dataclass
@@ -92,5 +92,16 @@ def start_etcd(directory: Path, ports: Sequence[int] = ()) -> tuple[subprocess.P
 
 
 async def until_it_serves(endpoint: str) -> None:
-    async with Client([endpoint], timeout=START_TIMEOUT_S) as client:
+    async with Client([endpoint], timeout=BOUND_S) as client:
         await client.get("health")
+
+
+def normalised(value: Any) -> Any:
+    """Replace the values that differ between any two clusters."""
+    if isinstance(value, dict):
+        return {
+            name: normalised(found)
+            for name, found in value.items()
+            if name not in ("cluster_id", "member_id")
+        }
+    return [normalised(found) for found in value] if isinstance(value, list) else value

@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -10,6 +10,7 @@ import trio
 
 from clientctl.backup.choice import choose_timeline
 from clientctl.backup.config import Policy
+from clientctl.backup.errors import BackupError
 from clientctl.backup.health import Health
 from clientctl.backup.lineage import current_header
 from clientctl.backup.moments import find_moment
@@ -19,11 +20,14 @@ from clientctl.backup.snapshot_file import VERSIONS, SnapshotFile, is_tombstone
 from clientctl.backup.storage import Storage
 from clientctl.backup.storage.directory import Directory
 from clientctl.backup.uploader import Uploader
-from clientctl.backup.verification import trusted
+from clientctl.backup.verification import trusted, verify
 from clientctl.client import Client
+from clientctl.requests import delete_request, put_request
+from raftd.backup.__main__ import main as fill_directory
 from raftd.shared.pb.kv_pb2 import KeyValue
+from raftd.testing import Cluster
+from tests.support.waiting import BOUND_S
 
-BOUND_S = 60
 QUICK = Policy(interval_s=0.02)
 START_MS = 1_700_000_000_000
 
@@ -59,7 +63,7 @@ class Backup:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.uploader(client, **options).run)
             health, began_ms = self.health, self.clock()
-            await until(health, lambda: health.verified_ms > began_ms and health.revision)
+            await until_reported(health, lambda: health.verified_ms > began_ms and health.revision)
             yield health
             await self.caught_up(health)
             nursery.cancel_scope.cancel()
@@ -69,14 +73,14 @@ class Backup:
         health = health or self.health
         for _ in range(2):  # the first poll may have been in flight
             asked_ms = self.clock()
-            await until(health, lambda asked_ms=asked_ms: health.complete_ms > asked_ms)
+            await until_reported(health, lambda asked_ms=asked_ms: health.complete_ms > asked_ms)
         return self.clock()
 
     async def verified(self) -> None:
         """Let the next verification become due, and wait for it."""
         self.time_ms += round(QUICK.verify_interval_s * 1000)
         due_ms = self.clock()
-        await until(self.health, lambda: self.health.verified_ms > due_ms)
+        await until_reported(self.health, lambda: self.health.verified_ms > due_ms)
 
     def timeline(self):
         return self.repository.timelines()[-1]
@@ -112,7 +116,30 @@ def keys_in(path: Path) -> list[KeyValue]:
     return [keys[key] for key in sorted(keys) if keys[key]]
 
 
-async def until(health: Health, condition: Callable[[], object]) -> None:
+async def until_reported(health: Health, condition: Callable[[], object]) -> None:
     with trio.fail_after(BOUND_S):
         while not condition():
             await health.changed.wait()
+
+
+@contextmanager
+def cluster_from(path, bump_revision=0):
+    directory = path.with_suffix(".cluster")
+    fill_directory(path, directory / "n1", bump_revision=bump_revision)
+    with Cluster(directory=directory) as cluster:
+        yield cluster
+
+
+async def write(client, count=3):
+    """Make puts, transactions and deletions of several keys, and return the last revision."""
+    for number in range(count):
+        await client.put(f"k/{number}", f"{number}")
+        await client.txn(
+            [], [put_request("t/b", "1"), delete_request(f"k/{number - 1}"), put_request("t/a", "")]
+        )
+        await client.delete("t/", prefix=True)
+    return (await client.put("last", "write")).header.revision
+
+
+def problems(backup):
+    return [str(it) for it in verify(backup.repository, backup.timeline()) if isinstance(it, BackupError)]

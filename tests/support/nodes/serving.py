@@ -4,7 +4,8 @@ The test sees inside: each member's `Server` with its node, whose outgoing messa
 back by kind.
 """
 
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+import random
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -17,6 +18,7 @@ from proxyd import server as proxyd
 from proxyd.options import ProxyConfiguration
 from raftd import config
 from raftd.core.messages import Envelope
+from raftd.core.raft import Raft
 from raftd.lifecycle import startup
 from raftd.node.node import Node
 from raftd.node.read import Cost, Read, read_nothing, run_read
@@ -27,15 +29,19 @@ from raftd.shared.process.ports import PortGuard
 from raftd.shared.settings.configuration import load
 from raftd.shared.transport.client.channel import Channel, connect
 from raftd.store import StoreRefused
+from tests.support.methods import KV
+from tests.support.waiting import BOUND_S, ELECTION_TIMEOUT_MS, until
 
-BOUND_S = 60.0
 SHORT_PAUSES = {
     "raftd.peers.bootstrap.RETRY_S": 0.02,
     "raftd.peers.joining.INTERVAL_S": 0.1,
     "raftd.duties.member_changes.PROMOTION_CHECK_S": 0.05,
 }
 """Pauses between retries, shortened so that members join sooner."""
-KV = rpc_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name
+FAST = {"heartbeat_interval_ms": 20, "election_timeout_ms": 200}
+"""The timers for a test that waits for an election timeout to pass."""
+FIRST_ELECTION_TICKS = (2, 20)
+"""The range of a starting member's wait between two PreVotes."""
 
 
 class Process(Daemon):
@@ -151,8 +157,7 @@ class Members:
             lambda: (
                 len({it.node.soft_state.leader for it in running}) == 1
                 and any(member.node.leads for member in running)
-            ),
-            *running,
+            )
         )
         return next(member for member in running if member.node.leads)
 
@@ -166,14 +171,6 @@ class Members:
             await member.call(KV["DeleteRange"], rpc_pb2.DeleteRangeRequest(key=b"absent"))
 
 
-async def until(condition: Callable[[], object], *members: Member) -> None:
-    """Poll until the condition holds."""
-    with trio.fail_after(BOUND_S):
-        while not condition():
-            with trio.move_on_after(0.001):
-                await trio.sleep_forever()
-
-
 class _Watched(startup.Server):
     """Registers itself with its `Member`."""
 
@@ -184,6 +181,22 @@ class _Watched(startup.Server):
         member = self.members[configuration.name]
         member.server = self
         member.hear(self._links)
+        _hasten_first_election(self.node.raft)
+
+
+def _hasten_first_election(raft: Raft) -> None:
+    """Let a member that has just started ask for PreVotes soon, instead of after the long election timeout.
+    That ends with the first real vote or leader that it learns of."""
+    tick, first_term = raft.tick, raft.term
+
+    def hastened(ticks: int) -> None:
+        tick(ticks)
+        if raft.leader is not None or raft.term > first_term:
+            del raft.tick
+        elif raft._role.deadline > raft._replica.now + max(FIRST_ELECTION_TICKS):
+            raft._role.deadline = raft._replica.now + random.randint(*FIRST_ELECTION_TICKS)
+
+    raft.tick = hastened
 
 
 def configurations(directory: Path, ports: PortGuard, count: int, **options: Any) -> list[NodeConfiguration]:
@@ -196,7 +209,7 @@ def configurations(directory: Path, ports: PortGuard, count: int, **options: Any
             listen_client_urls=(f"http://127.0.0.1:{ports.take_free()}",),
             listen_peer_urls=(peer_url,),
             initial_cluster=tuple(zip(names, peer_urls, strict=True)),
-            **options,
+            **{"election_timeout_ms": ELECTION_TIMEOUT_MS, **options},
         )
         for name, peer_url in zip(names, peer_urls, strict=True)
     ]

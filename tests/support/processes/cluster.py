@@ -1,7 +1,4 @@
-"""Real clusters for tests: `bench cluster` in a process of its own, and what a test does to its processes.
-
-Every wait is for a condition under one generous bound; a bound that is reached fails the test.
-"""
+"""Real clusters for tests: `bench cluster` in a process of its own, and what a test does to its processes."""
 
 import math
 import os
@@ -10,7 +7,6 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
@@ -18,53 +14,21 @@ import trio
 
 from bench.clusters import process
 from bench.clusters.readiness import until_healthy, until_leader_known
-from bench.clusters.records import ClusterRecord, NodeRecord, ProxyRecord, read_record, replace_pid
+from bench.clusters.records import (
+    ClusterRecord,
+    NodeRecord,
+    ProxyRecord,
+    read_record,
+    record_path,
+    replace_pid,
+)
 from clientctl.client import Client
 from clientctl.connection.link import Dial, dialling
-from clientctl.errors import KeyValueError
-from raftd.shared.pb.rpc_pb2 import StatusResponse
-
-BOUND_S = 90.0
-"""Far above what a healthy machine needs: several of these tests may run at once on two loaded cores."""
-
-
-@dataclass(frozen=True)
-class Ended:
-    """The exit status and the output of a command."""
-
-    status: int
-    stdout: str
-    stderr: str
-
-
-async def run(*argv: str, stdin: bytes = b"", environ: dict[str, str] | None = None) -> Ended:
-    """Run a command to its end."""
-    with trio.fail_after(BOUND_S):
-        done = await trio.run_process(
-            argv,
-            stdin=stdin,
-            capture_stdout=True,
-            capture_stderr=True,
-            check=False,
-            env={**os.environ, **(environ or {})},
-        )
-    return Ended(done.returncode, done.stdout.decode(), done.stderr.decode())
-
-
-async def run_python(module: str, *arguments: str, stdin: bytes = b"") -> Ended:
-    return await run(sys.executable, "-m", module, *arguments, stdin=stdin)
-
-
-async def until_dead(pid: int) -> None:
-    with trio.fail_after(BOUND_S):
-        await process.until_ended(pid)
-
-
-async def until_text(path: Path, text: str, start: int = 0) -> None:
-    """Wait until `text` appears in the file at or behind position `start`."""
-    with trio.fail_after(BOUND_S):
-        while not path.exists() or text not in path.read_text()[start:]:
-            await trio.sleep(0.02)
+from raftd.shared.errors import Status
+from raftd.shared.pb.rpc_pb2 import StatusRequest, StatusResponse
+from tests.support.methods import MAINTENANCE
+from tests.support.processes.commands import patient_environment, until_dead, until_text
+from tests.support.waiting import BOUND_S, until
 
 
 class LocalCluster:
@@ -120,7 +84,7 @@ class LocalCluster:
         """Start dead processes again, by `prefix` where given, and wait until they serve."""
         for name in names:
             dead = self.process(name)
-            child = process.start(dead.argv, Path(dead.log), prefix=prefix)
+            child = process.start(dead.argv, Path(dead.log), environ=patient_environment(), prefix=prefix)
             self._restarted.append(child)
             replace_pid(self.directory, name, child.pid)
         if wait:
@@ -138,23 +102,31 @@ class LocalCluster:
         return Client(endpoints, timeout=timeout, dial_timeout=dial_timeout, tls=self.record.tls)
 
     async def status(self, name: str) -> StatusResponse | None:
-        """None when it does not answer."""
+        """None when it is down."""
         try:
-            async with self.client(name, dial_timeout=1.0) as client:
-                return await client.status(self.address(name), timeout=1.0)
-        except KeyValueError:
+            async with self.dial(self.address(name)) as channel:
+                return await channel.unary(MAINTENANCE["Status"], StatusRequest(), timeout=BOUND_S)
+        except Status:
             return None
 
     async def leader(self) -> str:
-        """The name of the node that considers itself the leader and that a majority follows."""
-        with trio.fail_after(BOUND_S):
-            while True:
-                statuses = {name: await self.status(name) for name in self.names}
-                followed = [status.leader for status in statuses.values() if status is not None]
-                for name, status in statuses.items():
-                    if status is not None and followed.count(status.header.member_id) > len(self.names) // 2:
-                        return name
-                await trio.sleep(0.05)
+        """Wait for a leader that a majority follows, and return its name."""
+        return await until(self._leader)
+
+    async def _leader(self) -> str | None:
+        statuses = {name: status for name in self.names if (status := await self.status(name)) is not None}
+        followed = [status.leader for status in statuses.values()]
+        for name, status in statuses.items():
+            if (
+                status.leader == status.header.member_id
+                and followed.count(status.leader) > len(self.names) // 2
+            ):
+                return name
+        return None
+
+    async def followers(self) -> list[str]:
+        leader = await self.leader()
+        return [name for name in self.names if name != leader]
 
     async def until_serving(self) -> None:
         with trio.fail_after(BOUND_S):
@@ -181,10 +153,10 @@ async def start_cluster(
 ) -> LocalCluster:
     """Start a launcher on `directory` and wait until all servers are ready; if it exits, fail with its
     output."""
-    directory.mkdir(parents=True, exist_ok=True)
+    await trio.Path(directory).mkdir(parents=True, exist_ok=True)
     log = directory / "launcher.log"
     log.write_bytes(b"")
-    (directory / "cluster.json").unlink(missing_ok=True)
+    record_path(directory).unlink(missing_ok=True)
     argv = [python, "-m", "bench", "cluster", "--data-dir", str(directory)]
     if nodes is not None:
         argv += ["--nodes", str(nodes)]
@@ -192,11 +164,13 @@ async def start_cluster(
         argv += ["--proxies", str(proxies)]
     if tls:
         argv.append("--tls")
-    launcher = process.start(argv, log)
-    with trio.fail_after(BOUND_S):
-        while not (directory / "cluster.json").exists():
-            assert launcher.poll() is None, log.read_text()
-            await trio.sleep(0.02)
+    launcher = process.start(argv, log, environ=patient_environment())
+
+    async def is_ready() -> bool:
+        assert launcher.poll() is None, log.read_text()
+        return await trio.Path(record_path(directory)).exists()
+
+    await until(is_ready, log.read_text)
     return LocalCluster(directory, launcher, log)
 
 

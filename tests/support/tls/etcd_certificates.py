@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import NameOID
 
 from clientctl.internal.certificate_authority import general_name
-from tests.shared.certificates import CALLING, SERVING, period
+from tests.support.tls.certificates import CALLING, SERVING, period
 
 PEM = serialization.Encoding.PEM
 NAMES = {"CN": NameOID.COMMON_NAME, "O": NameOID.ORGANIZATION_NAME, "L": NameOID.LOCALITY_NAME}

@@ -1,0 +1,16 @@
+"""The Python programs in the README and the manual."""
+
+import re
+
+from tests.manual.console import DOCS
+
+ROOT = DOCS.parent
+
+
+def programs():
+    for page in (ROOT / "README.md", *sorted(DOCS.rglob("*.md"))):
+        found = re.findall(r"^ *```py(?:thon)?\n(.+?)^ *```$", page.read_text(), re.MULTILINE | re.DOTALL)
+        yield from ((f"{page.stem}_{number}", program) for number, program in enumerate(found, 1))
+
+
+PROGRAMS = dict(programs())

@@ -1,0 +1,33 @@
+"""Runs the same test at a node and through a proxy."""
+
+from contextlib import asynccontextmanager
+
+import trio
+
+from proxyd import server as proxyd
+from proxyd.options import ProxyConfiguration
+from raftd.shared.process.daemon import Daemon
+from raftd.shared.settings.configuration import load
+from tests.support.nodes.serving import serving
+
+
+@asynccontextmanager
+async def a_server(directory, via, *more):
+    """The address of one node, or of a proxy before it with `more` flags, and the node."""
+    async with serving(directory, 1) as members, address_of(members, via, *more) as address:
+        yield address, members.all[0].node
+
+
+@asynccontextmanager
+async def address_of(members, via, *more):
+    """The address of the first member, or of a proxy before all with `more` flags."""
+    if via == "node":
+        yield members.all[0].address
+        return
+    endpoints = ",".join(member.address for member in members.all)
+    flags = ["--endpoints", endpoints, "--listen-addr", "127.0.0.1:0", *more]
+    proxy = Daemon({})
+    async with trio.open_nursery() as nursery:
+        port = await nursery.start(proxyd.run, load(ProxyConfiguration, "proxyd", "0", "", flags, {}), proxy)
+        yield f"127.0.0.1:{port}"
+        proxy.shutdown_requested.set()
