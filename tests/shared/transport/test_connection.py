@@ -15,15 +15,15 @@ import trio
 import trio.testing
 from google.protobuf.descriptor import MethodDescriptor
 
-from raftd.shared.errors import UNAVAILABLE, Status
+from raftd.shared.errors import NOT_DONE_OUTCOME, UNAVAILABLE, Status
 from raftd.shared.http2.frames import PREFACE
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.transport.client.channel import connect
+from raftd.shared.transport.client.channel import Server, connect
 from raftd.shared.transport.options import LINK_OPTIONS
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.service import Service
 from tests.shared.service import BIDIRECTIONAL, UNARY, Host, batch, call, hosting
-from tests.support.waiting import BOUND_S
+from tests.support.waiting import BOUND_S, until
 
 ROOT = Path(__file__).parents[3]
 EMPTY_SETTINGS = b"\0\0\0\x04\0\0\0\0\0"
@@ -299,3 +299,26 @@ async def test_a_call_on_a_channel_that_was_closed() -> None:
             with pytest.raises(Status) as failure:
                 await call(channel, method, b"do")
             assert (failure.value.code, failure.value.outcome) == (UNAVAILABLE, "not-done")
+
+
+@pytest.mark.parametrize("wait_for_ready", [False, True])
+async def test_a_channel_that_is_closed_while_it_connects_keeps_no_connection(monkeypatch, wait_for_ready):
+    made, proceed, open_connection = [], trio.Event(), Server._open
+
+    async def open_slowly(*arguments):
+        made.append(await open_connection(*arguments))
+        await proceed.wait()
+        return made[-1]
+
+    async def expect_refusal(channel):
+        with pytest.raises(Status, match="the channel was closed") as refused:
+            await channel.unary(UNARY, rpc_pb2.PutRequest(key=b"do"), wait_for_ready=wait_for_ready)
+        assert refused.value.outcome == NOT_DONE_OUTCOME
+
+    monkeypatch.setattr(Server, "_open", open_slowly)
+    async with hosting() as host, trio.open_nursery() as nursery:
+        async with connect(host.address, isolated=True) as channel:
+            nursery.start_soon(expect_refusal, channel)
+            await until(lambda: made)
+        proceed.set()
+    assert [connection._socket.is_closed for connection in made] == [True]

@@ -79,11 +79,15 @@ class Server:
     async def _attempt(self) -> DialedConnection:
         """Connect, recording any failure. Raises Status."""
         try:
-            return await self._connect()
+            connection = await self._connect()
         except Status as failure:
             self._failures += 1
             self._last_failure = failure
             raise
+        if self._is_closed:  # meanwhile, when there was no connection to close yet
+            connection.close()
+            raise Status(UNAVAILABLE, _CLOSED, NOT_DONE_OUTCOME)
+        return connection
 
     async def _connect(self) -> DialedConnection:
         """Raises Status."""
