@@ -1,6 +1,7 @@
 """Command-line options, tiers and checks of the whole run that all tests share."""
 
 import gc
+import itertools
 import os
 import secrets
 import signal
@@ -26,6 +27,7 @@ RUN = "RUN_OF_TESTS"
 TESTS = Path(__file__).parent
 OF_PROGRAMS = ("bench", "clientctl", "kubernetes", "processes", "auth/test_authentication.py")
 """Tests that use the programs as users do, and change nothing inside them."""
+DIRECTORY_NUMBERS = itertools.count()
 EXAMPLES_PER_MINUTE = 200
 KILLS_PER_MINUTE = 10
 COUNTED = ("simulation", "full stack", "search", "decoders")
@@ -152,6 +154,13 @@ def installed_programs(request: pytest.FixtureRequest) -> Iterator[None]:
             for name, value in environment_of(packages).items():
                 patch.setenv(name, value)
         yield
+
+
+@pytest.fixture
+def tmp_path(tmp_path: Path) -> Path:
+    """pytest reuses the name of a removed directory, and programs remember some facts by path."""
+    (unique := tmp_path / str(next(DIRECTORY_NUMBERS))).mkdir()
+    return unique
 
 
 @pytest.fixture

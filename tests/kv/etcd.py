@@ -1,7 +1,6 @@
 """A real etcd of one member on loopback, in a directory of its own, called through plain synchronous gRPC."""
 
 import queue
-import socket
 import subprocess
 from pathlib import Path
 from types import TracebackType
@@ -12,6 +11,7 @@ from google.protobuf.message import Message
 from raftd.kv.mvcc.events import Compacted
 from raftd.shared.errors import Status
 from raftd.shared.pb import kv_pb2, rpc_pb2
+from tests.support.processes.real_etcd import free_ports
 from tests.support.temporary_files import memory_directory
 from tests.support.waiting import BOUND_S
 
@@ -29,20 +29,13 @@ _METHODS: dict[type[Message], tuple[str, type[Message]]] = {
 }
 
 
-def _free_ports() -> tuple[int, int]:
-    with socket.socket() as first, socket.socket() as second:
-        first.bind(("127.0.0.1", 0))
-        second.bind(("127.0.0.1", 0))
-        return first.getsockname()[1], second.getsockname()[1]
-
-
 class RealEtcd:
     """`with RealEtcd() as etcd: etcd.call(request)`; raises Status as etcd answers it. `data` is a folder
     with which it is to begin."""
 
     def __init__(self, data: Path | None = None) -> None:
         self._directory = memory_directory()
-        client_port, peer_port = _free_ports()
+        client_port, peer_port = free_ports(2)
         self.address = f"127.0.0.1:{client_port}"
         client, peer = f"http://127.0.0.1:{client_port}", f"http://127.0.0.1:{peer_port}"
         # etcd's log goes to a file: a full pipe would stop it.

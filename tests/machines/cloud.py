@@ -55,6 +55,8 @@ ON_AN_INSTANCE = f"""#!/bin/sh
 {PROGRAMS["aws"]}
 """
 """The AWS CLI of an instance, which fails unless its caller lets it outlast a slow metadata service."""
+OF_AN_OPERATOR = "export AWS_METADATA_SERVICE_TIMEOUT=60 AWS_METADATA_SERVICE_NUM_ATTEMPTS=2\n"
+"""Exempts what an operator types into a login shell, and can simply type again."""
 FILTER = """table ip groups {{
     chain input {{ type filter hook input priority 0; iif lo accept
         {}; tcp flags & (syn | ack) == syn drop; }}
@@ -110,6 +112,7 @@ class Cloud:
             script = self.stack.user_data(instance).replace("${Signal}", f"http://{ADDRESS}:443/signal")
             machine.write(USER_DATA, script, 0o700)
             machine.write("/usr/local/bin/aws", ON_AN_INSTANCE, 0o755)
+            machine.write("/etc/profile.d/aws.sh", OF_AN_OPERATOR)
             machine.write("/var/lib/cloud/data/instance-id", f"{instance['InstanceId']}\n")
         each(lambda it: (it.boot(), it.run(USER_DATA)), machines)
 

@@ -3,6 +3,7 @@
 import base64
 import json
 import math
+import time
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from types import SimpleNamespace
@@ -221,7 +222,10 @@ async def test_a_put_overtakes_a_flood_of_large_ones(server, sender):
 async def test_a_flood_beyond_the_queue_is_refused_by_name_and_not_done(server, monkeypatch):
     monkeypatch.setattr(lanes, "BUFFER_BYTES", 1 << 20)
     refusals = []
-    async with server() as (_, _, good):
+    async with server() as (_, admission, good):
+        # Otherwise a fast server executes the puts as they arrive.
+        blocker = SimpleNamespace(cost=1 << 40, began_at=0.0, is_queued=False)
+        assert admission.lanes.large.try_enter(blocker)
 
         async def put():
             try:
@@ -232,6 +236,9 @@ async def test_a_flood_beyond_the_queue_is_refused_by_name_and_not_done(server, 
         async with trio.open_nursery() as nursery:
             for _ in range(60):
                 nursery.start_soon(put)
+            await until(lambda: len(refusals) + admission.lanes.delayed == 60)
+            blocker.admitted_at = time.monotonic()
+            admission.lanes.large.leave(blocker, blocker.admitted_at)
         assert set(refusals) == {(errors.RESOURCE_EXHAUSTED, "1 MiB of queued requests", "not-done")}
         assert (await good.unary(KV["Range"], rpc.RangeRequest(key=b"f"))).kvs[0].version == 60 - len(
             refusals

@@ -1,7 +1,7 @@
 """Starts Debian's etcd as a process of its own, and runs the tools that talk to it."""
 
+import atexit
 import os
-import socket
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -16,6 +16,7 @@ import pytest
 
 from clientctl.client import Client
 from clientctl.main import run
+from raftd.shared.process.ports import PortGuard
 from tests.support.waiting import BOUND_S
 
 NEEDS_ETCD = pytest.mark.needs("etcd", "etcdctl")
@@ -62,11 +63,11 @@ class Clientctl(Etcd):
 
 
 def free_ports(count: int) -> list[int]:
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [one.getsockname()[1] for one in sockets]
-    for one in sockets:
-        one.close()
-    return ports
+    """Return ports that stay reserved while this process runs, so that nobody takes one from a server that is
+    starting or down."""
+    guard = PortGuard()
+    atexit.register(guard.close)
+    return [guard.take_free() for _ in range(count)]
 
 
 def start_etcd(directory: Path, ports: Sequence[int] = ()) -> tuple[subprocess.Popen[bytes], str]:
