@@ -14,7 +14,6 @@ Used by `clientctl setup`, `clientctl certs` and `bench cluster --tls`.
 import fcntl
 import json
 import os
-import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -34,6 +33,7 @@ from clientctl.machines.receiver import lists_by, revoked_by
 from raftd.shared.tls.identity import Identity, Role
 from raftd.shared.tls.limits import RENEWAL_DUE
 from raftd.shared.tls.loader import ListVersion, identity_of, version_of
+from raftd.shared.tls.pem import REVOCATION_LIST, pem_blocks, plain_pem
 
 CERTIFICATE_DAYS: Final = 30
 AUTHORITY_DAYS: Final = 5 * 365
@@ -287,7 +287,9 @@ class CertificateDirectory:
         register = self._load()
         before = sum(map(len, register["revoked"].values()))
         for kind, serials in register["revoked"].items():
-            serials += sorted(revoked_by(self._authority_path(kind, "crt").read_text(), lists) - set(serials))
+            serials += sorted(
+                revoked_by(_read_pem(self._authority_path(kind, "crt")).decode(), lists) - set(serials)
+            )
         if sum(map(len, register["revoked"].values())) == before:
             return False
         self._save(register)
@@ -310,7 +312,8 @@ class CertificateDirectory:
             authority, listed = (self._authority_path(kind, it) for it in ("crt", "crl"))
             certificate = _read_certificate(authority, "restore it from a backup")
             versions += [
-                version_of(it, certificate) for it in lists_by(authority.read_text(), listed.read_text())
+                version_of(it, certificate)
+                for it in lists_by(_read_pem(authority).decode(), _read_pem(listed).decode())
             ]
         return versions
 
@@ -332,8 +335,8 @@ class CertificateDirectory:
         """Read one of `AUTHORITIES`, with its key."""
         key_path = self._authority_path(name, "key")
         try:
-            key = serialization.load_pem_private_key(key_path.read_bytes(), None)
-            certificate = x509.load_pem_x509_certificate(self._authority_path(name, "crt").read_bytes())
+            key = serialization.load_pem_private_key(_read_pem(key_path), None)
+            certificate = x509.load_pem_x509_certificate(_read_pem(self._authority_path(name, "crt")))
         except FileNotFoundError:
             raise CertificatesRefused(
                 f"{key_path} is missing; run this on the machine that keeps the authorities' keys"
@@ -402,7 +405,7 @@ class CertificateDirectory:
             .build(password.encode())
         )
         with suppress(ValueError, TypeError):
-            key = serialization.load_pem_private_key(path.read_bytes(), None)
+            key = serialization.load_pem_private_key(_read_pem(path), None)
             if isinstance(key, ec.EllipticCurvePrivateKey):
                 return pkcs12.serialize_key_and_certificates(
                     name.encode(), key, certificate, None, encryption
@@ -495,10 +498,17 @@ def _state(certificate: x509.Certificate) -> str:
     return "due" if end - now < RENEWAL_DUE * (end - certificate.not_valid_before_utc) else "valid"
 
 
+def _read_pem(path: Path) -> bytes:
+    """Return a file's PEM blocks; none if it is cut off, which its reader then reports as damage."""
+    with suppress(ValueError):
+        return plain_pem(path.read_bytes())
+    return b""
+
+
 def _read_certificate(path: Path, remedy: str) -> x509.Certificate:
     """Read a certificate. If it is missing or damaged, raise CertificatesRefused and suggest `remedy`."""
     try:
-        return x509.load_pem_x509_certificate(path.read_bytes())
+        return x509.load_pem_x509_certificate(_read_pem(path))
     except FileNotFoundError:
         raise CertificatesRefused(f"{path} is missing; {remedy}") from None
     except ValueError:
@@ -507,7 +517,7 @@ def _read_certificate(path: Path, remedy: str) -> x509.Certificate:
 
 def _is_listed(certificate: x509.Certificate, path: Path) -> bool:
     try:
-        listed = x509.load_pem_x509_crl(path.read_bytes())
+        listed = x509.load_pem_x509_crl(_read_pem(path))
     except ValueError:
         raise CertificatesRefused(f"{path} is damaged; restore it from a backup") from None
     return listed.get_revoked_certificate_by_serial_number(certificate.serial_number) is not None
@@ -516,7 +526,7 @@ def _is_listed(certificate: x509.Certificate, path: Path) -> bool:
 def _lists_all(path: Path, serials: Iterable[int]) -> bool:
     """True if a file revokes all of `serials`. While authorities are being replaced, it has several lists."""
     try:
-        parts = re.findall(b"-----BEGIN.+?-----END X509 CRL-----", path.read_bytes(), re.DOTALL)
+        parts = pem_blocks(path.read_bytes(), REVOCATION_LIST)
         listed = {it.serial_number for part in parts for it in x509.load_pem_x509_crl(part)}
     except (FileNotFoundError, ValueError):
         return False

@@ -44,7 +44,9 @@ from raftd.shared.frontend.kv import KV
 from raftd.shared.frontend.lease import Lease
 from raftd.shared.frontend.reflection import with_reflection
 from raftd.shared.limits import WATCH_NOTIFY_S
-from raftd.shared.process.supervisor import supervise
+from raftd.shared.tasks.containment import (
+    start_supervised,
+)
 from raftd.shared.transport.service import Service
 
 
@@ -153,8 +155,7 @@ class Proxy:
             self.keep_alives,
         )
         async with trio.open_nursery() as nursery:
-            for part in parts:
-                nursery.start_soon(supervise, part.run)
+            start_supervised(nursery, *[part.run for part in parts])
 
     async def close(self) -> None:
         """Close the proxy's sessions, within a time limit. Call this while `run` is still running."""

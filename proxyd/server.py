@@ -25,7 +25,9 @@ from raftd.shared.gateway.routes import routes
 from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
 from raftd.shared.process import daemon
 from raftd.shared.process.http_server import serve_http
-from raftd.shared.process.supervisor import supervise
+from raftd.shared.tasks.containment import (
+    start_supervised,
+)
 from raftd.shared.tasks.events import any_of
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.usage.registry import Clients
@@ -132,9 +134,8 @@ async def _serve(
             nursery.start_soon(security.run)
             nursery.start_soon(proxy.run)
             nursery.start_soon(users.run)
-            nursery.start_soon(supervise, proxy.admission.run)
-            nursery.start_soon(supervise, Reporter(proxy.admission, proxy.endpoints).run)
-            nursery.start_soon(_report_status, proxy, process)
+            usage = Reporter(proxy.admission, proxy.endpoints)
+            start_supervised(nursery, proxy.admission.run, usage.run, partial(_report_status, proxy, process))
             process.ready()
             started(port)
             await any_of(process.shutdown_requested, proxy.endpoints.is_replaced)

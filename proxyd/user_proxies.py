@@ -29,7 +29,10 @@ from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import ATTEMPT_S, HOUSEKEEPING_S, REQUEST_TIMEOUT_S
 from raftd.shared.pb import auth_pb2
 from raftd.shared.pb.table_pb2 import TableUpdate
-from raftd.shared.process.supervisor import supervise
+from raftd.shared.tasks.containment import (
+    Contained,
+    supervise,
+)
 from raftd.shared.tls.identity import Identity, forwarded
 from raftd.shared.transport.call import Call, Start
 from raftd.shared.transport.local_calls import invoke
@@ -94,6 +97,7 @@ class UserProxies:
         """The number of `_users` by user name. A client that signs in for every call has many."""
         self._nursery: trio.Nursery | None = None
         self._runs = trio.Event()
+        self._had_users = False
 
     def services(self) -> list[Service]:
         """Return the services, with handlers that dispatch by user."""
@@ -103,14 +107,18 @@ class UserProxies:
     async def run(self) -> None:
         """Run the users' proxies until cancelled."""
         async with trio.open_nursery() as self._nursery:
+            self._had_users = self._table.has_users
             self._runs.set()
-            while True:
-                had_users = self._table.has_users
-                await self._table.wait_change()
-                if self._table.has_users != had_users:
-                    self._anonymous.proxy.admission.clients.forget_callers()
-                if self._table.has_users and not had_users:
+            await supervise(self._follow_authentication)
+
+    async def _follow_authentication(self) -> None:
+        while True:
+            if self._table.has_users != self._had_users:
+                self._anonymous.proxy.admission.clients.forget_callers()
+                if self._table.has_users:
                     self._anonymous.end_streams()
+                self._had_users = self._table.has_users
+            await self._table.wait_change()
 
     async def drain(self) -> None:
         """Stop accepting requests on session streams, tell watchers where to resume, and return once
@@ -255,10 +263,11 @@ class UserProxies:
 
     async def _run(self, key: _Credentials, user: _User) -> None:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(supervise, user.proxy.run)
-            await user.wait_until_idle()
+            nursery.start_soon(user.proxy.run)
+            await supervise(user.wait_until_idle)
             self._evict(key, user)
-            await user.proxy.close()
+            with Contained("task", task="closing a user's sessions"):
+                await user.proxy.close()
             nursery.cancel_scope.cancel()
         self._anonymous.proxy.remove_user(user.proxy)
 

@@ -17,6 +17,7 @@ import trio
 from hypothesis import settings
 
 from raftd.shared.process.daemon import GC_THRESHOLDS
+from raftd.shared.tasks.containment import contained_errors
 from tests.support import steady_clock, temporary_files
 from tests.support.needs import reason_to_skip
 from tests.support.programs import environment_of, installed_packages
@@ -161,6 +162,15 @@ def tmp_path(tmp_path: Path) -> Path:
     """pytest reuses the name of a removed directory, and programs remember some facts by path."""
     (unique := tmp_path / str(next(DIRECTORY_NUMBERS))).mkdir()
     return unique
+
+
+@pytest.fixture(autouse=True)
+def no_contained_errors(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Fail a test in which a server has contained an error outside a call, and so would have hidden a bug."""
+    before = contained_errors.copy()
+    yield
+    if request.node.get_closest_marker("injects_bugs") is None:
+        assert (contained_errors - before).keys() <= {"handler", "page", "watch"}, "see the log"
 
 
 @pytest.fixture

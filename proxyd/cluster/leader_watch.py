@@ -22,6 +22,10 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S, LEADERLESS_TIMEOUTS, SLOW_INTERVAL_S
 from raftd.shared.metadata import PROXY_METADATA
 from raftd.shared.pb.table_pb2 import TableUpdate, WatchTableRequest
+from raftd.shared.tasks.awake_clock import Timeout
+from raftd.shared.tasks.containment import (
+    supervise,
+)
 from raftd.shared.tls.handshake_errors import is_refusal
 from raftd.shared.transport.client.round_trips import measure_round_trips
 from raftd.shared.transport.stream import MessageStream, StreamEnded
@@ -195,7 +199,9 @@ class LeaderWatch:
 
     async def _measure(self, address: str, channel: Channel, scope: trio.CancelScope) -> None:
         with scope:
-            await measure_round_trips(channel.ping, partial(self._table.measured, address))
+            await supervise(
+                partial(measure_round_trips, channel.ping, partial(self._table.measured, address))
+            )
 
     async def _next_updates(self, address: str, updates: MessageStream, link: NodeLink) -> list[TableUpdate]:
         """Receive a node's next updates. After one election timeout of silence it gets no more reads; after
@@ -205,9 +211,9 @@ class LeaderWatch:
         received_bytes = -1
         while received_bytes != link.received_bytes:
             received_bytes = link.received_bytes
-            with trio.move_on_after(timeout_s):
+            with Timeout(timeout_s):
                 return await updates.receive_all()
-            await trio.lowlevel.checkpoint()  # this process may have been the slow one: check again
+            await trio.lowlevel.checkpoint()  # bytes that have just arrived may not have been read yet
         self._table.silent(address)
         link.give_up_reads()
         limit_s = max(ATTEMPT_S, LEADERLESS_TIMEOUTS * timeout_s)
@@ -233,6 +239,6 @@ class LeaderWatch:
 
 
 async def _receive(updates: MessageStream, timeout_s: float = math.inf) -> list[TableUpdate]:
-    with trio.move_on_after(timeout_s):
+    with Timeout(timeout_s):
         return await updates.receive_all()
     raise Lost(f"silent for {timeout_s:.1f} s")

@@ -26,6 +26,9 @@ from raftd.shared.session.driver import Attempt, keep_driving
 from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD
 from raftd.shared.session.pipeline import DriveResult, Pipeline
 from raftd.shared.session.reads import FinishReads, WaitingRead
+from raftd.shared.tasks.containment import (
+    start_supervised,
+)
 from raftd.shared.transport.stream import MessageStream
 
 MOVED = (errors.UNAVAILABLE, "proxyd: the node does not answer")
@@ -97,18 +100,23 @@ class NodeLink:
 
     async def run(self) -> None:
         """Keep the stream up until `close`."""
-        with self._scope:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._pipeline.run)
-                while True:
-                    with suppress(Status, OSError):  # the node's watch reports the loss; just retry here
-                        async with self._dial(self.address) as self._channel:
-                            await keep_driving(self._pipeline, self)
-                    self._channel = None
-                    self.give_up_reads()
-                    await trio.sleep(redial_pause_s())
-        self._channel = None
-        self.give_up_reads()
+        try:
+            with self._scope:
+                async with trio.open_nursery() as nursery:
+                    start_supervised(nursery, self._pipeline.run, self._keep_dialling)
+        finally:
+            self.give_up_reads()
+
+    async def _keep_dialling(self) -> None:
+        while True:
+            try:
+                with suppress(Status, OSError):  # the node's watch reports the loss; just retry here
+                    async with self._dial(self.address) as self._channel:
+                        await keep_driving(self._pipeline, self)
+            finally:
+                self._channel = None
+            self.give_up_reads()
+            await trio.sleep(redial_pause_s())
 
     def close(self) -> None:
         """Close the connection after the node's watch has ended. Its reads are retried elsewhere."""

@@ -34,6 +34,9 @@ from raftd.shared.http2.chunks import Serialized, beginning
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.session.messages import ReadResult
 from raftd.shared.session.reads import FinishReads, WaitingRead
+from raftd.shared.tasks.containment import (
+    supervise,
+)
 from raftd.shared.tasks.future import Future
 
 SERIALIZABLE_TAG: Final = b"\x38"
@@ -146,14 +149,17 @@ class Reads:
     async def run(self) -> None:
         """Retry the waiting reads after each pause or change of the leader table, until cancelled."""
         async with trio.open_nursery() as self._tasks:
-            while True:
-                await self._arrived.wait()
-                self._arrived = trio.Event()
-                while self._waiting:
-                    batches = itertools.chain.from_iterable(self._waiting.values())
-                    nearest = min(read.deadline for batch in batches for read in batch.reads)
-                    await pause(self._table, nearest)
-                    self._retry()
+            await supervise(self._retry_waiting)
+
+    async def _retry_waiting(self) -> None:
+        while True:
+            while self._waiting:
+                batches = itertools.chain.from_iterable(self._waiting.values())
+                nearest = min(read.deadline for batch in batches for read in batch.reads)
+                await pause(self._table, nearest)
+                self._retry()
+            await self._arrived.wait()
+            self._arrived = trio.Event()
 
     def _retry(self) -> None:
         waiting, self._waiting, self._waiting_reads = self._waiting, {}, 0

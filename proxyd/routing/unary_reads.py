@@ -12,9 +12,11 @@ from raftd.shared.admission.lanes import BUSY_CALLS
 from raftd.shared.errors import Status
 from raftd.shared.frontend.unary_reads import BatchedRead, ReadBatches, end_all
 from raftd.shared.http2.chunks import Serialized
-from raftd.shared.log import get_logger
 from raftd.shared.session.messages import ReadResult
 from raftd.shared.session.reads import WaitingRead
+from raftd.shared.tasks.containment import (
+    report,
+)
 from raftd.shared.transport.call import Call
 
 
@@ -99,7 +101,7 @@ class _Callers(Reader):
 
 
 def _log_failure(error: Exception) -> None:
-    get_logger().error("unexpected error", task="reads of unary calls", exc_info=error)
+    report("handler", error, task="reads of unary calls")
 
 
 def _already_finished(results: Sequence[ReadResult]) -> None:

@@ -20,6 +20,7 @@ from proxyd.routing.writes import Writes
 from proxyd.services.latency import Latencies
 from raftd.shared.etcd.transactions import is_serializable
 from raftd.shared.frontend.backend import Backend
+from raftd.shared.frontend.parsing import is_slow_to_check
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.messages import Kind
@@ -79,7 +80,7 @@ class ClusterBackend(Backend):
         check_leader_wanted(self._table, call)
         self._read_durations.begins(call)
         txn, serializable = isinstance(parsed, rpc_pb2.TxnRequest), is_serializable(parsed)
-        if may_take_long(parsed):
+        if (txn and is_slow_to_check(request)) or may_take_long(parsed):
             connection = self._connections.of(call.peer)
             call.spawn(
                 partial(self._large_ranges.fetch, request, connection, txn, serializable, call.deadline)

@@ -4,10 +4,11 @@ An event is serialized once with and once without its previous value, however ma
 per-client fields are added around it.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import Final
 
+from raftd.shared.encoding.protobuf_wire import spans_of
 from raftd.shared.frontend.watch_rules import PLAIN, EventOptions
 from raftd.shared.http2.chunks import Serialized, joined
 from raftd.shared.limits import WATCH_FRAGMENT_BYTES
@@ -17,65 +18,85 @@ from raftd.shared.pb.rpc_pb2 import ResponseHeader, WatchResponse
 _FRAGMENT: Final = WatchResponse(fragment=True).SerializeToString()
 
 
+_Variant = tuple[bool, bool, bool, int]
+"""no_put, no_delete and prev_kv, and the first revision that is wanted."""
+
+
+class Part:
+    """The events of one response from a node, and their serialized forms."""
+
+    __slots__ = ("_encoded", "events", "first", "last", "size_bytes")
+
+    def __init__(self, response: WatchResponse, options: EventOptions = PLAIN) -> None:
+        """`response` has no other fields than events, and `options` are those of the watch that got them."""
+        self.events = response.events
+        self.first: int = self.events[0].kv.mod_revision
+        self.last: int = self.events[-1].kv.mod_revision
+        encoded = response.SerializeToString()
+        self.size_bytes = len(encoded)
+        self._encoded: dict[_Variant, bytes] = {self._variant(0, options): encoded}
+
+    def _variant(self, since: int, options: EventOptions) -> _Variant:
+        return options.no_put, options.no_delete, options.prev_kv, max(since, self.first)
+
+    def encoded(self, since: int, options: EventOptions) -> bytes:
+        """Return the events from revision `since` on that pass the filters, as a serialized WatchResponse
+        without other fields."""
+        if self.last < since:
+            return b""
+        variant = self._variant(since, options)
+        encoded = self._encoded.get(variant)
+        if encoded is None:
+            no_put, no_delete, prev_kv, _ = options
+            events = [
+                event if prev_kv or not event.HasField("prev_kv") else Event(type=event.type, kv=event.kv)
+                for event in self.events
+                if event.kv.mod_revision >= since
+                and not (no_delete if event.type == Event.DELETE else no_put)
+            ]
+            encoded = self._encoded[variant] = WatchResponse(events=events).SerializeToString()
+        return encoded
+
+    def forget_encoded(self) -> None:
+        self._encoded.clear()
+
+
 class EventBatch:
     """Events of one range in revision order, with every revision complete. `parts` are the fragments in which
-    they arrived, `encoded` the same fragments serialized without other fields, and `options` those of the
-    watch that received them."""
+    they arrived. Those before the revision `since` are left out."""
 
-    __slots__ = ("_encoded", "_parts", "_size_bytes", "first", "last")
+    __slots__ = ("_parts", "first", "last", "size_bytes")
 
-    def __init__(
-        self, parts: Sequence[Sequence[Event]], encoded: Sequence[bytes] = (), options: EventOptions = PLAIN
-    ) -> None:
-        assert all(parts), "a part without events"
+    def __init__(self, parts: Sequence[Part], since: int = 0) -> None:
         self._parts = parts
-        self._size_bytes = sum(map(len, encoded))
-        self.first = parts[0][0].kv.mod_revision
-        self.last = parts[-1][-1].kv.mod_revision
-        self._encoded: dict[tuple[bool, bool, bool, int], Sequence[bytes]] = {}
-        if encoded:
-            self._encoded[options.no_put, options.no_delete, options.prev_kv, self.first] = encoded
-
-    @property
-    def size_bytes(self) -> int:
-        if not self._size_bytes:
-            self._size_bytes = sum(event.ByteSize() for part in self._parts for event in part)
-        return self._size_bytes
+        self.size_bytes = sum([part.size_bytes for part in parts])
+        self.first = max(since, parts[0].first)
+        self.last = parts[-1].last
 
     def since(self, revision: int) -> "EventBatch | None":
         """Return the events from a revision on, if there are any."""
         if self.first >= revision:
             return self
-        parts = [[event for event in part if event.kv.mod_revision >= revision] for part in self._parts]
-        return EventBatch([part for part in parts if part]) if any(parts) else None
+        return EventBatch(self._parts, revision) if self.last >= revision else None
 
     def encoded(self, since: int, options: EventOptions) -> Sequence[bytes]:
         """Return the events from revision `since` on that pass the filters, as serialized WatchResponses
         without other fields. With `fragment`, each fits into one fragment, unless it is a single event."""
-        no_put, no_delete, prev_kv, fragment = options
-        variant = no_put, no_delete, prev_kv, max(since, self.first)
-        encoded = self._encoded.get(variant)
-        if encoded is None:
-            parts = [
-                [
-                    event if prev_kv or not event.HasField("prev_kv") else Event(type=event.type, kv=event.kv)
-                    for event in part
-                    if event.kv.mod_revision >= since
-                    and not (no_delete if event.type == Event.DELETE else no_put)
-                ]
-                for part in self._parts
-            ]
-            encoded = [WatchResponse(events=part).SerializeToString() for part in parts if part]
-            self._encoded[variant] = encoded
-        if fragment and max(map(len, encoded), default=0) > WATCH_FRAGMENT_BYTES:
-            events = [event for part in encoded for event in WatchResponse.FromString(part).events]
-            return [WatchResponse(events=[event]).SerializeToString() for event in events]
-        return encoded
+        responses: list[bytes] = []
+        for part in self._parts:
+            encoded = part.encoded(max(since, self.first), options)
+            if options.fragment and len(encoded) > WATCH_FRAGMENT_BYTES:
+                spans = spans_of(encoded, 0, len(encoded), WATCH_FRAGMENT_BYTES)
+                responses += [encoded[span.start : span.end] for span in spans]
+            elif encoded:
+                responses.append(encoded)
+        return responses
 
     def forget_encoded(self) -> None:
         """Drop the serialized events once all current watches have them. The few later watches serialize them
         again."""
-        self._encoded.clear()
+        for part in self._parts:
+            part.forget_encoded()
 
 
 class Fragments:
@@ -84,21 +105,24 @@ class Fragments:
 
     def __init__(self, options: EventOptions) -> None:
         self._options = options
-        self._parts: list[Sequence[Event]] = []
-        self._encoded: list[bytes] = []
+        self._parts: list[Part] = []
 
     def add(self, response: WatchResponse) -> EventBatch | None:
         """Consume a response with events. Return the batch once its last fragment has arrived."""
         is_last = not response.fragment
         for field in ("header", "watch_id", "fragment"):
             response.ClearField(field)
-        self._parts.append(response.events)
-        self._encoded.append(response.SerializeToString())
+        self._parts.append(Part(response, self._options))
         if not is_last:
             return None
-        batch = EventBatch(self._parts, self._encoded, self._options)
-        self._parts, self._encoded = [], []
+        batch, self._parts = EventBatch(self._parts), []
         return batch
+
+    def prepare(self, options: Iterable[EventOptions]) -> None:
+        """Serialize the last fragment for watches with these options. Otherwise all fragments would be
+        serialized in one step, when the batch is delivered."""
+        for each in options:
+            self._parts[-1].encoded(0, each)
 
 
 @lru_cache(maxsize=16)

@@ -24,6 +24,9 @@ from raftd.shared.frontend.watch_rules import METHOD, refusal_text
 from raftd.shared.limits import ATTEMPT_S, INTERVAL_S, POLL_S
 from raftd.shared.pb.rpc_pb2 import RangeRequest, RequestOp, TxnRequest
 from raftd.shared.session.fast_codec import revision_of
+from raftd.shared.tasks.containment import (
+    start_supervised,
+)
 from raftd.shared.transport.local_calls import log_unexpected
 
 _ANY_READ = b""
@@ -93,10 +96,7 @@ class SharedWatches:
     async def run(self) -> None:
         """Run until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.upstream.run)
-            nursery.start_soon(self.pacing.run)
-            nursery.start_soon(self._ask_progress)
-            nursery.start_soon(self._notify)
+            start_supervised(nursery, self.upstream.run, self.pacing.run, self._ask_progress, self._notify)
 
     # Revisions.
 

@@ -384,6 +384,8 @@ class Upstream:
                 if (batch := fragments.add(response)) is not None:
                     feed.take(batch)
                     feed.served()
+                else:
+                    fragments.prepare({watch.options for watch in feed.members})
             except Exception as error:
                 self._failed(feed, error)
         else:  # the node is about to stop

@@ -110,7 +110,8 @@ class Leases:
         changed.set()
 
     async def _load_when_leading(self) -> None:
-        loaded_term = 0
+        # After a restart the countdown stays: only it knows whose revocation has been proposed.
+        loaded_term = 0 if self._clock is None else self._term
         while True:
             changed = self._changed
             term = self._term
@@ -180,10 +181,12 @@ class Leases:
         for lease in due:
             expiry.leases.add(id=lease.id, grant=lease.grant)
         command = single(Kind.LEASE_EXPIRE, expiry.SerializeToString())
-        answer = await execute(self._node, command)
-        if isinstance(answer, Refusal):
-            with trio.move_on_after(RETRY_S):
-                await self._node.soft_state_changed.wait()
+        try:
+            if isinstance(await execute(self._node, command), Refusal):
+                with trio.move_on_after(RETRY_S):
+                    await self._node.soft_state_changed.wait()
+            else:
+                log.info("leases expired", count=len(due))
+                due = ()
+        finally:
             clock.put_back(due, self._node.cluster_time_ms())
-        else:
-            log.info("leases expired", count=len(due))

@@ -70,7 +70,9 @@ from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.process.daemon import Daemon
 from raftd.shared.process.monitoring import Monitoring
-from raftd.shared.process.supervisor import supervise
+from raftd.shared.tasks.containment import (
+    start_supervised,
+)
 from raftd.shared.tasks.events import any_of
 from raftd.shared.transport.options import RECEIVE_BYTES
 from raftd.shared.transport.server.grpc_server import serve
@@ -285,15 +287,14 @@ class Server:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.node.run)
             daemon.why_not_alive = lambda: why_not_alive(self._store, self.node)
-            nursery.start_soon(self._links.run)
             duties = (self._compactor, self._leases, self._changes, self._alarms, self._comparison)
-            for part in (
-                *(*duties, self._renewals, self._ttl_queries, self._publisher, self._pacing),
+            parts = (
+                *(*duties, self._links, self._renewals, self._ttl_queries, self._publisher, self._pacing),
                 *(self._copies, self._fetcher, self._defragmenter, self._reclamation, self._token_renewals),
                 *(self._reporter, self._session_writes, self._gets, self._priority, self._timer_advice),
                 self.admission,
-            ):
-                nursery.start_soon(supervise, part.run, is_fatal_store_error)
+            )
+            start_supervised(nursery, *[part.run for part in parts], is_fatal=is_fatal_store_error)
             self._peer_service.parts = MemberParts(
                 self._links,
                 self._writes,
@@ -305,9 +306,8 @@ class Server:
                 self._streams,
                 self._reclamation,
             )
-            nursery.start_soon(self._track_membership)
-            nursery.start_soon(self._publish_urls)
-            nursery.start_soon(self._report_status, daemon)
+            report_status = partial(self._report_status, daemon)
+            start_supervised(nursery, self._track_membership, self._publish_urls, report_status)
             async with trio.open_nursery() as serving:
                 addresses = [address_of(url) for url in self._config.served_client_urls]
                 drained = partial(
@@ -345,10 +345,10 @@ class Server:
     async def _track_membership(self) -> None:
         """Track membership changes, until cancelled."""
         while True:
-            warn_if_members_unlisted(self._config, self.membership.members)
-            await self.membership.changed.wait()
             self._update_peers()
             self.node.announce()
+            warn_if_members_unlisted(self._config, self.membership.members)
+            await self.membership.changed.wait()
 
     async def _publish_urls(self) -> None:
         """Publish this member's URLs to the cluster, if they have changed since its last start."""

@@ -10,6 +10,7 @@ from raftd.core.config import RaftConfig
 from raftd.core.messages import Entry
 from raftd.kv.schema.log_entry import decode_payload
 from raftd.shared.limits import LEADERLESS_TIMEOUTS
+from raftd.shared.tasks.awake_clock import AwakeClock
 
 
 class TurnClock:
@@ -68,8 +69,8 @@ class TurnClock:
 class ClusterClock:
     """Cluster time: the clock of leases and sessions, which all nodes share through the log.
 
-    It never goes backwards, and stops while there is no leader. Each entry with commands carries its leader's
-    time; a new leader continues from the last value, using its own monotonic clock.
+    It never goes backwards, and stops while there is no leader or the leader is paused. Each entry with
+    commands carries its leader's time; a new leader continues from the last value, using its own clock.
     """
 
     def __init__(self, reached_ms: int) -> None:
@@ -78,7 +79,8 @@ class ClusterClock:
         self._last_commands: Entry | None = None
 
     def start(self) -> None:
-        self._leading_since = trio.current_time()
+        self._awake = AwakeClock.get()
+        self._leading_since = self._awake.now()
 
     def advance(self, by_ms: int) -> None:
         """Jump ahead, for tests."""
@@ -86,7 +88,7 @@ class ClusterClock:
 
     def now_ms(self) -> int:
         """Return the cluster time. Valid only on a leader that has applied the no-op of its term."""
-        return self._reached_ms + int((trio.current_time() - self._leading_since) * 1000)
+        return self._reached_ms + int((self._awake.now() - self._leading_since) * 1000)
 
     def applied(self, entry: Entry) -> None:
         """Record an applied entry with commands. Its payload is decoded only if this node becomes leader."""
@@ -106,7 +108,7 @@ class ClusterClock:
             logged_ms = decode_payload(self._last_commands.payload).cluster_time_ms
             reached_ms = max(reached_ms, logged_ms)
         self._reached_ms = reached_ms
-        self._leading_since = trio.current_time()
+        self._leading_since = self._awake.now()
 
 
 class QuorumWatch:

@@ -44,6 +44,7 @@ from raftd.node.writer_link import Report, StartWriter, WriterLink
 from raftd.shared.admission.unsent import UnsentBytes
 from raftd.shared.limits import RETRY_S
 from raftd.shared.log import get_logger
+from raftd.shared.tasks import containment
 from raftd.store import (
     AppliedEntries,
     Damaged,
@@ -54,6 +55,7 @@ from raftd.store import (
     Trimmed,
     WriteJob,
     WriteTransaction,
+    is_fatal_store_error,
 )
 
 log = get_logger()
@@ -158,8 +160,8 @@ class Node:
             unsent or UnsentBytes(),
         )
         self._update_is_in_memory()
-        self.applied: list[Callable[[Entry, Applied], None]] = []
-        """Called on the Trio thread after each entry is applied."""
+        self.applied: list[Callable[[Entry, Applied], None]] = [self._log_if_slow]
+        """Called on the Trio thread after each entry is applied. Only a store error ends the node."""
         self.before_apply: list[Callable[[WriteTransaction, Entry], None]] = []
         """Called on the apply thread before each entry is applied. They must not write."""
         self.after_apply: list[Callable[[WriteTransaction, Applied], None]] = []
@@ -209,7 +211,11 @@ class Node:
 
     def _end_results(self) -> None:
         while self._after_results:
-            self._after_results.pop()()
+            do = self._after_results.pop()
+            try:
+                do()
+            except Exception as error:
+                containment.report("callback", error, function=containment.name_of(do))
 
     def withdraw(self, submission: Submission) -> bool:
         """Withdraw a submission. Return True if it was not proposed, and so will never be applied."""
@@ -537,13 +543,20 @@ class Node:
                 self._cluster_clock.term_began()
                 if entry.term == self.soft_state.term:
                     self._evaluator.on_elected(entry.index)
-        self.reads.slow_work.applied(entry, self.policy)
         for bug in applied.bugs:
             self._log.error("a command failed unexpectedly", index=entry.index, exception=bug)
         for follow in self.applied:
-            follow(entry, applied)
+            try:
+                follow(entry, applied)
+            except Exception as error:
+                if is_fatal_store_error(error):
+                    raise
+                containment.report("callback", error, function=containment.name_of(follow))
         self.proposals.applied(entry, applied, is_trusted=not self.has_wrong_data)
         self.raft.applied(entry.index)
+
+    def _log_if_slow(self, entry: Entry, applied: Applied) -> None:
+        self.reads.slow_work.applied(entry, self.policy)
 
     async def _load_log(self, log_read: LogRead) -> None:
         load = partial(self._store.load_entries, log_read.first_index, log_read.max_bytes)

@@ -35,6 +35,10 @@ from raftd.kv.schema.write_set import one_by_one
 from raftd.shared import errors
 from raftd.shared.limits import COMMANDS_AT_ONCE
 from raftd.shared.session.kinds import Kind
+from raftd.shared.tasks.containment import (
+    name_of,
+    report,
+)
 from raftd.shared.tasks.future import Future
 
 
@@ -291,7 +295,7 @@ class Proposals:
     def _finish(self, submissions: Sequence[Submission], results: Sequence[GroupResults]) -> None:
         for submission, its_results in zip(submissions, results, strict=True):
             self._forget(submission)
-            submission.done(its_results)
+            _answer(submission, its_results)
 
     def _next_batch(self) -> list[Submission]:
         """Return the leading submissions that fit in one entry."""
@@ -309,7 +313,7 @@ class Proposals:
         for submission in batch:
             self._forget(submission)
             self.refused += len(submission.group.kinds)
-            submission.done(refusal)
+            _answer(submission, refusal)
 
     def _forget(self, submission: Submission) -> None:
         self._commands -= len(submission.group.kinds)
@@ -367,3 +371,10 @@ def refusal_status(refusal: Refusal) -> errors.Status:
     """Return the client's error for a refusal. The command is certainly not done."""
     error = errors.TOO_MANY_REQUESTS if refusal is Refusal.OVERLOADED else errors.LEADER_CHANGED
     return errors.Status(*error, outcome=errors.NOT_DONE_OUTCOME)
+
+
+def _answer(submission: Submission, answer: GroupResults | Refusal) -> None:
+    try:
+        submission.done(answer)
+    except Exception as error:
+        report("callback", error, function=name_of(submission.done))

@@ -36,6 +36,10 @@ from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import Status
 from raftd.shared.limits import RETRY_S
 from raftd.shared.session.limits import SERVER_LIMITS
+from raftd.shared.tasks.containment import (
+    name_of,
+    report,
+)
 from raftd.store import CorruptRecord, Store
 
 
@@ -282,7 +286,6 @@ class ReadScheduler:
                 over_budget.append(read)
             else:
                 self.served += 0 if read.internal else read.count
-                self.slow_work.read(read)
                 self._finish(read, answer)
         self._start(over_budget, Budget.WORKER if batch.budget is Budget.INLINE else Budget.UNLIMITED)
 
@@ -309,8 +312,12 @@ class ReadScheduler:
 
     def _finish(self, read: Read[Any], answer: ReadAnswer) -> None:
         self.pending -= read.count
-        if not read.abandoned:
-            read.done(Status(*errors.WRONG_DATA) if self.has_wrong_data and not read.internal else answer)
+        try:
+            if not read.abandoned:
+                read.done(Status(*errors.WRONG_DATA) if self.has_wrong_data and not read.internal else answer)
+            self.slow_work.read(read)
+        except Exception as error:
+            report("callback", error, function=name_of(read.done))
 
 
 def _raise(error: CorruptRecord) -> None:

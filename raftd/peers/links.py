@@ -30,6 +30,9 @@ from raftd.shared.limits import CHECK_S, POLL_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.process.histogram import ROUND_TRIP_BOUNDS_S, Histogram
+from raftd.shared.tasks.containment import (
+    supervise,
+)
 from raftd.shared.tls.handshake_errors import is_refusal
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.channel import Channel, connect, stream_alone
@@ -307,10 +310,13 @@ class PeerLinks:
 
     async def run(self) -> None:
         """Maintain both streams to every peer, until cancelled."""
-        async with trio.open_nursery() as self._nursery:
-            for peer in self._peers.values():
-                self._start(peer)
-            await trio.sleep_forever()
+        try:
+            async with trio.open_nursery() as self._nursery:
+                for peer in self._peers.values():
+                    self._start(peer)
+                await trio.sleep_forever()
+        finally:
+            self._nursery = None
 
     def _start(self, peer: _Peer) -> None:
         if self._nursery is not None:
@@ -319,7 +325,7 @@ class PeerLinks:
 
     async def _keep_dialled(self, peer: _Peer, plane: Plane) -> None:
         with peer.while_known():
-            await self._keep_dialling(peer, plane)
+            await supervise(partial(self._keep_dialling, peer, plane))
 
     async def _keep_dialling(self, peer: _Peer, plane: Plane) -> None:
         delay_s = POLL_S

@@ -20,6 +20,7 @@ from raftd.services.unary import Unary
 from raftd.services.unary_gets import UnaryGets
 from raftd.services.writes import Writes
 from raftd.shared.admission.admission import client_of
+from raftd.shared.budgets import SMALL_BYTES
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import CALLER_METADATA
 from raftd.shared.frontend.backend import Backend
@@ -114,12 +115,9 @@ class NodeBackend(Backend):
         ]
 
     async def time_to_live(self, request: bytes, call: Call) -> bytes:
-        reply = await self._time_to_live(parse(rpc_pb2.LeaseTimeToLiveRequest, request), call)
-        return reply.SerializeToString()
+        return await self._time_to_live(parse(rpc_pb2.LeaseTimeToLiveRequest, request), call)
 
-    async def _time_to_live(
-        self, request: rpc_pb2.LeaseTimeToLiveRequest, call: Call
-    ) -> rpc_pb2.LeaseTimeToLiveResponse:
+    async def _time_to_live(self, request: rpc_pb2.LeaseTimeToLiveRequest, call: Call) -> bytes:
         self._unary.check_leader_wanted(call)
         read = Read(
             lambda transaction, _: self._state_machine.lease_time_to_live(
@@ -127,16 +125,20 @@ class NodeBackend(Backend):
             ).SerializeToString(),
             cost=Cost.SCAN if request.keys else Cost.POINT,
         )
-        found = parse(rpc_pb2.LeaseTimeToLiveResponse, await self._unary.read(read, call.deadline))
-        if found.TTL == UNKNOWN_LEASE_TTL_S:
-            return found
+        reply = await self._unary.read(read, call.deadline)
+        # A long reply lists keys, so its lease exists. Parsing it would block the event loop.
+        if (
+            len(reply) <= SMALL_BYTES
+            and parse(rpc_pb2.LeaseTimeToLiveResponse, reply).TTL == UNKNOWN_LEASE_TTL_S
+        ):
+            return reply
         (left_s,) = await self._ttl_queries.ask([request.ID], self._writes.deadline(call.deadline))
         if left_s == UNKNOWN_LEASE_TTL_S:  # it has just expired
+            header = self._headers.header(self._node.revision)
             return rpc_pb2.LeaseTimeToLiveResponse(
-                header=found.header, ID=request.ID, TTL=UNKNOWN_LEASE_TTL_S
-            )
-        found.TTL = left_s
-        return found
+                header=header, ID=request.ID, TTL=UNKNOWN_LEASE_TTL_S
+            ).SerializeToString()
+        return reply + rpc_pb2.LeaseTimeToLiveResponse(TTL=left_s).SerializeToString()
 
     async def leases(self, request: bytes, call: Call) -> bytes:
         self._unary.check_leader_wanted(call)

@@ -15,12 +15,12 @@ from raftd.kv.schema.log_entry import Applied, Kind, compacts, decode_payload
 from raftd.kv.schema.metadata import State
 from raftd.kv.schema.tables import Reader
 from raftd.shared.frontend.watch_rules import METHOD
-from raftd.shared.log import get_logger
 from raftd.shared.pb import rpc_pb2
+from raftd.shared.tasks.containment import (
+    report,
+)
 from raftd.store import FATAL_STORE_ERRORS
 from raftd.watch.hub import EventBatch, Hub
-
-log = get_logger()
 
 MAX_KEPT_BATCHES: Final = 4
 """Batches that are read just before a compaction, for watchers that have not received them yet."""
@@ -187,7 +187,7 @@ class EventBuffer:
 
 def log_failure(consequence: str, error: Exception) -> None:
     """Log an unexpected error in serving watches. It cancels one watch at most."""
-    log.error("unexpected error in a watch", method=METHOD, consequence=consequence, exc_info=error)
+    report("watch", error, method=METHOD, consequence=consequence)
 
 
 def _compacted_by(entry: Entry) -> int:

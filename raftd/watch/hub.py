@@ -18,7 +18,7 @@ from raftd.kv.mvcc.events import Change, EventFilter
 from raftd.shared.admission.unsent import Backlog
 from raftd.shared.frontend.outbox import Outbox
 from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, PLAIN, EventOptions, control_response
-from raftd.shared.http2.chunks import Serialized
+from raftd.shared.http2.chunks import Chunks, Serialized
 from raftd.shared.pb.rpc_pb2 import ResponseHeader
 from raftd.watch.messages import event_field, events_response
 from raftd.watch.range_index import Group, KeyRange, RangeIndex
@@ -321,7 +321,7 @@ class Hub:
     ) -> Iterator[None]:
         """Put the changes into the watchers' outboxes. A synced watcher with a full outbox starts lagging; a
         lagging one is added to `stuck`."""
-        shared: dict[tuple[EventOptions, int], list[bytes]] = {}
+        shared: dict[tuple[EventOptions, int], list[Serialized]] = {}
         for number, watcher in enumerate(watchers):
             if number % self._limits.slice_watchers == self._limits.slice_watchers - 1:
                 yield
@@ -348,27 +348,31 @@ class Hub:
                 continue
             self._send(watcher, parts, last)
 
-    def _parts(self, watcher: Watcher, changes: Iterable[Change]) -> Generator[None, None, list[bytes]]:
+    def _parts(self, watcher: Watcher, changes: Iterable[Change]) -> Generator[None, None, list[Serialized]]:
         """Return the events that the watcher wants, one blob for each message."""
-        parts: list[bytes] = []
+        parts: list[Serialized] = []
         part: list[bytes] = []
-        size_bytes = 0
+        size_bytes = joined_pieces = 0
         for number, change in enumerate(changes, 1):
             if number % CHANGES_PER_TURN == 0:
+                # One revision may have a million events, too many to join in one step.
+                if len(part) > joined_pieces:
+                    part[joined_pieces:] = [b"".join(part[joined_pieces:])]
+                    joined_pieces += 1
                 yield
             if not watcher.wants(change):
                 continue
             event = event_field(change.with_prev or change.event if watcher.options.prev_kv else change.event)
             if part and watcher.options.fragment and size_bytes + len(event) > self._limits.fragment_bytes:
                 parts.append(b"".join(part))
-                part, size_bytes = [], 0
+                part, size_bytes, joined_pieces = [], 0, 0
             part.append(event)
             size_bytes += len(event)
         if part:
-            parts.append(b"".join(part))
+            parts.append(Chunks(part) if joined_pieces > 1 else b"".join(part))
         return parts
 
-    def _send(self, watcher: Watcher, parts: Sequence[bytes], last: int) -> None:
+    def _send(self, watcher: Watcher, parts: Sequence[Serialized], last: int) -> None:
         outbox = watcher.outbox
         outbox.show(last)
         for number, part in enumerate(parts, 1):

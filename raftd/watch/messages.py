@@ -3,7 +3,7 @@ fields are encoded around it by hand."""
 
 from typing import Final
 
-from raftd.shared.http2.chunks import Chunks, Serialized
+from raftd.shared.http2.chunks import Chunks, Serialized, pieces_of
 from raftd.shared.session.fast_codec import header_only, varint
 
 _WATCH_ID_TAG: Final = b"\x10"
@@ -24,9 +24,11 @@ def event_field(event: bytes) -> bytes:
     return _EVENTS_TAG + varint(len(event)) + event
 
 
-def events_response(revision: int, watch_id: int, events: bytes, *, more: bool = False) -> Serialized:
+def events_response(revision: int, watch_id: int, events: Serialized, *, more: bool = False) -> Serialized:
     """Return a response with events encoded by `event_field`; `more` marks a fragment that is not the last.
     Its header has only the revision, and `Headers` adds the rest."""
     watch = _WATCH_ID_TAG + signed_varint(watch_id) if watch_id else b""
     begin = header_only(revision) + watch + (_FRAGMENT if more else b"")
-    return begin + events if len(events) < _NOT_COPIED_BYTES else Chunks((begin, events))
+    if isinstance(events, bytes) and len(events) < _NOT_COPIED_BYTES:
+        return begin + events
+    return Chunks([begin, *pieces_of(events)])

@@ -17,7 +17,10 @@ from raftd.kv.schema.log_entry import Applied
 from raftd.node.apply_progress import ApplyProgress
 from raftd.shared import limits
 from raftd.shared.errors import unexpected
-from raftd.store import FATAL_STORE_ERRORS, Store, WriteTransaction
+from raftd.shared.tasks.containment import (
+    start_supervised,
+)
+from raftd.store import FATAL_STORE_ERRORS, Store, WriteTransaction, is_fatal_store_error
 from raftd.watch.event_buffer import EventBuffer, from_revision, log_failure, read_batch
 from raftd.watch.hub import EventBatch, Hub, Limits
 
@@ -89,8 +92,8 @@ class Publisher:
     async def run(self) -> None:
         """Run until cancelled. Store errors propagate and stop the node."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._publish)
-            nursery.start_soon(self._catch_up)
+            # Separately, because a delivery that is cancelled halfway would leave watchers without events.
+            start_supervised(nursery, self._publish, self._catch_up, is_fatal=is_fatal_store_error)
 
     async def _publish(self) -> None:
         hub, tables = self.hub, self._node.tables

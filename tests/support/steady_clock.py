@@ -11,7 +11,7 @@ class SteadyClock(trio.abc.Clock):
 
     On a busy machine a process may get no CPU for more than a second. Servers and clients that share the
     process stop together, and would blame each other for the silence. For the same reason, one step on a slow
-    processor counts as `STEP_S` at most.
+    processor counts as `STEP_S` at most; `tests.support.large_requests` measures long steps instead.
     """
 
     STEP_S = 0.02
@@ -36,6 +36,10 @@ class SteadyClock(trio.abc.Clock):
         self._now_s += min(real_s - self._real_s, self._sleep_s + computed_s)
         self._real_s, self._cpu_s, self._sleep_s = real_s, cpu_s, 0.0
         return self._now_s
+
+    def pause(self, seconds: float) -> None:
+        """Jump ahead, as the real clock has when a stopped process continues."""
+        self._now_s += seconds
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
         sleep_s = deadline - self.current_time()

@@ -4,6 +4,7 @@ import inspect
 import time
 
 import trio
+import trio.testing
 from trio.testing import MockClock
 
 from raftd.shared.budgets import STALL_S
@@ -45,3 +46,13 @@ def block_until(condition, explain=lambda: ""):
         assert time.monotonic() < deadline, f"the condition did not come true in time\n{explain()}"
         time.sleep(REMOTE_POLL_S)
     return value
+
+
+async def let_pass(clock: trio.testing.MockClock, seconds: float) -> None:
+    """Advance a mock clock from timer to timer. A server would take one long jump for a pause of its own."""
+    until_s = clock.current_time() + seconds
+    while True:
+        await trio.testing.wait_all_tasks_blocked()
+        if (left_s := until_s - clock.current_time()) <= 0:
+            return
+        clock.jump(min(left_s, max(1e-6, trio.lowlevel.current_statistics().seconds_to_next_deadline)))

@@ -10,6 +10,7 @@ from clientctl.members.survey import LAGGING_ENTRIES, Survey
 from raftd.shared.limits import BACKUP_REPORT_LASTS_S, MIB
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.table_pb2 import NodeReport, ServerReport, TableMember
+from raftd.shared.tls.limits import NOT_RELOADED
 
 SLOW_SYNC_US: Final = 128_000
 """Above the 100 ms of the alert RaftdSlowDisk, at a bound of the nodes' histogram."""
@@ -59,6 +60,7 @@ def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
         elif not report.table.member_id and has_leader and not report.table.leader:
             problems.append(Problem(name, "knows no leader", "check its endpoints, and its way to the nodes"))
         problems += (_certificate(name, warning) for warning in report.warnings)
+        problems += _failing_tasks(name, report)
     if survey.own_warning:
         problems.append(_certificate("this client", survey.own_warning))
     problems += _revocation_lists(survey)
@@ -213,7 +215,15 @@ def _space(name: str, node: NodeReport) -> Iterator[Problem]:
         )
 
 
+def _failing_tasks(name: str, report: ServerReport) -> Iterator[Problem]:
+    for task, error in sorted(report.failing_tasks.items()):
+        remedy = 'search its log for "unexpected error", and report the traceback as a bug'
+        yield Problem(name, f"its background task {task} keeps failing with {error}", remedy)
+
+
 def _certificate(name: str, warning: str) -> Problem:
+    if warning.startswith(NOT_RELOADED):
+        return Problem(name, warning, "correct the file before this server restarts; it is then reloaded")
     if warning.startswith("authority"):
         return Problem(name, warning, 'see "Revoke and replace" in the security guide')
     return Problem(name, warning, "renew it; `journalctl -u raftd-renewal` says why the timer has not")

@@ -66,13 +66,14 @@ def _own_revocation_lists(certificate: str) -> "list[RevocationList]":
     from cryptography import x509
 
     from raftd.shared.pb.table_pb2 import RevocationList
-    from raftd.shared.tls.loader import version_of
+    from raftd.shared.tls.loader import parse_certificate, version_of
+    from raftd.shared.tls.pem import plain_pem
 
     lists = []
     for path in Path(certificate).absolute().parent.parent.glob("authorities/*.crl") if certificate else ():
         with suppress(OSError, ValueError):  # the servers are still compared with each other
-            authority = x509.load_pem_x509_certificate(path.with_name(f"{path.stem}-ca.crt").read_bytes())
-            version = version_of(x509.load_pem_x509_crl(path.read_bytes()), authority)
+            authority = parse_certificate(path.with_name(f"{path.stem}-ca.crt").read_bytes())
+            version = version_of(x509.load_pem_x509_crl(plain_pem(path.read_bytes())), authority)
             lists.append(RevocationList(**version._asdict()))
     return lists
 

@@ -3,6 +3,7 @@ transactions."""
 
 import math
 from collections.abc import Iterable
+from typing import Final
 
 from raftd.kv.evaluate.operations import DELETE, PUT, Compare, Operation, txn_of
 from raftd.kv.evaluate.read_budget import ReadBudget
@@ -11,9 +12,13 @@ from raftd.kv.limits import Limits
 from raftd.kv.mvcc.store import MvccStore, View
 from raftd.kv.requests.ranges import execute_range
 from raftd.kv.schema.version_rows import Version, version_of
+from raftd.shared.bulk import give_way, in_batches
 from raftd.shared.errors import COMPACTED, FUTURE_REVISION, Status
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.fast_codec import header_only
+
+WRITE_BATCH_KEYS: Final = 1024
+"""Changes that are passed to the tables in one call; more would hold the GIL for too long."""
 
 
 def apply_write(store: MvccStore, operation: Operation, limits: Limits) -> bytes:
@@ -84,7 +89,8 @@ class _StoreKeySpace(_ViewKeySpace):
 
     def write_pending(self) -> None:
         if self.changes:
-            self._store.write_in_revision(self.changes)
+            for changes in in_batches(self.changes, WRITE_BATCH_KEYS):
+                self._store.write_in_revision(changes)
             self.changes = []
 
     def exists(self, key: bytes) -> bool:
@@ -96,7 +102,8 @@ class _StoreKeySpace(_ViewKeySpace):
 
     def versions(self, key: bytes, range_end: bytes) -> Iterable[tuple[bytes, Version]]:
         self.write_pending()
-        return [(it.key, version_of(it)) for it in self._store.key_values(key, range_end)]
+        for key_value in self._store.key_values(key, range_end):
+            yield key_value.key, version_of(key_value)
 
     def holds(self, compare: Compare) -> bool:
         self._budget.compare(compare)
@@ -105,6 +112,7 @@ class _StoreKeySpace(_ViewKeySpace):
     def admit(self, operations: list[Operation]) -> None:
         super().admit(operations)
         for operation in operations:
+            give_way()
             if operation.kind == PUT:
                 self._budget.put(operation)
             elif operation.kind == DELETE:

@@ -22,6 +22,7 @@ from typing import Any, Final
 from raftd.kv.evaluate.operations import DELETE, PUT, Compare, Operation, Txn, target_field
 from raftd.kv.schema.version_rows import Version, varint
 from raftd.kv.schema.write_set import Change
+from raftd.shared.bulk import give_way
 from raftd.shared.errors import KEY_NOT_FOUND, LEASE_NOT_FOUND, Status
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.fast_codec import header_only
@@ -130,6 +131,7 @@ class _Branch:
             if operation.txn is None:
                 flattened.append(operation)
             else:
+                give_way()
                 self._nested.append(_Branch(operation.txn, keys, flattened))
 
     def run(self, keys: KeySpace) -> list[bytes]:
@@ -137,6 +139,7 @@ class _Branch:
         fields = [_SUCCEEDED] if self._succeeded else []
         for operation in self._operations:
             if operation.txn is not None:
+                give_way()
                 reply = [_EMPTY_HEADER, *self._nested.pop(0).run(keys)]
             elif operation.kind in (PUT, DELETE):
                 rest = _put(operation, keys) if operation.kind == PUT else _delete(operation, keys)

@@ -67,6 +67,7 @@ from raftd.kv.schema.version_rows import (
     revision_key_of,
 )
 from raftd.kv.schema.write_set import Change, WriteBatch
+from raftd.shared.bulk import give_way, in_batches, merge_sorted
 from raftd.shared.errors import COMPACTED, FUTURE_REVISION, Status
 from raftd.shared.etcd.key_ranges import KeyRange, range_of, range_with
 from raftd.shared.pb import kv_pb2
@@ -166,7 +167,7 @@ class View:
     def key_values(self, key: bytes, range_end: bytes) -> Iterator[kv_pb2.KeyValue]:
         """Yield the live versions of the range, in key order."""
         revision_keys = self.revision_keys(key, range_end, self.revision)
-        while part := list(islice(revision_keys, ROWS_IN_COLUMNS)):
+        for part in in_batches(revision_keys, ROWS_IN_COLUMNS):
             yield from map(kv_pb2.KeyValue.FromString, self.versions(part))
 
     def versions(self, revision_keys: Sequence[bytes]) -> list[bytes]:
@@ -320,11 +321,15 @@ class View:
         assert row is not None, f"table {REVISIONS} lacks {revision_key.hex()}"
         return row
 
-    def keys_of_lease(self, lease_id: int) -> list[bytes]:
-        """Return the keys attached to a lease, sorted."""
-        physicals = attached(self.reader, lease_id)
-        rows = zip(physicals, self.reader.get_all(KEYS, physicals), strict=True)
-        return sorted(self.key_of(physical, live) for physical, live in rows if live is not None)
+    def keys_of_lease(self, lease_id: int) -> Iterator[bytes]:
+        """Yield the keys attached to a lease, sorted."""
+        keys = self._attached_keys(lease_id)
+        return merge_sorted(keys, bytes) if self.has_links else keys  # short keys are stored in their order
+
+    def _attached_keys(self, lease_id: int) -> Iterator[bytes]:
+        for physicals in in_batches(attached_from(self.reader, lease_id, b""), ROWS_IN_COLUMNS):
+            rows = zip(physicals, self.reader.get_all(KEYS, physicals), strict=True)
+            yield from [self.key_of(physical, live) for physical, live in rows if live is not None]
 
     def is_lease_within(self, lease_id: int, ranges: list[KeyRange]) -> bool:
         """Return True if all keys of a lease lie within these merged ranges. It seeks past each range, so the
@@ -564,6 +569,7 @@ class MvccStore(View):
         """Delete live keys, given with their rows in `keys`."""
         transaction, revision = self._transaction, self._state.revision + 1
         for first in range(0, len(physicals), DELETE_BATCH_KEYS):
+            give_way()
             gone = physicals[first : first + DELETE_BATCH_KEYS]
             before = lives[first : first + DELETE_BATCH_KEYS]
             keys = self.keys_of(gone, before)

@@ -4,11 +4,14 @@ The countdown is not replicated. The leader keeps it, answers keepalives, and pr
 lease runs out. So a keepalive costs no log entry, and a new leader restarts every lease at its full TTL.
 """
 
+from operator import attrgetter, itemgetter
+
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc.store import MvccStore, View
 from raftd.kv.schema.lease_rows import Lease, LeaseChange, add_lease, find_lease, remove_lease
 from raftd.kv.schema.metadata import State
-from raftd.kv.schema.tables import Transaction
+from raftd.kv.schema.tables import ROWS_IN_COLUMNS, Transaction
+from raftd.shared.bulk import in_batches, merge_sorted
 from raftd.shared.errors import LEASE_EXISTS, LEASE_NOT_FOUND, TOO_MANY_REQUESTS, Status
 from raftd.shared.pb import rpc_pb2, session_pb2
 
@@ -80,7 +83,8 @@ def execute_time_to_live(
         return response
     response.grantedTTL = lease.ttl_s
     if request.keys:
-        response.keys.extend(view.keys_of_lease(lease.id))
+        for keys in in_batches(view.keys_of_lease(lease.id), ROWS_IN_COLUMNS):
+            response.keys.extend(keys)
     return response
 
 
@@ -88,6 +92,8 @@ def execute_leases(view: View) -> rpc_pb2.LeaseLeasesResponse:
     """Return all leases, in the order of their grants, with `header.revision`."""
     response = rpc_pb2.LeaseLeasesResponse()
     response.header.revision = view.revision
-    granted = sorted([(lease.grant, lease.id) for lease in view.all_leases()])
-    response.leases.extend(rpc_pb2.LeaseStatus(ID=lease_id) for _, lease_id in granted)
+    # Plain tuples of numbers, unlike leases, do not prolong garbage collections.
+    granted = merge_sorted(map(attrgetter("grant", "id"), view.all_leases()), itemgetter(0))
+    for _, lease_id in granted:
+        response.leases.add(ID=lease_id)
     return response

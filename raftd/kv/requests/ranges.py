@@ -21,6 +21,7 @@ from raftd.kv.mvcc.range_scan import Columns, RangeScan, Row
 from raftd.kv.mvcc.store import View
 from raftd.kv.schema.tables import ROWS_IN_COLUMNS, in_columns, next_rows
 from raftd.kv.schema.version_rows import Live, in_reply, live_revision_keys, varint, without_values
+from raftd.shared.bulk import merge_sorted
 from raftd.shared.errors import REPLY_TOO_LARGE, Status
 from raftd.shared.pb import kv_pb2, rpc_pb2
 from raftd.shared.session.fast_codec import header_only
@@ -40,6 +41,7 @@ KEYS_READ_TO_COUNT: Final = 1000
 KEYS_READ_FIRST: Final = 16
 CHUNK_BYTES: Final = 1 << 20
 _value_of: Final[Callable[[tuple[bytes, Row]], bytes]] = itemgetter(0)
+_row_of: Final[Callable[[tuple[bytes, Row]], Row]] = itemgetter(1)
 
 
 def execute_range(
@@ -162,17 +164,17 @@ def _in_order(view: View, scan: RangeScan, request: rpc_pb2.RangeRequest, limit:
         if few is not None:
             return in_columns(iter(few))
     if target == _Request.VALUE:
-        rows = iter([row for _, row in _sorted(_with_values(view, rows), _value_of, order, limit)])
+        rows = map(_row_of, _sorted(_with_values(view, rows), _value_of, order, limit))
     elif target != _Request.KEY:
-        rows = iter(_sorted(rows, partial(_number, target), order, limit))
+        rows = _sorted(rows, partial(_number, target), order, limit)
     return in_columns(rows)
 
 
-def _sorted(rows: Iterator[Any], by: Callable[[Any], Any], order: int, limit: int) -> list[Any]:
+def _sorted(rows: Iterator[Any], by: Callable[[Any], Any], order: int, limit: int) -> Iterator[Any]:
     """Sort enough rows for `limit` and `more`. Ties stay in key order, in both directions."""
     if limit < HEAP_SORT_LIMIT:
-        return (nlargest if order == _Request.DESCEND else nsmallest)(limit + 1, rows, by)
-    return sorted(rows, key=by, reverse=order == _Request.DESCEND)
+        return iter((nlargest if order == _Request.DESCEND else nsmallest)(limit + 1, rows, by))
+    return merge_sorted(rows, by, reverse=order == _Request.DESCEND)
 
 
 def _with_values(view: View, rows: Iterator[Row]) -> Iterator[tuple[bytes, Row]]:

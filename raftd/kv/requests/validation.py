@@ -9,6 +9,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 
 from raftd.kv.limits import ADMITTED, Limits
+from raftd.shared.bulk import give_way
 from raftd.shared.errors import (
     DUPLICATE_KEY,
     INVALID_SORT_OPTION,
@@ -104,6 +105,7 @@ def _check_operation(operation: rpc_pb2.RequestOp, max_operations: int) -> None:
         case "request_delete_range":
             _check_delete_range_fields(operation.request_delete_range)
         case "request_txn":
+            give_way()  # nesting allows a hundred thousand operations
             _check_txn_fields(operation.request_txn, max_operations)
         case None:
             raise Status(*KEY_NOT_FOUND)  # etcd's answer to an empty operation
@@ -150,6 +152,7 @@ def _check_overlaps(branch: Iterable[rpc_pb2.RequestOp]) -> tuple[set[bytes], _D
     puts: set[bytes] = set()
     for operation in branch:
         if operation.WhichOneof("request") == "request_txn":
+            give_way()
             success_puts, success_deleted = _check_overlaps(operation.request_txn.success)
             failure_puts, failure_deleted = _check_overlaps(operation.request_txn.failure)
             nested = success_puts | failure_puts

@@ -31,6 +31,9 @@ from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import token_in
 from raftd.shared.frontend.watch_rules import METHOD as WATCH_METHOD
 from raftd.shared.frontend.watch_rules import refuse_watches
+from raftd.shared.tasks.containment import (
+    Contained,
+)
 from raftd.shared.transport.call import Call, Start
 from raftd.shared.transport.service import Method
 
@@ -264,8 +267,9 @@ class Authenticator:
         if (expires_s := expiry_s(applied.cluster_time_ms)) > self._expiry_s:
             self._expiry_s = expires_s
             if before.enabled:
-                for call in self._long_calls:
-                    self._user_of(before, call)  # an open stream keeps its token alive
+                with Contained("callback", function="renewing the tokens of streams"):
+                    for call in self._long_calls:
+                        self._user_of(before, call)  # an open stream keeps its token alive
         if policy is not None and policy is not before:
             self._policy = policy
             if _generation(policy) != _generation(before):
@@ -275,15 +279,21 @@ class Authenticator:
 
     def _recheck_streams(self, *, was_enabled: bool) -> None:
         """End the streams whose user is no longer valid, and make the others recheck their watches."""
-        policy = self._policy
         for call, need in list(self._long_calls.items()):
-            current_user = self._user_of(policy, call) if policy.enabled else call.user
-            is_anonymous = policy.enabled and not current_user and (not was_enabled or need is not Need.KEYS)
-            if current_user != call.user or is_anonymous:
-                # Clients retry the call, and then learn whether they must authenticate.
-                call.fail(Status(*errors.USERS_CHANGED))
-            elif call.permissions_changed is not None:
-                call.permissions_changed()
+            try:
+                self._recheck(call, need, was_enabled)
+            except Exception as error:  # a stream that cannot be checked must not stay open
+                call.fail(error)
+
+    def _recheck(self, call: Call, need: Need, was_enabled: bool) -> None:
+        policy = self._policy
+        current_user = self._user_of(policy, call) if policy.enabled else call.user
+        is_anonymous = policy.enabled and not current_user and (not was_enabled or need is not Need.KEYS)
+        if current_user != call.user or is_anonymous:
+            # Clients retry the call, and then learn whether they must authenticate.
+            call.fail(Status(*errors.USERS_CHANGED))
+        elif call.permissions_changed is not None:
+            call.permissions_changed()
 
     def _user_of(self, policy: Policy, call: Call) -> str | None:
         """Return the user in the form that `Policy` expects: empty for an anonymous caller, None if the token

@@ -17,6 +17,9 @@ from raftd.shared.admission.shares import has_share, limit_reached
 from raftd.shared.admission.unsent import Holder, UnsentBytes, too_many_unread
 from raftd.shared.errors import Status
 from raftd.shared.pb.usage_pb2 import TopResponse
+from raftd.shared.tasks.containment import (
+    start_supervised,
+)
 from raftd.shared.tls.refusal_log import RefusalLog
 from raftd.shared.transport.admission import Account, Admission, Connection
 from raftd.shared.transport.call import Call, Metadata
@@ -69,7 +72,7 @@ class FairAdmission(Admission):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.unsent.run)
             if self.clients.audit is not None:
-                nursery.start_soon(self.clients.audit.run)
+                start_supervised(nursery, self.clients.audit.run)
             while True:
                 await trio.sleep(WINDOW_S)
                 self.next_window()

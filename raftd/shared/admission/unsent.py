@@ -15,6 +15,10 @@ from raftd.shared.admission.shares import has_share, limit_reached
 from raftd.shared.budgets import BUFFER_BYTES, SMALL_BYTES, STALL_S
 from raftd.shared.errors import UNAVAILABLE, Status
 from raftd.shared.limits import MIB
+from raftd.shared.tasks.containment import (
+    Contained,
+    supervise,
+)
 from raftd.shared.tasks.polling import Poller
 from raftd.shared.transport.admission import Account, Admission, Connection
 from raftd.shared.usage.client import NOBODY, Client
@@ -141,6 +145,9 @@ class UnsentBytes(Admission):
 
     async def run(self) -> None:
         """End the stalled responses, until cancelled."""
+        await supervise(self._run)
+
+    async def _run(self) -> None:
         while True:
             await self._has_holders.wait()
             await trio.sleep(PRESSED_STALL_S / 4)
@@ -158,10 +165,11 @@ class UnsentBytes(Admission):
                 stall_s, status = PRESSED_STALL_S, too_many_unread()
             else:
                 stall_s, status = float(STALL_S), _STALLED
-            if holder.connection.drop_stalled(stall_s, status):
-                holder.dropped(status)
-                for read in list(self.deferred.get(holder, ())):
-                    read.refuse(status)
+            with Contained("connection", holder.connection.close, peer=holder.connection.peer):
+                if holder.connection.drop_stalled(stall_s, status):
+                    holder.dropped(status)
+                    for read in list(self.deferred.get(holder, ())):
+                        read.refuse(status)
 
     def _restart(self) -> None:
         """Restart reads round robin, first those of connections that have read all their replies."""

@@ -1,7 +1,7 @@
 """A minimal protobuf wire codec, for code where the generated classes are too slow to import or to use."""
 
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 _VARINT: Final = 0
 _BYTES: Final = 2
@@ -44,6 +44,39 @@ def fields_of(message: bytes) -> Iterator[tuple[int, int | bytes]]:
             raise ValueError("the message ends within a field")
         yield number, message[at : at + size]
         at += size
+
+
+class Span(NamedTuple):
+    """Consecutive occurrences of one field in a serialized message. `value_start` is that of the first."""
+
+    number: int
+    start: int
+    value_start: int
+    end: int
+
+
+def spans_of(message: bytes, at: int, end: int, size_bytes: int) -> Iterator[Span]:
+    """Divide the fields of `message[at:end]` into spans of at most `size_bytes`. A larger field gets a span
+    of its own. Raises ValueError if the message is malformed."""
+    number, start, value_start = 0, at, at
+    while at < end:
+        tag, value_at = read_varint(message, at)
+        if tag & 7 == _VARINT:
+            _, field_end = read_varint(message, value_at)
+        elif tag & 7 == _BYTES:
+            size, value_at = read_varint(message, value_at)
+            field_end = value_at + size
+        elif tag & 7 in _FIXED_SIZES:
+            field_end = value_at + _FIXED_SIZES[tag & 7]
+        else:
+            raise ValueError(f"wire type {tag & 7}")
+        if tag >> 3 != number or field_end - start > size_bytes:
+            if number:
+                yield Span(number, start, value_start, at)
+            number, start, value_start = tag >> 3, at, value_at
+        at = field_end
+    if number:
+        yield Span(number, start, value_start, at)
 
 
 def varint(value: int) -> bytes:

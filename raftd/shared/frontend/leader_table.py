@@ -14,6 +14,9 @@ from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.pb import table_pb2
 from raftd.shared.pb.table_pb2 import CountersReply, CountersRequest, TableUpdate, WatchTableRequest
 from raftd.shared.settings.installed_version import installed_release
+from raftd.shared.tasks.containment import (
+    failing_tasks,
+)
 from raftd.shared.tls.daemon_certificates import DaemonCertificates
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
@@ -55,6 +58,7 @@ class TableFrontend(ABC):
         own = table_pb2.ServerReport(
             release=await trio.to_thread.run_sync(installed_release),
             table=self._view(with_members=True),
+            failing_tasks=failing_tasks(),
         )
         if self._certificates is not None:
             own.warnings.extend(self._certificates.warnings())

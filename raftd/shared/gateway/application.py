@@ -10,15 +10,17 @@ from functools import partial
 from typing import Final
 
 import trio
-from google.protobuf.message import Message
 
 from raftd.shared import errors
+from raftd.shared.budgets import SMALL_BYTES
 from raftd.shared.errors import Status, status_for
 from raftd.shared.etcd.version import CLUSTER_VERSION, ETCD_VERSION
-from raftd.shared.gateway.calls import call_stream, call_unary
-from raftd.shared.gateway.encoding import compact, parse, render
+from raftd.shared.gateway.calls import call_stream
+from raftd.shared.gateway.encoding import compact, parse
 from raftd.shared.gateway.exchange import ClientLeft, Exchange
+from raftd.shared.gateway.rendering import Renderer
 from raftd.shared.gateway.routes import Route
+from raftd.shared.http2.chunks import Serialized
 from raftd.shared.tls.limits import CERTIFICATES_POLL_S
 from raftd.shared.transport.local_calls import AwaitedCall, log_unexpected
 from raftd.shared.transport.server.asgi import Receive, Scope, Send
@@ -29,6 +31,10 @@ HealthPage = Callable[[bytes], Awaitable[tuple[int, str]]]
 HEALTH_METHOD: Final = "/grpc.health.v1.Health/Check"
 """Permission to call this method also grants access to /health and /version."""
 
+PARSED_INLINE_BYTES: Final = SMALL_BYTES
+"""A larger request body is parsed on a thread. This one takes 10 ms if it is all small operations."""
+PARSER_THREADS: Final = 2
+"""They share the GIL, so the second one only keeps other bodies from waiting for a very large one."""
 _WRONG_METHOD: Final = (errors.UNIMPLEMENTED, "Method Not Allowed")
 _NO_V2: Final = "etcd's v2 API is not served; use a client for v3\n"
 _STOPPING: Final = (errors.UNAVAILABLE, "the server is stopping")
@@ -47,6 +53,8 @@ class Gateway:
         self._health = health
         self._stopping = trio.Event()
         self._grace_s = 0.0
+        self._renderer = Renderer()
+        self._parsers = trio.CapacityLimiter(PARSER_THREADS)
 
     def stop(self, grace_s: float) -> None:
         """End streams now and other calls after `grace_s`, as the gRPC server does."""
@@ -96,20 +104,45 @@ class Gateway:
         except Status as refused:
             exchange.account.refused(call, refused)
             raise
-        requests = parse(await exchange.body(), route.request)
+        requests = await self._parsed(exchange, route)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(exchange.watch_for_leaving, nursery.cancel_scope)
             reply = await self._run(exchange, route, requests, call)
             if reply is None:
                 await exchange.end_stream()
             else:
-                await exchange.respond(200, render(reply))
+                await exchange.respond(200, reply)
             nursery.cancel_scope.cancel()
 
+    async def _parsed(self, exchange: Exchange, route: Route) -> list[bytes]:
+        """Read the body, and return its requests in protobuf's encoding. Raises Status."""
+        body = await exchange.body()
+
+        def serialized() -> list[bytes]:
+            return [request.SerializeToString() for request in parse(body, route.request)]
+
+        if len(body) <= PARSED_INLINE_BYTES:
+            return serialized()
+        try:
+            exchange.account.count_received(len(body))
+            return await trio.to_thread.run_sync(serialized, limiter=self._parsers)
+        finally:
+            exchange.account.count_received(-len(body))
+
+    async def _rendered(self, exchange: Exchange, route: Route, reply: Serialized) -> Serialized:
+        exchange.account.count_unsent(len(reply))
+        try:
+            return await self._renderer.rendered(reply, route.reply, is_result=route.method.is_stream)
+        finally:
+            exchange.account.count_unsent(-len(reply))
+
+    async def _send_result(self, exchange: Exchange, route: Route, reply: Serialized) -> None:
+        await exchange.send_result(await self._rendered(exchange, route, reply))
+
     async def _run(
-        self, exchange: Exchange, route: Route, requests: Sequence[Message], call: AwaitedCall
-    ) -> Message | None:
-        """Run the call. Return the reply, or None for a streaming method."""
+        self, exchange: Exchange, route: Route, requests: Sequence[bytes], call: AwaitedCall
+    ) -> Serialized | None:
+        """Run the call. Return the reply in JSON, or None for a streaming method."""
         reply = None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._end_on_shutdown, route)
@@ -117,9 +150,12 @@ class Gateway:
                 nursery.start_soon(_end_when_unauthorized, exchange, route)
             async with self._slots:
                 if route.method.is_stream:
-                    await call_stream(route, requests, call, exchange.account, exchange.send_results)
+                    send = partial(self._send_result, exchange, route)
+                    await call_stream(route, requests, call, exchange.account, send)
                 else:
-                    reply = await call_unary(route, requests[0], call, exchange.account)
+                    call.request = requests[0]
+                    reply = await self._rendered(exchange, route, await call.result(exchange.account))
+                    call.reply = None  # it may be large, and the client slow
             nursery.cancel_scope.cancel()
         return reply
 

@@ -4,7 +4,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 import trio
-from google.protobuf.message import Message
 
 from raftd.shared.gateway.routes import Route
 from raftd.shared.http2.chunks import Serialized
@@ -36,22 +35,16 @@ def _size_bytes(messages: Sequence[Serialized]) -> int:
     return sum(_REPLY_OVERHEAD_BYTES + len(message) for message in messages)
 
 
-async def call_unary(route: Route, request: Message, call: AwaitedCall, account: Account) -> Message:
-    """Make a call with one request and one reply. Raises Status."""
-    call.request = request.SerializeToString()
-    return route.reply.FromString(bytes(await call.result(account)))
-
-
 async def call_stream(
     route: Route,
-    requests: Sequence[Message],
+    requests: Sequence[bytes],
     call: AwaitedCall,
     account: Account,
-    reply: Callable[[Sequence[Message]], Awaitable[None]],
+    reply: Callable[[Serialized], Awaitable[None]],
 ) -> None:
     """Make a streaming call, and pass its replies to `reply` as they come. A slow `reply` applies
     backpressure to the handler. Raises Status."""
-    serialized = [request.SerializeToString() for request in requests]
+    serialized = list(requests)
     call.request = None if route.method.client_streaming else serialized.pop(0)
     replies = _Replies()
     call.carry(replies, Stream(0, 0))
@@ -67,8 +60,10 @@ async def call_stream(
         while replies.waiting or not call.is_finished:
             await replies.changed.wait()
             batch, replies.waiting, replies.changed = replies.waiting, [], trio.Event()
+            for message in batch:
+                await reply(message)
+                await trio.lowlevel.checkpoint()
             if batch:
-                await reply([route.reply.FromString(bytes(it)) for it in batch])
                 replies.unsent_bytes -= _size_bytes(batch)
                 call.on_writable()
     if call.status is not None:

@@ -15,12 +15,17 @@ from google.protobuf.message import Message
 from raftd.shared import errors
 from raftd.shared.errors import Status
 
+VALUES_MAX: Final = 1 << 18
+"""Objects, lists and their items in one request body. They take about 50 ms to decode."""
 _BASE64: Final = re.compile(r"[A-Za-z0-9+/_-]*={0,2}")
 
 
 def parse(body: bytes, kind: type[Message]) -> list[Message]:
     """Parse the concatenated JSON objects in a request body. An empty body yields one empty message. Raises
     Status."""
+    # Decoding cannot be interrupted, even on a thread. Base64 has none of these characters.
+    if sum(map(body.count, (b",", b"[", b"{"))) > VALUES_MAX:
+        raise Status(*errors.REQUEST_TOO_LARGE)
     try:
         text = body.decode().strip()
         if not text:

@@ -1,18 +1,19 @@
 """Wraps one HTTP request for the gateway: its caller, its body, and the JSON response."""
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection
 from typing import Final
 
 import trio
-from google.protobuf.message import Message
 
 from raftd.shared import errors
 from raftd.shared.budgets import SMALL_BYTES, STALL_S
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import TOKEN_METADATA
-from raftd.shared.gateway.encoding import compact, render
+from raftd.shared.gateway.encoding import compact
 from raftd.shared.gateway.origin_checks import check_host, check_site
+from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
+from raftd.shared.tasks.awake_clock import Timeout
 from raftd.shared.tls.identity import Identity
 from raftd.shared.transport.admission import Account
 from raftd.shared.transport.server.asgi import Receive, Scope, Send
@@ -109,7 +110,7 @@ class Exchange:
         return b"".join(parts)
 
     async def _next_part(self) -> tuple[bytes, bool]:
-        with trio.move_on_after(STALL_S):
+        with Timeout(STALL_S):
             message = await self._receive()
             if message["type"] == "http.disconnect":
                 raise ClientLeft
@@ -122,17 +123,18 @@ class Exchange:
             pass
         scope.cancel()
 
-    async def respond(self, status: int, text: str, content_type: bytes = _JSON) -> None:
+    async def respond(self, status: int, body: str | Serialized, content_type: bytes = _JSON) -> None:
         await self._start(status, content_type)
-        await self._send({"type": "http.response.body", "body": text.encode()})
+        await self._send(
+            {"type": "http.response.body", "body": body.encode() if isinstance(body, str) else body}
+        )
 
-    async def send_results(self, replies: Sequence[Message]) -> None:
+    async def send_result(self, line: Serialized) -> None:
+        """Send a line of a stream. It is one HTTP chunk, as in etcd: etcd3gw parses chunks, not lines."""
         if not self._streams:
             await self._start(200)
             self._streams = True
-        for reply in replies:  # one chunk each, as in etcd: etcd3gw parses chunks, not lines
-            line = f'{{"result":{render(reply)}}}\n'
-            await self._send({"type": "http.response.body", "body": line.encode(), "more_body": True})
+        await self._send({"type": "http.response.body", "body": line, "more_body": True})
 
     async def end_stream(self) -> None:
         if not self._streams:

@@ -30,6 +30,10 @@ class Chunks:
 Serialized = bytes | Chunks
 
 
+def pieces_of(message: Serialized) -> Sequence[bytes]:
+    return (message,) if isinstance(message, bytes) else message.pieces
+
+
 def beginning(message: Serialized) -> bytes:
     """Return a prefix of an etcd reply that includes its header."""
     return message if isinstance(message, bytes) else b"".join(message.pieces[:_HEADER_PIECES])

@@ -338,6 +338,26 @@ Global___ReportReply: _TypeAlias = ReportReply  # noqa: Y015
 class ServerReport(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class FailingTasksEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     RELEASE_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     BACKUP_AGE_MS_FIELD_NUMBER: _builtins.int
@@ -345,6 +365,7 @@ class ServerReport(_message.Message):
     TABLE_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
     REVOCATION_LISTS_FIELD_NUMBER: _builtins.int
+    FAILING_TASKS_FIELD_NUMBER: _builtins.int
     release: _builtins.str
     """The version and a digest of the sources. Empty for a node of a release that cannot report."""
     backup_age_ms: _builtins.int
@@ -367,6 +388,10 @@ class ServerReport(_message.Message):
     def revocation_lists(self) -> _containers.RepeatedCompositeFieldContainer[Global___RevocationList]:
         """The revocation lists in use. None from earlier releases."""
 
+    @_builtins.property
+    def failing_tasks(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The background tasks that keep failing, each with the type of its last error."""
+
     def __init__(
         self,
         *,
@@ -377,10 +402,11 @@ class ServerReport(_message.Message):
         table: Global___TableUpdate | None = ...,
         node: Global___NodeReport | None = ...,
         revocation_lists: _abc.Iterable[Global___RevocationList] | None = ...,
+        failing_tasks: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "node", b"node", "table", b"table"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_report_age_ms", b"backup_report_age_ms", "node", b"node", "release", b"release", "revocation_lists", b"revocation_lists", "table", b"table", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_report_age_ms", b"backup_report_age_ms", "failing_tasks", b"failing_tasks", "node", b"node", "release", b"release", "revocation_lists", b"revocation_lists", "table", b"table", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__backup_age_ms: _TypeAlias = _typing.Literal["backup_age_ms"]  # noqa: Y015
     _WhichOneofArgType__backup_age_ms: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms"]  # noqa: Y015

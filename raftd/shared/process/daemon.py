@@ -7,7 +7,7 @@ import gc
 import os
 import signal
 import sys
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -17,6 +17,7 @@ import trio
 from raftd.shared.process.allocator import keep_freed_memory
 from raftd.shared.process.log_output import LogOutput
 from raftd.shared.process.logs import set_level, set_up_logging
+from raftd.shared.process.loop_monitor import loop_monitor
 from raftd.shared.process.scheduling import adapt_time_slices
 from raftd.shared.process.systemd import ServiceManager
 from raftd.shared.settings.configuration import (
@@ -29,6 +30,12 @@ from raftd.shared.settings.configuration import (
 )
 from raftd.shared.settings.installed_version import installed_version
 from raftd.shared.tasks import event_loop
+from raftd.shared.tasks.containment import (
+    Contained,
+    name_of,
+    start_supervised,
+    supervise,
+)
 from raftd.shared.transport.server.descriptors import raise_soft_limit
 
 EXIT_OK: Final = 0
@@ -70,8 +77,7 @@ class Daemon(ServiceManager):
         self.shutdown_forced = False
         """Set by the second signal, after which `FORCED_SHUTDOWN_S` seconds remain."""
         self.on_reload: list[Callable[[], Awaitable[None]]] = []
-        """Callbacks awaited in order at each SIGHUP, to reload settings that can change at runtime. They must
-        log errors instead of raising them."""
+        """Callbacks awaited in order at each SIGHUP, to reload settings that can change at runtime."""
         self.why_not_alive: Callable[[], str] = lambda: ""
         """Returns why this process should be restarted, or "" if it is healthy. Used by systemd's watchdog
         and /livez."""
@@ -156,11 +162,10 @@ async def _supervise(
     status, scope = EXIT_FAILURE, trio.CancelScope()
     async with trio.open_nursery() as nursery:
         # Outside the scope, so that signals are still handled if the cancelled program hangs.
-        await nursery.start(_handle_stop_signals, daemon, scope, output)
-        await nursery.start(_handle_reload_signals, daemon)
-        nursery.start_soon(daemon.ping_watchdog, lambda: daemon.why_not_alive())
-        nursery.start_soon(daemon.retry_unsent)
-        nursery.start_soon(adapt_time_slices)
+        await nursery.start(_receive, _STOP_SIGNALS, partial(_handle_stop_signals, daemon, scope, output))
+        await nursery.start(_receive, (signal.SIGHUP,), partial(_handle_reload_signals, daemon))
+        ping_watchdog = partial(daemon.ping_watchdog, lambda: daemon.why_not_alive())
+        start_supervised(nursery, ping_watchdog, daemon.retry_unsent, adapt_time_slices, loop_monitor.run)
         with scope:
             status = await main(configuration, daemon)
         nursery.cancel_scope.cancel()
@@ -172,42 +177,45 @@ async def _supervise(
     return status
 
 
-async def _handle_stop_signals(
-    daemon: Daemon,
-    scope: trio.CancelScope,
-    output: LogOutput,
+async def _receive(
+    numbers: Sequence[int],
+    handle: Callable[[AsyncIterator[int]], Awaitable[None]],
     *,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
+    """Pass signals to `handle`. They are queued while it is being restarted."""
+    with trio.open_signal_receiver(*numbers) as signals:
+        task_status.started()
+        await supervise(partial(handle, signals))
+
+
+async def _handle_stop_signals(
+    daemon: Daemon, scope: trio.CancelScope, output: LogOutput, signals: AsyncIterator[int]
+) -> None:
     """The first signal starts a graceful shutdown, the second shortens it, and the third exits
     immediately."""
-    with trio.open_signal_receiver(*_STOP_SIGNALS) as signals:
-        task_status.started()
-        async for number in signals:
-            name = signal.Signals(number).name
-            if not daemon.shutdown_requested.is_set():
-                structlog.get_logger().info("stopping", signal=name)
-                daemon.stopping()
-                scope.deadline = trio.current_time() + SHUTDOWN_S
-                daemon.shutdown_requested.set()
-            elif not daemon.shutdown_forced:
-                structlog.get_logger().warning("second stop signal", signal=name, bound_s=FORCED_SHUTDOWN_S)
-                daemon.shutdown_forced = True
-                scope.deadline = min(scope.deadline, trio.current_time() + FORCED_SHUTDOWN_S)
-            else:
-                structlog.get_logger().error("killed by a third signal", signal=name, status=EXIT_FAILURE)
-                output.drain()
-                os._exit(EXIT_FAILURE)
+    async for number in signals:
+        name = signal.Signals(number).name
+        if not daemon.shutdown_requested.is_set():
+            structlog.get_logger().info("stopping", signal=name)
+            daemon.stopping()
+            scope.deadline = trio.current_time() + SHUTDOWN_S
+            daemon.shutdown_requested.set()
+        elif not daemon.shutdown_forced:
+            structlog.get_logger().warning("second stop signal", signal=name, bound_s=FORCED_SHUTDOWN_S)
+            daemon.shutdown_forced = True
+            scope.deadline = min(scope.deadline, trio.current_time() + FORCED_SHUTDOWN_S)
+        else:
+            structlog.get_logger().error("killed by a third signal", signal=name, status=EXIT_FAILURE)
+            output.drain()
+            os._exit(EXIT_FAILURE)
 
 
-async def _handle_reload_signals(
-    daemon: Daemon, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
-) -> None:
-    with trio.open_signal_receiver(signal.SIGHUP) as signals:
-        task_status.started()
-        async for _ in signals:
-            with daemon.reload():
-                for callback in daemon.on_reload:
+async def _handle_reload_signals(daemon: Daemon, signals: AsyncIterator[int]) -> None:
+    async for _ in signals:
+        with daemon.reload():
+            for callback in daemon.on_reload:
+                with Contained("reload", function=name_of(callback)):
                     await callback()
 
 

@@ -1,16 +1,18 @@
 """An HTTP/1.1 server on a dedicated port, for the JSON gateway and monitoring."""
 
 from collections.abc import Awaitable, Callable
-from functools import partial
 
 import trio
 
 from raftd.shared.budgets import STALL_S
+from raftd.shared.tasks.containment import (
+    supervise,
+)
 from raftd.shared.transport.admission import Admission
 from raftd.shared.transport.server.asgi import Application
 from raftd.shared.transport.server.descriptors import Priority
 from raftd.shared.transport.server.http1 import Http1Connection
-from raftd.shared.transport.server.listener import listen
+from raftd.shared.transport.server.listener import listen, serve_connections
 from raftd.shared.transport.sockets import Socket, detach_socket
 
 
@@ -49,9 +51,10 @@ async def serve_http(
     listeners = await listen(address, priority, gate.evict_connections)
     async with trio.open_nursery() as answering:
         async with trio.open_nursery() as accepting:
-            accepting.start_soon(partial(trio.serve_listeners, serve, listeners, handler_nursery=answering))
+            for listener in listeners:
+                accepting.start_soon(serve_connections, listener, serve, answering)
             task_status.started(listeners[0].socket.getsockname()[1])
-            await shutdown_requested()
+            await supervise(shutdown_requested)
             accepting.cancel_scope.cancel()
         for connection in connections:
             connection.stop()

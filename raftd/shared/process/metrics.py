@@ -6,7 +6,7 @@ collection) are added here. Metrics that have an etcd equivalent use etcd's name
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Final
+from typing import Final, get_args
 
 from prometheus_client import GC_COLLECTOR, PLATFORM_COLLECTOR, PROCESS_COLLECTOR, Metric
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
@@ -17,6 +17,11 @@ from raftd.shared.admission.admission import FairAdmission
 from raftd.shared.errors import CODE_NAMES, OK
 from raftd.shared.process.histogram import Histogram
 from raftd.shared.process.log_output import LogOutput
+from raftd.shared.process.loop_monitor import loop_monitor
+from raftd.shared.tasks.containment import (
+    Piece,
+    contained_errors,
+)
 from raftd.shared.transport.server.call_counters import Traffic
 
 OF_EVERY_PROCESS: Final[tuple[Collector, ...]] = (PROCESS_COLLECTOR, PLATFORM_COLLECTOR, GC_COLLECTOR)
@@ -158,6 +163,11 @@ class _Families:
         yield from self._families
         about = "Log lines dropped because their reader was too slow or gone."
         yield counter("raftd_log_lines_dropped_total", about, LogOutput.dropped_lines)
+        about = "Unexpected errors, each of which has ended only a call, a connection or another piece."
+        counts = {piece: contained_errors[piece] for piece in get_args(Piece)}
+        yield counters("raftd_unexpected_errors_total", about, "piece", counts)
+        about = "The longest CPU time for which the event loop was blocked in the last one to two minutes."
+        yield gauge("raftd_loop_longest_step_seconds", about, loop_monitor.longest_step_s)
         for collector in OF_EVERY_PROCESS:
             yield from collector.collect()
 

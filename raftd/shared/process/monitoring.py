@@ -24,6 +24,9 @@ from raftd.shared.process.histogram import Histogram
 from raftd.shared.process.http_server import serve_http
 from raftd.shared.process.metrics import gauge, histogram, rendered
 from raftd.shared.settings.loopback import is_loopback
+from raftd.shared.tasks.containment import (
+    supervise,
+)
 from raftd.shared.transport.server.asgi import Receive, Scope, Send
 from raftd.shared.transport.server.descriptors import Priority
 from raftd.shared.transport.server.grpc_server import serve
@@ -115,6 +118,9 @@ class Monitoring:
 
     async def watch_lag(self) -> None:
         """Measure the event loop's lag for /metrics, until cancelled."""
+        await supervise(self._watch_lag)
+
+    async def _watch_lag(self) -> None:
         while True:
             due = trio.current_time() + CHECK_S
             await trio.sleep_until(due)

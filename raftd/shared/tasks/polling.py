@@ -6,15 +6,26 @@ sockets are served in one round, and the resulting output is sent at the end of 
 
 import select
 from collections.abc import Callable, Iterable
+from functools import partial
+from time import perf_counter
 from typing import Final, Protocol
 
 import trio
 
 from raftd.shared.limits import POLL_S
+from raftd.shared.tasks.containment import (
+    name_of,
+    report,
+    spawn_detached,
+    spawn_supervised,
+)
 from raftd.shared.tasks.interrupts import uninterrupted
+from raftd.shared.tasks.steps import NOTED_S, long_steps
 
 _SOCKETS_PER_ROUND: Final = 256
 """After this many sockets, other tasks get to run."""
+CALLBACK_ATTEMPTS: Final = 3
+"""A deferred call that fails is repeated, because most of them work off a queue in which others wait."""
 
 
 class Watched(Protocol):
@@ -33,7 +44,7 @@ class _EpollWaiter:
     def __init__(self, ready: _Ready) -> None:
         self._ready = ready
         self._epoll = select.epoll()
-        trio.lowlevel.spawn_system_task(self._run)
+        spawn_supervised(self._run)
 
     def watch(self, watched: Watched) -> None:
         self._epoll.register(watched, select.EPOLLIN)
@@ -52,8 +63,9 @@ class _EpollWaiter:
             while True:
                 await trio.lowlevel.wait_readable(self._epoll.fileno())
                 self.serve()
-        finally:
+        except trio.Cancelled:
             self._epoll.close()
+            raise
 
 
 class _TaskWaiter:
@@ -65,7 +77,7 @@ class _TaskWaiter:
 
     def watch(self, watched: Watched) -> None:
         scope = self._waiting[watched.fileno()] = trio.CancelScope()
-        trio.lowlevel.spawn_system_task(self._run, watched, scope)
+        spawn_detached(partial(self._run, watched, scope), "connection")
 
     def forget(self, watched: Watched) -> None:
         self._waiting.pop(watched.fileno()).cancel()
@@ -78,15 +90,16 @@ class _TaskWaiter:
 
 
 class Poller:
-    """One per Trio run; `get` returns it. An exception in a callback is only logged, because it concerns one
-    connection and the poller serves all."""
+    """One per Trio run; `get` returns it. An exception in a callback is only reported, because the
+    poller serves all connections."""
 
     _current: Final[trio.lowlevel.RunVar["Poller | None"]] = trio.lowlevel.RunVar("Poller", None)
 
     def __init__(self) -> None:
         self._readers: dict[int, Callable[[], None]] = {}
         self._due: list[Callable[[], object]] = []
-        self._due_later: set[Callable[[], None]] = set()
+        self._due_later: dict[Callable[[], object], int] = {}
+        """Each with the number of its failed attempts."""
         self._later = trio.Event()
         self._is_in_round = False
         self._idle: trio.lowlevel.Task | None = None
@@ -99,8 +112,8 @@ class Poller:
         if poller is None:
             poller = cls()
             cls._current.set(poller)
-            trio.lowlevel.spawn_system_task(poller._end_turns)
-            trio.lowlevel.spawn_system_task(poller._call_late)
+            spawn_supervised(poller._end_turns)
+            spawn_supervised(poller._call_late)
         return poller
 
     def watch(self, watched: Watched, readable: Callable[[], None]) -> None:
@@ -119,15 +132,16 @@ class Poller:
 
     @uninterrupted
     def call_soon(self, function: Callable[[], object]) -> None:
-        """Call a function at the end of this round, or once all tasks that are ready now have run."""
+        """Call a function at the end of this round, or once all tasks that are ready now have run. It
+        must be safe to call again if it raises."""
         self._due.append(function)
         if self._idle is not None and not self._is_in_round:
             idle, self._idle = self._idle, None
             trio.lowlevel.reschedule(idle)
 
     def call_later(self, function: Callable[[], None]) -> None:
-        """Call a function within `POLL_S`. Repeated requests are coalesced."""
-        self._due_later.add(function)
+        """Like `call_soon`, within `POLL_S`. Repeated requests are coalesced."""
+        self._due_later[function] = 0
         self._later.set()
 
     async def _call_late(self) -> None:
@@ -135,9 +149,14 @@ class Poller:
             await self._later.wait()
             await trio.sleep(POLL_S)
             self._later = trio.Event()
-            due, self._due_later = self._due_later, set()
-            for function in due:
-                _call(function)
+            due, self._due_later = self._due_later, {}
+            for function, failures in due.items():
+                self._call_deferred(function, failures)
+
+    def _call_deferred(self, function: Callable[[], object], failures: int) -> None:
+        if not _call(function) and failures + 1 < CALLBACK_ATTEMPTS:
+            self._due_later[function] = failures + 1
+            self._later.set()
 
     def _read(self, found: Iterable[tuple[int, int]]) -> None:
         self._is_in_round = True
@@ -162,15 +181,17 @@ class Poller:
         while self._due:
             due, self._due = self._due, []
             for function in due:
-                _call(function)
+                self._call_deferred(function, 0)
 
 
-def _call(function: Callable[[], object]) -> None:
+def _call(function: Callable[[], object]) -> bool:
+    """Return False if the function has failed."""
+    began = perf_counter()
     try:
         function()
     except Exception as error:
-        # Imported lazily: structlog costs a command-line client 60 ms.
-        from raftd.shared.log import get_logger
-
-        name = getattr(function, "__qualname__", repr(function))
-        get_logger().error("unexpected error in a connection", function=name, exc_info=error)
+        report("callback", error, function=name_of(function))
+        return False
+    if (took_s := perf_counter() - began) > NOTED_S:
+        long_steps.note(name_of(function), took_s)
+    return True

@@ -27,6 +27,7 @@ from raftd.shared.tls.identity import (
 )
 from raftd.shared.tls.limits import RECONNECT_BEFORE_EXPIRY_S
 from raftd.shared.tls.loader import (
+    PARSE_ERRORS,
     Serial,
     common_name_of,
     identity_of,
@@ -42,6 +43,7 @@ log = get_logger()
 
 Metadata = Sequence[tuple[str, str | bytes]]
 
+_LONG_AGO: Final = datetime.fromtimestamp(0, UTC)
 _ANY_CLIENT: Final = Identity("", Role.ETCD_CLIENT, "")
 
 
@@ -130,7 +132,9 @@ class Guard:
 
     async def peer_objection(self, certificate: bytes, host: str) -> str:
         """Return why a new connection from `host` breaks the `peer_rules`; empty if it does not."""
-        return "" if self._peer_rules is None else await self._peer_rules.objection(certificate, host)
+        if self._peer_rules is None:
+            return ""
+        return self._read(certificate).problem or await self._peer_rules.objection(certificate, host)
 
     def why_not(self, certificate: bytes) -> str:
         """Return why a certificate that was admitted is no longer valid; empty if it still is."""
@@ -210,8 +214,11 @@ class Guard:
 def _read(
     pem: bytes, *, needs_identity: bool, needs_uri: bool, names_users: bool, unnamed: Role
 ) -> _Certificate:
-    # TLS has verified the certificate, so it can be parsed unless its issuer was careless.
-    certificate = parse_certificate(pem)
+    try:
+        certificate = parse_certificate(pem)
+        _ = certificate.subject, certificate.issuer, certificate.extensions
+    except PARSE_ERRORS as error:  # OpenSSL has accepted it, but is more lenient
+        return _Certificate(None, f"it is malformed ({error}); reissue it", (b"", 0), _LONG_AGO, _LONG_AGO)
     identity, problem = None, ""
     try:
         identity = identity_of(certificate, needs_uri=needs_uri)

@@ -30,6 +30,13 @@ def client_context(credentials: TlsCredentials) -> ssl.SSLContext:
     return _with(context, credentials)
 
 
+def unverifying_context(credentials: TlsCredentials) -> ssl.SSLContext:
+    """Return a client's context that accepts any server. Only for a program's handshake with itself."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return _with(context, credentials)
+
+
 def _with(context: ssl.SSLContext, credentials: TlsCredentials) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     if credentials.authorities is not None:

@@ -2,6 +2,9 @@
 
 import trio
 
+from raftd.shared.tasks.containment import (
+    start_supervised,
+)
 from raftd.shared.tls.loader import ListVersion
 from raftd.shared.tls.refusal_log import RefusalLog
 from raftd.shared.tls.reloader import Certificates
@@ -18,8 +21,7 @@ class DaemonCertificates:
     async def run(self) -> None:
         """Reload the files when they change, until cancelled."""
         async with trio.open_nursery() as nursery:
-            for certificates in self._in_use.values():
-                nursery.start_soon(certificates.run)
+            start_supervised(nursery, *[certificates.run for certificates in self._in_use.values()])
 
     async def reload(self) -> None:
         """Read the files now."""
@@ -38,4 +40,4 @@ class DaemonCertificates:
 
     def warnings(self) -> list[str]:
         """Return problems that need an operator's attention, for Maintenance.Status."""
-        return [warning for certificates in self._in_use.values() if (warning := certificates.warning)]
+        return [warning for certificates in self._in_use.values() for warning in certificates.warnings]

@@ -12,3 +12,5 @@ one."""
 RENEWAL_DUE: Final = 1 / 3
 """A certificate with less than this fraction of its lifetime left triggers a warning, and is renewed by
 `clientctl certs renew`."""
+NOT_RELOADED: Final = "certificates not reloaded"
+"""The beginning of a server's warning that it has refused new files."""

@@ -5,9 +5,10 @@ Any problem raises `CertificateRefused`, with one line that names the file and s
 """
 
 import os
-from collections.abc import Iterable, Mapping
-from contextlib import suppress
-from dataclasses import dataclass
+import ssl
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from enum import StrEnum
 from pathlib import Path
@@ -20,9 +21,13 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from raftd.shared.settings.configuration import ConfigurationError
 from raftd.shared.settings.secret_files import is_in_private_directory, mode_if_exposed
+from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.credentials import TlsCredentials
+from raftd.shared.tls.handshake_errors import explained
 from raftd.shared.tls.identity import SCHEME, Identity, NoIdentity
 from raftd.shared.tls.options import CertificateFiles
+from raftd.shared.tls.pem import CERTIFICATE, PRIVATE_KEY, REVOCATION_LIST, pem_blocks, plain_pem
+from raftd.shared.tls.self_test import try_credentials
 
 
 class CertificateRefused(ConfigurationError):
@@ -45,7 +50,12 @@ _PURPOSES: Mapping[Usage, x509.ObjectIdentifier] = {
     Usage.CALLING: ExtendedKeyUsageOID.CLIENT_AUTH,
 }
 
-_CRL_BEGIN: Final = b"-----BEGIN X509 CRL-----"
+PARSE_ERRORS: Final = (
+    *(ValueError, TypeError, KeyError, UnsupportedAlgorithm),
+    *(x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType),
+)
+"""What the certificate library raises for an irregular certificate. It is stricter than OpenSSL, and parses
+most fields only when they are used."""
 
 Serial = tuple[bytes, int]
 """Identifies a certificate: its issuer's name in DER, and its serial number."""
@@ -83,15 +93,17 @@ class Material:
     """The start and end of the trusted authority that lasts longest; an older one is being phased out."""
     has_identity_uri: bool = False
     """True if `identity` comes from a URI, not from the common name."""
+    distrust: str = ""
+    """Why the program's own authorities do not accept its certificate; empty if they do."""
 
 
 def load(
-    files: CertificateFiles, usages: Iterable[Usage], now: datetime, *, needs_identity: bool = True
+    files: CertificateFiles, usages: Collection[Usage], now: datetime, *, needs_identity: bool = True
 ) -> Material:
     """Load and validate the files. Raises CertificateRefused."""
     key = _read_key(files.key, trusts_directory=not needs_identity and _is_ordinary(files.certificate))
-    chain = _read(files.certificate)
-    certificate = _certificates(files.certificate, chain)[0]
+    chain = _read_pem(files.certificate, CERTIFICATE)
+    certificate = _own_certificate(files.certificate, chain)
     _check_match(files.certificate, files.key, certificate, key)
     _check_time(files.certificate, certificate, now)
     for usage in usages:
@@ -106,10 +118,15 @@ def load(
             text = f"{files.certificate}: {error}; see clientctl certs issue --help"
             raise CertificateRefused(text) from None
     authorities, trusted = _read_authorities(files.authorities)
+    credentials = TlsCredentials(chain, key, authorities)
+    with _tried(files.certificate, files.authorities, credentials):
+        distrust = try_credentials(credentials)
     newest = max(trusted, key=lambda it: it.not_valid_after_utc, default=None)
     return Material(
         authority_validity=(newest.not_valid_before_utc, newest.not_valid_after_utc) if newest else None,
-        credentials=TlsCredentials(chain, key, authorities),
+        credentials=credentials,
+        distrust=(distrust.as_server if Usage.SERVING in usages else "")
+        or (distrust.as_client if Usage.CALLING in usages else ""),
         identity=identity,
         has_identity_uri=has_identity_uri,
         serial=serial_of(certificate),
@@ -122,15 +139,17 @@ def load(
 def load_caller(authorities: Path | None, certificate: Path | None, key: Path | None) -> TlsCredentials:
     """Load a client's credentials for any etcd-compatible server; no raftd identity is required. Raises
     CertificateRefused."""
-    trusted, _ = _read_authorities(authorities)
-    if certificate is None or key is None:
-        return TlsCredentials(authorities=trusted)
-    key_pem, chain = _read_key(key), _read(certificate)
-    own = _certificates(certificate, chain)[0]
-    _check_match(certificate, key, own, key_pem)
-    _check_time(certificate, own, datetime.now(UTC))
-    _check_usage(certificate, own, Usage.CALLING)
-    return TlsCredentials(chain, key_pem, trusted)
+    credentials = TlsCredentials(authorities=_read_authorities(authorities)[0])
+    if certificate is not None and key is not None:
+        key_pem, chain = _read_key(key), _read_pem(certificate, CERTIFICATE)
+        own = _own_certificate(certificate, chain)
+        _check_match(certificate, key, own, key_pem)
+        _check_time(certificate, own, datetime.now(UTC))
+        _check_usage(certificate, own, Usage.CALLING)
+        credentials = replace(credentials, chain=chain, key=key_pem)
+    with _tried(certificate, authorities, credentials):
+        client_context(credentials)
+    return credentials
 
 
 def identity_of(certificate: x509.Certificate, *, needs_uri: bool = False) -> Identity:
@@ -155,8 +174,8 @@ def serial_of(certificate: x509.Certificate) -> Serial:
 
 
 def parse_certificate(pem: bytes) -> x509.Certificate:
-    """Raises ValueError."""
-    return x509.load_pem_x509_certificate(pem)
+    """Return the first certificate of a PEM file. Raises one of `PARSE_ERRORS`."""
+    return x509.load_pem_x509_certificate(plain_pem(pem, CERTIFICATE))
 
 
 def validity_error(not_before: datetime, not_after: datetime, now: datetime) -> str:
@@ -182,10 +201,35 @@ def _read(path: Path) -> bytes:
         raise CertificateRefused(f"cannot read {path}: {error.strerror}") from None
 
 
+def _read_pem(path: Path, kind: bytes) -> bytes:
+    return b"".join(_blocks(path, _read(path), kind))
+
+
+def _blocks(path: Path, content: bytes, kind: bytes) -> list[bytes]:
+    try:
+        return pem_blocks(content, kind)
+    except ValueError as error:
+        raise CertificateRefused(f"{path} is incomplete: {error}; copy it again") from None
+
+
+@contextmanager
+def _tried(certificate: Path | None, authorities: Path | None, credentials: TlsCredentials) -> Iterator[None]:
+    """Turn an error of OpenSSL in the block into a refusal of the file that has caused it."""
+    try:
+        yield
+    except ssl.SSLError as error:
+        path = certificate
+        try:
+            client_context(TlsCredentials(authorities=credentials.authorities))
+        except ssl.SSLError:
+            path = authorities
+        raise CertificateRefused(f"{path} cannot be used for TLS: {explained(error)}; reissue it") from None
+
+
 def _read_authorities(path: Path | None) -> tuple[bytes | None, list[x509.Certificate]]:
     if path is None:
         return None, []
-    pem = _read(path)
+    pem = _read_pem(path, CERTIFICATE)
     return pem, _certificates(path, pem)
 
 
@@ -193,12 +237,16 @@ def _is_ordinary(path: Path) -> bool:
     """True if the file holds a certificate without a raftd identity."""
     try:
         identity_of(parse_certificate(path.read_bytes()))
-    except (OSError, ValueError) as error:
+    except (OSError, *PARSE_ERRORS) as error:
         return isinstance(error, NoIdentity)
     return False
 
 
 def _read_key(path: Path, *, trusts_directory: bool = False) -> bytes:
+    return b"".join(_blocks(path, _read_private(path, trusts_directory=trusts_directory), PRIVATE_KEY))
+
+
+def _read_private(path: Path, *, trusts_directory: bool) -> bytes:
     """Read a private key, refusing one that anyone but its owner can read. With `trusts_directory`, a private
     directory is enough, as many installations of etcd have. If we cannot read the key at all, systemd may
     have provided a copy."""
@@ -234,10 +282,29 @@ def _systemd_copy(path: Path) -> bytes | None:
 
 
 def _certificates(path: Path, pem: bytes) -> list[x509.Certificate]:
+    certificates: list[x509.Certificate] = []
+    for block in pem_blocks(pem):
+        with _parsed(path, f"certificate {len(certificates) + 1}"):
+            certificates.append(x509.load_pem_x509_certificate(block))
+    if not certificates:
+        raise CertificateRefused(f"{path} holds no certificate in PEM")
+    return certificates
+
+
+def _own_certificate(path: Path, chain: bytes) -> x509.Certificate:
+    """Return the first certificate of a chain, once all its fields have been parsed."""
+    certificate = _certificates(path, chain)[0]
+    with _parsed(path, "certificate 1"):
+        _ = certificate.subject, certificate.issuer, certificate.extensions, certificate.public_key()
+    return certificate
+
+
+@contextmanager
+def _parsed(path: Path, part: str) -> Iterator[None]:
     try:
-        return x509.load_pem_x509_certificates(pem)
-    except ValueError:
-        raise CertificateRefused(f"{path} holds no certificate in PEM") from None
+        yield
+    except PARSE_ERRORS as error:
+        raise CertificateRefused(f"{path}: {part} is malformed ({error}); reissue it") from None
 
 
 def _check_match(path: Path, key_path: Path, certificate: x509.Certificate, key: bytes) -> None:
@@ -276,19 +343,19 @@ def _revocations(path: Path, authorities: list[x509.Certificate]) -> Revocations
     """Read the revocation lists: any number in PEM, or one in DER as cfssl writes it. Each must be signed by
     one of the authorities."""
     content = _read(path)
-    parts = [_CRL_BEGIN + part for part in content.split(_CRL_BEGIN)[1:]]
+    parts = _blocks(path, content, REVOCATION_LIST)
     serials: set[Serial] = set()
     updates = []
     versions = []
     for part in parts or [content]:
         try:
             listed = x509.load_pem_x509_crl(part) if parts else x509.load_der_x509_crl(part)
-        except ValueError:
+            issuer, numbers = listed.issuer.public_bytes(), [revoked.serial_number for revoked in listed]
+        except PARSE_ERRORS:
             raise CertificateRefused(f"{path} is not a list of revoked certificates in PEM or DER") from None
         if (signer := next((it for it in authorities if _is_signed_by(listed, it)), None)) is None:
             raise CertificateRefused(f"{path} is not signed by one of the trusted authorities")
-        issuer = listed.issuer.public_bytes()
-        serials.update((issuer, revoked.serial_number) for revoked in listed)
+        serials.update((issuer, number) for number in numbers)
         versions.append(version_of(listed, signer))
         if listed.next_update_utc is not None:
             updates.append(listed.next_update_utc)
@@ -302,9 +369,9 @@ def version_of(listed: x509.CertificateRevocationList, authority: x509.Certifica
 
 
 def _is_signed_by(listed: x509.CertificateRevocationList, authority: x509.Certificate) -> bool:
-    if listed.issuer != authority.subject:
-        return False
     try:
+        if listed.issuer != authority.subject:
+            return False
         return bool(listed.is_signature_valid(authority.public_key()))  # type: ignore[arg-type]
-    except (TypeError, InvalidSignature, UnsupportedAlgorithm):
+    except (InvalidSignature, *PARSE_ERRORS):
         return False

@@ -1,8 +1,8 @@
 """A program's current certificate: loaded at startup, reloaded when its files change, and with a warning
 before it expires.
 
-If the new files are invalid, the error is logged and the old certificate stays in use. Used by raftd, proxyd
-and clientctl.
+New files are used only after they have passed a handshake with themselves. Otherwise the cause is logged, and
+the old certificate stays in use.
 """
 
 from collections.abc import Callable, Iterable
@@ -13,9 +13,12 @@ import trio
 
 from raftd.shared.limits import REMINDER_S
 from raftd.shared.log import get_logger
+from raftd.shared.tasks.containment import (
+    report,
+)
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.identity import Identity
-from raftd.shared.tls.limits import CERTIFICATES_POLL_S, RENEWAL_DUE
+from raftd.shared.tls.limits import CERTIFICATES_POLL_S, NOT_RELOADED, RENEWAL_DUE
 from raftd.shared.tls.loader import CertificateRefused, Material, NotValidYet, Usage, as_text, load
 from raftd.shared.tls.options import CertificateFiles
 from raftd.shared.tls.steady_clock import SteadyWallClock
@@ -51,6 +54,8 @@ class Certificates:
         self._needs_identity = needs_identity
         self._stamps = stamps_of(files.all)
         self._warned_at_s = float("-inf")
+        self._refusal = ""
+        """Why the files as they are now have been refused; empty if they are in use."""
         self.steady_time = SteadyWallClock()
         self.material = self._load()
         self.changed = trio.Event()
@@ -87,10 +92,16 @@ class Certificates:
         try:
             material = await trio.to_thread.run_sync(self._load_again)
         except CertificateRefused as refused:
-            log.error("certificates not reloaded: the old ones stay in use", reason=str(refused))
+            self._refusal = str(refused)
+            log.error(f"{NOT_RELOADED}: the old ones stay in use", reason=self._refusal)
             if isinstance(refused, NotValidYet):  # the issuer's clock is ahead: the same files will do soon
                 self._stamps = ()
             return
+        except Exception as error:
+            self._refusal = f"unexpected {type(error).__name__} in {', '.join(map(str, self._files.all))}"
+            report("reload", error, reason=self._refusal)
+            return
+        self._refusal = ""
         if material == self.material:
             return
         self.material = material
@@ -112,8 +123,14 @@ class Certificates:
         return int(self.material.not_after.timestamp())
 
     @property
+    def warnings(self) -> list[str]:
+        """The problems that need an operator's attention."""
+        refusal = self._refusal and f"{NOT_RELOADED}: {self._refusal}"
+        return [warning for warning in (refusal, self.warning) if warning]
+
+    @property
     def warning(self) -> str:
-        """A problem that will soon need an operator's attention; empty if there is none."""
+        """What is due for renewal; empty if nothing is."""
         material, now = self.material, datetime.now(UTC)
         # First, because no certificate outlives its authority, so renewing would not help.
         if material.authority_validity is not None:
@@ -155,6 +172,11 @@ class Certificates:
             raise CertificateRefused(
                 f"{self._files.certificate} has {change}, which changes who may call; restart if that is "
                 "intended"
+            )
+        if material.distrust and not self.material.distrust:
+            raise CertificateRefused(
+                f"{self._files.authorities} would no longer vouch for {self._files.certificate} "
+                f"({material.distrust}); correct one of them, or restart if that is intended"
             )
         return material
 

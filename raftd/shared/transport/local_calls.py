@@ -6,7 +6,9 @@ from typing import Final
 import trio
 
 from raftd.shared.http2.chunks import Serialized
-from raftd.shared.log import get_logger
+from raftd.shared.tasks.containment import (
+    report,
+)
 from raftd.shared.transport.admission import Account
 from raftd.shared.transport.call import Call, Metadata, Start, client_left
 from raftd.shared.transport.service import Method
@@ -68,4 +70,4 @@ async def invoke(start: Start, request: bytes, caller: Call) -> Serialized:
 
 def log_unexpected(path: str, error: BaseException) -> None:
     """Log the unexpected exception of a method's implementation."""
-    get_logger().error("unexpected error in a handler", method=path, exc_info=error)
+    report("handler", error, method=path)

@@ -16,6 +16,12 @@ from typing import Final
 
 import trio
 
+from raftd.shared.tasks.awake_clock import awake_time
+from raftd.shared.tasks.containment import (
+    name_of,
+    report,
+    spawn_detached,
+)
 from raftd.shared.tasks.interrupts import uninterrupted
 from raftd.shared.tasks.polling import Poller
 from raftd.shared.transport.tls import TlsSession
@@ -79,8 +85,8 @@ class Socket:
         return b""
 
     def read_by(self, take: Callable[[bytes], None], round_bytes: int = _READ_BYTES) -> None:
-        """Call `take` with incoming data, up to `round_bytes` at a time, and with empty bytes at the end. It
-        must not raise."""
+        """Call `take` with incoming data, up to `round_bytes` at a time, and with empty bytes at the end. If
+        it raises, the connection ends."""
         self._take, self._round_bytes = take, round_bytes
         self._poller.watch(self._socket, self._readable)
 
@@ -89,6 +95,21 @@ class Socket:
         self._poller.forget(self._socket)
 
     def _readable(self) -> None:
+        try:
+            self._take_available()
+        except Exception as error:
+            report("connection", error, function=name_of(self._take))
+            self._abort()
+
+    def _abort(self) -> None:
+        """End the connection after an unexpected error, as if the other side had closed it."""
+        try:
+            self.close()
+        finally:
+            if self._take is not None:
+                self._take(b"")
+
+    def _take_available(self) -> None:
         assert self._take is not None, "the socket is not being watched"
         data = self._read()
         if data and self._may_have_more:
@@ -148,7 +169,7 @@ class Socket:
             self._start_to_flush()
 
     def progress_at(self) -> float:
-        """Return the last time, on Trio's clock, at which a backlog of output began or was seen to shrink.
+        """Return the last `awake_time` at which a backlog of output began or was seen to shrink.
 
         The kernel buffers megabytes, which a slow link takes minutes to drain, so this samples its counters.
         Output that has not had to wait does not count: the kernel of a hung process acknowledges that too.
@@ -159,15 +180,15 @@ class Socket:
         except (AttributeError, OSError, StructError):
             return self._progress_at  # not TCP, or not Linux
         if acknowledged_bytes > self._backlog_from:
-            self._progress_at = trio.current_time()
+            self._progress_at = awake_time()
         self._backlog_from = acknowledged_bytes if unsent_bytes else math.inf
         return self._progress_at
 
     def _start_to_flush(self) -> None:
         if not self._is_flushing:
-            self._progress_at = trio.current_time()
+            self._progress_at = awake_time()
             self._is_flushing = True
-            trio.lowlevel.spawn_system_task(self._flush)
+            spawn_detached(self._flush, "connection", self._abort)
 
     def close(self) -> None:
         """Close the socket, dropping unsent data. Idempotent."""
@@ -207,7 +228,7 @@ class Socket:
             while self._unsent or self._wants_writable:
                 await trio.lowlevel.wait_writable(self._socket)
                 self._wants_writable = False
-                self._progress_at = trio.current_time()
+                self._progress_at = awake_time()
                 self._write_unsent()
                 self._on_writable()
             if self._ends_sending:

@@ -36,6 +36,16 @@ def test_all_is_well() -> None:
     )
 
 
+def test_a_failing_task_and_refused_certificates_are_problems():
+    found = healthy()
+    found.nodes[2].failing_tasks["Leases.run"] = "KeyError"
+    found.proxies["p:1"].warnings.append("certificates not reloaded: ca.crt holds no certificate in PEM")
+    problems = {problem.problem: problem for problem in diagnose(found).problems}
+    assert problems.pop("its background task Leases.run keeps failing with KeyError").subject == "n2"
+    ((_, refusal),) = problems.items()
+    assert ("ca.crt" in refusal.problem, refusal.remedy.startswith("correct the file")) == (True, True)
+
+
 def report(**fields: object) -> Callable[[Survey], None]:
     return lambda it: it.nodes[2].node.MergeFrom(NodeReport(**fields))
 

@@ -28,6 +28,7 @@ from raftd.shared.transport.service import Service
 from raftd.shared.transport.sockets import Socket
 from tests.shared.service import KV, received
 from tests.support import http
+from tests.support.waiting import let_pass
 
 VALUE = bytes(6 << 20)
 """More than the kernel buffers."""
@@ -93,8 +94,7 @@ class Link:
         self._credit_bytes = [size_bytes, size_bytes]
         self._stepped.unpark_all()
         await wait_all_tasks_blocked(0.002)
-        self._clock.jump(seconds)
-        await wait_all_tasks_blocked()
+        await let_pass(self._clock, seconds)
 
 
 def _narrow():
@@ -218,3 +218,42 @@ async def test_a_ping_may_wait_behind_an_upload(mock_clock, nursery, monkeypatch
             await link.step(0.3, 32768 if trio.current_time() < 8 else math.inf)
         assert sizes == [1 << 20]
         assert trio.current_time() > 8
+
+
+async def upload_in_json(address, way, sizes):
+    body = b'{"key":"aw==","value":"%b"}' % (b"A" * 400_000)
+    answer = await http.get(address, "/v3/kv/put", method="POST", body=body)
+    sizes.append(answer.status == 200 or answer.text)
+
+
+@pytest.mark.parametrize("way", ["unary", "stream", "json", "upload"])
+@pytest.mark.parametrize("passed_bytes", [0, 1, 20_000], ids=["nothing", "the beginning", "a part"])
+async def test_a_pause_of_the_process_is_no_stall_of_its_peer(mock_clock, nursery, way, passed_bytes):
+    """The link holds back all but the first bytes during the pause, so both sides wait for each other."""
+    link, sizes = Link(mock_clock), []
+    async with behind(link) as (address, _):
+        await link.step(0, 0)
+        nursery.start_soon(upload_in_json if way == "upload" else download, address, way, sizes)
+        await link.step(0, passed_bytes)
+        await link.step(0.3, 0)
+        mock_clock.jump(10 * STALL_S)
+        await link.step(0.1, 0)
+        while not sizes:
+            await link.step(0, math.inf)
+        assert sizes == [True if way == "upload" else len(VALUE)]
+
+
+@pytest.mark.parametrize("pinger", ["client", "server"])
+async def test_a_pause_between_a_ping_and_its_answer_ends_no_connection(mock_clock, monkeypatch, pinger):
+    monkeypatch.setattr(client_connection, "time", SimpleNamespace(monotonic=trio.current_time))
+    link, limits = Link(mock_clock), options.PEER_OPTIONS if pinger == "client" else PATIENT
+    async with behind(link) as (address, _), connect(address, isolated=True, options=limits) as channel:
+        await channel.ping()
+        connection = channel._server._connection
+        await link.step(1.1 if pinger == "client" else STALL_S / 2, 0)
+        mock_clock.jump(10 * STALL_S)
+        await link.step(1, 0)
+        await link.step(0, math.inf)
+        assert connection.takes_calls
+        await connection.ping().wait()
+        assert connection.takes_calls

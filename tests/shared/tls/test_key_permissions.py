@@ -18,6 +18,6 @@ def test_a_key_that_others_can_read_is_refused_unless_nobody_can_change_that(
     key.write_bytes(b"secret")
     key.chmod(0o644)
     with pytest.raises(CertificateRefused, match="accessible to others"):
-        loader._read_key(key)
+        loader._read_private(key, trusts_directory=False)
     monkeypatch.setattr(os, "fstatvfs", lambda number: SimpleNamespace(f_flag=os.ST_RDONLY))
-    assert loader._read_key(key) == b"secret"
+    assert loader._read_private(key, trusts_directory=False) == b"secret"

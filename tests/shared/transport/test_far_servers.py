@@ -17,6 +17,7 @@ from raftd.shared.transport.options import CONNECT_S, CONNECT_S_MAX
 from tests.shared.service import UNARY
 from tests.support.tls.certificates import issue
 from tests.support.tls.listener import PUT, Listener
+from tests.support.waiting import let_pass
 
 
 @asynccontextmanager
@@ -63,7 +64,7 @@ async def test_a_connection_has_an_end_whatever_the_server_says(mock_clock: Mock
         async with client:
             await client.receive_some()
             for byte in b"\x16\x03\x03\x40\x00" + bytes(1000):
-                mock_clock.jump(0.5 * CONNECT_S)
+                await let_pass(mock_clock, 0.5 * CONNECT_S)
                 await client.send_all(bytes([byte]))
                 await trio.testing.wait_all_tasks_blocked(0.001)
 

@@ -10,6 +10,7 @@ import trio
 
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNAVAILABLE, Status
 from raftd.shared.limits import CACHE_ENTRIES
+from raftd.shared.tasks.awake_clock import Timeout
 from raftd.shared.transport.call import NOT_RESOLVED_TEXT
 from raftd.shared.transport.options import CONNECT_S_MAX
 
@@ -25,7 +26,7 @@ async def resolve(address: str, logs_slow_dns: bool) -> list[str]:
     """Return the IP addresses for "host:port". Raises Status."""
     host, _, port = address.rpartition(":")
     reason, began_at = f"no DNS answer within {CONNECT_S_MAX:g} s", trio.current_time()
-    with trio.move_on_after(CONNECT_S_MAX):
+    with Timeout(CONNECT_S_MAX):
         try:
             found = await trio.socket.getaddrinfo(host.strip("[]"), int(port), type=socket.SOCK_STREAM)
         except OSError as error:

@@ -5,6 +5,7 @@ import os
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
 from typing import Any, Final, TypeVar
 
 import trio
@@ -13,6 +14,10 @@ from google.protobuf.descriptor import MethodDescriptor
 from raftd.shared.errors import DEADLINE_EXCEEDED, NOT_DONE_OUTCOME, UNAVAILABLE, Status
 from raftd.shared.limits import RETRY_S
 from raftd.shared.settings.unix_urls import server_name, socket_path
+from raftd.shared.tasks.awake_clock import Timeout, awake_time
+from raftd.shared.tasks.containment import (
+    spawn_detached,
+)
 from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.handshake_errors import FAILED, explained
@@ -93,11 +98,11 @@ class Server:
         """Raises Status."""
         reason = "no answer"
         hosts = [] if socket_path(self.address) else await resolve(self.address, self._options.logs_slow_dns)
-        latest = trio.current_time() + CONNECT_S_MAX
-        with trio.move_on_after(CONNECT_S) as waiting:
+        latest = awake_time() + CONNECT_S_MAX
+        with Timeout(CONNECT_S) as waiting:
 
             def on_progress() -> None:
-                waiting.deadline = min(trio.current_time() + CONNECT_S, latest)
+                waiting.restart(min(CONNECT_S, latest - awake_time()))
 
             try:
                 return await self._open(hosts, on_progress)
@@ -134,7 +139,7 @@ class Server:
                 self._options.liveness,
             )
             connection.start()
-            trio.lowlevel.spawn_system_task(connection.run)
+            spawn_detached(connection.run, "connection", connection.close)
             await connection.greeted.wait()
             if connection.takes_calls:
                 return connection
@@ -215,7 +220,8 @@ class Channel:
         timer = None
         if timeout is not None:
             timer = trio.CancelScope()
-            trio.lowlevel.spawn_system_task(_expire, stream, deadline, timer)
+            end = partial(stream.finish, Status(UNAVAILABLE, "the call was aborted"), {})
+            spawn_detached(partial(_expire, stream, deadline, timer), "handler", end)
         try:
             if request is not None:
                 await stream.send(request)

@@ -17,6 +17,7 @@ from raftd.shared.http2.frames import ErrorCode
 from raftd.shared.http2.grpc import Metadata, request_block, timeout_header
 from raftd.shared.http2.header_blocks import encoded
 from raftd.shared.limits import CACHE_ENTRIES
+from raftd.shared.tasks.awake_clock import awake_time, sleep_awake
 from raftd.shared.tasks.interrupts import uninterrupted
 from raftd.shared.transport.call import OUTCOME_TRAILER, text_metadata
 from raftd.shared.transport.client.ping_backoff import COMPLAINT, complained, ping_pause_s
@@ -120,7 +121,7 @@ class DialedConnection:
         return self._broken or self._socket.failure
 
     async def run(self) -> None:
-        """Send keepalive pings until the connection ends. Never raises an Exception."""
+        """Send keepalive pings until the connection ends."""
         with self._watching:
             await self._keep_alive()
 
@@ -279,12 +280,12 @@ class DialedConnection:
                 asked_at = time.monotonic()
                 self._socket.progress_at()  # the first sample
                 self.ping()
-                await trio.sleep(timeout_s)
+                await sleep_awake(timeout_s)
                 while self._received_at < asked_at:
-                    due_at = self._socket.progress_at() + timeout_s
-                    if due_at <= trio.current_time():
+                    left_s = self._socket.progress_at() + timeout_s - awake_time()
+                    if left_s <= 0:
                         self.close(Status(UNAVAILABLE, "the server does not answer"))
-                    await trio.sleep_until(due_at)
+                    await sleep_awake(left_s)
             else:
                 await trio.sleep(max(after_s, pause_s))
 

@@ -37,8 +37,11 @@ class Calls:
             with trio.move_on_after(CERTIFICATES_POLL_S):
                 await self._guard.certificates.changed.wait()
             for call in list(self.in_flight):
-                if reason := self._guard.why_not(call.certificate):
-                    call.end(self._guard.expelled(call.method.path, call.certificate, reason))
+                try:
+                    if reason := self._guard.why_not(call.certificate):
+                        call.end(self._guard.expelled(call.method.path, call.certificate, reason))
+                except Exception as error:
+                    call.fail(error)
 
 
 def stopping() -> Status:

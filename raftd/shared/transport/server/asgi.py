@@ -1,9 +1,13 @@
-"""Runs an ASGI application for one request, over any HTTP version."""
+"""Runs an ASGI application for one request, over any HTTP version. A response body may be `Chunks`."""
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Protocol
 
+from raftd.shared.http2.chunks import Serialized
 from raftd.shared.http2.header_blocks import Headers
+from raftd.shared.tasks.containment import (
+    report,
+)
 
 Scope = Mapping[str, Any]
 Receive = Callable[[], Awaitable[Mapping[str, Any]]]
@@ -19,7 +23,7 @@ class Responder(Protocol):
 
     def begin(self, status: int, headers: Headers) -> None: ...
 
-    async def write(self, body: bytes, *, is_last: bool) -> None:
+    async def write(self, body: Serialized, *, is_last: bool) -> None:
         """Send a part of the body, waiting if the client is far behind."""
 
 
@@ -53,10 +57,7 @@ async def answer(application: Application, scope: Scope, responder: Responder) -
     try:
         await application(scope, responder.receive, send)
     except Exception as error:
-        # Imported lazily: structlog costs a command-line client 60 ms.
-        from raftd.shared.log import get_logger
-
-        get_logger().error("unexpected error in a page", path=scope["path"], exc_info=error)
+        report("page", error, path=scope["path"])
         if not has_begun:
             start = {"status": 500, "headers": [(b"content-type", b"text/plain")]}
             await send({"type": "http.response.body", "body": b"Internal Server Error\n"})

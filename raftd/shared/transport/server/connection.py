@@ -1,6 +1,7 @@
 """The server's side of a client connection: turns requests into calls, and their results into responses."""
 
 from collections.abc import Sequence
+from time import perf_counter
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -15,6 +16,11 @@ from raftd.shared.http2.frames import STREAM_MAX, ErrorCode
 from raftd.shared.http2.grpc import Request
 from raftd.shared.http2.server import Requested, ServerConnection
 from raftd.shared.limits import CHECK_S, INTERVAL_S
+from raftd.shared.tasks.awake_clock import awake_time
+from raftd.shared.tasks.containment import (
+    Contained,
+)
+from raftd.shared.tasks.steps import NOTED_S, long_steps
 from raftd.shared.transport import options
 from raftd.shared.transport.call import NOT_SENT_TEXTS, OUTCOME_TRAILER, Call, Metadata, client_left
 from raftd.shared.transport.server import asgi
@@ -80,7 +86,8 @@ class ServedConnection:
         self._is_leaving = False
         self._is_paused = False
         """True while reading is paused because the client is not reading (backpressure)."""
-        self._interval_began = self._alive_at = self._pinged_at = trio.current_time()
+        self._interval_began = self._pinged_at = trio.current_time()
+        self._alive_at = awake_time()
         self._checked_bytes = 0
         """`received_bytes` at the last call of `ping_if_silent`."""
 
@@ -131,14 +138,15 @@ class ServedConnection:
         self.server.tasks.start_soon(self._resume_later, self._interval_began + INTERVAL_S)
 
     async def _resume_later(self, when: float) -> None:
-        await trio.sleep_until(when)
-        if not self._socket.is_closed:
-            self._http2.new_interval()
-            self._interval_began = when
-            self._socket.read_by(self.arrived)
+        with Contained("connection", self.close, peer=self.peer):
+            await trio.sleep_until(when)
+            if not self._socket.is_closed:
+                self._http2.new_interval()
+                self._interval_began = when
+                self._socket.read_by(self.arrived)
 
     def drop_stalled(self, stall_s: float, status: Status) -> bool:
-        now, outgoing = trio.current_time(), self._http2.outgoing
+        now, outgoing = awake_time(), self._http2.outgoing
         # While a slow link drains, the client cannot be expected to open its windows.
         is_link_idle = now - self._socket.progress_at() >= stall_s
         if is_link_idle and self._output.unsent_bytes:
@@ -170,7 +178,7 @@ class ServedConnection:
 
     def ping_if_silent(self) -> None:
         """Ping a client that has been silent since the last call, or disconnect it if it has stalled."""
-        now, is_silent = trio.current_time(), self.received_bytes == self._checked_bytes
+        now, is_silent = awake_time(), self.received_bytes == self._checked_bytes
         self._checked_bytes = self.received_bytes
         # The ping may wait behind a backlog of output.
         self._alive_at = max(self._alive_at, self._socket.progress_at()) if is_silent else now
@@ -296,10 +304,13 @@ class ServedConnection:
         call.has_begun = True
         call.log_failure = self.server.log_failure
         self.server.calls.in_flight.add(call)
+        began = perf_counter()
         if call.is_page:
             call.execute()  # the application has the account, for the calls that it makes
         else:
             self._account.admit(call)
+        if (took_s := perf_counter() - began) > NOTED_S:
+            long_steps.note(call.method.path, took_s)
 
     # Output.
 

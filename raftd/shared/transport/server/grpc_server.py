@@ -8,7 +8,6 @@ import itertools
 import socket
 import ssl
 from collections.abc import Iterable, Mapping, Sequence
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
@@ -17,6 +16,11 @@ from raftd.shared import budgets
 from raftd.shared.budgets import STALL_S
 from raftd.shared.http2.frames import PREFACE
 from raftd.shared.limits import SHUTDOWN_STEP_S, SLOW_INTERVAL_S
+from raftd.shared.tasks.awake_clock import Timeout
+from raftd.shared.tasks.containment import (
+    Contained,
+    start_supervised,
+)
 from raftd.shared.tls.contexts import server_context
 from raftd.shared.tls.handshake_errors import explained
 from raftd.shared.tls.identity import Identity, Role
@@ -31,7 +35,7 @@ from raftd.shared.transport.server.call_counters import Route, Traffic
 from raftd.shared.transport.server.connection import ServedConnection
 from raftd.shared.transport.server.descriptors import Priority
 from raftd.shared.transport.server.http1 import Http1Connection, answer_in_text, is_http1, may_become_http1
-from raftd.shared.transport.server.listener import Listener, listen
+from raftd.shared.transport.server.listener import Listener, listen, serve_connections
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.sockets import Socket, detach_socket, handshake
 from raftd.shared.transport.tls import TlsSession
@@ -93,12 +97,12 @@ async def serve(
         async with trio.open_nursery() as server.tasks:
             try:
                 async with trio.open_nursery() as accepting:
-                    accept = partial(trio.serve_listeners, handler_nursery=server.tasks)
-                    accepting.start_soon(accept, server.welcome, listeners)
-                    accepting.start_soon(server.ping_silent_clients)
-                    accepting.start_soon(server.close_before_expiry)
+                    for listener in listeners:
+                        accepting.start_soon(serve_connections, listener, server.welcome, server.tasks)
+                    start_supervised(
+                        accepting, server.ping_silent_clients, server.close_before_expiry, server.calls.expel
+                    )
                     task_status.started([port for _, port in sorted(ports.items())])
-                    await server.calls.expel()
             finally:
                 with trio.CancelScope(shield=True):
                     await server.stop(grace_s)
@@ -140,12 +144,12 @@ class GrpcServer:
         self.connections: set[ServedConnection] = set()
         self._web_connections: dict[Http1Connection, bytes] = {}
         """The HTTP/1.1 connections, each with its client's certificate."""
-        self._silent: set[trio.CancelScope] = set()
+        self._silent: set[Timeout] = set()
         """One scope for each connection that has not sent anything yet. Browsers open such connections in
         advance."""
 
     async def welcome(self, accepted: trio.SocketStream) -> None:
-        """Serve a new connection. Never raises an Exception."""
+        """Serve a new connection."""
         try:
             is_unix = accepted.socket.family == socket.AF_UNIX
             # A Unix socket's client has no address, so its connection is numbered.
@@ -155,26 +159,28 @@ class GrpcServer:
             return  # reset before it was served
         peer = f"ipv6:[{host}]:{port}" if ":" in host else f"{'unix' if is_unix else 'ipv4'}:{host}:{port}"
         # Shielded, so that requests in flight are still answered when the server stops.
-        with trio.CancelScope(shield=True):
+        with trio.CancelScope(shield=True), Timeout(SLOW_INTERVAL_S) as opening:
+            self._silent.add(opening)
+            is_served = False
             try:
-                with trio.fail_after(SLOW_INTERVAL_S) as opening:
-                    self._silent.add(opening)
-                    certificate, tls = b"", None
-                    if self.guard is not None and self.guard.certificates is not None:
-                        tls = TlsSession(server_context(self.guard.certificates.material.credentials))
-                        await self._accept_tls(connected, tls, peer)
-                        certificate = tls.peer_certificate()
-                        if reason := await self.guard.peer_objection(certificate, host):
-                            self.handshake_failed(f"certificate: {reason}", peer)
-                            raise ConnectionResetError
-                    await self._serve_protocol(connected, tls, peer, certificate, opening)
+                certificate, tls = b"", None
+                if self.guard is not None and self.guard.certificates is not None:
+                    tls = TlsSession(server_context(self.guard.certificates.material.credentials))
+                    await self._accept_tls(connected, tls, peer)
+                    certificate = tls.peer_certificate()
+                    if reason := await self.guard.peer_objection(certificate, host):
+                        self.handshake_failed(f"certificate: {reason}", peer)
+                        return
+                await self._serve_protocol(connected, tls, peer, certificate, opening)
+                is_served = True
             except ssl.SSLError as error:
                 self.handshake_failed(explained(error), peer)
-                connected.close()
-            except (OSError, trio.TooSlowError):
-                connected.close()  # the client has disconnected, or is silent
+            except OSError:
+                pass  # the client has disconnected
             finally:
                 self._silent.discard(opening)
+                if not is_served:
+                    connected.close()
 
     async def _accept_tls(self, connected: socket.socket, tls: TlsSession, peer: str) -> None:
         """Do the handshake. Raises OSError."""
@@ -194,7 +200,7 @@ class GrpcServer:
         tls: TlsSession | None,
         peer: str,
         certificate: bytes,
-        opening: trio.CancelScope,
+        opening: Timeout,
     ) -> None:
         """Detect the protocol from the client's first bytes, and serve it."""
         connection: ServedConnection | Http1Connection | None = None
@@ -203,7 +209,7 @@ class GrpcServer:
             data = await wrapped.receive()
             while may_become_http1(data) and (more := await wrapped.receive()):
                 data += more
-            if opening.cancel_called:  # as the bytes arrived; `stop` would not know this connection
+            if opening.scope.cancel_called:  # as the bytes arrived; `stop` would not know this connection
                 raise ConnectionResetError
             self._silent.discard(opening)
             if data[:1] == PREFACE[:1] and not is_http1(data):
@@ -219,12 +225,14 @@ class GrpcServer:
                     wrapped.read_by(served.arrived)
                 return  # the poller serves the connection from here on
             if is_http1(data) and self.application is not None:
-                opening.deadline = float("inf")
+                opening.stop()
                 scope, identity = self.scope_of(peer, certificate), self.identity_in(certificate)
                 connection = Http1Connection(wrapped, self.application, scope, self.admission, peer, identity)
                 self._web_connections[connection] = certificate
-                await connection.run(data)
-                del self._web_connections[connection]
+                try:
+                    await connection.run(data)
+                finally:
+                    del self._web_connections[connection]
             elif data.startswith(TLS_RECORD):
                 wrapped.send(answer_in_text("this port is plaintext: use http://"))
                 self.refused("speaks TLS, and this port is plaintext", peer)
@@ -233,6 +241,8 @@ class GrpcServer:
                 self.refused("speaks neither HTTP/2 nor HTTP/1.1", peer)
         except BaseException:
             wrapped.close()
+            if connection is not None:
+                connection.close()
             raise
         wrapped.close()
 
@@ -265,9 +275,10 @@ class GrpcServer:
         while True:
             await trio.sleep(STALL_S / 6)
             for connection in list(self.connections):
-                connection.ping_if_silent()
-                if self._why_not(connection.certificate):
-                    connection.send_goaway()
+                with Contained("connection", connection.close, peer=connection.peer):
+                    connection.ping_if_silent()
+                    if self._why_not(connection.certificate):
+                        connection.send_goaway()
 
     async def close_before_expiry(self) -> None:
         """Until cancelled: close connections gracefully before their clients' certificates expire."""
@@ -297,7 +308,7 @@ class GrpcServer:
         not every client fails over when it is refused."""
         self.refuses_streams = True
         for opening in self._silent:
-            opening.cancel()
+            opening.scope.cancel()
         self.calls.stop(streams_only=True)
         for served in list(self.connections):
             served.send_goaway()

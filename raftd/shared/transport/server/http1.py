@@ -5,20 +5,23 @@ Requests are answered one at a time; a pipelined request waits.
 
 import math
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import h11
 import trio
 
 from raftd.shared.budgets import SMALL_BYTES, STALL_S
 from raftd.shared.errors import Status
+from raftd.shared.http2.chunks import Chunks, Serialized, pieces_of
 from raftd.shared.http2.header_blocks import Headers
+from raftd.shared.tasks.awake_clock import Timeout, awake_time
 from raftd.shared.tls.identity import Identity
 from raftd.shared.transport.admission import Admission
 from raftd.shared.transport.options import STREAM_BYTES
 from raftd.shared.transport.server import asgi
 from raftd.shared.transport.sockets import Socket
 
+LOGGED_PATH_BYTES: Final = 100
 _METHODS: Final = (
     b"GET ",
     b"HEAD ",
@@ -63,11 +66,13 @@ class Http1Connection:
         peer: str,
         identity: Identity | None = None,
     ) -> None:
-        self._idle: trio.CancelScope | None = None
+        self._idle: Timeout | None = None
         """Set while waiting for the next request."""
         self.peer = peer
         self.identity = identity
         self._account = admission.open(self)
+        self._queued_bytes = 0
+        """The part of a large body that has not been passed to the socket yet."""
         self._counted_bytes = 0
         self._is_stopping = False
         self._has_served = False
@@ -102,7 +107,7 @@ class Http1Connection:
         return self._idle is None
 
     def drop_stalled(self, stall_s: float, status: Status) -> bool:
-        is_stalled = trio.current_time() - self._socket.progress_at() >= stall_s and self._counted_bytes > 0
+        is_stalled = awake_time() - self._socket.progress_at() >= stall_s and self._socket.unsent_bytes > 0
         if is_stalled:
             self.evict()
         return is_stalled
@@ -115,7 +120,7 @@ class Http1Connection:
         """Accept no further requests."""
         self._is_stopping = True
         if self._idle is not None:
-            self._idle.cancel()
+            self._idle.scope.cancel()
 
     def ask_to_reconnect(self) -> None:
         """Close the connection once it is idle. The first call lets a request in flight finish; a second call
@@ -130,7 +135,7 @@ class Http1Connection:
         self._writable.set()
 
     def _recount(self) -> None:
-        if change_bytes := self._socket.unsent_bytes - self._counted_bytes:
+        if change_bytes := self._socket.unsent_bytes + self._queued_bytes - self._counted_bytes:
             self._counted_bytes += change_bytes
             self._account.count_unsent(change_bytes)
 
@@ -138,10 +143,10 @@ class Http1Connection:
         """Return True if another request may follow."""
         try:
             event: Any = None
-            with trio.CancelScope() as self._idle:
+            with Timeout(math.inf) as self._idle:
                 while not self._is_stopping and (event := self._http.next_event()) is h11.NEED_DATA:
-                    if math.isinf(self._idle.deadline) and self._has_request_begun():
-                        self._idle.deadline = trio.current_time() + STALL_S
+                    if math.isinf(self._idle.seconds) and self._has_request_begun():
+                        self._idle.restart(STALL_S)
                     self._http.receive_data(await self._socket.receive())
                 self._has_served = True
             self._idle = None
@@ -165,6 +170,7 @@ class Http1Connection:
         scope = asgi.scope_of(
             "1.1", request.method.decode(), request.target.decode("latin-1"), request.headers
         )
+        trio.lowlevel.current_task().name = scope["path"][:LOGGED_PATH_BYTES]  # for the log of long steps
         await asgi.answer(self._application, {**scope, **self._scope}, self)
 
     # For `asgi.answer`.
@@ -192,12 +198,33 @@ class Http1Connection:
     def begin(self, status: int, headers: Headers) -> None:
         self._write(h11.Response(status_code=status, headers=list(headers)))
 
-    async def write(self, body: bytes, *, is_last: bool) -> None:
-        if body:
+    async def write(self, body: Serialized, *, is_last: bool) -> None:
+        if isinstance(body, Chunks):
+            await self._write_in_pieces(body)
+        elif body:
             self._write(h11.Data(data=body))
         if is_last:
             self._write(h11.EndOfMessage())
         await self._drained(STREAM_BYTES)
+
+    async def _write_in_pieces(self, body: Chunks) -> None:
+        """Send one HTTP chunk. Other tasks run after each piece, which may have to be encrypted."""
+        framed: Any = self._http.send_with_data_passthrough(h11.Data(data=cast(bytes, body)))
+        pieces = [piece for part in framed for piece in pieces_of(part)]
+        self._queued_bytes = sum(map(len, pieces))
+        try:
+            for piece in pieces:
+                self._queued_bytes -= len(piece)
+                self._socket.send(piece)
+                self._recount()
+                await trio.lowlevel.checkpoint()
+                await self._drained(STREAM_BYTES)
+        except BaseException:
+            self._socket.close()  # nothing can follow half a chunk
+            raise
+        finally:
+            self._queued_bytes = 0
+            self._recount()
 
     def _write(self, event: Any) -> None:
         if data := self._http.send(event):

@@ -9,6 +9,7 @@ from typing import Any
 
 import trio
 
+from raftd.shared.http2.chunks import Serialized, pieces_of
 from raftd.shared.http2.flow_control import Stream
 from raftd.shared.http2.header_blocks import Headers
 from raftd.shared.http2.server import ServerConnection
@@ -48,9 +49,10 @@ class Http2Responder:
     def begin(self, status: int, headers: Headers) -> None:
         self._http2.begin_page(self._stream, status, headers)
 
-    async def write(self, body: bytes, *, is_last: bool) -> None:
+    async def write(self, body: Serialized, *, is_last: bool) -> None:
         if body:
-            self._http2.send_page(self._stream, body)
+            for piece in pieces_of(body):
+                self._http2.send_page(self._stream, piece)
             self._output.send()
         await self._call.idle()
         if is_last:

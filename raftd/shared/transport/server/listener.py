@@ -5,8 +5,8 @@ import math
 import os
 import socket
 import stat
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable
+from contextlib import closing, suppress
 from typing import Final
 
 import trio
@@ -14,13 +14,22 @@ import trio
 from raftd.shared.limits import RETRY_S, SLOW_INTERVAL_S
 from raftd.shared.log import get_logger
 from raftd.shared.settings.unix_urls import socket_path
+from raftd.shared.tasks.awake_clock import AwakeClock
+from raftd.shared.tasks.containment import (
+    Contained,
+    name_of,
+    supervise,
+)
 from raftd.shared.transport.server.descriptors import Priority, first_reserved
 
 ACCEPTS_PER_ROUND: Final = 16
 """Connections accepted before yielding to other tasks; their TLS handshakes take about 20 ms in total."""
+_OUT_OF_RESOURCES: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS)
+
+Handler = Callable[[trio.SocketStream], Awaitable[None]]
 
 
-class Listener(trio.abc.Listener[trio.SocketStream]):
+class Listener:
     """Accepts waiting connections in batches. At one per round, a busy server would reach each connection
     only after its client had given up and opened another. A connection that would use a reserved
     descriptor replaces those that `evict` closes, or else is closed."""
@@ -44,7 +53,16 @@ class Listener(trio.abc.Listener[trio.SocketStream]):
 
     async def accept(self) -> trio.SocketStream:
         while True:
-            accepted = await self._accept_any()
+            try:
+                accepted = await self._accept_any()
+            except OSError as error:
+                if error.errno not in _OUT_OF_RESOURCES:
+                    raise
+                if trio.current_time() >= self._next_warning_at:
+                    self._next_warning_at = trio.current_time() + SLOW_INTERVAL_S
+                    get_logger().warning("connections cannot be accepted", reason=error.strerror)
+                await trio.sleep(RETRY_S)
+                continue
             if accepted.socket.fileno() < (limit := first_reserved(self._priority)):
                 return accepted
             with accepted.socket:
@@ -94,13 +112,26 @@ class Listener(trio.abc.Listener[trio.SocketStream]):
         return 0 if self._path else int(self.socket.getsockname()[1])
 
     def close(self) -> None:
+        is_open = self.socket.fileno() >= 0  # later the path may be a successor's
         self.socket.close()
-        if self._path:
+        if self._path and is_open:
             with suppress(OSError):
                 os.unlink(self._path)
 
-    async def aclose(self) -> None:
-        await self._waiting.aclose()
+
+async def serve_connections(listener: Listener, handle: Handler, nursery: trio.Nursery) -> None:
+    """Run `handle` in a task of `nursery` for each connection, until cancelled. Then close the listener."""
+
+    async def serve(accepted: trio.SocketStream) -> None:
+        with Contained("connection", function=name_of(handle)):
+            await handle(accepted)
+
+    async def accept_connections() -> None:
+        while True:
+            nursery.start_soon(serve, await listener.accept(), name="a new connection")
+
+    with closing(listener), AwakeClock.get().ticking():
+        await supervise(accept_connections)
 
 
 class AddressInUse(OSError):

@@ -1,0 +1,71 @@
+"""Measures for how long the event loop is blocked, and logs the cause if that exceeds the bound.
+
+Only CPU time counts, so a process that waits for a core, or is paused, is not blocked.
+"""
+
+import time
+from collections import deque
+from typing import Final
+
+import trio
+
+from raftd.shared.limits import HOUSEKEEPING_S
+from raftd.shared.tasks.steps import NOTED_S, long_steps
+from raftd.shared.tls.refusal_log import RefusalLog
+
+STEP_MAX_S: Final = 0.1
+"""No request may block the loop for longer. A leader that is silent for three times this is deposed."""
+SAMPLE_S: Final = STEP_MAX_S / 2
+WINDOW_S: Final = HOUSEKEEPING_S
+
+
+class LoopMonitor(trio.abc.Instrument):
+    """Times the steps of tasks; the poller times its callbacks. Another thread that holds the GIL shows only
+    in a late sample."""
+
+    def __init__(self) -> None:
+        self._step_began = 0.0
+        self._longest_s = deque([0.0, 0.0], maxlen=2)
+        """Of the last window and of the current one."""
+        self._log = RefusalLog()
+
+    @property
+    def longest_step_s(self) -> float:
+        """The longest time for which the loop was blocked in the last one to two minutes."""
+        return max(self._longest_s)
+
+    def before_task_step(self, task: trio.lowlevel.Task) -> None:
+        self._step_began = time.perf_counter()
+
+    def after_task_step(self, task: trio.lowlevel.Task) -> None:
+        if self._step_began and (took_s := time.perf_counter() - self._step_began) > NOTED_S:
+            long_steps.note(task.name, took_s)
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        trio.lowlevel.add_instrument(self)
+        try:
+            while True:
+                for _ in range(round(WINDOW_S / SAMPLE_S)):
+                    await self._sample()
+                self._longest_s.append(0.0)
+        finally:
+            trio.lowlevel.remove_instrument(self)
+
+    async def _sample(self) -> None:
+        due_at, all_threads_s, own_s = time.perf_counter() + SAMPLE_S, time.process_time(), time.thread_time()
+        await trio.sleep(SAMPLE_S)
+        all_threads_s, own_s = time.process_time() - all_threads_s, time.thread_time() - own_s
+        step, step_s = long_steps.take()
+        blocked_s = min(max(step_s, time.perf_counter() - due_at), all_threads_s)
+        self._longest_s[-1] = max(self._longest_s[-1], blocked_s)
+        if blocked_s > STEP_MAX_S:
+            if own_s < blocked_s / 2:
+                cause = "another thread held the GIL: look for a slow request at this time"
+            else:
+                cause = step if step_s > blocked_s / 2 else "many short steps"
+            self._log.report("the event loop was blocked", cause=cause, cpu_ms=round(blocked_s * 1000))
+
+
+loop_monitor: Final = LoopMonitor()
+"""That of this process, which `raftd.shared.process.daemon` runs."""

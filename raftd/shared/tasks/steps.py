@@ -1,0 +1,31 @@
+"""Records the long steps of the event loop, for `raftd.shared.process.loop_monitor`.
+
+A step is what the loop does without a break: a callback, or a task from one await to the next.
+"""
+
+from typing import Final
+
+NOTED_S: Final = 0.005
+"""Shorter steps are not recorded."""
+
+
+class LongSteps:
+    """The longest step since the last call of `take`."""
+
+    def __init__(self) -> None:
+        self._name = ""
+        self._took_s = 0.0
+
+    def note(self, name: str, took_s: float) -> None:
+        # A part of a step ends first and has the more telling name, so it stays if it took most of the time.
+        if took_s > 2 * self._took_s:
+            self._name = name
+        self._took_s = max(self._took_s, took_s)
+
+    def take(self) -> tuple[str, float]:
+        """Return its name and duration, and start afresh."""
+        longest, self._name, self._took_s = (self._name, self._took_s), "", 0.0
+        return longest
+
+
+long_steps: Final = LongSteps()
