@@ -108,6 +108,7 @@ COLD = (
     "raftd/lifecycle",
     "raftd/monitoring",
     "raftd/shared/tasks/awake_clock.py",
+    "raftd/shared/tasks/containment.py",
     "raftd/shared/tasks/future.py",
     "raftd/shared/tasks/steps.py",
     "raftd/shared/tasks/interrupts.py",

@@ -5,7 +5,9 @@ The interpreter hands over the GIL only between bytecodes, so never within compi
 compiled.
 """
 
+import gc
 import heapq
+import threading
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Any, Final, TypeVar
@@ -13,6 +15,7 @@ from typing import Any, Final, TypeVar
 _T = TypeVar("_T")
 RUN_ITEMS: Final = 8192
 """The items that are sorted in one call, which takes about 5 ms."""
+_NEVER: Final = 2**31 - 1
 
 
 def give_way() -> None:
@@ -28,17 +31,60 @@ def in_batches(items: Iterable[_T], size: int) -> Iterator[list[_T]]:
 
 def merge_sorted(items: Iterable[_T], key: Callable[[_T], Any], *, reverse: bool = False) -> Iterator[_T]:
     """Yield the items in the order of `sorted`."""
-    runs = [sorted(batch, key=key, reverse=reverse) for batch in in_batches(items, RUN_ITEMS)]
-    try:
-        yield from heapq.merge(*map(drained, runs), key=key, reverse=reverse)
-    finally:
-        for run in runs:
-            run.clear()
+    remaining = iter(items)
+    runs = [sorted(islice(remaining, RUN_ITEMS), key=key, reverse=reverse)]
+    if len(runs[0]) < RUN_ITEMS:
+        yield from runs[0]
+        return
+    with no_full_collections:
+        try:
+            runs += [sorted(batch, key=key, reverse=reverse) for batch in in_batches(remaining, RUN_ITEMS)]
+            yield from heapq.merge(*map(_drained, runs), key=key, reverse=reverse)
+        finally:
+            for run in runs:
+                run.clear()
 
 
-def drained(items: list[_T], *, backwards: bool = False) -> Iterator[_T]:
+def backwards(items: Iterable[_T]) -> Iterator[_T]:
+    """Yield the items from the last to the first."""
+    with no_full_collections:
+        batches = list(in_batches(items, RUN_ITEMS))
+        try:
+            while batches:
+                yield from reversed(batches.pop())
+        finally:
+            for batch in batches:
+                batch.clear()
+
+
+def _drained(items: list[_T]) -> Iterator[_T]:
     """Yield the items of a list while emptying it, so that they are freed one by one."""
-    if not backwards:
-        items.reverse()
+    items.reverse()
     while items:
         yield items.pop()
+
+
+class _NoFullCollections:
+    """A context manager for code that holds very many objects for a while. Their number would trigger full
+    garbage collections, each of which stops all threads for 0.2 s per million. Blocks may overlap."""
+
+    def __init__(self) -> None:
+        self._lock = threading.RLock()  # a collection may close a generator that is in such a block
+        self._blocks = 0
+        self._thresholds = gc.get_threshold()
+
+    def __enter__(self) -> None:
+        with self._lock:
+            self._blocks += 1
+            if self._blocks == 1:
+                self._thresholds = young, middle, _ = gc.get_threshold()
+                gc.set_threshold(young, middle, _NEVER)
+
+    def __exit__(self, *_: object) -> None:
+        with self._lock:
+            self._blocks -= 1
+            if not self._blocks:
+                gc.set_threshold(*self._thresholds)
+
+
+no_full_collections: Final = _NoFullCollections()

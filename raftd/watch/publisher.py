@@ -16,17 +16,20 @@ from raftd.kv.mvcc.events import EventFilter
 from raftd.kv.schema.log_entry import Applied
 from raftd.node.apply_progress import ApplyProgress
 from raftd.shared import limits
+from raftd.shared.bulk import no_full_collections
 from raftd.shared.errors import unexpected
 from raftd.shared.tasks.containment import (
     start_supervised,
 )
 from raftd.store import FATAL_STORE_ERRORS, Store, WriteTransaction, is_fatal_store_error
 from raftd.watch.event_buffer import EventBuffer, from_revision, log_failure, read_batch
-from raftd.watch.hub import EventBatch, Hub, Limits
+from raftd.watch.hub import CHANGES_PER_TURN, CatchUp, EventBatch, Hub, Limits
 
 WATCH_SLICE_WATCHERS: Final = 200
 """Deliveries between two yields to the event loop: about a millisecond."""
 WATCH_CATCH_UP_WATCHERS: Final = 512
+LARGE_BATCH_CHANGES: Final = 100_000
+"""Only a single revision, such as a large deletion, makes a larger batch."""
 
 SERVED_FROM_HISTORY = "each watch reads these events from the history"
 
@@ -104,21 +107,26 @@ class Publisher:
                 await self._arrived.wait()
                 self._arrived = trio.Event()
                 continue
-            try:
-                batch = await self._next_events(first, last, limiter)
-            except FATAL_STORE_ERRORS:
-                raise
-            except Exception as error:
-                log_failure(SERVED_FROM_HISTORY, error)
-                batch = EventBatch(first, last, (), left_out=(b"", None))
-            if hub.revision >= first:
-                continue  # all watchers have left meanwhile, and the new ones start later
+            with no_full_collections:
+                await self._publish_from(first, last, limiter)
+
+    async def _publish_from(self, first: int, last: int, limiter: trio.CapacityLimiter) -> None:
+        hub = self.hub
+        try:
+            batch = await self._next_events(first, last, limiter)
+        except FATAL_STORE_ERRORS:
+            raise
+        except Exception as error:
+            log_failure(SERVED_FROM_HISTORY, error)
+            batch = EventBatch(first, last, (), left_out=(b"", None))
+        if hub.revision < first:  # else all watchers have left meanwhile, and the new ones start later
             try:
                 self._cache_recent(batch)
                 await _in_slices(hub.publish(batch))
             except Exception as error:
                 log_failure(SERVED_FROM_HISTORY, error)
                 await _in_slices(hub.publish_failed(batch))
+        await _free_if_large(batch)
 
     async def _next_events(self, first: int, last: int, limiter: trio.CapacityLimiter) -> EventBatch:
         """Return the events from revision `first` on, from memory or from the tables."""
@@ -132,7 +140,7 @@ class Publisher:
 
     def _cache_recent(self, batch: EventBatch) -> None:
         _, lagging = self.hub.counts
-        if not lagging:
+        if not lagging or len(batch.changes) > LARGE_BATCH_CHANGES:
             self._recent.clear()
             return
         self._recent.append(batch)
@@ -147,18 +155,7 @@ class Publisher:
             self._lagging = trio.Event()
             while (wanted := hub.next_catch_up()) is not None:
                 try:
-                    batch = self._recent_from(wanted.first, wanted.wants_prev)
-                    if batch is None:
-                        is_large = wanted.watchers[0].wants_large_read
-                        batch = await self._read(
-                            wanted.first,
-                            wanted.last,
-                            wanted.wants_prev,
-                            limiter,
-                            wanted.only,
-                            is_large=is_large,
-                        )
-                    await _in_slices(hub.caught_up(wanted, batch))
+                    await self._serve_from_history(wanted, limiter)
                 except FATAL_STORE_ERRORS:
                     raise
                 except Exception as error:
@@ -169,6 +166,17 @@ class Publisher:
                         else f"the watch of {cancelled.key_range} from revision {wanted.first} is cancelled",
                         error,
                     )
+
+    async def _serve_from_history(self, wanted: CatchUp, limiter: trio.CapacityLimiter) -> None:
+        with no_full_collections:
+            batch = self._recent_from(wanted.first, wanted.wants_prev)
+            if batch is None:
+                is_large = wanted.watchers[0].wants_large_read
+                batch = await self._read(
+                    wanted.first, wanted.last, wanted.wants_prev, limiter, wanted.only, is_large=is_large
+                )
+            await _in_slices(self.hub.caught_up(wanted, batch))
+            await _free_if_large(batch)
 
     def _recent_from(self, first: int, wants_prev: bool) -> EventBatch | None:
         """Return all events from `first` on, if they are in memory."""
@@ -206,6 +214,15 @@ class Publisher:
                 return read_batch(reader, first, min(last, flushed), wants_prev, only, is_large=is_large)
 
         return await trio.to_thread.run_sync(read, limiter=limiter)
+
+
+async def _free_if_large(batch: EventBatch) -> None:
+    """Free the events of a large batch in slices. No such batch is cached."""
+    changes = batch.changes
+    if len(changes) > LARGE_BATCH_CHANGES and isinstance(changes, list):
+        while changes:
+            del changes[-CHANGES_PER_TURN:]
+            await trio.lowlevel.checkpoint()
 
 
 async def _in_slices(work: Iterator[None]) -> None:

@@ -1,5 +1,7 @@
 """Work on very many objects gives the same results in batches."""
 
+import gc
+from functools import partial
 from operator import itemgetter
 
 import pytest
@@ -14,12 +16,25 @@ def test_merging_is_a_stable_sort_of_small_runs(keys, reverse):
     items, sizes = [(key, position) for position, key in enumerate(keys)], [0]
 
     def recording(batch, **options):
-        sizes.append(len(batch))
-        return sorted(batch, **options)
+        run = sorted(batch, **options)
+        sizes.append(len(run))
+        return run
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(bulk, "RUN_ITEMS", 3)
         patch.setattr(bulk, "sorted", recording, raising=False)
         merged = list(bulk.merge_sorted(items, itemgetter(0), reverse=reverse))
+        assert list(bulk.backwards(items)) == items[::-1]
     assert merged == sorted(items, key=itemgetter(0), reverse=reverse)
     assert max(sizes) == min(3, len(items))
+
+
+@pytest.mark.parametrize("hold", [bulk.backwards, partial(bulk.merge_sorted, key=int)])
+def test_full_collections_wait_until_the_last_holder_has_let_go(hold):
+    usual = gc.get_threshold()
+    first, second = hold(range(2 * bulk.RUN_ITEMS)), hold(range(2 * bulk.RUN_ITEMS))
+    next(first), next(second)
+    del first
+    assert gc.get_threshold()[2] > 10**9
+    del second
+    assert gc.get_threshold() == usual

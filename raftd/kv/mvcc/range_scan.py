@@ -28,7 +28,7 @@ from raftd.kv.schema.version_rows import (
     previous_of,
     revision_key_of,
 )
-from raftd.shared.bulk import drained
+from raftd.shared import bulk
 from raftd.shared.etcd.key_ranges import KeyRange
 
 Row = tuple[bytes, Live]
@@ -102,7 +102,7 @@ class RangeScan:
         if backwards:
             if self._changed == {} and not self._view.has_links:
                 return key_encoding.walk_back(self._view.reader, *self._keys)
-            return drained(list(self._rows()), backwards=True)
+            return bulk.backwards(self._rows())
         return self._rows()
 
     def _rows(self) -> Iterator[Row]:

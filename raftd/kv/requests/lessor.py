@@ -4,7 +4,7 @@ The countdown is not replicated. The leader keeps it, answers keepalives, and pr
 lease runs out. So a keepalive costs no log entry, and a new leader restarts every lease at its full TTL.
 """
 
-from operator import attrgetter, itemgetter
+from operator import attrgetter
 
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc.store import MvccStore, View
@@ -92,8 +92,7 @@ def execute_leases(view: View) -> rpc_pb2.LeaseLeasesResponse:
     """Return all leases, in the order of their grants, with `header.revision`."""
     response = rpc_pb2.LeaseLeasesResponse()
     response.header.revision = view.revision
-    # Plain tuples of numbers, unlike leases, do not prolong garbage collections.
-    granted = merge_sorted(map(attrgetter("grant", "id"), view.all_leases()), itemgetter(0))
-    for _, lease_id in granted:
-        response.leases.add(ID=lease_id)
+    granted = merge_sorted(view.all_leases(), attrgetter("grant"))
+    for lease in granted:
+        response.leases.add(ID=lease.id)
     return response

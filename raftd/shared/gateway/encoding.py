@@ -5,7 +5,7 @@ Unset fields are omitted, and unknown ones are ignored.
 """
 
 import json
-import re
+import string
 from typing import Any, Final
 
 from google.protobuf import json_format
@@ -17,7 +17,7 @@ from raftd.shared.errors import Status
 
 VALUES_MAX: Final = 1 << 18
 """Objects, lists and their items in one request body. They take about 50 ms to decode."""
-_BASE64: Final = re.compile(r"[A-Za-z0-9+/_-]*={0,2}")
+_BASE64_DIGITS: Final = f"{string.ascii_letters}{string.digits}+/_-".encode()
 
 
 def parse(body: bytes, kind: type[Message]) -> list[Message]:
@@ -82,5 +82,6 @@ def _check(value: dict[str, Any], descriptor: Any) -> None:
 def _check_base64(name: str, item: Any) -> None:
     if not isinstance(item, str):
         raise ValueError(f"{name}: a string in base64 is expected")
-    if not _BASE64.fullmatch(item) or len(item.rstrip("=")) % 4 == 1:
+    digits = item.removesuffix("=").removesuffix("=")
+    if digits.encode("ascii", "replace").translate(None, _BASE64_DIGITS) or len(digits) % 4 == 1:
         raise ValueError(f"{name}: not base64: {item[:40]!r}")

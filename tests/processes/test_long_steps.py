@@ -1,0 +1,40 @@
+"""With a million keys, no request blocks a compiled server's event loop beyond the bound."""
+
+import pytest
+
+from raftd.shared.process.loop_monitor import STEP_MAX_S
+from tests.support import http
+from tests.support.large_requests import READS, fill, watch_deletion, watch_in_json
+from tests.support.processes.cluster import running_cluster
+
+pytestmark = [pytest.mark.processes, pytest.mark.on_demand]
+
+KEYS = 1_000_000
+
+
+async def longest_step_s(address):
+    metrics = (await http.get(address, "/metrics")).text
+    return float(metrics.partition("\nraftd_loop_longest_step_seconds ")[2].split()[0])
+
+
+@pytest.mark.needs("gcc")
+@pytest.mark.timeout(1800)
+async def test_no_request_blocks_a_node_or_a_proxy(tmp_path):
+    async with running_cluster(tmp_path, nodes=1) as cluster:
+        addresses = [
+            cluster.address(server.name) for server in (*cluster.record.nodes, *cluster.record.proxies)
+        ]
+
+        async def check(request):
+            steps_s = [await longest_step_s(address) for address in addresses]
+            assert 0 < max(steps_s) <= STEP_MAX_S, request
+
+        async with cluster.dial(addresses[-1]) as channel:
+            await fill(channel, KEYS)
+            for name, read in READS.items():
+                await read(channel)
+                await check(name)
+            request = await watch_deletion(channel)
+            await check("watches of a deletion")
+            await watch_in_json(channel, request)
+            await check("JSON watch of a deletion")
