@@ -8,7 +8,7 @@ from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import FormationRefused
 from raftd.shared.process import daemon
 from raftd.shared.tls.loader import NotValidYet
-from raftd.store import DirectoryReplaced, Fenced, StoreRefused
+from raftd.store import DirectoryReplaced, DiskFull, Fenced, StoreRefused
 
 ABOUT = "A data node of a replicated, durable key-value store that speaks etcd v3."
 
@@ -17,6 +17,7 @@ EXIT_STATUSES = {
     NewerFormat: daemon.EXIT_STORAGE_REFUSED,
     FormationRefused: daemon.EXIT_STORAGE_REFUSED,
     Fenced: daemon.EXIT_FENCED,
+    DiskFull: daemon.EXIT_FAILURE,  # systemd then retries until there is space
     DirectoryReplaced: daemon.EXIT_FAILURE,  # systemd then starts the node on the real volume
     NotValidYet: daemon.EXIT_FAILURE,  # systemd then retries until the clock is right
 }

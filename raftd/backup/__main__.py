@@ -7,11 +7,11 @@ from pathlib import Path
 
 from raftd.backup.restore import fill_from
 from raftd.kv import TABLES
-from raftd.store import Fenced, Store, StoreRefused
+from raftd.store import DiskFull, Fenced, Store, StoreRefused
 
 
 def main(snapshot: Path, directory: Path, *, has_digest: bool = True, bump_revision: int = 0) -> None:
-    """Fill the data directory. Raises StoreRefused or Fenced."""
+    """Fill the data directory. Raises StoreRefused, DiskFull or Fenced."""
     store = Store.open(directory, tables=TABLES)
     try:
         if store.identity.cluster_id is not None:
@@ -37,5 +37,5 @@ if __name__ == "__main__":
             has_digest=not given.skip_hash_check,
             bump_revision=given.bump_revision,
         )
-    except (StoreRefused, Fenced) as refused:
+    except (StoreRefused, DiskFull, Fenced) as refused:
         sys.exit(str(refused))

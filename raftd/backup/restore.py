@@ -15,7 +15,7 @@ from raftd.backup.snapshot_reader import (
 from raftd.kv.schema.metadata import STATE
 from raftd.shared.log import get_logger
 from raftd.snapshots.compact_copy import missing_bytes
-from raftd.store import Store, StoreRefused
+from raftd.store import DiskFull, Store, StoreRefused
 from raftd.store.bulk_load import fill
 from raftd.store.files.directory import refused_on_error, sync_directory
 from raftd.store.files.etcd_directory import ETCD_DATABASE, ETCD_DIRECTORY, IMPORTED_DIRECTORY
@@ -53,7 +53,7 @@ def import_etcd_restore(store: Store) -> None:
 def fill_from(store: Store, path: Path, *, has_digest: bool = True, bump_revision: int = 0) -> bool:
     """Restore a snapshot into the tables of a member that has no cluster yet. Return False if it was restored
     before. With `has_digest` False, the file's digest is not checked; for `bump_revision` see
-    `restored_rows`. Raises StoreRefused."""
+    `restored_rows`. Raises StoreRefused or DiskFull."""
     return _fill(store, path, partial(checked_digest, is_stored=has_digest), bump_revision)
 
 
@@ -71,7 +71,7 @@ def _fill(store: Store, path: Path, digest_of: Callable[[Path], bytes], bump_rev
             )
         if missing := missing_bytes(store, 2 * path.stat().st_size):
             needed = f"{(missing >> 20) + 1} MiB more of free disk space"
-            raise StoreRefused(f"{store.directory}: {path} needs {needed}")
+            raise DiskFull(f"{store.directory}: {path} needs {needed}")
         fill(store, restored_rows(path, digest, bump_revision))
     except NotRestorable as refused:
         raise StoreRefused(str(refused)) from None

@@ -56,9 +56,9 @@ MAX_NAMED_PROBLEMS: Final = 3
 async def run(configuration: NodeConfiguration, daemon: Daemon) -> int:
     """Run the node, and return the exit status after a graceful shutdown.
 
-    Raises StoreRefused, Fenced, DirectoryReplaced, NewerFormat, FormationRefused, CertificateRefused or
-    AddressInUse. The store is closed only if nothing can still be using it; otherwise that is left to the
-    process's exit.
+    Raises StoreRefused, DiskFull, Fenced, DirectoryReplaced, NewerFormat, FormationRefused,
+    CertificateRefused or AddressInUse. The store is closed only if nothing can still be using it; otherwise
+    that is left to the process's exit.
     """
     security = await trio.to_thread.run_sync(Security, configuration)
     security.clients.warn_if_unrestricted()

@@ -2,8 +2,9 @@
 
 import os
 import tempfile
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import BinaryIO, cast
 
@@ -12,8 +13,9 @@ import google_crc32c
 from raftd import config
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.store import Store
+from raftd.store import DiskFull, Store
 from raftd.store.files.directory import sync_data
+from raftd.store.files.disk_usage import NO_SPACE, disk_full
 from raftd.store.snapshot import copy_tables
 
 _PIPE_READ_BYTES = 1 << 20
@@ -44,9 +46,31 @@ def check_disk_space(store: Store) -> None:
         raise Status(errors.RESOURCE_EXHAUSTED, text)
 
 
+@contextmanager
+def refused_if_full(store: Store) -> Iterator[None]:
+    """Raise Status if a copy runs out of space or inodes. The member does not depend on it, and keeps
+    running."""
+    try:
+        yield
+    except DiskFull as full:
+        raise Status(errors.RESOURCE_EXHAUSTED, f"raftd: {full.text}") from full
+    except OSError as error:
+        if error.errno not in NO_SPACE:
+            raise
+        raise Status(errors.RESOURCE_EXHAUSTED, f"raftd: {disk_full(store.directory, error).text}") from error
+
+
+def write_all(file: BinaryIO, data: bytes) -> None:
+    """Write to an unbuffered file, which takes only a part when the disk fills up. Raises OSError."""
+    rest = memoryview(data)
+    while rest:
+        rest = rest[file.write(rest) :]
+
+
 def make_copy(store: Store) -> Copy:
-    """Copy the tables to an unnamed temporary file. Raises the same errors as `copy_into`."""
-    with ExitStack() as stack:
+    """Copy the tables to an unnamed temporary file. Raises Status if the disk is too full, lmdb.Error or
+    OSError."""
+    with refused_if_full(store), ExitStack() as stack:
         file = cast(BinaryIO, stack.enter_context(tempfile.TemporaryFile(dir=store.files, buffering=0)))
         copy = copy_into(store, file)
         stack.pop_all()
@@ -76,7 +100,7 @@ def _write_in_steps(source: BinaryIO, file: BinaryIO) -> tuple[int, int]:
     """Copy `source` to `file`, syncing in small steps. Return the size and the CRC."""
     size_bytes = crc = unsynced_bytes = 0
     while data := source.read(_PIPE_READ_BYTES):
-        file.write(data)
+        write_all(file, data)
         crc = google_crc32c.extend(crc, data)
         size_bytes += len(data)
         unsynced_bytes += len(data)

@@ -15,11 +15,11 @@ from raftd.shared.budgets import STALL_S
 from raftd.shared.errors import Status
 from raftd.shared.limits import POLL_S
 from raftd.shared.log import get_logger
-from raftd.snapshots.compact_copy import Copy, copy_into
+from raftd.snapshots.compact_copy import Copy, copy_into, refused_if_full
 from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.store import Store
 from raftd.store.files.directory import SNAPSHOT_PART_FILE
-from raftd.store.snapshot import stage_snapshot
+from raftd.store.snapshot import discard_part, stage_snapshot
 
 log = get_logger()
 
@@ -62,16 +62,24 @@ class Defragmenter:
                 raise Status(*_BUSY, outcome=errors.NOT_DONE_OUTCOME)
             async with self._fetcher.writing:
                 with trimming.pinned_unless_failed(self, trimming.flushed_index):
-                    copy = await trio.to_thread.run_sync(self._write_copy)
-                    # The copy may have taken minutes, in which a member failed or the leader changed.
-                    if has_turn and not (await has_turn() and all(self._links.connected().values())):
-                        await trio.Path(self._store.files / SNAPSHOT_PART_FILE).unlink()
-                        raise Status(*_AWAY, outcome=errors.NOT_DONE_OUTCOME)
-                    await trio.to_thread.run_sync(self._stage, copy)
+                    copy = await self._copy_and_stage(has_turn)
         log.info(
             "defragmented", size_bytes=space.size_bytes, used_bytes=space.used_bytes, index=copy.last_index
         )
         self._is_done.set()
+
+    async def _copy_and_stage(self, has_turn: Callable[[], Awaitable[bool]] | None) -> Copy:
+        """Raises Status, and then leaves no file behind."""
+        try:
+            copy = await trio.to_thread.run_sync(self._write_copy)
+            # The copy may have taken minutes, in which a member failed or the leader changed.
+            if has_turn and not (await has_turn() and all(self._links.connected().values())):
+                raise Status(*_AWAY, outcome=errors.NOT_DONE_OUTCOME)
+            await trio.to_thread.run_sync(self._stage, copy)
+        finally:
+            with trio.CancelScope(shield=True):
+                await trio.to_thread.run_sync(discard_part, self._store.files)
+        return copy
 
     def _is_replacing(self) -> bool:
         """True if this node's data is about to be replaced."""
@@ -106,11 +114,13 @@ class Defragmenter:
         raise Status(*_AWAY, outcome=errors.NOT_DONE_OUTCOME)
 
     def _write_copy(self) -> Copy:
-        with (self._store.files / SNAPSHOT_PART_FILE).open("wb", buffering=0) as file:
+        part = self._store.files / SNAPSHOT_PART_FILE
+        with refused_if_full(self._store), part.open("wb", buffering=0) as file:
             return copy_into(self._store, file)
 
     def _stage(self, copy: Copy) -> None:
         """Stage the copy for the next start."""
         store, term = self._store, self._node.tables.term_at(copy.last_index)
         assert term is not None, f"entry {copy.last_index} was applied long ago"
-        stage_snapshot(store.files, TABLES, store.identity.member_id, copy.last_index, term, copy.crc)
+        with refused_if_full(store):
+            stage_snapshot(store.files, TABLES, store.identity.member_id, copy.last_index, term, copy.crc)

@@ -1,7 +1,7 @@
 """Fetches a snapshot from the leader when it has trimmed entries that this node needs."""
 
 from functools import partial
-from typing import Final
+from typing import BinaryIO, Final, cast
 
 import trio
 
@@ -15,10 +15,10 @@ from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.transport.client.connection import DialedStream
 from raftd.shared.transport.stream import StreamEnded
-from raftd.snapshots.compact_copy import missing_bytes
-from raftd.store import Store, StoreRefused
+from raftd.snapshots.compact_copy import missing_bytes, write_all
+from raftd.store import DiskFull, Store, StoreRefused
 from raftd.store.files.directory import CORRUPT_FILE, SNAPSHOT_PART_FILE, sync_data
-from raftd.store.snapshot import stage_snapshot
+from raftd.store.snapshot import discard_part, stage_snapshot
 
 log = get_logger()
 
@@ -65,12 +65,21 @@ class SnapshotFetcher:
             await self._needed.wait()
             try:
                 async with self.writing:
-                    await self._fetch(self._leader)
-                    await self._stage()
-            except (Status, StreamEnded, StoreRefused, OSError) as error:
+                    await self._fetch_and_stage()
+            except (Status, StreamEnded, StoreRefused, DiskFull, OSError) as error:
                 self._report(error)
                 await trio.sleep(INTERVAL_S)
                 self._needed = trio.Event()  # the leader asks again if it is still needed
+
+    async def _fetch_and_stage(self) -> None:
+        try:
+            await self._fetch(self._leader)
+            await self._stage()
+        except (StoreRefused, DiskFull, OSError):
+            # The log may need the space, and after a failed sync the file may not hold what it shows.
+            self._head, self.received_bytes = peer_pb2.SnapshotPart(), 0
+            await trio.to_thread.run_sync(discard_part, self._store.files)
+            raise
 
     def _report(self, error: Exception) -> None:
         """Log an error, unless it is the same as on the last attempt."""
@@ -99,7 +108,7 @@ class SnapshotFetcher:
                 while self.received_bytes < self.size_bytes:
                     data = b"".join(part.data for part in parts or await _received_parts(stream))
                     parts = []
-                    await file.write(data)
+                    await trio.to_thread.run_sync(write_all, cast(BinaryIO, file.wrapped), data)
                     await self._received(len(data), file.fileno())
                     if trio.current_time() >= logged_at + SLOW_INTERVAL_S:
                         logged_at = trio.current_time()
@@ -123,7 +132,7 @@ class SnapshotFetcher:
             raise Status(errors.RESOURCE_EXHAUSTED, text)
 
     async def _stage(self) -> None:
-        """Verify the file and stage it for the next start. Raises StoreRefused or OSError."""
+        """Verify the file and stage it for the next start. Raises StoreRefused, DiskFull or OSError."""
         head, store, trimming = self._head, self._store, self._store.trimming
         self._head, self.received_bytes = peer_pb2.SnapshotPart(), 0
         check = partial(

@@ -15,11 +15,19 @@
 At startup, call `Store.open`, `claim`, `bootstrap` (only for a new directory) and `recover`, then create a
 `Writer`.
 
-There are two kinds of fatal error, each with a one-line message and its own exit status: `StoreRefused`
-(wrong owner, wrong member, newer format, `Damaged`) and `Fenced`.
+There are three kinds of fatal error, each with a one-line message and its own exit status: `StoreRefused`
+(wrong owner, wrong member, newer format, `Damaged`), `DiskFull` and `Fenced`.
 """
 
-from raftd.store.errors import CorruptRecord, Damaged, DirectoryReplaced, Fenced, Removed, StoreRefused
+from raftd.store.errors import (
+    CorruptRecord,
+    Damaged,
+    DirectoryReplaced,
+    DiskFull,
+    Fenced,
+    Removed,
+    StoreRefused,
+)
 from raftd.store.files.disk_usage import Space
 from raftd.store.files.storage_errors import FATAL_STORE_ERRORS, is_fatal_store_error
 from raftd.store.jobs import AppliedEntries, Flushed, Logged, WriteJob
@@ -40,6 +48,7 @@ __all__ = [
     "Damaged",
     "DirectoryIdentity",
     "DirectoryReplaced",
+    "DiskFull",
     "Fenced",
     "Flushed",
     "Logged",

@@ -20,6 +20,7 @@ Invariants:
 - A flush stores the rows and the applied index atomically. After a crash, later entries are applied again.
 - An entry is flushed only after this node's own log has it on disk.
 - At most one flush is in progress. If the memtables fill up meanwhile, the apply thread waits for it.
+- A flush that finds no space is repeated, but only as long as the apply thread need not wait for it.
 """
 
 import queue
@@ -33,6 +34,8 @@ from typing import Generic, TypeVar
 
 from raftd.core.messages import Entry
 from raftd.shared.budgets import OPERATIONS
+from raftd.shared.log import get_logger
+from raftd.store.errors import DiskFull
 from raftd.store.jobs import AppliedEntries, Flushed, Report, WriteJob, take
 from raftd.store.limits import (
     APPLY_PAUSE_MS,
@@ -41,6 +44,7 @@ from raftd.store.limits import (
     BACKGROUND_STEP_INTERVAL_S,
     EARLY_WRITE_ROWS,
     FLUSH_MIN_DELAY_FRACTION,
+    FULL_DISK_RETRY_S,
     MAX_JOBS_PER_BATCH,
     MAX_UNFLUSHED_ROWS,
     MIN_UNFLUSHED_BYTES,
@@ -50,6 +54,8 @@ from raftd.store.reports import LogProgress, Reports
 from raftd.store.store import Store
 from raftd.store.tables.immutable_memtable import TableChanges
 from raftd.store.tables.transaction import WriteTransaction
+
+log = get_logger()
 
 T = TypeVar("T")
 
@@ -117,6 +123,8 @@ class Applier(Generic[T]):
         """The flush thread's queue. Bounded by MAX_UNFLUSHED_ROWS, which is checked between jobs."""
         self._flush: _Flush | None = None
         """The flush in progress."""
+        self._is_blocked = threading.Event()
+        """Set while the apply thread waits for the flush in progress, and once it has ended."""
         # Applied changes that belong to the next flush:
         self._handed_over: list[TableChanges] = []
         self._unflushed_bytes = self._unflushed_rows = 0
@@ -151,6 +159,7 @@ class Applier(Generic[T]):
         except Exception as error:
             self._reports.fail(error)
         finally:
+            self._is_blocked.set()
             self._flush_queue.put(None)
             self._transaction.close()
 
@@ -292,7 +301,9 @@ class Applier(Generic[T]):
 
     def _await_flush(self, flush: _Flush) -> None:
         """Wait for a flush to end, and drop its rows from the memtables."""
+        self._is_blocked.set()
         flush.ended.wait()
+        self._is_blocked.clear()
         if not self._reports.has_failed:
             with self._store.storage_errors:
                 self._transaction.mark_flushed(flush.changes)
@@ -324,10 +335,34 @@ class Applier(Generic[T]):
         self._store.abort()
 
     def _finish(self, flush: _Flush) -> None:
-        if self._log_progress.wait(flush.log_jobs_before):
+        if not self._log_progress.wait(flush.log_jobs_before):
+            return
+        try:
             with self._store.storage_errors:
                 self._store.flush(flush.applied_index)
-            self._reports.report([Flushed(flush.applied_index)])
+        except DiskFull as full:
+            log.warning("the disk is full: the latest data stays in memory and in the log", reason=full.text)
+            self._repeat(flush)
+        self._reports.report([Flushed(flush.applied_index)])
+
+    def _repeat(self, flush: _Flush) -> None:
+        """Repeat a flush until it finds space. Raises `DiskFull` once the apply thread cannot go on without
+        it: a member that applies nothing must not stay, least of all as the leader."""
+        while True:
+            is_last = self._is_blocked.wait(FULL_DISK_RETRY_S)
+            if self._reports.has_failed:
+                return
+            try:
+                with self._store.storage_errors:
+                    self._store.undo_flush()
+                    for changes in flush.changes:
+                        self._store.write(changes)
+                    self._store.flush(flush.applied_index)
+                log.info("the disk has space again: the tables are flushed")
+                return
+            except DiskFull:
+                if is_last:
+                    raise
 
 
 _WAKE_UP = TablesJob(WriteJob(), 0)

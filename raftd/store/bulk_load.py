@@ -1,5 +1,5 @@
 """Writes to the tables before there is a `Writer`: restoring a backup, beginning a new history, and
-migrating data of an earlier release. All functions may raise `StoreRefused` or `Fenced`."""
+migrating data of an earlier release. All functions may raise `StoreRefused`, `DiskFull` or `Fenced`."""
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any

@@ -35,6 +35,16 @@ class CorruptRecord(Damaged):
         self.what = what
 
 
+class DiskFull(Exception):
+    """A write found no space or no inode. What was synced before is intact, so the member may start again."""
+
+    exit_status = 1
+
+    def __init__(self, text: str) -> None:
+        super().__init__(text)
+        self.text = text
+
+
 class Fenced(Exception):
     """After a storage error, this member must not use its disk until the next reboot."""
 

@@ -31,11 +31,11 @@ MAX_JOURNAL_BYTES: Final = 8 << 20
 this, so it never asks the database for entries that are only in the journal."""
 
 JOURNAL_COMMIT_DELAY_S: Final = 5.0
-"""The log's LMDB transaction is committed after this time at the latest. Until then, or until the next start,
-a corrupt last record could be mistaken for a torn write."""
+"""The log's LMDB transaction is committed after this time at the latest, and on a full disk tried again as
+often. Until then, or until the next start, a corrupt last record could be mistaken for a torn write."""
 
 MAX_READERS: Final = 1024
-"""Concurrent read transactions. A busy node has more worker threads than LMDB's default of 126."""
+"""Concurrent read transactions, at least. A busy node has more worker threads than LMDB's default of 126."""
 
 MAX_SPARE_READ_TRANSACTIONS: Final = 64
 """Finished read transactions that are kept for reuse, which makes starting one cheap."""
@@ -49,6 +49,9 @@ MAX_JOBS_PER_BATCH: Final = 1024
 FLUSH_DELAY_MS: Final = 10000
 """How long applied entries may stay unflushed if no read or watch needs them. A longer delay lets more puts
 share the pages of one flush, but a restart has more to apply again."""
+
+FULL_DISK_RETRY_S: Final = 1.0
+"""How often a flush that found no space is tried again, until the memtables are full."""
 
 FLUSH_MIN_DELAY_FRACTION: Final = 0.6
 """The flush delay is drawn at random between this fraction and the full delay. A flush writes many pages and
@@ -142,9 +145,6 @@ ENTRY_OVERHEAD_BYTES: Final = 32
 
 MAX_PROBLEMS: Final = 100
 """The maximum number of corrupt records that one scrub reports."""
-
-LOW_SPACE_BYTES: Final = 16 << 20
-"""Below this much free space, the error message of a fenced member includes the free space."""
 
 DATABASES_PER_MEMORY: Final = 4
 """A database larger than the process's memory limit divided by this may have to be read from disk, which must

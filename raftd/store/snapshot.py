@@ -24,6 +24,7 @@ from raftd.store.files.directory import (
     refused_on_error,
     sync_directory,
 )
+from raftd.store.files.disk_usage import LMDB_NO_SPACE, code_of, disk_full
 from raftd.store.files.environment import Environment
 from raftd.store.limits import CRC_CHUNK_BYTES, MAP_SIZE_BYTES, ROWS_PER_CALL
 from raftd.store.meta.persistent_state import (
@@ -74,7 +75,8 @@ def stage_snapshot(
     the next start to install.
 
     `fits_log` returns False if the log has been trimmed beyond that entry. `checkpoint` is called regularly
-    and may raise to abort. Raises `StoreRefused` (including `CorruptRecord`) or OSError.
+    and may raise to abort. Raises `StoreRefused` (including `CorruptRecord`), `DiskFull` or OSError;
+    the caller must then call `discard_part`.
     """
     part = directory / SNAPSHOT_PART_FILE
     if crc_of_file(part, checkpoint) != crc:  # LMDB would crash on a file that lacks pages
@@ -93,6 +95,8 @@ def stage_snapshot(
         copy.put_meta(transaction, SNAPSHOT_KEY, sealed_snapshot(index, term))
         copy.commit()
     except lmdb.Error as error:
+        if code_of(error) in LMDB_NO_SPACE:  # even if a sync has failed: the file is discarded
+            raise disk_full(directory.resolve(), error) from error
         raise StoreRefused(f"the snapshot cannot be used: {error}") from error
     finally:
         copy.abort()
@@ -123,6 +127,11 @@ def _check_table(
         raise CorruptRecord(table, "", f"{found.keys} records do not match the {expected.keys} expected")
 
 
+def discard_part(directory: Path) -> None:
+    """Delete a copy that has not been staged, to return its space."""
+    _remove(directory / SNAPSHOT_PART_FILE, "", *_SIDECAR_SUFFIXES)
+
+
 def is_ready(directory: Path) -> bool:
     """True if a snapshot is staged for the next start."""
     return (directory / SNAPSHOT_FILE).exists()
@@ -132,7 +141,7 @@ def install_staged(directory: Path) -> None:
     """Replace the tables by the staged snapshot, if there is one. No database may be open. The log is
     adjusted later, when it is loaded."""
     with refused_on_error(directory):
-        _remove(directory / SNAPSHOT_PART_FILE, "", *_SIDECAR_SUFFIXES)  # left over from a crash
+        discard_part(directory)  # left over from a crash
         ready, tables = directory / SNAPSHOT_FILE, directory / DATA_FILE
         if not ready.exists():
             return

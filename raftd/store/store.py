@@ -19,7 +19,8 @@ from typing import Self
 import lmdb
 
 from raftd.core.messages import Entry, EntryKind, HardState
-from raftd.store.errors import CorruptRecord, StoreRefused
+from raftd.shared.log import get_logger
+from raftd.store.errors import CorruptRecord, DiskFull, StoreRefused
 from raftd.store.files.directory import (
     DATA_FILE,
     LOG_FILE,
@@ -137,8 +138,8 @@ class Store:
         self._lock = lock
         self._is_new = False
         """True if the directory was empty before this start, so no other node knows this member."""
-        self.storage_errors = StorageErrors(pinned.path, mark)
-        """Wraps every use of the disk; the first error fences the store."""
+        self.storage_errors = StorageErrors(pinned.path, mark, (log, data))
+        """Wraps every use of the disk; the first error, other than a lack of space, fences the store."""
 
     @classmethod
     def open(
@@ -154,7 +155,7 @@ class Store:
         """Open the directory, initializing it with a new identity if it is empty.
 
         `tables` are the state machine's tables. `runtime` is the fallback location for the fence mark. Raises
-        `StoreRefused` (including `CorruptRecord`), `Fenced` or `DirectoryReplaced`.
+        `StoreRefused` (including `CorruptRecord`), `DiskFull`, `Fenced` or `DirectoryReplaced`.
         """
         with ExitStack() as opened:
             pinned = PinnedDirectory(Path(directory))
@@ -375,11 +376,18 @@ class Store:
 
     def maintain_log(self) -> None:
         """Trim the log, commit to LMDB and preallocate the journal, as needed. Called between writes, to keep
-        this work out of their latency."""
+        this work out of their latency. A commit that finds no space is postponed."""
         with self.storage_errors:
             if self.log_commit_due is not None:
                 self._trim_log()
-            self._log_writes.tidy()
+        try:
+            with self.storage_errors:
+                self._log_writes.tidy()
+        except DiskFull as full:
+            if not self._log_writes.is_commit_postponed:
+                get_logger().warning("the disk is full: the log stays in its journal", reason=full.text)
+            with self.storage_errors:
+                self._log_writes.postpone_commit()
 
     def _trim_log(self) -> None:
         last = self.trimming.due(self.position, lambda: self.log.table_bytes(LOG))
@@ -441,6 +449,20 @@ class Store:
         """Discard unflushed changes. Nothing can be written afterwards."""
         self.data.abort()
 
+    def undo_flush(self) -> None:
+        """Return to the flushed tables after a `flush` that found no space, so that its changes can be
+        written again."""
+        self.data.abort()
+        with self.data.lmdb.begin() as transaction:
+            self.state = read_state(self.data.get_meta(transaction, STATE_KEY), self.data.tables)
+            self._load_blocks(transaction)
+
+    def _load_blocks(self, transaction: "lmdb.Transaction[bytes]") -> None:
+        for table in self.data.blocks:
+            rows = transaction.stat(self.data.handles[table])["entries"]
+            with self._cursors(transaction, table) as cursors:
+                self._blocks[table] = Blocks.load(table, *cursors, rows)
+
     def _load(self) -> None:
         """Load both databases, creating them if needed. The log's comes first, because it holds the
         identity."""
@@ -452,10 +474,7 @@ class Store:
             filled = self.data.nonempty_tables(transaction)
             sealed = self.data.get_meta(transaction, STATE_KEY)
             snapshot = read_snapshot(self.data.get_meta(transaction, SNAPSHOT_KEY))
-            for table in self.data.blocks:
-                rows = transaction.stat(self.data.handles[table])["entries"]
-                with self._cursors(transaction, table) as cursors:
-                    self._blocks[table] = Blocks.load(table, *cursors, rows)
+            self._load_blocks(transaction)
         with self.storage_errors:
             with self.log.lmdb.begin(write=True) as transaction:
                 self.log.open_tables(transaction)

@@ -4,9 +4,9 @@ The *log thread* makes terms, votes and entries durable. Jobs that arrive during
 one (group commit).
 
 Each database is written by a single thread, because an LMDB transaction must not move between threads. The
-first error stops all threads: `Fenced` for a storage error; anything else is a bug, or an entry written by a
-newer release. This module knows neither Raft nor Trio: the node supplies a `done` callback that carries
-reports to its own thread.
+first error stops all threads: `DiskFull` for a write that can neither find space nor wait for it, `Fenced`
+for a storage error; anything else is a bug, or an entry written by a newer release. This module knows neither
+Raft nor Trio: the node supplies a `done` callback that carries reports to its own thread.
 """
 
 import queue

@@ -18,6 +18,8 @@ from raftd.store import Store, snapshot
 from raftd.store.files.directory import SNAPSHOT_FILE
 from raftd.store.snapshot import copy_tables, crc_of_file
 from tests.support.kv.directories import TOKEN, Member, entry, form_cluster, writing
+from tests.support.volumes import FILE_SYSTEMS, mounted
+from tests.support.waiting import until
 
 SENT_INDEX = 30
 
@@ -190,6 +192,33 @@ async def test_nothing_is_fetched_onto_a_full_disk(
         monkeypatch.setattr(Store, "free_bytes", lambda self: config.SNAPSHOT_SPARE_BYTES - 1)
         with pytest.raises(Status, match=r"the snapshot needs \d+ MiB more of free disk space"):
             await fetcher._fetch(1)
+
+
+@pytest.mark.parametrize("resource", ["blocks", "inodes"])
+@pytest.mark.parametrize("kind", FILE_SYSTEMS)
+async def test_a_fetch_that_runs_out_of_space_leaves_nothing_behind(
+    tmp_path: Path, copy: Path, monkeypatch: pytest.MonkeyPatch, kind: str, resource: str
+) -> None:
+    """The disk fills after the check. Each attempt has one more block or inode."""
+    monkeypatch.setattr("raftd.snapshots.fetcher.missing_bytes", lambda *_: 0)
+    with mounted(tmp_path, kind, 16) as volume:
+        with opened(volume.path / "data") as store:
+            fetcher, files = SnapshotFetcher(store, Leader(copy, [])), set(store.files.iterdir())
+            failures = []
+            monkeypatch.setattr(fetcher, "_report", failures.append)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(fetcher.run)
+                while not fetcher.is_ready.is_set():
+                    assert set(store.files.iterdir()) == files
+                    volume.leave(resource, left := len(failures))
+                    fetcher.need(1)
+                    await until(lambda: fetcher.is_ready.is_set() or len(failures) > left)
+                    await until(lambda: fetcher.is_ready.is_set() or not fetcher._needed.is_set())
+                    volume.free()
+            assert failures
+            assert all("no space" in str(it).lower() for it in failures)
+        with opened(volume.path / "data") as store:
+            assert store.state.applied_index == SENT_INDEX
 
 
 async def test_a_silent_leader_is_given_up(

@@ -15,7 +15,7 @@ from pathlib import Path
 from unittest import mock
 
 from raftd.core.messages import Entry, HardState
-from raftd.store import Fenced, Flushed, Logged, Store, StoreRefused, WriteTransaction
+from raftd.store import DiskFull, Fenced, Flushed, Logged, Store, StoreRefused, WriteTransaction
 from tests.support.kv.directories import WriterUnderTest, entry, open_member, put_payload
 
 
@@ -85,6 +85,6 @@ def die(store: Store) -> None:
 if __name__ == "__main__":
     try:
         main(*sys.argv[1:])
-    except (StoreRefused, Fenced) as refusal:
+    except (StoreRefused, DiskFull, Fenced) as refusal:
         print(refusal.text, flush=True)
         sys.exit(refusal.exit_status)

@@ -19,11 +19,13 @@ on an O_DSYNC descriptor."""
 
 
 def run_injected(
-    directory: Path, file: str, system_call: str, what: str, nth: int, count: int
+    directory: Path, file: str, system_call: str, what: str, nth: int | str, count: int
 ) -> subprocess.CompletedProcess[str]:
     """Run a child that writes `count` entries, and whose `nth` `system_call` on `file` gets `what`
-    (`error=EIO`, `signal=KILL`). strace counts in each thread by itself: in a directory that exists already,
-    only one of the writer's writes to it. For errors of `log.mdb` each write is followed by a commit of it.
+    (`error=EIO`, `signal=KILL`); "3+" means from the third on.
+
+    strace counts in each thread by itself: in a directory that exists already, only one of the writer's
+    writes to it. For errors of `log.mdb` each write is followed by a commit of it.
     """
     command = "commit" if file == "log.mdb" else "write"
     strace = [

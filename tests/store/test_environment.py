@@ -106,8 +106,9 @@ def test_more_readers_than_lmdb_has_by_default(tmp_path: Path) -> None:
 
 def test_too_many_readers_are_not_a_disk_error(tmp_path: Path) -> None:
     with open_member(tmp_path / "data") as store:
+        assert store.data.lmdb.max_readers() >= MAX_READERS
         with ExitStack() as readers:
-            for _ in range(MAX_READERS):
+            for _ in range(store.data.lmdb.max_readers()):
                 readers.enter_context(store.read())
             with pytest.raises(lmdb.ReadersFullError):
                 readers.enter_context(store.read())

@@ -1,9 +1,7 @@
-"""The first storage error stops the member, and fences it until the next reboot (hazards 61-64)."""
+"""The first storage error stops the member, and fences it until the next reboot (hazards 61-63)."""
 
 import errno
 import shutil
-import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 
 import lmdb
@@ -11,7 +9,7 @@ import pytest
 
 from raftd.store import Fenced, Logged, Store
 from raftd.store.files.fence import FenceMark, boot_id, runtime_directory
-from tests.store.injection import INJECTION_POINTS, needs_strace, run_injected
+from tests.store.injection import needs_strace, run_injected
 from tests.support.kv.directories import TABLES, entry, open_member, open_store, writing
 
 EARLIER_BOOT = "00000000-0000-4000-8000-000000000000"
@@ -28,13 +26,14 @@ def refusal(directory: Path) -> str:
 
 @needs_strace
 @pytest.mark.parametrize("error", ["EIO", "ENOSPC"])
-@pytest.mark.parametrize(("file", "system_call"), INJECTION_POINTS)
-def test_an_error_of_the_disk_fences(tmp_path: Path, file: str, system_call: str, error: str) -> None:
-    """Hazards 61, 62, 64: nothing is acknowledged after it, though LMDB would report success again."""
+@pytest.mark.parametrize("file", ["log.journal", "log.mdb", "data.mdb"])
+def test_a_failed_sync_fences(tmp_path: Path, file: str, error: str) -> None:
+    """Hazards 61 and 62: nothing is acknowledged after it. The kernel reports a failed sync to each
+    descriptor of the file, so the injection continues."""
     directory = tmp_path / "data"
     with open_member(directory):
         pass
-    failed = run_injected(directory, file, system_call, f"error={error}", 2, 20)
+    failed = run_injected(directory, file, "fdatasync", f"error={error}", "3+", 20)
     assert failed.returncode == 4, failed
     text = failed.stdout.splitlines()[-1]
     assert f"data directory {directory} is fenced by a storage error" in text
@@ -44,6 +43,17 @@ def test_an_error_of_the_disk_fences(tmp_path: Path, file: str, system_call: str
     assert f"data directory {directory} is fenced since a storage error" in again
     assert "check the disk and reboot this machine, or continue without this member" in again
     assert str(directory / "FENCED") in again
+
+
+@needs_strace
+@pytest.mark.parametrize(("file", "error"), [("log.journal", "EIO"), ("data.mdb", "EROFS")])
+def test_other_errors_of_a_write_fence(tmp_path: Path, file: str, error: str) -> None:
+    directory = tmp_path / "data"
+    with open_member(directory):
+        pass
+    failed = run_injected(directory, file, "pwrite64", f"error={error}", 1, 20)
+    assert failed.returncode == 4, failed
+    refusal(directory)
 
 
 @needs_strace
@@ -59,7 +69,7 @@ def test_readers_are_refused_when_lmdb_has_panicked(tmp_path: Path) -> None:
 
 
 def test_the_writer_reports_the_fence_last(tmp_path: Path) -> None:
-    """Hazard 65: a full map is as final as a full disk; the jobs after it are dropped, not acknowledged."""
+    """Hazard 65: a full map is final; the jobs after it are dropped, not acknowledged."""
     directory = tmp_path / "data"
     with open_member(directory):
         pass
@@ -157,39 +167,6 @@ def test_the_runtime_directory_is_the_service_managers(tmp_path: Path) -> None:
     assert runtime_directory({"RUNTIME_DIRECTORY": "/run/raftd:/run/other"}) == Path("/run/raftd")
     assert runtime_directory({"XDG_RUNTIME_DIR": "/run/user/7"}) == Path("/run/user/7")
     assert runtime_directory({}).is_dir()
-
-
-@pytest.fixture
-def small_file_system(tmp_path: Path) -> Iterator[Path]:
-    mount_point = tmp_path / "small"
-    mount_point.mkdir()
-    mounted = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", "size=1m,mode=700", "tmpfs", str(mount_point)], check=False
-    )
-    if mounted.returncode != 0:
-        pytest.skip("needs the right to mount a tmpfs")
-    try:
-        yield mount_point
-    finally:
-        subprocess.run(["umount", str(mount_point)], check=True)
-
-
-@pytest.mark.needs("root")
-def test_a_full_disk_fences(small_file_system: Path, tmp_path: Path) -> None:
-    """Hazard 64: ENOSPC at the commit; the mark may have to go elsewhere."""
-    directory = small_file_system / "data"
-    with Store.open(directory, tables=TABLES, runtime=tmp_path) as store, writing(store) as writer:
-        reports: list[object] = []
-        for index in range(1, 100):
-            writer.submit(entries=[entry(index, b"x" * 50_000)])
-            reports += writer.next_reports()
-            if isinstance(reports[-1], Fenced):
-                break
-        assert isinstance(reports[-1], Fenced)
-        assert "bytes free on its file system" in reports[-1].text
-        assert len(reports) > 1
-    with pytest.raises(Fenced, match="bytes free on its file system"):
-        Store.open(directory, tables=TABLES, runtime=tmp_path)
 
 
 @pytest.mark.parametrize("code", [errno.EMFILE, errno.ENFILE, errno.ENOMEM])

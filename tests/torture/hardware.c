@@ -98,7 +98,8 @@ int fsync(int descriptor) {
 
 ssize_t pwrite(int descriptor, const void *data, size_t size, off_t offset) {
     const char *name = name_of(descriptor);
-    if (name && fails(controls->write_errno)) return -1;
+    /* LMDB's meta pages, which it writes with O_DSYNC, have their blocks already. */
+    if (name && controls->write_errno && !(fcntl(descriptor, F_GETFL) & O_DSYNC) && fails(controls->write_errno)) return -1;
     ssize_t written = NOTED(REAL(pwrite)(descriptor, data, size, offset), WRITE, name, offset, data, result);
     if (name && written > 0 && fcntl(descriptor, F_GETFL) & O_DSYNC && synced(SYNC_LAST_WRITE, name)) return -1;
     return written;

@@ -5,16 +5,18 @@ than root, is unreadable, holds etcd's data, or is in use by another raftd. `Sto
 before LMDB touches the directory.
 """
 
+import errno
 import fcntl
 import os
 import stat
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 from raftd.shared.log import get_logger
 from raftd.store.errors import StoreRefused
+from raftd.store.files.disk_usage import NO_SPACE, disk_full
 from raftd.store.files.etcd_directory import ETCD_DIRECTORY, IMPORTED_DIRECTORY, is_fresh_restore
 
 log = get_logger()
@@ -83,10 +85,12 @@ def prepare_directory(directory: Path) -> None:
 
 @contextmanager
 def refused_on_error(directory: Path) -> Iterator[None]:
-    """Convert an OSError into a `StoreRefused` that names the directory."""
+    """Convert an OSError into a `DiskFull` or a `StoreRefused` that names the directory."""
     try:
         yield
     except OSError as error:
+        if error.errno in NO_SPACE:
+            raise disk_full(directory, error) from error
         path = error.filename if isinstance(error.filename, str) else str(directory)
         raise StoreRefused(f"cannot use data directory {directory}: {path}: {error.strerror}") from error
 
@@ -134,8 +138,15 @@ def _remove_all_but(directory: Path, *kept: str) -> None:
         (directory / name).unlink(missing_ok=True)
 
 
-sync_data: Final[Callable[[int], None]] = getattr(os, "fdatasync", os.fsync)
-"""Sync the data of an open file, with `fdatasync` where the system has it."""
+_fdatasync: Final[Callable[[int], None]] = getattr(os, "fdatasync", os.fsync)
+
+
+def sync_data(descriptor: int) -> None:
+    """Sync the data of an open file, with `fdatasync` where the system has it."""
+    try:
+        _fdatasync(descriptor)
+    except OSError as error:
+        raise _failed_sync(error) from None
 
 
 def sync_directory(directory: Path) -> None:
@@ -143,8 +154,16 @@ def sync_directory(directory: Path) -> None:
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)
+    except OSError as error:
+        raise _failed_sync(error) from None
     finally:
         os.close(descriptor)
+
+
+def _failed_sync(error: OSError) -> OSError:
+    """Return EIO for a sync that found no space, as on a thinly provisioned volume. Unlike a write that is
+    refused, it has lost data that the page cache still shows."""
+    return OSError(errno.EIO, f"a sync failed: {error.strerror}") if error.errno in NO_SPACE else error
 
 
 def _check_directory(directory: Path) -> None:
@@ -215,8 +234,8 @@ class DirectoryLock:
             if not path.exists() or path.stat().st_ino != os.fstat(self._descriptor).st_ino:
                 os.close(self._descriptor)
                 raise StoreRefused(f"data directory {directory} was just emptied by another raftd: try again")
-            # Fixed width and no truncation, so that it works on a full disk too.
-            os.pwrite(self._descriptor, f"{os.getpid():<20}\n".encode(), 0)
+            with suppress(OSError):  # the next write reports a full or failing disk
+                os.pwrite(self._descriptor, f"{os.getpid():<20}\n".encode(), 0)
 
     def release(self) -> None:
         os.close(self._descriptor)

@@ -1,6 +1,18 @@
-"""The disk usage of a member's tables, and the space left for them."""
+"""The disk usage of a member's tables, the space left for them, and the errors that mean there is none."""
 
+import errno
+import os
 from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from raftd.store.errors import DiskFull
+
+NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT)
+"""The file system, or the user's quota on it, has run out of blocks or inodes."""
+LMDB_NO_SPACE: Final = (*NO_SPACE, errno.EIO)
+"""LMDB reports a short write as EIO. It also passes on the error of a failed sync, which may be any of
+these."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,3 +30,28 @@ class Space:
     def available_bytes(self) -> int:
         """The space available for new data: the free disk space plus the free pages within the file."""
         return self.free_bytes + self.size_bytes - self.used_bytes
+
+
+def code_of(error: BaseException) -> int:
+    """Return the error number of an OSError or of an LMDB error; 0 if it has none."""
+    return int((error.errno if isinstance(error, OSError) else getattr(error, "code", 0)) or 0)
+
+
+def disk_full(directory: Path, cause: Exception) -> DiskFull:
+    """Return the error for a write to this directory, which need not exist yet, that found no space."""
+    reason = cause.strerror if isinstance(cause, OSError) else str(cause)
+    return DiskFull(
+        f"no space in data directory {directory} ({reason}{_what_is_free(directory)}): "
+        "delete other files on its volume, or enlarge it"
+    )
+
+
+def _what_is_free(directory: Path) -> str:
+    for path in (directory, *directory.parents):
+        try:
+            found = os.statvfs(path)
+        except OSError:
+            continue
+        inodes = f" and {found.f_favail} inodes" if found.f_files else ""  # not all have a fixed number
+        return f"; {found.f_bavail * found.f_frsize >> 10} KiB{inodes} are free"
+    return ""

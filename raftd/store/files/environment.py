@@ -9,6 +9,7 @@ undo the last commit, and a vote with it. `lib_version` pins the 0.9 file format
 variable LMDB_DEFAULT_LIB_VERSION could otherwise change.
 """
 
+import os
 import threading
 import time
 from collections.abc import Mapping, Sequence
@@ -23,8 +24,9 @@ from raftd.shared.limits import HOUSEKEEPING_S
 from raftd.shared.process.histogram import Histogram
 from raftd.store.errors import Damaged, StoreRefused
 from raftd.store.files.address_space import map_size_within
+from raftd.store.files.directory import READERS_SUFFIX, refused_on_error, sync_data
+from raftd.store.files.disk_usage import NO_SPACE, code_of, disk_full
 from raftd.store.files.file_size import FileSize
-from raftd.store.files.storage_errors import DAMAGE
 from raftd.store.limits import DATABASES_PER_MEMORY, MAX_READERS, MAX_SPARE_READ_TRANSACTIONS, MAX_TABLES
 from raftd.store.tables.block_cache import BlockCache
 
@@ -34,7 +36,27 @@ if TYPE_CHECKING:
 META = "meta"
 LOG = "log"
 
+DAMAGE = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError, lmdb.VersionMismatchError)
+
 _LIB_VERSION_0_9 = 0
+_READERS_FILE_BYTES = 64 * (MAX_READERS + 4)
+"""A cache line for each reader, and at most four for the header."""
+
+
+def _allocate_readers_file(directory: Path, file: str) -> None:
+    """Give LMDB's reader table its blocks. LMDB would leave the file sparse and write it through a memory
+    map, which on a full disk kills the process with SIGBUS."""
+    with refused_on_error(directory):
+        flags = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
+        descriptor = os.open(directory / (file + READERS_SUFFIX), flags, 0o600)
+        try:
+            if hasattr(os, "posix_fallocate"):
+                os.posix_fallocate(descriptor, 0, _READERS_FILE_BYTES)
+        except OSError as error:
+            if error.errno in NO_SPACE:  # not every file system can allocate
+                raise
+        finally:
+            os.close(descriptor)
 
 
 def _bytes_of(found: "_StatDict") -> int:
@@ -55,7 +77,7 @@ class _Timer:
         began_s = self._environment.commit_began_s
         if error is None and began_s is not None:
             self._environment.commits.observe(time.monotonic() - began_s)
-            self._environment.commit_began_s = None
+        self._environment.commit_began_s = None
 
 
 class Environment:
@@ -68,7 +90,7 @@ class Environment:
         space.
 
         Raises `StoreRefused` if the file is truncated, cannot be opened by LMDB, or belongs to another
-        program.
+        program, and `DiskFull`.
         """
         assert len({META, *tables}) == len(tables) + 1 <= MAX_TABLES, tables
         self.path = directory / file
@@ -82,6 +104,7 @@ class Environment:
         self._writing: lmdb.Transaction[bytes] | None = None
         self._writing_thread = 0
         self._readers_check_due = 0.0
+        _allocate_readers_file(directory, file)
         self._file_size = FileSize(directory, file)
         try:
             self.lmdb = lmdb.open(
@@ -100,8 +123,13 @@ class Environment:
             )
         except lmdb.Error as error:
             self._file_size.close()
+            if code_of(error) in NO_SPACE:
+                raise disk_full(directory, error) from error
             refusal = Damaged if isinstance(error, DAMAGE) else StoreRefused
             raise refusal(f"cannot open {self.path}: {error}") from error
+        self._witness = os.open(self.path, os.O_RDONLY | os.O_CLOEXEC)
+        """A second descriptor of the file. Linux reports a failed writeback once to each descriptor, so this
+        one still has the error after LMDB's has taken it."""
         self._file_size.pad_to((self.lmdb.info()["last_pgno"] + 1) * self.lmdb.stat()["psize"])
         flags = self.lmdb.flags()
         assert flags["sync"], flags
@@ -188,6 +216,12 @@ class Environment:
             self._readers_check_due = time.monotonic() + HOUSEKEEPING_S
             self.lmdb.reader_check()
 
+    def check_durable(self) -> None:
+        """After an error, check that the page cache shows only what the disk has. Raises OSError if a sync of
+        the file has failed, and lmdb.Error if the write of a meta page has."""
+        sync_data(self._witness)
+        self.lmdb.begin().abort()
+
     def abort(self) -> None:
         """Abort the open write transaction, if any. Call this on the thread that began it."""
         if self._writing is not None:
@@ -196,4 +230,5 @@ class Environment:
 
     def close(self) -> None:
         self.lmdb.close()
+        os.close(self._witness)
         self._file_size.close()

@@ -9,7 +9,6 @@ Syncing a file that has grown also writes its inode and, on most file systems, t
 zeros spares the log's journal that cost: up to a third of the sync time.
 """
 
-import errno
 import os
 from contextlib import suppress
 from io import FileIO
@@ -17,6 +16,7 @@ from pathlib import Path
 
 from raftd.store.errors import Damaged
 from raftd.store.files.directory import SIZE_SUFFIX, refused_on_error, sync_data
+from raftd.store.files.disk_usage import NO_SPACE
 from raftd.store.limits import PREALLOCATE_BYTES
 
 _WIDTH = 20
@@ -60,10 +60,15 @@ class FileSize:
                     file.truncate(used_bytes)
 
     def record_length(self) -> None:
-        """Record the current length. Call this after a sync has made it durable."""
+        """Record the current length. Call this after a sync has made it durable. A full disk is no error,
+        because the commit has succeeded."""
         found_bytes = self._length()
         if found_bytes > self._known_bytes:
-            os.pwrite(self._descriptor, f"{found_bytes:<{_WIDTH}}\n".encode(), 0)
+            try:
+                os.pwrite(self._descriptor, f"{found_bytes:<{_WIDTH}}\n".encode(), 0)
+            except OSError as error:
+                if error.errno not in NO_SPACE:
+                    raise
             self._known_bytes = found_bytes
 
     def needs_preallocation(self, used_bytes: int) -> bool:
@@ -81,7 +86,7 @@ class FileSize:
             try:
                 database.write(bytes(PREALLOCATE_BYTES))
             except OSError as error:
-                if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                if error.errno not in NO_SPACE:
                     raise
                 return
             sync_data(database.fileno())

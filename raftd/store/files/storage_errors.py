@@ -1,17 +1,24 @@
-"""Classifies disk errors: either the member must be fenced, or its data is corrupt."""
+"""Classifies disk errors: the disk is full, the member must be fenced, or its data is corrupt.
+
+A write that finds no space leaves only bytes that nothing refers to: LMDB's pages before their meta page, or
+a journal record that was never acknowledged. A failed sync may leave the page cache showing what the disk
+lacks. LMDB reports both alike, so the files are asked which it was (`Environment.check_durable`). The free
+space is no evidence: whoever filled the disk may have freed it again, and a full disk may fail too.
+"""
 
 import errno
-import os
 import threading
+from collections.abc import Sequence
 from pathlib import Path
 
 import lmdb
 
-from raftd.store.errors import Damaged, Fenced, StoreRefused
+from raftd.store.errors import Damaged, DiskFull, Fenced, StoreRefused
+from raftd.store.files.disk_usage import LMDB_NO_SPACE, NO_SPACE, code_of, disk_full
+from raftd.store.files.environment import DAMAGE, Environment
 from raftd.store.files.fence import FenceMark
-from raftd.store.limits import LOW_SPACE_BYTES
 
-FATAL_STORE_ERRORS = (lmdb.Error, OSError, StoreRefused, Fenced)
+FATAL_STORE_ERRORS = (lmdb.Error, OSError, StoreRefused, DiskFull, Fenced)
 """Store errors that stop the node. Any other error fails only the call being served."""
 
 
@@ -22,7 +29,6 @@ def is_fatal_store_error(error: BaseException) -> bool:
     return isinstance(error, FATAL_STORE_ERRORS)
 
 
-DAMAGE = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError, lmdb.VersionMismatchError)
 OUT_OF_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 """These say nothing about the disk: the node stops, and may start again at once."""
 
@@ -31,9 +37,10 @@ class StorageErrors:
     """A context manager around all disk access that converts errors with `classify`. It is a class because it
     wraps every write, and a generator costs four times as much."""
 
-    def __init__(self, directory: Path, mark: FenceMark) -> None:
+    def __init__(self, directory: Path, mark: FenceMark, environments: Sequence[Environment]) -> None:
         self._directory = directory
         self._mark = mark
+        self._environments = environments
         self._lock = threading.Lock()
         self._fenced: Fenced | None = None
 
@@ -45,18 +52,21 @@ class StorageErrors:
 
     def classify(self, error: lmdb.Error | OSError) -> Exception:
         """Return the exception to raise: `Damaged` for corrupt pages, which a reboot does not fix; the error
-        itself for a bug or a lack of resources; otherwise `Fenced`, after writing the mark."""
+        itself for a bug or a lack of resources; `DiskFull` for a write that found no space; otherwise
+        `Fenced`, after writing the mark."""
         if isinstance(error, (lmdb.BadValsizeError, lmdb.ReadersFullError)):
             return error
-        if (error.errno if isinstance(error, OSError) else getattr(error, "code", 0)) in OUT_OF_RESOURCES:
+        if code_of(error) in OUT_OF_RESOURCES:
             return error
         # LMDB swallows the error of a bad root page when it opens a table, and only invalidates the
-        # transaction. An I/O error does that too, but has fenced the store before.
+        # transaction. A failed write does that too, but its transaction is not used again.
         if isinstance(error, DAMAGE) or (isinstance(error, lmdb.BadTxnError) and self._fenced is None):
             return Damaged(f"a database in {self._directory} is damaged: {error}")
         with self._lock:
             if self._fenced is None:
-                reason = f"{type(error).__name__}: {error}{_low_space_hint(self._directory)}"
+                if self._is_lack_of_space(error):
+                    return disk_full(self._directory, error)
+                reason = f"{type(error).__name__}: {error}"
                 path = self._mark.write(reason)
                 remark = f"marked by {path}" if path else "no mark could be written: do not start it again"
                 self._fenced = Fenced(
@@ -65,12 +75,14 @@ class StorageErrors:
                 )
             return self._fenced
 
-
-def _low_space_hint(directory: Path) -> str:
-    """Return a hint about low free space, because LMDB reports a short write on a full disk as EIO."""
-    try:
-        found = os.statvfs(directory)
-    except OSError:
-        return ""  # the disk is dead, not full; report the original error
-    free_bytes = found.f_bavail * found.f_frsize
-    return f", {free_bytes} bytes free on its file system" if free_bytes < LOW_SPACE_BYTES else ""
+    def _is_lack_of_space(self, error: lmdb.Error | OSError) -> bool:
+        if isinstance(error, OSError):
+            return error.errno in NO_SPACE  # our own syncs never report these
+        if code_of(error) not in LMDB_NO_SPACE:
+            return False
+        try:
+            for environment in self._environments:
+                environment.check_durable()
+        except (lmdb.Error, OSError):
+            return False
+        return True

@@ -90,6 +90,13 @@ class Journal:
             raise CorruptRecord(JOURNAL_FILE, "", what)
         return bodies
 
+    def read_appended(self) -> list[bytes]:
+        """Return the bodies that were appended in the current generation. Raises `CorruptRecord`."""
+        bodies = self.read(self._generation)
+        if len(bodies) != self._number:
+            raise CorruptRecord(JOURNAL_FILE, len(bodies), "it is damaged")
+        return bodies
+
     def first_size_bytes(self) -> int:
         """Return the body size in the file's first header, whatever its generation or validity; 0 if there is
         none."""

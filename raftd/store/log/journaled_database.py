@@ -6,8 +6,8 @@ key, record), and is durable from then on; `recover` replays these lists at star
 
 import secrets
 import time
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Any
 
 import msgpack
 
@@ -50,6 +50,14 @@ class Changes:
         self.made.append((table, key, None))
         return self._transaction.delete(key, db=self._handles[table])
 
+    def repeat(self, made: Iterable[Sequence[Any]]) -> None:
+        """Make recorded changes again. Those from the journal are lists, not tuples."""
+        for table, key, record in made:
+            if record is None:
+                self.delete(table, key)
+            else:
+                self.put(table, key, record)
+
     def clear(self, table: str) -> None:
         """Delete all records. The journal cannot express this, so use it only with `write_and_commit`."""
         self._transaction.drop(self._handles[table], delete=False)
@@ -86,7 +94,8 @@ class Writing(Changes):
 
 class JournaledEnvironment:
     """An LMDB environment with a journal. Its transaction belongs to the thread that began it. After an
-    error, only `abort` (on that thread) and `close` may be called."""
+    error, only `abort` (on that thread) and `close` may be called, or `postpone_commit` if `tidy` found no
+    space."""
 
     def __init__(self, environment: Environment, journal: Journal) -> None:
         self._environment = environment
@@ -96,6 +105,8 @@ class JournaledEnvironment:
         """Changes that are in the transaction already, and will be journaled with the next record."""
         self.commit_due: float | None = None
         """When the next LMDB commit is due (monotonic clock); None if there is nothing to commit."""
+        self.is_commit_postponed = False
+        """True from a commit that found no space until one succeeds."""
 
     def recover(self) -> None:
         """Replay the journal records that the database lacks. Raises `CorruptRecord`."""
@@ -117,11 +128,7 @@ class JournaledEnvironment:
         bodies = self._journal.read(self._generation)
         self._journal.begin(self._generation)
         for body in bodies:
-            for table, key, record in msgpack.unpackb(body):
-                if record is None:
-                    changes.delete(table, key)
-                else:
-                    changes.put(table, key, record)
+            changes.repeat(msgpack.unpackb(body))
         if bodies:
             self._commit_generation()
 
@@ -153,16 +160,26 @@ class JournaledEnvironment:
         """Commit to LMDB if the journal is large or old enough, and preallocate space for the next
         records."""
         if self.commit_due is not None and (
-            self._journal.used_bytes >= JOURNAL_BYTES or time.monotonic() >= self.commit_due
+            (self._journal.used_bytes >= JOURNAL_BYTES and not self.is_commit_postponed)
+            or time.monotonic() >= self.commit_due
         ):
             self.commit()
         if self._journal.needs_preallocation():
             with self._environment.timed:
                 self._journal.preallocate()
 
+    def postpone_commit(self) -> None:
+        """Rebuild the transaction that a failed commit has discarded. The journal has kept its changes, and
+        takes more until it is full."""
+        self.abort()
+        changes = Changes(self._environment, self._write_transaction())
+        for body in self._journal.read_appended():
+            changes.repeat(msgpack.unpackb(body))
+        changes.repeat(self._postponed)
+        self.is_commit_postponed = True
+
     def commit(self) -> None:
         """Commit to LMDB and reset the journal."""
-        self._postponed = []
         if self._journal.used_bytes:
             self._commit_generation()
         elif self.commit_due is not None:
@@ -183,12 +200,14 @@ class JournaledEnvironment:
         return self._environment.write_transaction()
 
     def _commit_generation(self) -> None:
-        self._generation += 1
-        record = seal(GENERATION_KEY, [self._generation])
+        record = seal(GENERATION_KEY, [self._generation + 1])
         self._environment.put_meta(self._write_transaction(), GENERATION_KEY, record)
         self._end()
+        self._generation += 1
         self._journal.begin(self._generation)
 
     def _end(self) -> None:
         self._environment.commit()
+        self._postponed = []
         self.commit_due = None
+        self.is_commit_postponed = False

@@ -25,7 +25,7 @@ from raftd.shared.process import daemon as shell
 from raftd.shared.process.ports import PortGuard
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.server.listener import AddressInUse
-from raftd.store import Fenced, Store, StoreRefused
+from raftd.store import DiskFull, Fenced, Store, StoreRefused
 from raftd.store.tables.row_encoding import encode_rows
 from tests.support.nodes.serving import Member, Process, configurations, serving
 from tests.support.waiting import BOUND_S, until
@@ -168,7 +168,7 @@ def propose(member: Member, payload: bytes, kind: EntryKind = EntryKind.COMMANDS
 async def test_a_storage_error_while_writing_fences(
     tmp_path: Path, ports: PortGuard, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Hazards 61–64: the node ends, nothing is acknowledged, and it does not start again before a reboot."""
+    """Hazards 61–63: the node ends, nothing is acknowledged, and it does not start again before a reboot."""
     async with about_to_end(tmp_path, ports, Fenced, "is fenced by a storage error") as member:
 
         def fail(*arguments: object) -> None:
@@ -202,6 +202,7 @@ async def test_an_entry_of_a_newer_format_stops_the_node_permanently(
         (NewerFormat("log entry of format 99"), shell.EXIT_STORAGE_REFUSED),
         (StoreRefused("belongs to another"), shell.EXIT_STORAGE_REFUSED),
         (Fenced("is fenced"), shell.EXIT_FENCED),
+        (DiskFull("no space"), shell.EXIT_FAILURE),
         (AddressInUse("127.0.0.1:1"), shell.EXIT_FAILURE),
     ],
 )

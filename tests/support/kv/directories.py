@@ -41,10 +41,14 @@ def open_store(directory: Path) -> Store:
 def open_member(directory: Path) -> Store:
     """An open store that is the only member of its cluster."""
     store = open_store(directory)
-    store.claim("n1", TOKEN)
-    if store.identity.cluster_id is None:
-        member = Member(store.identity.member_id, "n1", ("http://127.0.0.1:1",), ("http://127.0.0.1:2",))
-        store.bootstrap(form_cluster(TOKEN, [member]))
+    try:
+        store.claim("n1", TOKEN)
+        if store.identity.cluster_id is None:
+            member = Member(store.identity.member_id, "n1", ("http://127.0.0.1:1",), ("http://127.0.0.1:2",))
+            store.bootstrap(form_cluster(TOKEN, [member]))
+    except BaseException:
+        store.close()
+        raise
     return store
 
 

@@ -5,6 +5,7 @@ import errno
 import trio
 
 from raftd.store.files.directory import DATA_FILE, JOURNAL_FILE, LOG_FILE
+from tests.support.programs import installed_packages
 from tests.torture.faults.fault import ANY_NODES, ONE_NODE, Fault, Scene
 from tests.torture.faults.processes import die_in_sync, let_die
 from tests.torture.machine import stop
@@ -33,7 +34,10 @@ async def full_disk(scene: Scene):
     with scene.control("free_bytes", 1), scene.control("write_errno", errno.ENOSPC):
         await let_die(scene)
     yield
-    _reboot(scene)
+    for victim in scene.victims:
+        if victim.packages != installed_packages():  # an earlier release fences itself
+            victim.lose_power(scene.random)
+    scene.restart()
 
 
 async def failing_sync(scene: Scene):
