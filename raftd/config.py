@@ -43,7 +43,7 @@ AFFORDABLE_REPLY_BYTES: Final = (
 SNAPSHOT_MESSAGE_BYTES: Final = 256 * 1024
 """The size of one message of a snapshot stream."""
 SNAPSHOT_SPARE_BYTES: Final = 256 * MIB
-"""The free disk space that a snapshot must leave, since a full disk stops the node. On a small disk, its size
+"""The free disk space that a snapshot must leave, for the log and the tables. On a small disk, its size
 divided by RESERVED_DIVISOR is enough."""
 READ_RETRY_S: Final = 0.01
 IDLE_FLUSH_S: Final = 0.2

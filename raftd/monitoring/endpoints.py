@@ -69,7 +69,8 @@ class NodeMonitoring:
 
     async def _read(self, *, linearizable: bool) -> str:
         assert self._node is not None
-        await run_read(self._node.read, Read(read_nothing, linearizable=linearizable, internal=True))
+        read = Read(read_nothing, linearizable=linearizable, needs_flush=False, internal=True)
+        await run_read(self._node.read, read)
         return ""
 
     async def _joined(self) -> str:

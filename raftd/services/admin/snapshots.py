@@ -15,7 +15,7 @@ from raftd.services.unary import Unary
 from raftd.shared.log import get_logger
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.call import Call
-from raftd.snapshots.compact_copy import check_disk_space
+from raftd.snapshots.compact_copy import check_disk_space, refused_if_full
 from raftd.store import Store
 
 log = get_logger()
@@ -55,7 +55,7 @@ class Snapshots:
         """Write the snapshot to an unnamed temporary file, and return the file and its size. Raises Status if
         the disk is too full, or trio.Cancelled if the client has disconnected."""
         check_disk_space(self._store)
-        with ExitStack() as stack:
+        with refused_if_full(self._store), ExitStack() as stack:
             file = cast(BinaryIO, stack.enter_context(tempfile.TemporaryFile(dir=self._store.files)))
             with self._store.read() as reader:
                 size_bytes = write_snapshot(
