@@ -27,6 +27,7 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
+from raftd.shared.tasks.awake_clock import awake_time
 from raftd.store import Space, Store, WriteTransaction
 
 log = get_logger()
@@ -100,7 +101,7 @@ class Alarms:
 
     def raised(self) -> list[int]:
         """Return the members known to be out of space, and `CLUSTER_WIDE` if that alarm is raised."""
-        now = trio.current_time()
+        now = awake_time()
         is_cluster_wide = self._holds_cluster_wide or any(
             until > now for until in self._others_cluster_wide.values()
         )
@@ -112,7 +113,7 @@ class Alarms:
         return self._with_own(self.own_data.is_raised, self._others_corrupt)
 
     def _with_own(self, is_own: bool, others: Mapping[int, float]) -> list[int]:
-        now = trio.current_time()
+        now = awake_time()
         own = [self._node.raft.node_id] if is_own else []
         return sorted([*own, *(member for member, until in others.items() if until > now)])
 
@@ -144,7 +145,7 @@ class Alarms:
             log.debug("could not report alarms to the leader", reason=failed.text)
             return
         if not reply.not_leader:
-            until = trio.current_time() + config.ALARM_TTL_S
+            until = awake_time() + config.ALARM_TTL_S
             self._others = {member: until for member in reply.raised if member != own_id}
             self._others_corrupt = {member: until for member in reply.corrupt if member != own_id}
             self._others_cluster_wide = {}
@@ -175,7 +176,7 @@ class Alarms:
         elif not self._node.leads:
             return peer_pb2.AlarmReply(not_leader=True)
         else:
-            until = trio.current_time() + config.ALARM_TTL_S
+            until = awake_time() + config.ALARM_TTL_S
             for alarms, is_raised in (
                 (self._others, request.is_raised),
                 (self._others_reclaiming, request.is_reclaiming),

@@ -19,6 +19,7 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S, SLOW_INTERVAL_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb.peer_pb2 import ReclaimReply, ReclaimRequest
+from raftd.shared.tasks.awake_clock import awake_time
 from raftd.snapshots.defragmenter import Defragmenter
 from raftd.store import Space, Store
 
@@ -67,7 +68,7 @@ class SpaceReclamation:
 
     async def answer(self, request: ReclaimRequest) -> ReclaimReply:
         """Handle a member's request. Does nothing unless this node is the leader."""
-        node, now = self._node, trio.current_time()
+        node, now = self._node, awake_time()
         if not node.leads:
             return ReclaimReply()
         if request.compact and self._compacts:

@@ -7,7 +7,7 @@ directory closed.
 """
 
 import time
-from contextlib import closing, suppress
+from contextlib import closing
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -36,6 +36,7 @@ from raftd.shared.limits import CHECK_S, LARGE_MESSAGE_BYTES_MAX, POLL_S
 from raftd.shared.log import get_logger
 from raftd.shared.process.allocator import release_memory
 from raftd.shared.process.daemon import EXIT_FAILURE, EXIT_OK, Daemon
+from raftd.shared.tasks.containment import spawn_supervised
 from raftd.shared.transport.server.descriptors import Priority
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.server.listener import check_free
@@ -70,21 +71,26 @@ async def run(configuration: NodeConfiguration, daemon: Daemon) -> int:
         configuration = replace(configuration, auto_replace_after_s=0.0)
     daemon.on_reload.append(security.reload)
     with closing(await trio.to_thread.run_sync(PinnedDirectory, configuration.directory)) as directory:
-        trio.lowlevel.spawn_system_task(_stop_if_replaced, directory, daemon, watching := trio.CancelScope())
+        has_ended = trio.Event()
+        spawn_supervised(partial(_stop_if_replaced, directory, daemon, has_ended))
         try:
             return await _run_in(directory, configuration, security, daemon)
         finally:
-            watching.cancel()
+            has_ended.set()
 
 
-async def _stop_if_replaced(directory: PinnedDirectory, daemon: Daemon, scope: trio.CancelScope) -> None:
+async def _stop_if_replaced(directory: PinnedDirectory, daemon: Daemon, has_ended: trio.Event) -> None:
     """Shut down gracefully once the data directory's path leads elsewhere."""
-    with scope:
-        with suppress(DirectoryReplaced):  # `_run_in` reports it
-            while True:
-                await trio.sleep(CHECK_S)
-                await trio.to_thread.run_sync(directory.check, abandon_on_cancel=True)
-        daemon.shutdown_requested.set()
+    while True:
+        with trio.move_on_after(CHECK_S):
+            await has_ended.wait()
+            return
+        try:
+            await trio.to_thread.run_sync(directory.check, abandon_on_cancel=True)
+        except DirectoryReplaced:  # `_run_in` reports it
+            if not has_ended.is_set():  # else the directory was closed meanwhile
+                daemon.shutdown_requested.set()
+            return
 
 
 async def _run_in(

@@ -13,6 +13,7 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import INTERVAL_S, MIB, SLOW_INTERVAL_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
+from raftd.shared.tasks.awake_clock import Timeout
 from raftd.shared.transport.client.connection import DialedStream
 from raftd.shared.transport.stream import StreamEnded
 from raftd.snapshots.compact_copy import missing_bytes, write_all
@@ -161,6 +162,6 @@ class SnapshotFetcher:
 async def _received_parts(stream: DialedStream) -> list[peer_pb2.SnapshotPart]:
     """Return the parts that have arrived, waiting for at least one. Raises StreamEnded, or Status after a
     long silence."""
-    with trio.move_on_after(SNAPSHOT_SILENCE_S):
+    with Timeout(SNAPSHOT_SILENCE_S):
         return await stream.receive_all()
     raise Status(errors.DEADLINE_EXCEEDED, f"the leader has sent nothing for {SNAPSHOT_SILENCE_S:g} s")

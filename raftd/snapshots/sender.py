@@ -18,6 +18,7 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import INTERVAL_S, MIB
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
+from raftd.shared.tasks.awake_clock import awake_time
 from raftd.shared.transport.call import Call
 from raftd.snapshots.compact_copy import Copy, make_copy
 from raftd.store import Store
@@ -75,7 +76,7 @@ class CopySender:
             return False
         followers = self._node.raft.status().followers
         all_replicate = all(follower.state is ProgressState.REPLICATE for follower in followers)
-        return all_replicate or trio.current_time() - offered.read_at > COPY_TTL_S
+        return all_replicate or awake_time() - offered.read_at > COPY_TTL_S
 
     async def _withdraw(self, offered: _Offered) -> None:
         self._offered = None
@@ -98,7 +99,7 @@ class CopySender:
             await self._send(offered, request.offset if request.copy_id == offered.id else 0, call)
         finally:
             offered.readers -= 1
-            offered.read_at = trio.current_time()
+            offered.read_at = awake_time()
             if offered is not self._offered and not offered.readers:
                 await _delete(offered.copy)
 
@@ -134,7 +135,7 @@ class CopySender:
                 raise Status(errors.UNAVAILABLE, "raftd: the copy is too old: ask again")
         trimming.pin(self, copy.last_index)
         copy_id = secrets.randbits(63) + 1
-        self._offered = _Offered(copy_id, copy, last_term, trio.current_time())
+        self._offered = _Offered(copy_id, copy, last_term, awake_time())
         return self._offered
 
 

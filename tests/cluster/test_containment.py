@@ -39,7 +39,6 @@ FATAL = {
     # The main sequences, which only wait for the order to stop.
     "proxyd/server.py:run",
     "raftd/shared/tasks/events.py:any_of.<locals>.wait",
-    "raftd/lifecycle/startup.py:_stop_if_replaced",
 }
 ESSENTIAL = ("put", "get", "get here", "range", "watch", "lease", "session", "JSON")
 
@@ -234,15 +233,16 @@ async def test_a_bug_during_a_cancellation_hides_neither(way):
     assert contained_errors.total() == before + 1
 
 
-async def test_a_duty_that_keeps_failing_is_in_the_report_and_the_metrics(tmp_path, bugs, monkeypatch):
+@pytest.mark.parametrize("error", [Bug, PermissionError])
+async def test_a_duty_that_keeps_failing_is_in_the_report_and_the_metrics(tmp_path, bugs, monkeypatch, error):
     async def run(self):
-        raise Bug
+        raise error
 
     monkeypatch.setattr("raftd.duties.timer_advice.TimerAdvice.run", run)
     async with serving(tmp_path, 1) as members:
         (member,) = members.all
         await until(failing_tasks)
         (report,) = (await member.call(TABLE["Report"], table_pb2.ReportRequest())).servers
-        assert report.failing_tasks == {run.__qualname__: "Bug"}
+        assert report.failing_tasks == {run.__qualname__: error.__name__}
         metrics = (await http.get(member.address, "/metrics")).text
         assert float(metrics.partition('raftd_unexpected_errors_total{piece="task"} ')[2].split()[0]) >= 3

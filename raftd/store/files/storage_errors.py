@@ -23,10 +23,11 @@ FATAL_STORE_ERRORS = (lmdb.Error, OSError, StoreRefused, DiskFull, Fenced)
 
 
 def is_fatal_store_error(error: BaseException) -> bool:
-    """True for one of `FATAL_STORE_ERRORS`, or an exception group that contains one."""
+    """True if a background task has failed because of the store. A plain OSError may come from any file or
+    socket, and the store's own become `DiskFull` or `Fenced`."""
     if isinstance(error, BaseExceptionGroup):
         return any(map(is_fatal_store_error, error.exceptions))
-    return isinstance(error, FATAL_STORE_ERRORS)
+    return isinstance(error, FATAL_STORE_ERRORS) and not isinstance(error, OSError)
 
 
 OUT_OF_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
