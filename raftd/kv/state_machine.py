@@ -188,13 +188,13 @@ class StateMachine:
         inline: bool = False,
     ) -> list[bytes]:
         """Like `range`, for a read-only Txn."""
+        if inline and not is_inline_txn(request):  # first, because checking a large one takes long too
+            raise Status(*REPLY_TOO_LARGE)
         assert is_read_only(request)
         check_txn(request, self.limits)
         view = self._view_for(reader, user, lambda it: it.check_txn(request))
         if not inline:
             return execute_read_txn(view, request, self.limits.max_reply_bytes, expected_bytes_max)
-        if not is_inline_txn(request):
-            raise Status(*REPLY_TOO_LARGE)
         return execute_read_txn(view, request, INLINE_REPLY_BYTES, INLINE_REPLY_BYTES)
 
     def lease_time_to_live(

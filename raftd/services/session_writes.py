@@ -20,7 +20,8 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.frontend.parsing import off_trio_if_large
 from raftd.shared.frontend.unary_writes import UnaryWrites
-from raftd.shared.limits import RAISED_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX
+from raftd.shared.http2.chunks import Chunks, Serialized
+from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX, RAISED_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX
 from raftd.shared.session.driver import Attempt, keep_driving
 from raftd.shared.session.fast_codec import revision_of
 from raftd.shared.session.limits import SERVER_LIMITS
@@ -66,7 +67,7 @@ class SessionWrites(UnaryWrites):
         result = await self._writes.execute(kind, request, self._writes.deadline(deadline), user)
         if result.code != errors.OK:
             raise Status(result.code, result.text, errors.NOT_DONE_OUTCOME)
-        return self._reply(result.body, "")
+        return bytes(self._reply(result.body, ""))
 
     async def _validate(self, kind: Kind, request: bytes) -> None:
         try:
@@ -104,9 +105,9 @@ class SessionWrites(UnaryWrites):
     def _timeout_error(self) -> errors.Error:
         return errors.TIMEOUT if self._node.has_leader else errors.NO_LEADER
 
-    def _reply(self, body: bytes, peer: str) -> bytes:
+    def _reply(self, body: bytes, peer: str) -> Serialized:
         self.revision = max(self.revision, revision_of(body))
-        return self._headers.complete(body)
+        return self._headers.complete_any(body if len(body) <= LARGE_MESSAGE_BYTES_MAX else Chunks([body]))
 
     async def run(self) -> None:
         """Send the writes to whichever node leads, until cancelled."""

@@ -9,10 +9,21 @@ from dataclasses import replace
 import pytest
 
 from raftd.shared.limits import WATCH_FRAGMENT_BYTES
+from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.transport.client.channel import connect
 from raftd.watch import publisher
-from tests.support.large_requests import READS, fill, no_turn_longer_than, watch_deletion, watch_in_json
+from tests.support.large_requests import (
+    ALL,
+    READS,
+    fill,
+    in_grpc,
+    no_turn_longer_than,
+    watch_deletion,
+    watch_in_json,
+)
+from tests.support.methods import KV
 from tests.support.nodes.via import a_server
+from tests.support.waiting import BOUND_S
 
 KEYS = 30_000
 SHARE_MAX = 0.25
@@ -36,3 +47,15 @@ async def test_the_loop_turns_during_every_large_request(tmp_path, monkeypatch, 
         with no_turn_longer_than(SHARE_MAX):
             line = await watch_in_json(channel, request)
         assert len(json.loads(line)["result"]["events"]) == KEYS
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("via", ["node", "proxy"])
+async def test_the_largest_reply_of_a_write_is_not_copied_all_the_way_in_one_step(tmp_path, via):
+    async with a_server(tmp_path, via) as (address, _), connect(address, isolated=True) as channel:
+        for number in range(32):
+            put = rpc.PutRequest(key=b"k/%d" % number, value=bytes(1_000_000))
+            await channel.unary(KV["Put"], put, timeout=BOUND_S)
+        with no_turn_longer_than(1 / 3):
+            reply = await in_grpc(KV["DeleteRange"], rpc.DeleteRangeRequest(**ALL, prev_kv=True))(channel)
+        assert len(rpc.DeleteRangeResponse.FromString(bytes(reply)).prev_kvs) == 32

@@ -21,7 +21,9 @@ def inline_keys_max(view: View, request: rpc_pb2.RangeRequest) -> float:
 
 
 def is_inline_txn(request: rpc_pb2.TxnRequest) -> bool:
-    """Return True if a read-only transaction reads nothing but the latest versions of single keys."""
+    """Return True if a read-only transaction reads nothing but the latest versions of a few single keys."""
+    if len(request.compare) + len(request.success) + len(request.failure) > INLINE_RANGE_KEYS:
+        return False
     operations = [*request.success, *request.failure]
     return not any(it.range_end for it in request.compare) and all(map(_is_get, operations))
 

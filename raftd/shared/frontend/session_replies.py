@@ -11,13 +11,18 @@ from raftd.shared import budgets
 from raftd.shared.admission.batches import StreamMeter
 from raftd.shared.admission.unsent import Backlog, Holder
 from raftd.shared.errors import Status
-from raftd.shared.pb.session_pb2 import NotLeader, Reply
+from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
+from raftd.shared.pb.session_pb2 import NotLeader
 from raftd.shared.session.limits import SERVER_LIMITS
 from raftd.shared.session.messages import ReadResult, Result, Written, encode_reply
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 RESULT_OVERHEAD_BYTES: Final = 64
 """The memory overhead of a result, beyond its body and text."""
+
+
+_Contents = tuple[list[Result], list[ReadResult], NotLeader | None, list[Written]]
+"""Those of one message, as `encode_reply` takes them."""
 
 
 class Replies:
@@ -45,7 +50,7 @@ class Replies:
         self._not_leader: NotLeader | None = None
         self._open_bytes = 0
         """The size of the message that is being built."""
-        self._full: deque[tuple[Reply, int]] = deque()
+        self._full: deque[tuple[_Contents, int]] = deque()
         """Completed messages and their sizes."""
         self._due = trio.Event()
 
@@ -94,9 +99,9 @@ class Replies:
             self._due.set()
             return
         self._close_message()
-        reply, size_bytes = self._full.popleft()
+        contents, size_bytes = self._full.popleft()
         with suppress(StreamEnded, Status):  # the receiving task gets the same error
-            self._stream.offer(reply)
+            self._stream.offer(encode_reply(*contents))
         self._on_sent(size_bytes)
 
     def send_soon(self) -> None:
@@ -111,9 +116,12 @@ class Replies:
             while self._full or self._open_bytes:
                 if not self._full:
                     self._close_message()
-                reply, size_bytes = self._full.popleft()
+                contents, size_bytes = self._full.popleft()
+                reply = encode_reply(*contents)
+                if size_bytes > LARGE_MESSAGE_BYTES_MAX:
+                    await trio.lowlevel.checkpoint()  # packing and sending each copy it twice
                 await self._stream.send(reply)
-                del reply  # it may be large, and the client slow
+                del contents, reply  # it may be large, and the client slow
                 await self._stream.idle()
                 self._on_sent(size_bytes)
 
@@ -134,8 +142,8 @@ class Replies:
             self._close_message()
 
     def _close_message(self) -> None:
-        reply = encode_reply(self._results, self._read_results, self._not_leader, self._written)
-        self._full.append((reply, self._open_bytes))
+        contents = self._results, self._read_results, self._not_leader, self._written
+        self._full.append((contents, self._open_bytes))
         self._results, self._read_results, self._not_leader, self._written = [], [], None, []
         self._open_bytes = 0
 

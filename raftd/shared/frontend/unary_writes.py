@@ -12,6 +12,7 @@ import trio
 
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
+from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import SHUTDOWN_STEP_S
 from raftd.shared.session.limits import SERVER_LIMITS, SessionLimits
 from raftd.shared.session.messages import Kind, Outcome, Result
@@ -103,6 +104,6 @@ class UnaryWrites(ABC):
         """Return the error for a write that timed out and is certainly not done."""
 
     @abstractmethod
-    def _reply(self, body: bytes, peer: str) -> bytes:
+    def _reply(self, body: bytes, peer: str) -> Serialized:
         """Return the reply to a successful write of the client at `peer`, and record its revision: as at a
         single etcd node, the client's serializable reads must see it from now on."""

@@ -12,13 +12,14 @@ from typing import Any, Final, Generic, TypeVar
 
 from raftd.shared.errors import INTERNAL, RESOURCE_EXHAUSTED, Status
 from raftd.shared.http2 import frames
-from raftd.shared.http2.chunks import Serialized
+from raftd.shared.http2.chunks import Serialized, pieces_of
 from raftd.shared.http2.events import Broken, GoingAway, Ponged, Received, Refused, Reset, Writable
 from raftd.shared.http2.flow_control import Outgoing
 from raftd.shared.http2.flow_control import Stream as Stream
 from raftd.shared.http2.frames import ErrorCode, Setting
 from raftd.shared.http2.grpc import NOTHING_READ, BadMessage, MessageReader, message_prefix
 from raftd.shared.http2.header_blocks import Block, BlockReader, KnownBlocks, Malformed
+from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
 
 T = TypeVar("T")
 _SETTING: Final = Struct(">HI")
@@ -407,17 +408,17 @@ class Connection(Generic[T]):
         ended."""
         if stream.id in self.streams:
             prefix = message_prefix(message)
-            if isinstance(message, bytes):
+            if isinstance(message, bytes) and len(message) <= LARGE_MESSAGE_BYTES_MAX:
                 self.outgoing.add_data(stream, prefix + message)
                 return
-            for piece in (prefix, *message.pieces):
+            for piece in (prefix, *pieces_of(message)):
                 self.outgoing.add_data(stream, piece)
 
     def send_all(self, stream: Stream, messages: Sequence[Serialized]) -> None:
         """Send several messages in as few frames as possible."""
         if stream.id not in self.streams:
             return
-        small = [message for message in messages if isinstance(message, bytes)]
+        small = [it for it in messages if isinstance(it, bytes) and len(it) <= LARGE_MESSAGE_BYTES_MAX]
         if len(small) < len(messages):
             for message in messages:
                 self.send(stream, message)

@@ -154,4 +154,5 @@ def name_of(function: object) -> str:
     """Return a function's name for the log."""
     while isinstance(function, partial):
         function = function.func
-    return str(getattr(function, "__qualname__", type(function).__qualname__))
+    # A compiled coroutine function has only a `__name__`, which includes its class.
+    return str(getattr(function, "__qualname__", None) or getattr(function, "__name__", type(function)))

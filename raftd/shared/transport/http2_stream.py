@@ -10,7 +10,9 @@ from google.protobuf.message import DecodeError
 from raftd.shared.errors import INTERNAL, Status
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.http2.flow_control import Stream
+from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
 from raftd.shared.tasks.interrupts import uninterrupted
+from raftd.shared.tasks.polling import Poller
 from raftd.shared.transport.options import STREAM_BYTES, STREAM_MESSAGES
 
 _Take = Callable[[list[Any]], Sequence[Any] | None]
@@ -60,9 +62,16 @@ class StreamMessages:
         self._arrived += messages
         self._has_ended |= ended
         if self._consumer is not None and self._arrived:
-            self._pass_on(self._consumer)
+            if len(self._arrived[-1]) <= LARGE_MESSAGE_BYTES_MAX:
+                self._pass_on(self._consumer)
+            else:  # it has just been copied, and decoding copies it again: together too much for one step
+                Poller.get().call_later(self._pass_on_waiting)
         if self._arrival and (self._consumer is None or self._has_ended):
             self._arrival.unpark_all()
+
+    def _pass_on_waiting(self) -> None:
+        if self._consumer is not None and self._arrived:
+            self._pass_on(self._consumer)
 
     def on_writable(self) -> None:
         if self._writable:
@@ -97,9 +106,12 @@ class StreamMessages:
             if self._arrived and not self._outcomes:
                 self._pass_on(take)
             while not self._outcomes:
-                if self._has_ended:
+                if not self._has_ended:
+                    await self._arrival.park()
+                elif self._arrived:
+                    self._pass_on(take)
+                else:
                     raise self._end()
-                await self._arrival.park()
             return self._outcomes.pop().unwrap()
         finally:
             self._consumer = None
