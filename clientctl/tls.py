@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 __all__ = ["Tls"]
 
 _TLS_HINT = "give --cacert, --cert and --key; in Python tls=Tls(cacert, cert, key)"
-_Stamp = tuple[int, int, int]
+_Stamp = tuple[int, ...]
 
 
 @dataclass(frozen=True, slots=True)

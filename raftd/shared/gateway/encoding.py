@@ -6,6 +6,8 @@ Unset fields are omitted, and unknown ones are ignored.
 
 import json
 import string
+from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from google.protobuf import json_format
@@ -17,6 +19,8 @@ from raftd.shared.errors import Status
 
 VALUES_MAX: Final = 1 << 18
 """Objects, lists and their items in one request body. They take about 50 ms to decode."""
+NUMBER_CHARACTERS_MAX: Final = 64
+"""The time to convert a number grows faster than its length, and no field has more than 20 digits."""
 _BASE64_DIGITS: Final = f"{string.ascii_letters}{string.digits}+/_-".encode()
 
 
@@ -32,7 +36,7 @@ def parse(body: bytes, kind: type[Message]) -> list[Message]:
             return [kind()]
         messages = []
         position = 0
-        decoder = json.JSONDecoder()
+        decoder = json.JSONDecoder(parse_int=partial(_number, int), parse_float=partial(_number, float))
         while position < len(text):
             value, position = decoder.raw_decode(text, position)
             messages.append(_message(value, kind))
@@ -50,6 +54,12 @@ def render(message: Message) -> str:
 def compact(value: object) -> str:
     """Return JSON without spaces, as Go writes it: scripts grep etcd's responses for `"health":"true"`."""
     return json.dumps(value, separators=(",", ":"))
+
+
+def _number(convert: Callable[[str], float], literal: str) -> float:
+    if len(literal) > NUMBER_CHARACTERS_MAX:
+        raise ValueError(f"a number has more than {NUMBER_CHARACTERS_MAX} characters")
+    return convert(literal)
 
 
 def _message(value: Any, kind: type[Message]) -> Message:

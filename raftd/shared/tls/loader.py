@@ -209,7 +209,7 @@ def _blocks(path: Path, content: bytes, kind: bytes) -> list[bytes]:
     try:
         return pem_blocks(content, kind)
     except ValueError as error:
-        raise CertificateRefused(f"{path} is incomplete: {error}; copy it again") from None
+        raise CertificateRefused(f"{path} is damaged: {error}; copy it again") from None
 
 
 @contextmanager

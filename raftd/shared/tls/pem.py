@@ -9,23 +9,31 @@ CERTIFICATE: Final = b"CERTIFICATE"
 PRIVATE_KEY: Final = b"PRIVATE KEY"
 REVOCATION_LIST: Final = b"X509 CRL"
 
-_BYTE_ORDER_MARK: Final = re.compile(b"\xef\xbb\xbf|\xff\xfe|\xfe\xff")
+_INVISIBLE: Final = re.compile(b"\xef\xbb\xbf|\xff\xfe|\xfe\xff|\xc2?\xa0")
+"""Byte-order marks, and the no-break spaces of text that was copied from a web page."""
+_END: Final = re.compile(b"-----END [A-Z0-9 ]+-----")
 _BEGIN: Final = re.compile(b"-----BEGIN ([A-Z0-9 ]+)-----")
 
 
 def pem_blocks(content: bytes, kind: bytes = b"") -> list[bytes]:
-    """Return the blocks whose label ends with `kind`, in their plain form. Raises ValueError if one has no
-    end, as in a file that is still being written."""
+    """Return the blocks whose label ends with `kind`, in their plain form. Raises ValueError if one is
+    damaged, as in a file that is still being written."""
+    # As in OpenSSL, text before BEGIN comments a block out. But a revocation must never be dropped silently.
+    find_begin = _BEGIN.search if kind == REVOCATION_LIST else _BEGIN.fullmatch
     blocks: list[bytes] = []
     lines = _lines(content)
     for line in lines:
-        if (begin := _BEGIN.fullmatch(line)) and begin[1].endswith(kind):
-            block, end = [line], b"-----END %b-----" % begin[1]
+        if (begin := find_begin(line)) and begin[1].endswith(kind):
+            block, end = [line[begin.start() :]], b"-----END %b-----" % begin[1]
             while not block[-1].startswith(b"-----END"):
                 block.append(next(lines, b"-----END"))
             if not block[-1].startswith(end):
                 raise ValueError(f"block {len(blocks) + 1} is cut off")
             blocks.append(b"\n".join([*block[:-1], end, b""]))
+            if not blocks[-1].isascii():
+                raise ValueError(f"block {len(blocks)} has a character that is not ASCII")
+        elif line.startswith(b"-----END %b" % REVOCATION_LIST) and kind == REVOCATION_LIST:
+            raise ValueError(f"block {len(blocks) + 1} has no beginning")
     return blocks
 
 
@@ -36,6 +44,7 @@ def plain_pem(content: bytes, kind: bytes = b"") -> bytes:
 
 def _lines(content: bytes) -> Iterator[bytes]:
     # The blocks are ASCII, which UTF-16 and UTF-32 only pad with zeros.
-    narrow = _BYTE_ORDER_MARK.sub(b"", content.replace(b"\0", b""))
-    separated = narrow.replace(b"----------BEGIN", b"-----\n-----BEGIN")  # a file lacked its last newline
+    narrow = _INVISIBLE.sub(b"", content.replace(b"\0", b""))
+    # An END line is followed by more if a file lacked its last newline.
+    separated = _END.sub(rb"\g<0>\n", narrow)
     return filter(None, map(bytes.strip, separated.splitlines()))

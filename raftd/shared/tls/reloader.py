@@ -28,7 +28,7 @@ log = get_logger()
 AUTHORITY_WARNING = timedelta(days=180)
 """How long before its end an authority is warned of: replacing one takes an operator three steps."""
 
-_Stamps = tuple[tuple[int, int, int] | None, ...]
+_Stamps = tuple[tuple[int, ...] | None, ...]
 
 
 class Certificates:
@@ -59,6 +59,12 @@ class Certificates:
         self.steady_time = SteadyWallClock()
         self.material = self._load()
         self.changed = trio.Event()
+        # Members trust one another's certificates, so they usually trust their own.
+        if self.material.distrust and set(self._usages) == set(Usage):
+            log.warning(
+                f"{files.authorities} does not vouch for {files.certificate}: members may refuse each other",
+                reason=self.material.distrust,
+            )
 
     @classmethod
     def given(
@@ -189,13 +195,14 @@ def expiry_warning(path: Path | str, not_before: datetime, not_after: datetime, 
 
 
 def stamps_of(files: Iterable[Path]) -> _Stamps:
-    """Return a fingerprint that changes when a file is written or replaced, with None for a missing file."""
-    stamps: list[tuple[int, int, int] | None] = []
+    """Return a fingerprint that changes when a file is written, replaced or given other permissions, with
+    None for a missing file."""
+    stamps: list[tuple[int, ...] | None] = []
     for file in files:
         try:
             status = file.stat()
         except OSError:
             stamps.append(None)
         else:
-            stamps.append((status.st_ino, status.st_size, status.st_mtime_ns))
+            stamps.append((status.st_ino, status.st_size, status.st_mtime_ns, status.st_mode, status.st_uid))
     return tuple(stamps)

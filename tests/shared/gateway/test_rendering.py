@@ -64,3 +64,9 @@ def test_a_body_with_too_many_values_is_refused_before_it_is_decoded(filler):
     with pytest.raises(Status) as refused:
         encoding.parse(b'{"x":[' + filler * encoding.VALUES_MAX, rpc.RangeRequest)
     assert (refused.value.code, refused.value.text) == REQUEST_TOO_LARGE
+
+
+@pytest.mark.parametrize("literal", [b"9" * 4000, b"0." + b"9" * 4000], ids=["integer", "float"])
+def test_a_very_long_number_is_refused_before_it_is_converted(literal):
+    with pytest.raises(Status, match="a number has more than"):
+        encoding.parse(b'{"x":%b}' % literal, rpc.RangeRequest)

@@ -15,7 +15,7 @@ from raftd.shared.tls import reloader
 from raftd.shared.tls.loader import CertificateRefused, Usage, load_caller
 from raftd.shared.tls.reloader import Certificates
 from tests.support.tls import client_ports
-from tests.support.tls.certificates import authority_pem, issue, period, write_files
+from tests.support.tls.certificates import authority_pem, issue, list_pem, period, write_files
 from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority, Tool
 from tests.support.tls.listener import Listener
 
@@ -29,6 +29,7 @@ AS_SAVED = {
     "UTF-16 without a mark": lambda pem: pem.decode().encode("utf-16-be"),
     "UTF-16 appended to UTF-8": lambda pem: COMMENT.encode() + pem.decode().encode("utf-16"),
     "indented, with blank lines": lambda pem: b"  " + pem.replace(b"\n", b" \n\n  "),
+    "no-break spaces": lambda pem: pem.replace(b"\n", "\N{NO-BREAK SPACE}\n".encode()),
     "no last newline": bytes.strip,
 }
 DAMAGE = {
@@ -38,6 +39,7 @@ DAMAGE = {
     "a second block cut off": lambda pem: pem + pem[: len(pem) // 2],
     "a line missing": lambda pem: b"\n".join(line for at, line in enumerate(pem.split(b"\n")) if at != 2),
     "not base64": lambda pem: pem.replace(b"-----\n", "-----\nö".encode(), 1),
+    "another space": lambda pem: pem.replace(b"\n-----END", "\N{EM SPACE}\n-----END".encode()),
     "commented out": lambda pem: b"# " + pem.replace(b"\n", b"\n# "),
 }
 each_file = pytest.mark.parametrize("file", ["certificate", "key", "authorities", "revoked"])
@@ -104,6 +106,32 @@ async def assert_refused(listener, path, cause=""):
     with pytest.raises(CertificateRefused) as at_the_start:
         start(listener.files)
     assert str(at_the_start.value) == line["reason"]
+
+
+@pytest.mark.parametrize("between", [b"\n# a comment without a newline", b"", b" # the next:"])
+async def test_no_revocation_list_is_skipped(listener, between):
+    revoked, path = issue(listener.callers), listener.files.revoked
+    first, second = list_pem(listener.callers).strip(), list_pem(listener.callers, revoked)
+    path.write_bytes(first + between + second)
+    assert len(start(listener.files).material.revocations.serials) == 1
+    path.write_bytes(first + b"\n" + second.partition(b"\n")[2])
+    await assert_refused(listener, path, "block 2 has no beginning")
+
+
+def test_correcting_the_mode_of_a_key_counts_as_a_change(listener):
+    listener.files.key.chmod(0o644)
+    before = reloader.stamps_of(listener.files.all)
+    listener.files.key.chmod(0o600)
+    assert reloader.stamps_of(listener.files.all) != before
+
+
+def test_a_member_that_does_not_trust_its_own_certificate_says_so(tmp_path):
+    files = write_files(
+        tmp_path, issue(Authority.make("ours", period())), authority_pem(Authority.make("other", period()))
+    )
+    with structlog.testing.capture_logs() as log:
+        start(files, list(Usage))
+    assert [f"{files.authorities} does not vouch for" in line["event"] for line in log] == [True]
 
 
 class WeakTool(Tool):
