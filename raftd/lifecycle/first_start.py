@@ -18,6 +18,7 @@ from raftd.shared.process.daemon import Daemon
 from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.store import Member, Store, StoreRefused
 from raftd.store.files.environment import META
+from raftd.store.meta.marks import FORMER_MEMBER_FILE, is_former_member
 from raftd.store.meta.membership import decode_membership
 
 log = get_logger()
@@ -66,6 +67,9 @@ async def enter_cluster(
     log, unless the process is stopping or must restart to install a snapshot. Raises FormationRefused or
     StoreRefused."""
     is_existing = store.identity.cluster_id is not None or configuration.initial_cluster_state == "existing"
+    if store.identity.cluster_id is None and is_former_member(store.files):
+        _check_former_member(configuration, store)
+        is_existing = introductions.has_seen_cluster = True
     what = "joining the cluster" if is_existing else "forming the cluster: waiting for its members"
     daemon.status(what)
     daemon.ready()  # or starting the members one by one would block forever
@@ -76,6 +80,17 @@ async def enter_cluster(
         daemon.status("joining the cluster")
         introductions.has_seen_cluster = True
         await unless_stopped(daemon, lambda: _join(configuration, store, me, dial))
+
+
+def _check_former_member(configuration: NodeConfiguration, store: Store) -> None:
+    """Say why this empty node founds no cluster. Raises StoreRefused if it has nobody to ask either."""
+    remedy = f"to found a new cluster, delete {store.directory / FORMER_MEMBER_FILE}"
+    if len(configuration.members) == 1:
+        raise StoreRefused(
+            f"data directory {store.directory} has belonged to a cluster: to join that again, name its "
+            f"members by --initial-cluster; {remedy}"
+        )
+    log.info("this node has been a member, so it only joins a cluster that exists", remedy=remedy)
 
 
 async def unless_stopped(daemon: Daemon, do: Callable[[], Awaitable[R]]) -> R | None:

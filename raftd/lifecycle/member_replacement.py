@@ -19,6 +19,7 @@ from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.store import Removed
+from raftd.store.meta.marks import mark_former_member
 from raftd.store.salvage import member_id_of, schedule_wipe
 
 log = get_logger()
@@ -40,8 +41,9 @@ def may_rejoin(configuration: NodeConfiguration) -> bool:
 async def started_over(configuration: NodeConfiguration, directory: Path) -> NodeConfiguration:
     """Schedule the directory to be wiped, and return the configuration with which the node joins as a new
     member. The store must be closed, and the cluster must have removed its member."""
+    await trio.to_thread.run_sync(mark_former_member, directory)
     await trio.to_thread.run_sync(schedule_wipe, directory)
-    return replace(configuration, initial_cluster_state="existing", restore=None)
+    return replace(configuration, restore=None)
 
 
 async def replaced(

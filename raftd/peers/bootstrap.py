@@ -86,7 +86,7 @@ class Introductions:
         self.first_revision = first_revision
         """The highest proposal that this node knows (`raftd.backup.revision_bump`)."""
         self.has_seen_cluster = False
-        """True once a peer has told this empty node that the cluster exists."""
+        """True if this empty node has been a member, or a peer has told it that the cluster exists."""
         self._payload_format = PAYLOAD_FORMAT
         """The newest format that all founders who have answered read."""
         self._cluster_id = cluster_id
@@ -154,7 +154,7 @@ class Introductions:
         elif self.has_seen_cluster:
             return (
                 f"node {request.name} is not a member of cluster {self.token!r}, which node {me} is waiting "
-                "to rejoin: if no member has data any more, stop all nodes before starting any"
+                "to rejoin: if no member has data any more, stop all nodes and empty their data directories"
             )
         elif not self._knows_cluster and request.initial_cluster != canonical(self._initial_cluster):
             mine = canonical(self._initial_cluster)
