@@ -15,6 +15,7 @@ import trio
 from clientctl.certificates import OPERATOR
 from clientctl.connection.administration import Administration
 from clientctl.internal.certificate_authority import CertificatesRefused
+from clientctl.internal.output_file import write_output
 from clientctl.machines import remote
 from clientctl.machines.configuration import operator_settings, peer_url, proxy_url
 from clientctl.machines.description import Machine
@@ -29,6 +30,8 @@ PARALLEL_MACHINES: Final = 8
 CALL_TIMEOUT_S: Final = 10.0
 CLUSTER: Final = "(cluster)"
 """Takes the place of a machine's name in the outcome that concerns all nodes."""
+FOUNDED_FILE: Final = "founded"
+"""This file exists in the authorities' directory once a delivery has seen the cluster run."""
 _DONE: Final = {Action.ADD: "joined the cluster", Action.REMOVE: "removed from the cluster"}
 _CONFIGURE: Final = "/opt/raftd/venv/share/raftd/configure.sh"
 
@@ -45,9 +48,14 @@ class Outcome:
 
 
 class Delivery:
-    """`wait_s` bounds each wait for the cluster. `progress` gets a line whenever a slow step begins."""
+    """`wait_s` bounds each wait for the cluster. `progress` gets a line whenever a slow step begins. With
+    `founds_again`, empty nodes may found a cluster although there has been one."""
 
-    def __init__(self, folders: Folders, wait_s: float, progress: Callable[[str], None]) -> None:
+    def __init__(
+        self, folders: Folders, wait_s: float, progress: Callable[[str], None], *, founds_again: bool = False
+    ) -> None:
+        self._founds_again = founds_again
+        self._founded = folders.certificates.directory / FOUNDED_FILE
         self._folders = folders
         self._description = folders.description
         self._wait_s = wait_s
@@ -109,8 +117,31 @@ class Delivery:
             )
 
     def _cluster_exists(self) -> bool:
-        has_data = any(it.node in (JOINING, MEMBER) for it in self._outcomes.values())
-        return has_data or bool(trio.run(survey, self._client()).members)
+        """True if a listed node has the cluster's data. Raises Blocked if none does although there has been a
+        cluster, because the nodes would found a second one when they start."""
+        found = trio.run(survey, self._client())
+        if found.members:
+            self._note_founded()
+        listed = {peer_url(it) for it in self._folders.in_service().of(Role.NODE)}
+        running = [it for it in found.members if it.id in found.nodes]
+        has_data = any(it.node == MEMBER for it in self._outcomes.values())
+        if has_data or any(listed.intersection(it.peer_urls) for it in running):
+            return True
+        if running:
+            raise Blocked(
+                f"not started, because the cluster runs at {running[0].peer_urls[0]}, and no listed node has "
+                "its data; keep its nodes in the description, and add the new machines under other names"
+            )
+        if self._founded.exists() and not self._founds_again:
+            raise Blocked(
+                "not started, because no listed node that answers has the cluster's data; correct the "
+                "addresses, restore a backup, or give --new-cluster to begin without data"
+            )
+        return False
+
+    def _note_founded(self) -> None:
+        if not self._founded.exists():
+            write_output(self._founded, b"", 0o644)
 
     def _prepare_founding(self) -> None:
         """Leave all nodes with the same list of founders. Raises Blocked."""
@@ -123,6 +154,11 @@ class Delivery:
         if all(it.ssh for it in self._folders.in_service().of(Role.NODE)):
             self._retire_nodes(members=())
         self._ask_all("stop", [it for it in self._description.of(Role.NODE) if self._outcomes[it.name].stale])
+        if waiting := [name for name, it in self._outcomes.items() if it.node == JOINING]:
+            raise Blocked(
+                f"not started, because {waiting[0]} waits to join an earlier cluster; stop it, and empty its "
+                "data directory"
+            )
 
     def _change_members(self) -> None:
         """Raises Blocked, after it has retired the nodes whose members are gone."""
@@ -147,6 +183,7 @@ class Delivery:
                 members = trio.run(observe, self._client()).members
                 self._retire_nodes({it.name_among(retired) for it in members})
             raise
+        self._note_founded()
         self._retire_nodes(members=())
 
     async def _before_step(self, step: Step) -> None:

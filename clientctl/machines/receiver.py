@@ -254,7 +254,7 @@ class Receiver:
             _write(self._delivered / name, wanted, 0o600)
 
     def _set_data_aside(self) -> None:
-        if self._data.is_dir() and (entries := list(self._data.iterdir())):
+        if entries := _entries(self._data):
             aside = self._data.with_name(f"{self._data.name}.removed-{int(time.time())}")
             aside.mkdir(mode=0o700)
             for entry in entries:  # the directory itself may be a mount point
@@ -283,7 +283,7 @@ class Receiver:
         return [it for it in noted if self._is_running(it) and noted[it] == self._show(it, "InvocationID")]
 
     def _node_state(self) -> str:
-        if not self._node or not self._data.is_dir() or not any(self._data.iterdir()):
+        if not self._node or not _entries(self._data):
             return EMPTY
         status = self._show(self._node, "StatusText") if self._is_running(self._node) else ""
         return next((it for it in (FORMING, JOINING) if status.startswith(it)), MEMBER)
@@ -373,9 +373,14 @@ def _is_newer(name: str, installed: str, text: str) -> bool:
     return False
 
 
+def _entries(directory: Path) -> list[Path]:
+    """Return what is in a directory, other than what an empty file system has."""
+    return [it for it in directory.iterdir() if it.name != "lost+found"] if directory.is_dir() else []
+
+
 def _hand_over(directory: Path) -> None:
     """Let the user raftd write to a directory. One with other files keeps its owner."""
-    if not [it for it in directory.iterdir() if it.name != "lost+found"]:
+    if not _entries(directory):
         with suppress(OSError):  # the next check decides
             shutil.chown(directory, "raftd", "raftd")
     try:

@@ -147,7 +147,8 @@ def _edited(
     metavar="DURATION",
     help="How long to wait for each change of members, and for a node to catch up.",
 )
-def _deliver(settings: Settings, directory: Path, wait: float) -> int:
+@click.option("--new-cluster", is_flag=True, help="Found an empty cluster, although there has been one.")
+def _deliver(settings: Settings, directory: Path, wait: float, new_cluster: bool) -> int:
     """Deliver each machine's folder over SSH, and make the cluster match DIR/cluster.toml.
 
     This starts new machines, adds and removes members one at a time, stops retired machines, and restarts
@@ -166,7 +167,8 @@ def _deliver(settings: Settings, directory: Path, wait: float) -> int:
         file = DescriptionFile(directory)
         if not file.exists:
             raise CertificatesRefused(f"{file.path} does not exist; give --dir, or run `clientctl setup`")
-        outcomes = Delivery(Folders(certificates, file.description(), CERTIFICATE_DAYS), wait, say).run()
+        folders = Folders(certificates, file.description(), CERTIFICATE_DAYS)
+        outcomes = Delivery(folders, wait, say, founds_again=new_cluster).run()
         for name, outcome in outcomes.items():
             parts = [*outcome.changes, *([f"FAILED: {outcome.error}"] if outcome.error else [])]
             line = f"{name}: {'; '.join(parts) or 'up to date'}"

@@ -149,3 +149,9 @@ def test_a_first_delivery_names_the_settings_that_it_does_not_apply(ask, made, e
     edit(made / "p1" / file, old, new)
     assert ask("p1").changes == [f"kept its own {setting}; to take the folder's, edit {etc / file} there"]
     assert ask("p1").changes == []
+
+
+def test_an_empty_volume_holds_no_member(made, tmp_path):
+    (tmp_path / "var/lib/raftd/n1/lost+found").mkdir(parents=True)
+    machine = receiver.Receiver(receiver.read_folder(made / "n1"), str(tmp_path))
+    assert machine.answer("join", "n1") == {"changes": [], "node": receiver.EMPTY, "stale": []}
