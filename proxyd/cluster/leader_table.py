@@ -20,13 +20,10 @@ import trio
 from proxyd.cluster.dial import address_of_url
 from proxyd.cluster.nearest import AUTO, nearest
 from proxyd.cluster.node_view import NodeView as NodeView
-from raftd.shared.history import History
+from raftd.shared.history import ANCESTORS_MAX, History
 from raftd.shared.limits import CAUGHT_UP_ENTRIES
 from raftd.shared.pb.table_pb2 import TableAlarms, TableMember, TableUpdate
 
-FORMER_MEMBERS_S: Final = 24 * 3600.0
-"""For this long after a recovery, the replaced cluster's members are dialed whenever no node is reachable,
-since the operator may undo the recovery. Later, their addresses may have been reused."""
 DEFAULT_ELECTION_TIMEOUT_MS: Final = 300
 """Used until a node has reported its own."""
 
@@ -41,14 +38,6 @@ class Leader:
 
     member_id: int
     term: int
-
-
-@dataclass(frozen=True, slots=True)
-class _FormerMember:
-    """The replaced cluster that an address belonged to, and until when that is remembered."""
-
-    cluster_id: int
-    until: float
 
 
 class ForeignCluster(Exception):
@@ -92,14 +81,12 @@ class LeaderTable:
     endpoints: Sequence[str] = ()
     """The addresses in --endpoints."""
     _views: dict[str, NodeView] = field(default_factory=dict)
-    _seen_at: set[str] = field(default_factory=set)
-    """The watched addresses at which a member has answered, and the endpoints of replaced clusters."""
-    _former: dict[str, _FormerMember] = field(default_factory=dict)
-    """The other addresses of replaced clusters' members, the most recent first."""
+    _abandoned: tuple[int, ...] = ()
+    """The clusters that this proxy has served before, the most recent first."""
     _found_at: str = ""
     """The address at which the previous table found this cluster, until a watch of it has ended."""
     _foreign: dict[str, tuple[int, float]] = field(default_factory=dict)
-    """The other cluster that last answered at an endpoint, and when it first did."""
+    """The other cluster that last answered at an address, and when it first did."""
     _led_at: float = 0.0
     """When a leader of this cluster last reported."""
     _members_at: tuple[int, int] = (0, 0)
@@ -113,31 +100,30 @@ class LeaderTable:
         self.observe(address, update, now)
         self.lost(address)
         self._found_at = address
-        self._foreign = {at: it for at, it in previous._foreign.items() if previous._ran_beside(at)}
-        for known in sorted({*previous._member_addresses(), *previous._seen_at}):
-            if known in self.endpoints:
-                self._seen_at.add(known)
-            else:
-                self._former[known] = _FormerMember(previous.cluster_id, now + FORMER_MEMBERS_S)
-        for known, former in previous._former.items():
-            if now < former.until:
-                self._former.setdefault(known, former)
+        self._foreign = {
+            at: it
+            for at, it in previous._foreign.items()
+            if at in self.endpoints and previous._ran_beside(at)
+        }
+        self._abandoned = (previous.cluster_id, *previous._abandoned)[:ANCESTORS_MAX]
 
     def observe(self, address: str, update: TableUpdate, now: float) -> None:
         """Apply one update. Raises ForeignCluster if it comes from another cluster, or the subclass Replaced
         if that cluster has succeeded this one."""
         if update.cluster_id:
             if self.cluster_id not in (0, update.cluster_id):
-                if address in self.endpoints and self._foreign.get(address, (0, now))[0] != update.cluster_id:
+                if address not in self._foreign or self._foreign[address][0] != update.cluster_id:
                     self._foreign[address] = update.cluster_id, now
-                kind = Replaced if self._is_successor(address, update, now) else ForeignCluster
-                raise kind(
-                    f"cluster {update.cluster_id:x}, but this proxyd serves cluster {self.cluster_id:x}"
+                text = f"cluster {update.cluster_id:x}, but this proxyd serves cluster {self.cluster_id:x}"
+                if self._is_successor(address, update):
+                    raise Replaced(text)
+                raise ForeignCluster(
+                    f"{text}; stop that node or, if its cluster is the right one, restart proxyd"
                 )
             self.cluster_id = update.cluster_id
             if update.HasField("history"):
                 self.history = History.of_table(update)
-        self._seen_at.add(address)
+        self._foreign.pop(address, None)
         view = self._views.setdefault(address, NodeView(address))
         notable = not view.live or view.member_id != update.member_id or view.leaving != update.leaving
         view.live, view.silent, view.heard_at = True, False, now
@@ -159,28 +145,38 @@ class LeaderTable:
         view.was_usable = usable
         self._recompute(notable)
 
-    def _is_successor(self, address: str, update: TableUpdate, now: float) -> bool:
+    def _is_successor(self, address: str, update: TableUpdate) -> bool:
         """True if the foreign cluster at `address` has replaced this one. A copy that runs beside a working
         cluster has not, and neither has a stranger at a wrong endpoint."""
         history = History.of_table(update)
-        is_descendant = history.shared_with(self.cluster_id) > 0
-        is_ancestor = self.history is not None and self.history.shared_with(update.cluster_id) > 0
-        is_own = address in self._seen_at or address in self._member_addresses()
-        is_own |= address in self.endpoints and not self._ran_beside(address)
-        former = None if is_own else self._former.get(address)
-        if former is not None:
-            # Nobody has configured this address, so a stranger or a lost minority may be running there.
-            is_related = is_descendant or is_ancestor or history.shared_with(former.cluster_id) > 0
-            return is_related and update.leader != 0 and now < former.until and not self.live_nodes()
-        if is_descendant:
+        is_ancestor = self.history is not None and self.history.shared_with(history.id) > 0
+        is_abandoned = is_ancestor or history.id in self._abandoned
+        if history.shared_with(self.cluster_id) > 0 and not is_abandoned:
             return self.leader is None  # a lost minority may still be running
-        if self._found_at not in ("", address):
+        if self.live_nodes() or self._found_at not in ("", address):
             return False  # a stale node of the previous cluster may merely have answered first
-        return (is_own or is_ancestor) and not self.live_nodes()
+        if is_abandoned or not history.ancestors:
+            # Old machines return, and empty ones found clusters, without anybody's decision.
+            return self._is_displaced_by(history.id)
+        is_own = address in self._views or address in self._member_addresses()
+        return is_own or not self._ran_beside(address)
 
-    def _ran_beside(self, endpoint: str) -> bool:
-        """True if this cluster still had a leader well after the foreign one first answered at `endpoint`."""
-        _, since = self._foreign[endpoint]
+    def _is_displaced_by(self, cluster_id: int) -> bool:
+        """True if that cluster has answered in the place of so many members that the rest are no majority.
+        This cluster is then gone, and not merely away."""
+        taken = {address for address, (found, _) in self._foreign.items() if found == cluster_id}
+        places = {
+            it.id: {address_of_url(url) for url in it.client_urls} for it in self.members if it.client_urls
+        }
+        for view in self._views.values():
+            if view.member_id in places:
+                places[view.member_id].add(view.address)
+        displaced = [member for member, addresses in places.items() if addresses & taken]
+        return bool(displaced) and 2 * len(displaced) >= len(places)
+
+    def _ran_beside(self, address: str) -> bool:
+        """True if this cluster still had a leader well after the foreign one first answered at `address`."""
+        _, since = self._foreign[address]
         return self._led_at > since + self.election_timeout_s
 
     def measured(self, address: str, round_trip_s: float) -> None:
@@ -212,7 +208,7 @@ class LeaderTable:
         """Forget an address that is no longer watched."""
         self.lost(address)
         self._views.pop(address, None)
-        self._seen_at.discard(address)
+        self._foreign.pop(address, None)
 
     # Queries.
 
@@ -316,14 +312,9 @@ class LeaderTable:
         addresses = [address_of_url(url) for member in unknown for url in member.client_urls]
         return [address for address in dict.fromkeys(addresses) if address not in besides]
 
-    def addresses_after_recovery(self, now: float) -> list[str]:
-        """Return where else to look for the cluster: where it was found and, once no node is reachable, where
-        the clusters that it has replaced were."""
-        if self._found_at:
-            return [self._found_at]
-        if self.live_nodes():
-            return []
-        return [address for address, former in self._former.items() if now < former.until]
+    def addresses_after_recovery(self) -> list[str]:
+        """Return where else to look for the cluster: where the previous table found it."""
+        return [self._found_at] if self._found_at else []
 
     def _member_addresses(self) -> list[str]:
         return [address_of_url(url) for member in self.members for url in member.client_urls]

@@ -112,7 +112,7 @@ class LeaderWatch:
         """Watch the configured addresses, any members that they do not cover, and where a recovery may have
         moved the cluster."""
         wanted = [*self._configured, *self._table.addresses_of_unknown_members(self._configured)]
-        wanted += self._table.addresses_after_recovery(trio.current_time())
+        wanted += self._table.addresses_after_recovery()
         wanted = list(dict.fromkeys(wanted))[: config.MAX_ENDPOINTS]
         for address in wanted:
             if address not in self._watches:

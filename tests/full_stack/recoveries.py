@@ -48,6 +48,8 @@ class Recoveries:
         self._members = self._voters()
         """The nodes of the current cluster."""
         self._undo: Callable[[], None] | None = None
+        self._has_moved = False
+        """True once a cluster has had other members than the first nodes."""
 
     def run(self, count: int, executed: set[Call]) -> None:
         """Recover this many times. A backup that the history has saved is the first to be restored.
@@ -100,6 +102,8 @@ class Recoveries:
         {"restore": self._restore, "force": self._force, "refound": self._refound, "undo": undo}[kind]()
         stage.expect("a recovered cluster does not form", lambda: self.cluster_id in timelines)
         stage.faults.heal()
+        if kind in ("undo", "refound") and self._has_moved:
+            self._restart_proxies()
         if (self.cluster_id in before) != (kind == "undo"):
             self._story.fail("a recovery has the wrong identity", f"{kind}: {self.cluster_id:x}")
         used = max(timelines[it].revisions().last for it in before)
@@ -107,6 +111,13 @@ class Recoveries:
             self._story.fail("a recovery moves the revision backwards", f"{kind}, after revision {used}")
 
     # The disasters, and what the operator does.
+
+    def _restart_proxies(self) -> None:
+        """A proxy follows an abandoned or empty history by itself only at its own members' addresses."""
+        self._story.tell("the proxies are restarted")
+        for proxy in map(self._cluster.servers.get, self._cluster.proxies):
+            proxy.kill()
+            proxy.start()
 
     def _restore(self) -> None:
         stage, facts, struck_at = self._stage, self._cluster.history.facts, self._story.now
@@ -202,6 +213,10 @@ class Recoveries:
         stage.faults.heal()
         self._story.tell(f"all nodes are lost; {what}")
         members = [it for it in servers if it.membership or it in self._members]
+        views = [it.membership for it in members if it.membership]
+        first = set(self._cluster.first_nodes)
+        self._has_moved |= {it.name for it in self._members} != first
+        self._has_moved |= any({it.name for it in view.members} != first for view in views)
         saved = {it: (it.take_disk(), it.options) for it in servers}
         stage.wait(self._random.choice(OUTAGE_S))
         return {it: saved[it] for it in members}

@@ -241,13 +241,12 @@ def test_random_histories_catch_seeded_bugs(bug: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_proxy_follows_a_new_cluster_at_endpoints_that_only_an_ancestor_used():
-    story = simulate("--replay", STORIES / "refounded_at_former_members.txt", "--log")
-    assert "n5 is forced" in story
-    assert story.count("the cluster was replaced by another one") == 2
+def test_a_restarted_proxy_serves_a_new_cluster_at_the_address_of_a_former_member():
+    story = simulate("--replay", STORIES / "refounded_at_former_members.txt")
+    assert re.search(r"n1 has ended.*they found a new cluster.*the proxies are restarted", story, re.DOTALL)
 
 
 @pytest.mark.slow
-def test_a_proxy_follows_an_undone_restore_to_a_node_that_is_no_endpoint():
+def test_a_restarted_proxy_serves_an_undone_restore_at_another_node():
     story = simulate("--replay", STORIES / "undone_at_a_former_member.txt")
-    assert re.search(r"n[45] is forced.*they get their former directories back", story, re.DOTALL)
+    assert re.search(r"n[45] is forced.*directories back.*the proxies are restarted", story, re.DOTALL)

@@ -177,5 +177,7 @@ async def test_a_node_of_another_cluster_is_not_used(autojump_clock: MockClock, 
     stranger.up = True
     await until(lambda: setting.logged("endpoint refused"))
     setting.cluster.cluster_id = own_cluster
-    assert setting.logged("endpoint refused")[0]["reason"] == "cluster c2, but this proxyd serves cluster c1"
+    assert setting.logged("endpoint refused")[0]["reason"].startswith(
+        "cluster c2, but this proxyd serves cluster c1"
+    )
     assert setting.proxy.table.leader == Leader(1, 1)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from proxyd.cluster.leader_table import FORMER_MEMBERS_S, ForeignCluster, LeaderTable, Replaced
+from proxyd.cluster.leader_table import ForeignCluster, LeaderTable, Replaced
 from raftd.shared.history import History
 from raftd.shared.pb.table_pb2 import TableMember, TableUpdate
 
@@ -46,51 +46,60 @@ def table():
     return successor_of(first, RESTORED)
 
 
-def test_a_stale_node_that_answers_first_does_not_take_the_proxy_back(table):
-    assert not follows(table, N2, FIRST, leader=0)
+def test_a_stale_node_that_answers_first_does_not_take_the_proxy_elsewhere(table):
+    assert not follows(table, N2, FORCED, leader=0)
     table.lost(N1)
-    assert follows(table, N2, FIRST, leader=0)
+    assert follows(table, N2, FORCED, leader=0)
 
 
-def test_another_cluster_in_the_place_of_the_successor_is_followed_at_once(table):
-    assert follows(table, N1, FIRST)
+@pytest.mark.parametrize("history", [FIRST, STRANGER])
+def test_another_cluster_in_the_place_of_the_successor_is_followed_at_once(table, history):
+    assert follows(table, N1, history)
 
 
-def test_a_new_cluster_is_followed_at_an_endpoint_that_was_only_listed(table):
+@pytest.mark.parametrize("history", [FIRST, STRANGER], ids=["abandoned", "empty"])
+def test_a_cluster_that_is_away_is_not_left_for_one_at_other_addresses(table, history):
     table.lost(N1)
-    assert follows(table, N2, STRANGER)
+    for now in (0.0, 1e6):
+        assert not follows(table, N2, history, now)
+        assert not follows(table, ADDED, history, now)
 
 
-def test_former_members_are_dialed_only_while_no_node_is_reachable(table):
-    assert table.addresses_after_recovery(0.0) == [N1]
+def test_a_restore_that_was_undone_stays_abandoned(table):
+    table = successor_of(table, FIRST)
+    table.lost(N1)
+    assert not follows(table, N2, RESTORED)
+    assert follows(table, N2, FORCED)
+
+
+@pytest.mark.parametrize("history", [FIRST, STRANGER], ids=["abandoned", "empty"])
+def test_a_cluster_is_gone_once_another_has_answered_in_the_place_of_its_majority(history):
+    table = LeaderTable(endpoints=ENDPOINTS)
+    own = update_of(RESTORED, N1, N2, ADDED)
+    table.observe(N1, own, 0.0)
+    table.lost(N1)
+    assert not follows(table, N1, history)
+    table.observe(N1, own, 1.0)
+    table.lost(N1)
+    assert not follows(table, ADDED, history)
+    assert not follows(table, N2, History(9))
+    assert follows(table, N2, history)
+
+
+def test_a_member_is_displaced_at_the_address_that_the_proxy_dials():
+    table = LeaderTable(endpoints=["alias:2379"])
+    table.observe("alias:2379", update_of(FIRST, N1), 0.0)
+    table.lost("alias:2379")
+    with pytest.raises(Replaced):
+        table.observe("alias:2379", update_of(STRANGER, N1), 1.0)
+
+
+def test_the_address_of_a_successor_is_watched_once(table):
+    assert table.addresses_after_recovery() == [N1]
     changed = table.changed
     table.lost(N1)
     assert changed.is_set()
-    assert table.addresses_after_recovery(0.0) == [ADDED]
-    table.observe(N1, update_of(RESTORED, N1), 0.0)
-    assert table.addresses_after_recovery(0.0) == []
-    assert not follows(table, ADDED, FIRST)
-
-
-@pytest.mark.parametrize("history", [FIRST, FORCED, RESTORED.forked(5, 30)])
-def test_a_related_cluster_is_followed_at_a_former_member_once_it_has_a_leader(table, history):
-    table.lost(N1)
-    assert not follows(table, ADDED, history, leader=0)
-    assert follows(table, ADDED, history)
-
-
-def test_a_stranger_at_a_former_member_is_not_followed(table):
-    table.lost(N1)
-    assert not follows(table, ADDED, STRANGER)
-
-
-def test_former_members_are_remembered_over_several_recoveries_but_not_forever(table):
-    table = successor_of(table, STRANGER)
-    table.lost(N1)
-    assert table.addresses_after_recovery(FORMER_MEMBERS_S - 1) == [ADDED]
-    assert follows(table, ADDED, FORCED, FORMER_MEMBERS_S - 1)
-    assert table.addresses_after_recovery(FORMER_MEMBERS_S) == []
-    assert not follows(table, ADDED, FORCED, FORMER_MEMBERS_S)
+    assert table.addresses_after_recovery() == []
 
 
 @pytest.fixture
@@ -101,27 +110,27 @@ def alone():
     return table
 
 
-@pytest.mark.parametrize("history", [STRANGER, FIRST, RESTORED])
-def test_a_new_cluster_is_followed_at_an_endpoint_that_never_answered(alone, history):
-    assert not follows(alone, N2, history, 1.0)  # the leader's death is not known yet
+def test_a_restored_cluster_is_followed_at_an_endpoint_that_never_answered(alone):
+    assert not follows(alone, N2, RESTORED, 1.0)  # the leader's death is not known yet
     alone.observe(N1, update_of(FORCED, N1), 1.01)
     alone.lost(N1)
-    assert follows(alone, N2, history, 2.0)
+    assert follows(alone, N2, RESTORED, 2.0)
 
 
-def test_a_new_cluster_is_followed_after_a_lost_minority_has_stopped(alone):
-    assert not follows(alone, N2, STRANGER, 1.0)
+def test_a_restored_cluster_is_followed_after_a_lost_minority_has_stopped(alone):
+    assert not follows(alone, N2, RESTORED, 1.0)
     alone.observe(N1, update_of(FORCED, N1, leader=0), 60.0)
     alone.lost(N1)
-    assert follows(alone, N2, STRANGER, 61.0)
+    assert follows(alone, N2, RESTORED, 61.0)
 
 
 def test_a_cluster_that_ran_beside_this_one_at_a_wrong_endpoint_is_never_followed(alone):
-    assert not follows(alone, N2, STRANGER, 1.0)
+    copy = STRANGER.forked(8, 5)
+    assert not follows(alone, N2, copy, 1.0)
     alone.observe(N1, update_of(FORCED, N1), 2.0)
     alone.lost(N1)
-    assert not follows(alone, N2, STRANGER, 3.0)
+    assert not follows(alone, N2, copy, 3.0)
     table = successor_of(alone, RESTORED, 4.0)
     table.lost(N1)
-    assert not follows(table, N2, STRANGER, 5.0)
-    assert follows(table, N2, History(9), 6.0)
+    assert not follows(table, N2, copy, 5.0)
+    assert follows(table, N2, STRANGER.forked(9, 5), 6.0)
