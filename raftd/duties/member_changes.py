@@ -13,14 +13,15 @@ from raftd import config
 from raftd.core.progress import ProgressState
 from raftd.core.proposal import ChangeInProgress, NotLeader, Overloaded, Proposed
 from raftd.duties.alarms import Alarms
-from raftd.duties.member_rules import Situation, changed
-from raftd.kv.schema.log_entry import COMMANDS_FORMAT
+from raftd.duties.member_rules import Situation, changed, removal_refusal
+from raftd.kv.schema.log_entry import COMMANDS_FORMAT, Kind, single
 from raftd.node.membership import Membership
 from raftd.node.node import Node
+from raftd.node.proposals import execute
 from raftd.peers.links import PeerLinks
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
-from raftd.shared.limits import CAUGHT_UP_ENTRIES, INTERVAL_S, REQUEST_TIMEOUT_S
+from raftd.shared.limits import CAUGHT_UP_ENTRIES, INTERVAL_S, POLL_S, REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.tasks.events import any_of
@@ -31,6 +32,10 @@ from raftd.store.meta.membership import encode_membership
 log = get_logger()
 
 PROMOTION_CHECK_S: Final = 0.2
+TEST_WRITE_TIMEOUTS: Final = 2
+"""Before a voter is removed, the others have this many election timeouts to sync a new entry."""
+TEST_WRITE_SHARE: Final = 0.8
+"""They have at most this share of the call's remaining time, so that a refusal reaches the caller."""
 
 
 class MemberChanges:
@@ -123,6 +128,11 @@ class MemberChanges:
                 if change.action == change.REMOVE and member_id == self._node.raft.node_id:
                     await self._transfer_leadership(deadline)
                     break
+                if set(self._membership.cluster.voters) - set(after.voters):
+                    term = self._node.raft.term
+                    await self._test_remaining_voters(after, deadline)
+                    if not self._leads_in(term):
+                        continue
                 replaced = [it for it in self._membership.members if not after.member(it.id)]
                 match await self._propose(encode_membership(after), deadline):
                     case Proposed() as proposed:
@@ -140,6 +150,33 @@ class MemberChanges:
                     case ChangeInProgress():
                         await trio.sleep(config.READ_RETRY_S)
         return peer_pb2.MemberChangeReply(not_leader=True)
+
+    def _leads_in(self, term: int) -> bool:
+        return self._node.leads and self._node.raft.term == term
+
+    async def _test_remaining_voters(self, after: ClusterIdentity, deadline: float) -> None:
+        """Append an entry, and wait until the voters of `after` have shown by it that they suffice. Raises
+        Status if they do not. Also returns if this node stops leading."""
+        raft, now = self._node.raft, trio.current_time()
+        term, index = raft.term, raft.last_index + 1
+        longest_s = TEST_WRITE_TIMEOUTS * self._election_timeout_ticks * config.TICK_MS / 1000
+        deadline = now + min(longest_s, TEST_WRITE_SHARE * (deadline - now))
+        refusal: Status | None = None
+        async with trio.open_nursery() as nursery:
+            # The entry need not commit: the voter that is to be removed may be what prevents that.
+            nursery.start_soon(execute, self._node, single(Kind.COMPACT_STEP, b""))
+            while self._leads_in(term):
+                status = raft.status()
+                synced = {it.node_id: it.match_index for it in status.followers}
+                synced[raft.node_id] = status.durable_index
+                writers = [member for member, end in synced.items() if end >= index]
+                refusal = removal_refusal(self._membership.cluster, after, self._situation(), writers)
+                if refusal is None or trio.current_time() >= deadline:
+                    break
+                await trio.sleep(POLL_S)
+            nursery.cancel_scope.cancel()
+        if refusal is not None and self._leads_in(term):
+            raise refusal
 
     def _reply(self, member_id: int) -> peer_pb2.MemberChangeReply:
         return peer_pb2.MemberChangeReply(
@@ -160,7 +197,13 @@ class MemberChanges:
             silent_ms[member_id] = min(silent_ms.get(member_id, 0), int(overdue_s * 1000))
         reachable = [self._node.raft.node_id, *in_contact]
         return Situation(
-            reachable, self._caught_up(), new_id, silent_ms, self._replace_after_ms, self._alarms.corrupt()
+            reachable,
+            self._caught_up(),
+            new_id,
+            silent_ms,
+            self._replace_after_ms,
+            self._alarms.corrupt(),
+            self._alarms.raised(),
         )
 
     def _caught_up(self) -> list[int]:
@@ -204,7 +247,7 @@ class MemberChanges:
         first."""
         node, position = self._node, (proposed.index, proposed.term)
         with trio.move_on_at(deadline):
-            while self._membership.changed_at != position and node.leads and node.raft.term == proposed.term:
+            while self._membership.changed_at != position and self._leads_in(proposed.term):
                 await any_of(self._membership.changed, node.soft_state_changed)
         if self._membership.changed_at != position:
             raise Status(*errors.LEADER_CHANGED, outcome=UNKNOWN_OUTCOME)

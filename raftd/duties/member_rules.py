@@ -34,6 +34,8 @@ class Situation:
     """The leader's --auto-replace-after."""
     corrupt: Collection[int] = ()
     """The members that have a CORRUPT alarm."""
+    out_of_space: Collection[int] = ()
+    """The members that have a NOSPACE alarm."""
 
 
 def changed(
@@ -193,6 +195,24 @@ def _check_majority(after: ClusterIdentity, situation: Situation) -> None:
     reachable = set(after.voters) & set(situation.reachable)
     if not after.voters or len(reachable) < majority(len(after.voters)):
         raise _refused(*errors.MEMBER_NOT_ENOUGH_STARTED)
+
+
+def removal_refusal(
+    cluster: ClusterIdentity, after: ClusterIdentity, situation: Situation, writers: Collection[int]
+) -> Status | None:
+    """Return the refusal of a change that removes a voter, unless the cluster can do without it. `writers`
+    have just synced a new entry. A member whose disk hangs still answers, so contact proves nothing."""
+    removed = set(cluster.voters) - set(after.voters)
+    alarmed = {*situation.corrupt, *situation.out_of_space}
+    # Alarms must not keep the operator from replacing a member that is down or has one itself.
+    is_working = bool(removed & set(situation.reachable) - alarmed)
+    remaining = [member for member in after.members if member.role is MemberRole.VOTER]
+    unfit = [it for it in remaining if it.id not in writers or (is_working and it.id in alarmed)]
+    if len(remaining) - len(unfit) >= majority(len(remaining)):
+        return None
+    ailment = "has an alarm" if unfit[0].id in writers else "does not write to its disk"
+    text = f"raftd: the cluster would depend on {unfit[0].name}, which {ailment}: repair or remove that first"
+    return _refused(errors.FAILED_PRECONDITION, text)
 
 
 def _check_room_for_learner(cluster: ClusterIdentity, situation: Situation) -> None:

@@ -1,0 +1,63 @@
+"""A voter is removed only if those that remain have just shown that they can write."""
+
+from dataclasses import replace
+
+import pytest
+
+from raftd.core.messages import AppendEntriesReply
+from raftd.duties import member_changes
+from raftd.duties.member_rules import removal_refusal
+from raftd.shared import errors
+from raftd.shared.pb.rpc_pb2 import MemberRemoveRequest
+from raftd.store import ClusterIdentity
+from tests.node.lifecycle.member_changes import ALL, CLUSTER, member
+from tests.support.methods import CLUSTER as SERVICE
+from tests.support.nodes.calls import refused
+from tests.support.nodes.serving import serving
+
+FIVE = ClusterIdentity(1, tuple(map(member, range(1, 6))))
+
+
+@pytest.mark.parametrize(
+    ("cluster", "situation", "writers", "reason"),
+    [
+        (CLUSTER, {}, (1, 2), ""),
+        (CLUSTER, {}, (1, 3), "n2, which does not write"),
+        (CLUSTER, {}, (2, 3), "n1, which does not write"),
+        (CLUSTER, {"reachable": (1, 2)}, (1,), "n2, which does not write"),
+        (CLUSTER, {"out_of_space": (2,)}, (1, 2), "n2, which has an alarm"),
+        (CLUSTER, {"corrupt": (2,)}, (1, 2), "n2, which has an alarm"),
+        (CLUSTER, {"out_of_space": (0,)}, (1, 2), ""),
+        (CLUSTER, {"out_of_space": (1, 2, 3)}, (1, 2), ""),
+        (CLUSTER, {"corrupt": (1, 2), "reachable": (1, 2)}, (1, 2), ""),
+        (FIVE, {}, (1, 2, 4), ""),
+        (FIVE, {}, (1, 2, 3), "n4, which does not write"),
+    ],
+)
+def test_whether_n3_may_be_removed(cluster, situation, writers, reason):
+    refusal = removal_refusal(cluster, cluster.without(3), replace(ALL, **situation), writers)
+    assert reason in refusal.text if reason else refusal is None
+
+
+async def test_a_member_that_only_answers_is_not_relied_on(tmp_path, monkeypatch):
+    async with serving(tmp_path, 3) as members:
+        leader, (hung, other) = await members.leader(), await members.followers()
+        await hung.put(b"key", b"value")
+        hung.kept_back.add(AppendEntriesReply)
+        other.may_be_refused = True
+        removal = MemberRemoveRequest(ID=other.node.raft.node_id)
+        with monkeypatch.context() as patch:
+            patch.setattr(member_changes, "TEST_WRITE_TIMEOUTS", 0.05)
+            code, _, outcome = await refused(leader, SERVICE["MemberRemove"], removal)
+        assert (code, outcome) == (errors.FAILED_PRECONDITION, errors.NOT_DONE_OUTCOME)
+        assert len(leader.node.raft.voters) == 3
+
+
+async def test_a_member_whose_disk_blocks_all_commits_can_be_removed(tmp_path):
+    async with serving(tmp_path, 2) as members:
+        leader, (hung,) = await members.leader(), await members.followers()
+        await hung.put(b"key", b"value")
+        hung.kept_back.add(AppendEntriesReply)
+        hung.may_be_refused = True
+        await leader.call(SERVICE["MemberRemove"], MemberRemoveRequest(ID=hung.node.raft.node_id))
+        await leader.put(b"key", b"later")
