@@ -2,14 +2,14 @@
 
     await reconcile(client, {"n1": "https://10.0.1.11:2380", …}, timeout_s=120)
 
-Each step follows from the declaration and the cluster's present state alone, so a call that was interrupted
-is resumed by the next one. A declared member is never removed, however long it is silent. Starting and
-stopping the nodes is the caller's business.
+A call records its declaration in the cluster, and the leader takes its steps only while that is the newest.
+Each step follows from the declaration and the cluster's present state alone (`clientctl.members.steps`), so a
+call that was interrupted is resumed by the next one. Starting and stopping the nodes is the caller's
+business.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
-from enum import Enum
+from dataclasses import dataclass, field
 from typing import Final
 
 import trio
@@ -17,6 +17,12 @@ import trio
 from clientctl.connection.administration import Administration
 from clientctl.connection.link import CLUSTER
 from clientctl.errors import KeyValueError
+from clientctl.members.steps import Action as Action
+from clientctl.members.steps import Blocked as Blocked
+from clientctl.members.steps import ClusterState as ClusterState
+from clientctl.members.steps import MemberState as MemberState
+from clientctl.members.steps import Step as Step
+from clientctl.members.steps import check_names, next_removal, next_step
 from clientctl.members.survey import LAGGING_ENTRIES, survey
 from raftd.shared import errors
 from raftd.shared.pb import rpc_pb2
@@ -25,125 +31,35 @@ POLL_S: Final = 0.5
 _PERMANENT_CODES: Final = (errors.PERMISSION_DENIED, errors.UNAUTHENTICATED, errors.INVALID_ARGUMENT)
 
 
-class Blocked(Exception):
-    """The cluster cannot get further. The text is a one-line message for the operator."""
+class Superseded(Blocked):
+    """A later command has declared other members."""
 
-
-@dataclass(frozen=True, slots=True)
-class MemberState:
-    """A member. Its `name` is empty until its node has joined."""
-
-    id: int
-    name: str
-    peer_urls: tuple[str, ...]
-    is_voter: bool = True
-    is_in_contact: bool = True
-    """The leader hears from it."""
-    is_healthy: bool = True
-    """It has caught up, and answers clients."""
-
-    def name_among(self, nodes: Mapping[str, str]) -> str:
-        """Return its name, or that of the node in `nodes` with its peer URL, or else its id."""
-        awaited = (name for name, url in nodes.items() if url.lower() in map(str.lower, self.peer_urls))
-        return self.name or next(awaited, f"{self.id:x}")
-
-
-@dataclass(frozen=True, slots=True)
-class ClusterState:
-    """The members, the leader's name, and an endpoint through which the leader has answered."""
-
-    members: Sequence[MemberState]
-    leader: str
-    endpoint: str = ""
-
-
-class Action(Enum):
-    ADD = "adding {}"
-    """As a learner, which the leader promotes once it has caught up."""
-    PROMOTE = "promoting {}"
-    REMOVE = "removing {}"
-    MOVE = "waiting for {} to start at its new address"
-    """The node announces that address itself."""
-    WAIT = "waiting for {} to catch up"
-
-
-@dataclass(frozen=True, slots=True)
-class Step:
-    action: Action
-    name: str
-    member_id: int = 0
-
-    def __str__(self) -> str:
-        return self.action.value.format(self.name)
-
-
-def next_step(
-    state: ClusterState, declared: Mapping[str, str], retired: Mapping[str, str] | None = None
-) -> Step | None:
-    """Return the next step towards the `declared` peer URLs by name, or None if the members are those.
-
-    With `retired`, raises Blocked rather than remove a member that is not in it.
-    """
-    if not declared:
-        raise Blocked("a cluster needs at least one member")
-    known = {**(retired or {}), **declared}
-    members = {it.name_among(known): it for it in state.members}
-    surplus = sorted(members.keys() - declared.keys(), key=lambda name: (name == state.leader, name))
-    if retired is not None and (unknown := [name for name in surplus if name not in retired]):
-        raise Blocked(
-            f"member {unknown[0]} is unknown; add it, or run `clientctl member remove {unknown[0]}`"
+    def __init__(self, declaration: rpc_pb2.MemberDeclaration) -> None:
+        super().__init__(
+            f"a later command has declared the members {', '.join(sorted(declaration.members))}, so this one "
+            "has stopped; run it again only to overrule that"
         )
-    # Without these, the quorum needs no more of the members that work.
-    for name in surplus:
-        if not (members[name].is_voter and members[name].is_in_contact):
-            return Step(Action.REMOVE, name, members[name].id)
-    ailing = [name for name, it in members.items() if it.is_voter and not it.is_healthy]
-    for name, url in declared.items():
-        if (member := members.get(name)) is None:
-            continue
-        if url.lower() not in map(str.lower, member.peer_urls):
-            others = [it for it in ailing if it != name]
-            return Step(Action.WAIT, others[0]) if others and member.is_healthy else Step(Action.MOVE, name)
-        if not member.is_voter:
-            return Step(Action.PROMOTE, name, member.id) if member.is_healthy else Step(Action.WAIT, name)
-    # Voters that work leave only after all new ones have arrived, and while the others are healthy.
-    taken = {url.lower(): name for name in surplus for url in members[name].peer_urls}
-    for name, url in declared.items():
-        if name not in members and url.lower() not in taken:
-            return Step(Action.ADD, name)
-    if not surplus:
-        return None
-    name = next((it for it in surplus if it in ailing), surplus[0])
-    if others := [it for it in ailing if it not in surplus]:
-        return Step(Action.WAIT, others[0])
-    return Step(Action.REMOVE, name, members[name].id)
 
 
-def next_removal(state: ClusterState, declared: Mapping[str, str]) -> Step | None:
-    """Return the next step towards a cluster in which only `declared` nodes run, or None if no other does."""
-    # A member that never started has no node to stop, and an earlier declaration may keep adding it.
-    members = [it for it in state.members if it.name or it.name_among(declared) in declared]
-    present = {it.name_among(declared): it.peer_urls[0] for it in members}
-    kept = {name: url for name, url in present.items() if name in declared}
-    if not kept:
-        raise Blocked("none of the listed nodes is a member; add one before you remove the others")
-    return None if kept == present else next_step(replace(state, members=members), kept)
-
-
-async def observe(client: Administration) -> ClusterState:
-    """Return the cluster's state as its leader knows it. Raises Blocked."""
-    found = await survey(client)
+async def observe(client: Administration, others: Sequence[str] = ()) -> ClusterState:
+    """Return the cluster's state as its leader knows it. `others` are asked if the endpoints lead to no
+    leader. Raises Blocked."""
+    found = await survey(client, others)
     if len({it.table.cluster_id for it in found.nodes.values()} - {0}) > 1:
         raise Blocked("the nodes belong to different clusters; stop those that do not belong")
     if (leader := found.leader) is None:
         raise Blocked("no leader answers; run `clientctl doctor`")
     leader_id = leader.table.member_id
+    endpoint = found.sources[leader_id]
+    request = rpc_pb2.MemberListRequest(linearizable=True, with_declaration=True)
     try:
-        listed = await client.member_list(endpoint=found.sources[leader_id])
+        listed = await client.call_once(CLUSTER["MemberList"], request, endpoint=endpoint)
     except KeyValueError as error:
         raise Blocked(f"cannot list the members: {error}") from None
     behind = {**leader.node.entries_behind, leader_id: 0}
     following = {member for member, it in found.nodes.items() if it.table.leader == leader_id}
+    alarmed = {alarm.member_id for it in found.nodes.values() for alarm in it.table.alarms.raised}
+    expected = {it.id: it.expected_name for it in found.members}
     members = [
         MemberState(
             it.ID,
@@ -152,14 +68,19 @@ async def observe(client: Administration) -> ClusterState:
             is_voter=not it.isLearner,
             is_in_contact=it.ID in behind or it.ID in following,
             is_healthy=it.ID in following and behind.get(it.ID, LAGGING_ENTRIES) < LAGGING_ENTRIES,
+            has_alarm=it.ID in alarmed,
+            expected_name=expected.get(it.ID, ""),
+            client_urls=tuple(it.clientURLs),
         )
         for it in listed.members
     ]
-    return ClusterState(members, found.name_of(leader_id), found.sources[leader_id])
+    declaration = listed.declaration if listed.HasField("declaration") else None
+    return ClusterState(members, found.name_of(leader_id), endpoint, declaration)
 
 
 async def until_healthy(client: Administration, timeout_s: float) -> ClusterState:
-    """Wait until all members vote and are healthy, so that one may restart. Raises Blocked."""
+    """Wait until all members vote and are healthy, so that one may restart. An alarm does not count, because
+    a restart with other settings may be its remedy. Raises Blocked."""
     deadline = trio.current_time() + timeout_s
     while True:
         try:
@@ -170,7 +91,9 @@ async def until_healthy(client: Administration, timeout_s: float) -> ClusterStat
             reason = f"{', '.join(ailing)} did not catch up; run `clientctl doctor`"
         except Blocked as blocked:
             reason = str(blocked)
-        await _pause(deadline, timeout_s, reason)
+        if trio.current_time() >= deadline:
+            raise Blocked(f"after {timeout_s:g} s, {reason}")
+        await trio.sleep(POLL_S)
 
 
 async def reconcile(
@@ -183,61 +106,126 @@ async def reconcile(
     before: Callable[[Step], Awaitable[None]] | None = None,
     after: Callable[[Step], None] | None = None,
 ) -> None:
-    """Take each `next_step` until none is left. Raises Blocked if the members do not change for `timeout_s`.
+    """Record the declaration, and take each `next_step` until none is left. Raises Blocked after `timeout_s`,
+    though not before it has looked at the cluster once, and the subclass Superseded for a later declaration.
 
     `before` is awaited once for each step, for example to start the node, and may raise Blocked. `after` is
     called when the cluster has accepted a change. With `only_remove`, take each `next_removal` instead; if
     there is nothing to remove, that needs no leader.
     """
+    began_at = trio.current_time()
     if only_remove and await _has_only(client, declared):
         return
-    deadline = trio.current_time() + timeout_s
-    previous: Step | None = None
-    begun: set[Step] = set()
-    seen: set[frozenset[tuple[int, bool]]] = set()
-    while True:
+    applier = _Applier(client, dict(declared), retired, only_remove, before, after, began_at)
+    obstacle = await applier.advance()
+    with trio.move_on_at(began_at + timeout_s):
+        while obstacle:
+            await trio.sleep(POLL_S)
+            obstacle = await applier.advance()
+    if obstacle:
+        raise Blocked(f"after {timeout_s:g} s, {obstacle}")
+
+
+@dataclass
+class _Applier:
+    """The state of one call of `reconcile`."""
+
+    client: Administration
+    declared: dict[str, str]
+    retired: Mapping[str, str] | None
+    only_remove: bool
+    before: Callable[[Step], Awaitable[None]] | None
+    after: Callable[[Step], None] | None
+    began_at: float
+    _generation: int = 0
+    """That under which the cluster has this declaration; 0 until it has."""
+    _addresses: Sequence[str] = ()
+    """Of the members last seen, since those at the endpoints may be removed."""
+    _previous: Step | None = None
+    _begun: set[Step] = field(default_factory=set)
+
+    async def advance(self) -> str:
+        """Look at the cluster, and take a step if one is due. Return what remains, or nothing. Raises
+        Blocked."""
+        previous, self._previous = self._previous, None
         try:
-            state = await observe(client)
+            state = await observe(self.client, self._addresses)
         except Blocked as blocked:
-            previous = None
-            await _pause(deadline, timeout_s, str(blocked))
-            continue
-        if (members := frozenset((it.id, it.is_voter) for it in state.members)) not in seen:
-            seen.add(members)
-            deadline = trio.current_time() + timeout_s
-        if retired is None:
-            _check_names(state, declared)
-        step = next_removal(state, declared) if only_remove else next_step(state, declared, retired)
+            return str(blocked)
+        self._addresses = [url for it in state.members for url in it.client_urls[:1]]
+        must_declare = state.declaration is not None and not self._is_recorded(state.declaration)
+        if self.retired is None:
+            check_names(state, self.declared)
+        if self.only_remove:
+            step = next_removal(state, self.declared)
+        else:
+            step = next_step(state, self.declared, self.retired)
+        if must_declare and (failure := await self._declare(state)):
+            return failure
         if step is None:
-            return
-        reason = f"still {step}; run `clientctl doctor`"
+            return ""
+        self._previous = step
         # A new leader has not heard from everybody yet, so a step must hold for two observations.
-        if step == previous:
-            if step not in begun and before is not None:
-                await before(step)
-            begun.add(step)
-            try:
-                if await _take(client, state.endpoint, step, declared) and after is not None:
-                    after(step)
-            except KeyValueError as error:
-                reason = f"{step} failed: {error}"
-                if error.code in _PERMANENT_CODES:
-                    raise Blocked(reason) from None
-        previous = step
-        await _pause(deadline, timeout_s, reason)
+        if step == previous and (failure := await self._take(step, state.endpoint)):
+            return failure
+        return f"still {step}; run `clientctl doctor`"
 
+    def _is_recorded(self, present: rpc_pb2.MemberDeclaration) -> bool:
+        """False until this call has declared its members, and after a leader of an earlier release has
+        dropped them. Raises Superseded."""
+        if self._generation and dict(present.members) == self.declared:
+            self._generation = present.generation
+        elif 0 < self._generation < present.generation:
+            raise Superseded(present)
+        else:
+            self._generation = 0
+        return self._generation > 0
 
-def _check_names(state: ClusterState, declared: Mapping[str, str]) -> None:
-    """Raise Blocked if a running member is declared under another name. It would be removed, and its node
-    could then only return under the same name."""
-    names = {url.lower(): name for name, url in declared.items()}
-    for member in state.members:
-        if member.name and member.name not in declared and member.is_in_contact:
-            for url in names.keys() & map(str.lower, member.peer_urls):
-                raise Blocked(
-                    f"member {member.name} runs at the URL of {names[url]}; correct the name, or stop that "
-                    "node to have it replaced"
-                )
+    async def _declare(self, state: ClusterState) -> str:
+        """Record the declaration. Return why that has failed, or nothing. Raises Blocked."""
+        assert state.declaration is not None
+        replaced, age_ms = state.declaration.generation, int((trio.current_time() - self.began_at) * 1000)
+        declaration = rpc_pb2.MemberDeclaration(generation=replaced, members=self.declared, age_ms=age_ms)
+        request = rpc_pb2.MemberUpdateRequest(declaration=declaration)
+        try:
+            reply = await self.client.call_once(CLUSTER["MemberUpdate"], request, endpoint=state.endpoint)
+        except KeyValueError as error:
+            # A node of an earlier release takes the request for an update without URLs.
+            if error.code in _PERMANENT_CODES and error.text != errors.MEMBER_BAD_URLS.text:
+                raise Blocked(f"cannot declare the members: {error}") from None
+            return f"cannot declare the members: {error}"
+        if dict(reply.declaration.members) != self.declared:
+            raise Superseded(reply.declaration)
+        self._generation = reply.declaration.generation
+        return ""
+
+    async def _take(self, step: Step, endpoint: str) -> str:
+        """Ask the cluster for the step's change, if it has one. Return why that has failed, or nothing.
+        Raises Blocked."""
+        if step not in self._begun and self.before is not None:
+            await self.before(step)
+        self._begun.add(step)
+        request: rpc_pb2.MemberAddRequest | rpc_pb2.MemberPromoteRequest | rpc_pb2.MemberRemoveRequest
+        match step.action:
+            case Action.ADD:
+                method = "MemberAdd"
+                request = rpc_pb2.MemberAddRequest(peerURLs=[self.declared[step.name]], name=step.name)
+            case Action.PROMOTE:
+                method, request = "MemberPromote", rpc_pb2.MemberPromoteRequest(ID=step.member_id)
+            case Action.REMOVE:
+                method, request = "MemberRemove", rpc_pb2.MemberRemoveRequest(ID=step.member_id)
+            case _:
+                return ""
+        request.generation = self._generation
+        try:
+            await self.client.call_once(CLUSTER[method], request, endpoint=endpoint)
+        except KeyValueError as error:
+            if error.code in _PERMANENT_CODES:
+                raise Blocked(f"{step} failed: {error}") from None
+            return f"{step} failed: {error}"
+        if self.after is not None:
+            self.after(step)
+        return ""
 
 
 async def _has_only(client: Administration, declared: Mapping[str, str]) -> bool:
@@ -245,23 +233,3 @@ async def _has_only(client: Administration, declared: Mapping[str, str]) -> bool
     found = await survey(client)
     names = {it.name for it in found.members if it.name}
     return found.leader is None and bool(names) and names <= declared.keys()
-
-
-async def _take(client: Administration, endpoint: str, step: Step, declared: Mapping[str, str]) -> bool:
-    """Ask the cluster for the step's change. Returns False if it has none. Raises KeyValueError."""
-    if step.action is Action.ADD:
-        addition = rpc_pb2.MemberAddRequest(peerURLs=[declared[step.name]], name=step.name)
-        await client.call_once(CLUSTER["MemberAdd"], addition, endpoint=endpoint)
-    elif step.action is Action.PROMOTE:
-        promotion = rpc_pb2.MemberPromoteRequest(ID=step.member_id)
-        await client.call_once(CLUSTER["MemberPromote"], promotion, endpoint=endpoint)
-    elif step.action is Action.REMOVE:
-        removal = rpc_pb2.MemberRemoveRequest(ID=step.member_id)
-        await client.call_once(CLUSTER["MemberRemove"], removal, endpoint=endpoint)
-    return step.action not in (Action.MOVE, Action.WAIT)
-
-
-async def _pause(deadline: float, timeout_s: float, reason: str) -> None:
-    if trio.current_time() >= deadline:
-        raise Blocked(f"after {timeout_s:g} s, {reason}")
-    await trio.sleep(POLL_S)

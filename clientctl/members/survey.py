@@ -60,17 +60,22 @@ class Survey:
         yield from ((f"proxy {endpoint}", it) for endpoint, it in sorted(self.proxies.items(), key=_first))
 
 
-async def survey(client: Administration) -> Survey:
-    """Ask the endpoints, and then the members on which none of them has reported."""
+async def survey(client: Administration, others: Sequence[str] = ()) -> Survey:
+    """Ask the endpoints, and then the members on which none of them has reported. If that finds no leader,
+    ask at the `others` addresses too."""
     found = Survey()
-    async with trio.open_nursery() as nursery:
-        for endpoint in client.endpoints:
-            nursery.start_soon(_ask, client, endpoint, found)
-    async with trio.open_nursery() as nursery:
-        for member in found.members:
-            if member.id not in found.nodes and member.client_urls:
-                nursery.start_soon(_ask, client, member.client_urls[0], found)
+    await _ask_all(client, client.endpoints, found)
+    unheard = [url for it in found.members if it.id not in found.nodes for url in it.client_urls[:1]]
+    await _ask_all(client, unheard, found)
+    if found.leader is None:
+        await _ask_all(client, [it for it in others if it not in unheard], found)
     return found
+
+
+async def _ask_all(client: Administration, endpoints: Sequence[str], found: Survey) -> None:
+    async with trio.open_nursery() as nursery:
+        for endpoint in endpoints:
+            nursery.start_soon(_ask, client, endpoint, found)
 
 
 async def _ask(client: Administration, endpoint: str, found: Survey) -> None:

@@ -10,11 +10,12 @@ from typing import Final
 import trio
 
 from raftd import config
+from raftd.core.messages import Entry, EntryKind
 from raftd.core.progress import ProgressState
 from raftd.core.proposal import ChangeInProgress, NotLeader, Overloaded, Proposed
 from raftd.duties.alarms import Alarms
 from raftd.duties.member_rules import Situation, changed, removal_refusal
-from raftd.kv.schema.log_entry import COMMANDS_FORMAT, Kind, single
+from raftd.kv.schema.log_entry import COMMANDS_FORMAT, Applied, Kind, single
 from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.node.proposals import execute
@@ -36,6 +37,8 @@ TEST_WRITE_TIMEOUTS: Final = 2
 """Before a voter is removed, the others have this many election timeouts to sync a new entry."""
 TEST_WRITE_SHARE: Final = 0.8
 """They have at most this share of the call's remaining time, so that a refusal reaches the caller."""
+ANNOUNCEMENT_LASTS_S: Final = 3 * REQUEST_TIMEOUT_S
+"""A member announces its new URLs again after REQUEST_TIMEOUT_S, until they are recorded."""
 
 
 class MemberChanges:
@@ -56,7 +59,21 @@ class MemberChanges:
         self._replace_after_ms = math.ceil(replace_after_s * 1000)
         self._asked_at: dict[int, float] = {}
         """When each member last asked to join. That is its only sign of life while it fetches its data."""
+        self._announced: dict[int, tuple[float, peer_pb2.MemberChange]] = {}
+        """When each member last announced new URLs for itself, and those."""
         self._changing = trio.Lock()
+        self._declaration = membership.cluster.declaration
+        self._declared_at = -math.inf
+        """When the command of that declaration began. If another leader has recorded it: when this node
+        applied it, unless that was in its log at the start."""
+        self._first_new_index = node.raft.last_index + 1
+        node.applied.append(self._note_declaration)
+
+    def _note_declaration(self, entry: Entry, applied: Applied) -> None:
+        if entry.kind is EntryKind.MEMBERSHIP and self._membership.cluster.declaration != self._declaration:
+            self._declaration = self._membership.cluster.declaration
+            is_new = self._declaration is not None and entry.index >= self._first_new_index
+            self._declared_at = trio.current_time() if is_new else -math.inf
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -113,37 +130,34 @@ class MemberChanges:
 
     async def execute(self, change: peer_pb2.MemberChange, deadline: float) -> peer_pb2.MemberChangeReply:
         """Make the change, or reply `not_leader`. Raises Status with an outcome."""
+        began_at = trio.current_time() - change.age_ms / 1000
         async with self._changing:
             while self._node.leads:
                 await self._wait_for_last_change(deadline)
-                after, member_id = changed(self._membership.cluster, change, self._situation())
+                self._note_announcement(change)
+                if change.action == change.DECLARE and began_at < self._declared_at:
+                    return self._reply(0)  # the reply has the later declaration
+                before, term = self._membership.cluster, self._node.raft.term
+                after, member_id = changed(before, change, self._situation())
                 if change.action == change.JOIN:
                     self._asked_at = {it: at for it, at in self._asked_at.items() if after.member(it)}
                     self._asked_at[member_id] = trio.current_time()
-                if after == self._membership.cluster:
+                if after == before:
                     return self._reply(member_id)
                 self._check_releases()
-                named = after.member(member_id)
-                name = self._node.name_of(member_id) if named is None else named.name
                 if change.action == change.REMOVE and member_id == self._node.raft.node_id:
                     await self._transfer_leadership(deadline)
                     break
-                if set(self._membership.cluster.voters) - set(after.voters):
-                    term = self._node.raft.term
-                    await self._test_remaining_voters(after, deadline)
+                if set(before.voters) - set(after.voters):
+                    await self._test_remaining_voters(after, deadline, is_declared=change.generation > 0)
                     if not self._leads_in(term):
                         continue
-                replaced = [it for it in self._membership.members if not after.member(it.id)]
                 match await self._propose(encode_membership(after), deadline):
                     case Proposed() as proposed:
                         await self._wait_until_applied(proposed, deadline)
-                        action = peer_pb2.MemberChange.Action.Name(change.action).lower()
-                        log.info(
-                            "the members have changed", action=action, member=f"{member_id:x}", name=name
-                        )
-                        if replaced and change.action == change.JOIN:
-                            event = "a node with an empty data directory has replaced a silent member"
-                            log.warning(event, name=change.name, former=f"{replaced[0].id:x}")
+                        if change.action == change.DECLARE:
+                            self._declared_at = began_at
+                        _log_change(change, member_id, before, after)
                         return self._reply(member_id)
                     case Overloaded():
                         raise Status(*errors.TOO_MANY_REQUESTS, outcome=NOT_DONE_OUTCOME)
@@ -151,10 +165,20 @@ class MemberChanges:
                         await trio.sleep(config.READ_RETRY_S)
         return peer_pb2.MemberChangeReply(not_leader=True)
 
+    def _note_announcement(self, change: peer_pb2.MemberChange) -> None:
+        now = trio.current_time()
+        if change.action == change.UPDATE and change.client_urls:  # an operator's update has none
+            self._announced[change.id] = now, change
+        self._announced = {
+            member: it for member, it in self._announced.items() if now - it[0] < ANNOUNCEMENT_LASTS_S
+        }
+
     def _leads_in(self, term: int) -> bool:
         return self._node.leads and self._node.raft.term == term
 
-    async def _test_remaining_voters(self, after: ClusterIdentity, deadline: float) -> None:
+    async def _test_remaining_voters(
+        self, after: ClusterIdentity, deadline: float, *, is_declared: bool
+    ) -> None:
         """Append an entry, and wait until the voters of `after` have shown by it that they suffice. Raises
         Status if they do not. Also returns if this node stops leading."""
         raft, now = self._node.raft, trio.current_time()
@@ -170,7 +194,9 @@ class MemberChanges:
                 synced = {it.node_id: it.match_index for it in status.followers}
                 synced[raft.node_id] = status.durable_index
                 writers = [member for member, end in synced.items() if end >= index]
-                refusal = removal_refusal(self._membership.cluster, after, self._situation(), writers)
+                refusal = removal_refusal(
+                    self._membership.cluster, after, self._situation(), writers, is_declared=is_declared
+                )
                 if refusal is None or trio.current_time() >= deadline:
                     break
                 await trio.sleep(POLL_S)
@@ -204,6 +230,7 @@ class MemberChanges:
             self._replace_after_ms,
             self._alarms.corrupt(),
             self._alarms.raised(),
+            moving={member: change for member, (_, change) in self._announced.items()},
         )
 
     def _caught_up(self) -> list[int]:
@@ -257,3 +284,21 @@ class MemberChanges:
         with trio.move_on_at(deadline):
             while self._node.leads:
                 await self._node.attempt_transfer()
+
+
+def _log_change(
+    change: peer_pb2.MemberChange, member_id: int, before: ClusterIdentity, after: ClusterIdentity
+) -> None:
+    if change.action == change.DECLARE:
+        log.info("the members are declared", generation=change.generation + 1, names=sorted(change.declared))
+        return
+    member = after.member(member_id) or before.member(member_id)
+    action = peer_pb2.MemberChange.Action.Name(change.action).lower()
+    log.info(
+        "the members have changed", action=action, member=f"{member_id:x}", name=member.name if member else ""
+    )
+    if change.action == change.JOIN and (
+        replaced := [it for it in before.members if not after.member(it.id)]
+    ):
+        event = "a node with an empty data directory has replaced a silent member"
+        log.warning(event, name=change.name, former=f"{replaced[0].id:x}")

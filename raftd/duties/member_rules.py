@@ -14,8 +14,11 @@ from raftd.shared.pb.peer_pb2 import MemberChange
 from raftd.shared.settings.configuration import client_url
 from raftd.shared.settings.unix_urls import socket_path
 from raftd.store import ClusterIdentity, Member, MemberRole
+from raftd.store.meta.membership import Declaration
 
 MAX_EXPECTED_NAME_CHARACTERS: Final = 128
+MAX_DECLARED_CHARACTERS: Final = 1024
+"""For the name and the URL of one declared member together."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,12 +39,18 @@ class Situation:
     """The members that have a CORRUPT alarm."""
     out_of_space: Collection[int] = ()
     """The members that have a NOSPACE alarm."""
+    moving: Mapping[int, MemberChange] = field(default_factory=dict)
+    """The new URLs that members have lately announced for themselves, and that are not recorded yet."""
 
 
 def changed(
     cluster: ClusterIdentity, change: MemberChange, situation: Situation
 ) -> tuple[ClusterIdentity, int]:
     """Return the cluster after the change, and the id of the affected member. Raises Status."""
+    if change.action == MemberChange.DECLARE:
+        return _declared(cluster, change), 0
+    if change.generation:
+        _check_generation(cluster, change)
     match change.action:
         case MemberChange.ADD:
             if change.is_learner:
@@ -65,8 +74,25 @@ def changed(
                 raise _refused(*errors.LEARNER_NOT_READY)
             after = cluster.with_member(replace(member, role=MemberRole.VOTER))
         case _:
-            after = _with_new_urls(cluster, member, change)
+            after = _with_new_urls(cluster, change, situation.moving)
     return after, member.id
+
+
+def _declared(cluster: ClusterIdentity, change: MemberChange) -> ClusterIdentity:
+    members = tuple(sorted(change.declared.items()))
+    is_short = all(len(name) + len(url) <= MAX_DECLARED_CHARACTERS for name, url in members)
+    if not (is_short and 0 < len(members) <= config.MAX_MEMBERS):
+        text = f"raftd: declare 1 to {config.MAX_MEMBERS} members, with names and URLs of an ordinary length"
+        raise _refused(errors.INVALID_ARGUMENT, text)
+    _check_generation(cluster, change)
+    return replace(cluster, declaration=Declaration(change.generation + 1, members))
+
+
+def _check_generation(cluster: ClusterIdentity, change: MemberChange) -> None:
+    if change.generation != (0 if cluster.declaration is None else cluster.declaration.generation):
+        raise _refused(
+            errors.FAILED_PRECONDITION, "raftd: the declared members have changed: read them again"
+        )
 
 
 def _added(cluster: ClusterIdentity, change: MemberChange, new_id: int) -> tuple[ClusterIdentity, int]:
@@ -166,13 +192,26 @@ def _replaced(
     return after.with_member(added), added.id
 
 
-def _with_new_urls(cluster: ClusterIdentity, member: Member, change: MemberChange) -> ClusterIdentity:
-    """Update the peer URLs, the client URLs, or both."""
-    if change.peer_urls:
-        member = replace(member, peer_urls=_free_urls(cluster, member.id, change.peer_urls))
-    if change.client_urls:
-        member = replace(member, client_urls=tuple(change.client_urls))
-    return cluster.with_member(member)
+def _with_new_urls(
+    cluster: ClusterIdentity, change: MemberChange, moving: Mapping[int, MemberChange]
+) -> ClusterIdentity:
+    """Update a member's peer URLs, its client URLs, or both. Members that hold those peer URLs and are
+    `moving` themselves move in the same change, or two that have swapped their addresses would wait for each
+    other."""
+    moves = {change.id: change}
+    for _ in cluster.members:
+        wanted = {url for move in moves.values() for url in move.peer_urls}
+        holders = [it.id for it in cluster.members if it.id in moving and wanted.intersection(it.peer_urls)]
+        moves = {holder: moving[holder] for holder in holders} | moves
+    movers = [member for member in cluster.members if member.id in moves]
+    for member in movers:
+        cluster = cluster.with_member(replace(member, peer_urls=()))
+    for member in movers:
+        move = moves[member.id]
+        peer_urls = _free_urls(cluster, member.id, move.peer_urls) if move.peer_urls else member.peer_urls
+        client_urls = tuple(move.client_urls) or member.client_urls
+        cluster = cluster.with_member(replace(member, peer_urls=peer_urls, client_urls=client_urls))
+    return cluster
 
 
 def _free_urls(cluster: ClusterIdentity, member_id: int, urls: Collection[str]) -> tuple[str, ...]:
@@ -198,10 +237,16 @@ def _check_majority(after: ClusterIdentity, situation: Situation) -> None:
 
 
 def removal_refusal(
-    cluster: ClusterIdentity, after: ClusterIdentity, situation: Situation, writers: Collection[int]
+    cluster: ClusterIdentity,
+    after: ClusterIdentity,
+    situation: Situation,
+    writers: Collection[int],
+    *,
+    is_declared: bool = False,
 ) -> Status | None:
     """Return the refusal of a change that removes a voter, unless the cluster can do without it. `writers`
-    have just synced a new entry. A member whose disk hangs still answers, so contact proves nothing."""
+    have just synced a new entry. A member whose disk hangs still answers, so contact proves nothing. If the
+    change `is_declared`, a voter that answers stays until all declared ones are fit."""
     removed = set(cluster.voters) - set(after.voters)
     alarmed = {*situation.corrupt, *situation.out_of_space}
     # Alarms must not keep the operator from replacing a member that is down or has one itself.
@@ -209,7 +254,10 @@ def removal_refusal(
     remaining = [member for member in after.members if member.role is MemberRole.VOTER]
     unfit = [it for it in remaining if it.id not in writers or (is_working and it.id in alarmed)]
     if len(remaining) - len(unfit) >= majority(len(remaining)):
-        return None
+        is_strict = is_declared and not removed.isdisjoint(situation.reachable)
+        declared = dict(cluster.declaration.members) if is_strict and cluster.declaration else {}
+        if not (unfit := [it for it in unfit if it.name in declared]):
+            return None
     ailment = "has an alarm" if unfit[0].id in writers else "does not write to its disk"
     text = f"raftd: the cluster would depend on {unfit[0].name}, which {ailment}: repair or remove that first"
     return _refused(errors.FAILED_PRECONDITION, text)

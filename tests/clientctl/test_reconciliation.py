@@ -9,18 +9,21 @@ from hypothesis import strategies as st
 
 from clientctl.client import Client
 from clientctl.members import reconciliation
-from clientctl.members.reconciliation import (
+from clientctl.members.reconciliation import Superseded, reconcile
+from clientctl.members.steps import (
+    MEMBERS_MAX,
     Action,
     Blocked,
     ClusterState,
     MemberState,
     next_removal,
     next_step,
-    reconcile,
 )
-from tests.support.nodes.growing import growing
+from raftd import config
+from raftd.services.admin import cluster as cluster_service
+from tests.support.nodes.growing import growing, join
 from tests.support.nodes.serving import serving
-from tests.support.waiting import BOUND_S
+from tests.support.waiting import BOUND_S, until
 
 DOWN = {"is_in_contact": False, "is_healthy": False}
 
@@ -31,6 +34,10 @@ def urls(names):
 
 def member(name, **fields):
     return replace(MemberState(ord(name), name, (f"https://{name}:2380",)), **fields)
+
+
+def at(name, host, **fields):
+    return member(name, peer_urls=(f"https://{host}:2380",), **fields)
 
 
 @pytest.mark.parametrize(
@@ -46,6 +53,14 @@ def member(name, **fields):
         ([member("c")], "c", "removing b"),
         ([member("c", peer_urls=("https://old:2380",))], "abc", "waiting for c to start at its new address"),
         ([member("c", peer_urls=("https://d:2380",))], "abd", "removing c"),
+        ([member("c", has_alarm=True)], "ac", "waiting for the alarm of c to end"),
+        ([member("c"), member("d", has_alarm=True)], "ab", "removing d"),
+        ([member("c", has_alarm=True)], "abcd", "adding d"),
+        ([at("c", "old"), at("d", "c")], "abcd", "waiting for d to start at its new address"),
+        ([at("c", "d"), at("d", "c", **DOWN)], "abcd", "waiting for d to start at its new address"),
+        ([at("c", "old"), member("d"), at("e", "c")], "abc", "removing e"),
+        ([at("c", "old"), replace(at("e", "c", is_voter=False, **DOWN), name="")], "abc", "removing 65"),
+        ([member(it) for it in "cdefghijklmno"], "abz", "removing c"),
     ],
 )
 def test_the_next_step(others, declared, step):
@@ -59,14 +74,27 @@ def test_only_retired_members_are_removed_if_the_caller_names_them():
         next_step(state, urls("a"), {})
 
 
+def test_a_member_that_was_added_at_a_mistyped_address_is_not_unknown():
+    leftover = replace(at("b", "typo", is_voter=False, expected_name="b", **DOWN), name="")
+    assert str(next_step(ClusterState([member("a"), leftover], "a"), urls("ab"), {})) == "removing 62"
+
+
+def test_the_rules_know_the_leaders_limit():
+    assert MEMBERS_MAX == config.MAX_MEMBERS
+
+
 @pytest.mark.parametrize(
     ("others", "declared", "step"),
     [
         ([member("c", **DOWN)], "abcd", "None"),
         ([member("c")], "abd", "removing c"),
         ([member("c", is_voter=False)], "ab", "removing c"),
-        ([replace(member("c", is_voter=False, **DOWN), name="")], "ab", "None"),
-        ([replace(member("c", is_voter=False, **DOWN), name=""), member("d")], "ab", "removing d"),
+        ([replace(member("c", is_voter=False, **DOWN), name="")], "ab", "removing 63"),
+        (
+            [replace(member("c", is_voter=False, **DOWN), name=""), member("d")],
+            "abc",
+            "waiting for c to catch up",
+        ),
         ([member("c", **DOWN), member("d")], "abc", "waiting for c to catch up"),
     ],
 )
@@ -148,3 +176,79 @@ async def test_a_misspelled_name_removes_no_running_member(tmp_path, monkeypatch
         with pytest.raises(Blocked, match="member n3 runs at the URL of N3"):
             await reconcile(client, declared, timeout_s=1, only_remove=only_remove)
         assert sorted(it.name for it in (await client.member_list()).members) == ["n1", "n2", "n3"]
+
+
+def own_url(node):
+    return {node.configuration.name: node.configuration.peer_urls[0]}
+
+
+@pytest.mark.parametrize("only_remove", [False, True])
+async def test_a_later_declaration_stops_an_earlier_one(tmp_path, monkeypatch, only_remove):
+    monkeypatch.setattr(reconciliation, "POLL_S", 0.05)
+    async with growing(tmp_path, 2) as members, Client([members.all[0].address]) as client:
+        first, absent = members.all
+
+        async def apply_earlier():
+            with pytest.raises(Superseded, match="declared the members n1, so this one has stopped"):
+                await reconcile(client, own_url(first) | own_url(absent), timeout_s=BOUND_S)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(apply_earlier)
+            await until(lambda: len(first.server.membership.members) == 2)
+            await reconcile(client, own_url(first), timeout_s=BOUND_S, only_remove=only_remove)
+        assert [it.name for it in first.server.membership.members] == ["n1"]
+        assert len(first.server.membership.cluster.removed) == 1
+
+
+async def test_a_step_that_was_decided_before_a_later_declaration_is_refused(tmp_path, monkeypatch):
+    monkeypatch.setattr(reconciliation, "POLL_S", 0.05)
+    async with growing(tmp_path, 2) as members, Client([members.all[0].address]) as client:
+        first, absent = members.all
+
+        async def overrule(_step):
+            await reconcile(client, own_url(first), timeout_s=BOUND_S)
+
+        with pytest.raises(Superseded):
+            await reconcile(client, own_url(first) | own_url(absent), timeout_s=BOUND_S, before=overrule)
+        assert len(first.server.membership.members) == 1
+
+
+async def test_a_leader_that_records_no_declaration_still_takes_the_steps(tmp_path, monkeypatch):
+    monkeypatch.setattr(reconciliation, "POLL_S", 0.05)
+    monkeypatch.setattr(cluster_service, "_declaration_of", lambda _: None)
+    async with growing(tmp_path, 2) as members, Client([members.all[0].address]) as client:
+        first, absent = members.all
+        await client.member_add(list(own_url(absent).values()))
+        await reconcile(client, own_url(first), timeout_s=BOUND_S)
+        assert (len(first.server.membership.members), first.server.membership.cluster.declaration) == (
+            1,
+            None,
+        )
+
+
+async def test_the_deadline_holds_while_the_members_keep_changing(monkeypatch, autojump_clock):
+    async def observe(*_):
+        await trio.sleep(4)
+        newcomer = replace(member("b", is_voter=False, **DOWN), id=int(trio.current_time()))
+        return ClusterState([member("a"), newcomer], "a")
+
+    monkeypatch.setattr(reconciliation, "observe", observe)
+    with trio.fail_after(10.1), pytest.raises(Blocked, match="after 10 s, still waiting for b"):
+        await reconcile(None, urls("ab"), timeout_s=10)
+
+
+@pytest.mark.slow
+async def test_the_removal_of_its_only_endpoint_does_not_stop_it(tmp_path, monkeypatch):
+    monkeypatch.setattr(reconciliation, "POLL_S", 0.05)
+    async with growing(tmp_path, 3) as members, Client([members.all[0].address]) as client:
+        first, second, third = members.all
+        for node in (second, third):
+            await join(members, node)
+        first.may_be_refused = second.may_be_refused = True
+
+        async def until_gone(step):
+            if step.name == "n2" and first.node.raft.node_id in third.server.membership.cluster.removed:
+                await first.ended.wait()
+
+        await reconcile(client, own_url(third), timeout_s=BOUND_S, before=until_gone)
+        assert [it.name for it in third.server.membership.members] == ["n3"]

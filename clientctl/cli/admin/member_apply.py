@@ -8,7 +8,7 @@ import click
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.options import combined
 from clientctl.cli.output.formats import refuse_formats
-from clientctl.cli.output.streams import DONE, NOT_DONE, say, say_error
+from clientctl.cli.output.streams import DONE, NEGATIVE, NOT_DONE, say, say_error
 from clientctl.cli.settings import Settings, is_text, parse_interval
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ def add_commands(member: click.Group) -> None:
             default="2m",
             show_default=True,
             metavar="DURATION",
-            help="How long to wait for each change.",
+            help="How long to wait for all changes.",
         ),
     )
     subcommand(member, "apply")(parameters(_apply))
@@ -54,8 +54,9 @@ def _apply(settings: Settings, members: Mapping[str, str], only_remove: bool, wa
 
     Start the new nodes before or while this runs, and stop the former ones after it. A listed member is never
     removed, however long it is down. Exits with 3 if the cluster cannot get further; run it again to resume.
+    The cluster records the list. Exits with 1 once a later command has declared another one.
     """
-    from clientctl.members.reconciliation import Blocked, reconcile
+    from clientctl.members.reconciliation import Blocked, Superseded, reconcile
 
     refuse_formats(settings, "json", "fields", "protobuf", "table")
 
@@ -67,7 +68,7 @@ def _apply(settings: Settings, members: Mapping[str, str], only_remove: bool, wa
             await reconcile(client, members, timeout_s=wait, only_remove=only_remove, before=announce)
         except Blocked as blocked:
             say_error(str(blocked))
-            return NOT_DONE
+            return NEGATIVE if isinstance(blocked, Superseded) else NOT_DONE
         return DONE
 
     return with_client(settings, change, writes=True)

@@ -145,7 +145,7 @@ def _edited(
     default="2m",
     show_default=True,
     metavar="DURATION",
-    help="How long to wait for each change of members, and for a node to catch up.",
+    help="How long to wait for all changes of members, and for each restarted node to catch up.",
 )
 @click.option("--new-cluster", is_flag=True, help="Found an empty cluster, although there has been one.")
 def _deliver(settings: Settings, directory: Path, wait: float, new_cluster: bool) -> int:

@@ -19,10 +19,14 @@ from raftd.shared.pb import peer_pb2, rpc_pb2
 from raftd.shared.tasks.events import any_of
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
-from raftd.store import Member, MemberRole
+from raftd.store import ClusterIdentity, Member, MemberRole
+from raftd.store.files.environment import LOG
+from raftd.store.meta.membership import decode_membership
 
 JOIN_REPLY_S: Final = 0.5
 """The part of REQUEST_TIMEOUT_S that is reserved for a refusal to reach the node."""
+AGE_MAX_MS: Final = 1 << 62
+"""Keeps any declaration's age within its field."""
 
 _Change = peer_pb2.MemberChange
 
@@ -62,13 +66,19 @@ class Cluster:
         if request.linearizable:
             deadline = self._writes.deadline(call.deadline)
             await run_read(self._node.read, Read(read_nothing, internal=True, deadline=deadline))
-        return rpc_pb2.MemberListResponse(header=self._headers.header(), members=self._members())
+        declaration = _declaration_of(self._membership.cluster) if request.with_declaration else None
+        header = self._headers.header()
+        return rpc_pb2.MemberListResponse(header=header, members=self._members(), declaration=declaration)
 
     async def member_add(self, request: rpc_pb2.MemberAddRequest, call: Call) -> rpc_pb2.MemberAddResponse:
         """Add a member. Unless it is added as a learner, it is promoted automatically once it has joined and
         caught up."""
         change = _Change(
-            action=_Change.ADD, peer_urls=request.peerURLs, is_learner=request.isLearner, name=request.name
+            action=_Change.ADD,
+            peer_urls=request.peerURLs,
+            is_learner=request.isLearner,
+            name=request.name,
+            generation=request.generation,
         )
         member_id = await self._change(change, call)
         members = self._members()
@@ -78,7 +88,7 @@ class Cluster:
     async def member_remove(
         self, request: rpc_pb2.MemberRemoveRequest, call: Call
     ) -> rpc_pb2.MemberRemoveResponse:
-        await self._change(_Change(action=_Change.REMOVE, id=request.ID), call)
+        await self._change(_Change(action=_Change.REMOVE, id=request.ID, generation=request.generation), call)
         # A node learns of its own removal from its peers' refusals, not from the log.
         members = [member for member in self._members() if member.ID != request.ID]
         return rpc_pb2.MemberRemoveResponse(header=self._headers.header(), members=members)
@@ -86,16 +96,32 @@ class Cluster:
     async def member_update(
         self, request: rpc_pb2.MemberUpdateRequest, call: Call
     ) -> rpc_pb2.MemberUpdateResponse:
-        """Change a member's peer URLs."""
+        """Change a member's peer URLs, or record a declaration."""
+        if request.HasField("declaration"):
+            return await self._declare(request.declaration, call)
         if not request.peerURLs:
             raise Status(*errors.MEMBER_BAD_URLS, outcome=NOT_DONE_OUTCOME)
         await self._change(_Change(action=_Change.UPDATE, id=request.ID, peer_urls=request.peerURLs), call)
         return rpc_pb2.MemberUpdateResponse(header=self._headers.header(), members=self._members())
 
+    async def _declare(self, given: rpc_pb2.MemberDeclaration, call: Call) -> rpc_pb2.MemberUpdateResponse:
+        change = _Change(
+            action=_Change.DECLARE, declared=given.members, generation=given.generation, age_ms=given.age_ms
+        )
+        reply = await self.change(change, self._writes.deadline(call.deadline))
+        cluster = decode_membership(reply.members, LOG, reply.members_index)
+        return rpc_pb2.MemberUpdateResponse(
+            header=self._headers.header(),
+            members=map(_to_proto, cluster.members),
+            declaration=_declaration_of(cluster),
+        )
+
     async def member_promote(
         self, request: rpc_pb2.MemberPromoteRequest, call: Call
     ) -> rpc_pb2.MemberPromoteResponse:
-        await self._change(_Change(action=_Change.PROMOTE, id=request.ID), call)
+        await self._change(
+            _Change(action=_Change.PROMOTE, id=request.ID, generation=request.generation), call
+        )
         return rpc_pb2.MemberPromoteResponse(header=self._headers.header(), members=self._members())
 
     async def _change(self, change: peer_pb2.MemberChange, call: Call) -> int:
@@ -112,7 +138,9 @@ class Cluster:
 
     async def change(self, change: peer_pb2.MemberChange, deadline: float) -> peer_pb2.MemberChangeReply:
         """Make a change through the current leader. Raises Status."""
+        began_at = trio.current_time() - change.age_ms / 1000
         while trio.current_time() < deadline:
+            change.age_ms = min(int((trio.current_time() - began_at) * 1000), AGE_MAX_MS)
             leader = self._node.soft_state.leader
             if self._node.leads:
                 reply = await self._changes.execute(change, deadline)
@@ -171,6 +199,12 @@ class Cluster:
 
 
 _NOT_DONE = peer_pb2.MemberChangeReply(not_leader=True)
+
+
+def _declaration_of(cluster: ClusterIdentity) -> rpc_pb2.MemberDeclaration:
+    if (declaration := cluster.declaration) is None:
+        return rpc_pb2.MemberDeclaration()
+    return rpc_pb2.MemberDeclaration(generation=declaration.generation, members=dict(declaration.members))
 
 
 def _to_proto(member: Member) -> rpc_pb2.Member:

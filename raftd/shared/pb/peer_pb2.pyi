@@ -286,6 +286,8 @@ class MemberChange(_message.Message):
         """Sent by the node of a newly added member, to obtain that member's id."""
         REPLACE: MemberChange._Action.ValueType  # 5
         """Sent by the node of a member that lost its log. That member is removed, and a new one is added instead."""
+        DECLARE: MemberChange._Action.ValueType  # 6
+        """Records `declared`. Earlier releases answer that there is no such member."""
 
     class Action(_Action, metaclass=_ActionEnumTypeWrapper): ...
     ADD: MemberChange.Action.ValueType  # 0
@@ -296,6 +298,28 @@ class MemberChange(_message.Message):
     """Sent by the node of a newly added member, to obtain that member's id."""
     REPLACE: MemberChange.Action.ValueType  # 5
     """Sent by the node of a member that lost its log. That member is removed, and a new one is added instead."""
+    DECLARE: MemberChange.Action.ValueType  # 6
+    """Records `declared`. Earlier releases answer that there is no such member."""
+
+    @_typing.final
+    class DeclaredEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     ACTION_FIELD_NUMBER: _builtins.int
     ID_FIELD_NUMBER: _builtins.int
@@ -307,6 +331,9 @@ class MemberChange(_message.Message):
     CLUSTER_TOKEN_FIELD_NUMBER: _builtins.int
     REMAINING_MS_FIELD_NUMBER: _builtins.int
     REPLACE_AFTER_MS_FIELD_NUMBER: _builtins.int
+    GENERATION_FIELD_NUMBER: _builtins.int
+    DECLARED_FIELD_NUMBER: _builtins.int
+    AGE_MS_FIELD_NUMBER: _builtins.int
     action: Global___MemberChange.Action.ValueType
     id: _builtins.int
     """The member to remove, update, promote or replace; 0 if its node no longer knows the id."""
@@ -321,10 +348,17 @@ class MemberChange(_message.Message):
     remaining_ms: _builtins.int
     replace_after_ms: _builtins.int
     """With JOIN: the node may replace the member of its name once that has been silent for this long. 0: never."""
+    generation: _builtins.int
+    """The generation of the declaration that the change depends on, or 0; with DECLARE, of the one that it replaces."""
+    age_ms: _builtins.int
     @_builtins.property
     def peer_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def client_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def declared(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """With DECLARE: the peer URL of each member by name, and how long ago the command began."""
+
     def __init__(
         self,
         *,
@@ -338,10 +372,13 @@ class MemberChange(_message.Message):
         cluster_token: _builtins.str = ...,
         remaining_ms: _builtins.int = ...,
         replace_after_ms: _builtins.int = ...,
+        generation: _builtins.int = ...,
+        declared: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        age_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "client_urls", b"client_urls", "cluster_token", b"cluster_token", "directory_id", b"directory_id", "id", b"id", "is_learner", b"is_learner", "name", b"name", "peer_urls", b"peer_urls", "remaining_ms", b"remaining_ms", "replace_after_ms", b"replace_after_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "age_ms", b"age_ms", "client_urls", b"client_urls", "cluster_token", b"cluster_token", "declared", b"declared", "directory_id", b"directory_id", "generation", b"generation", "id", b"id", "is_learner", b"is_learner", "name", b"name", "peer_urls", b"peer_urls", "remaining_ms", b"remaining_ms", "replace_after_ms", b"replace_after_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -50,6 +50,15 @@ class Member:
 
 
 @dataclass(frozen=True, slots=True)
+class Declaration:
+    """The members that the cluster is to have, as sorted (name, peer URL). `generation` counts
+    declarations."""
+
+    generation: int
+    members: tuple[tuple[str, str], ...]
+
+
+@dataclass(frozen=True, slots=True)
 class ClusterIdentity:
     """The cluster id and the members, sorted by id so that every node encodes identical bytes."""
 
@@ -60,6 +69,7 @@ class ClusterIdentity:
     payload_format: int = 0
     """The cluster's format level: the newest format of log entries that all members read when they were last
     seen. 0 if it is not known."""
+    declaration: Declaration | None = None
 
     def __post_init__(self) -> None:
         ids = [member.id for member in self.members]
@@ -97,18 +107,21 @@ def form_cluster(token: str, members: Iterable[Member], payload_format: int = 0)
 
 def encode_membership(cluster: ClusterIdentity) -> bytes:
     """Return the payload of a MEMBERSHIP entry: [format, cluster id, members, removed ids]. A member is [id,
-    name, peer urls, client urls, role, directory id]. The format level follows if it is known, and then the
-    [id, expected name] of members that have one; earlier releases ignore both. Format 1 omits the removed ids
-    and a member's last two fields."""
+    name, peer urls, client urls, role, directory id]. Optional fields follow, which earlier releases ignore:
+    the format level, the [id, expected name] of members that have one, and the declaration. Format 1 omits
+    the removed ids and a member's last two fields."""
     members = [[m.id, m.name, list(m.peer_urls), list(m.client_urls)] for m in cluster.members]
     document: list[Any] = [1, cluster.cluster_id, members]
     expected = [[it.id, it.expected_name] for it in cluster.members if it.expected_name]
-    if cluster.removed or cluster.payload_format or any(it.role or it.directory_id for it in cluster.members):
+    optional: list[Any] = [cluster.payload_format, expected]
+    if (declared := cluster.declaration) is not None:
+        optional.append([declared.generation, declared.members])
+    while optional and not optional[-1]:
+        optional.pop()
+    if cluster.removed or optional or any(it.role or it.directory_id for it in cluster.members):
         for fields, member in zip(members, cluster.members, strict=True):
             fields += [int(member.role), member.directory_id]
-        document = [MEMBERSHIP_FORMAT, cluster.cluster_id, members, list(cluster.removed)]
-        document += [cluster.payload_format] if cluster.payload_format or expected else []
-        document += [expected] if expected else []
+        document = [MEMBERSHIP_FORMAT, cluster.cluster_id, members, list(cluster.removed), *optional]
     encoded: bytes = msgpack.packb(document)
     return encoded
 
@@ -122,7 +135,8 @@ def decode_membership(payload: bytes, table: str, index: int | str) -> ClusterId
         removed, payload_format = tuple(rest[0]) if rest else (), int(rest[1]) if len(rest) > 1 else 0
         expected = dict(rest[2]) if len(rest) > 2 else {}
         decoded = tuple(replace(_member(*it), expected_name=str(expected.get(it[0], ""))) for it in members)
-        return ClusterIdentity(cluster_id, decoded, removed, payload_format)
+        declaration = _declaration(*rest[3]) if len(rest) > 3 else None
+        return ClusterIdentity(cluster_id, decoded, removed, payload_format, declaration)
     except (ValueError, TypeError, AssertionError) as error:
         raise CorruptRecord(table, index, f"the membership cannot be read ({error})") from error
 
@@ -131,3 +145,7 @@ def _member(
     number: int, name: str, peer_urls: list[str], client_urls: list[str], role: int = 0, directory_id: int = 0
 ) -> Member:
     return Member(number, name, tuple(peer_urls), tuple(client_urls), MemberRole(role), directory_id)
+
+
+def _declaration(generation: int, members: list[list[str]]) -> Declaration:
+    return Declaration(int(generation), tuple((str(name), str(url)) for name, url in members))

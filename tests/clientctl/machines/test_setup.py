@@ -286,7 +286,7 @@ def test_the_folder_of_a_revoked_holder_may_be_deleted(made, capsys, command):
 
 
 def test_a_member_is_not_revoked_because_nodes_without_ssh_are_silent(tmp_path, monkeypatch):
-    async def nobody_answers(client):
+    async def nobody_answers(client, others=()):
         return Survey()
 
     for module in ("machines.delivery", "members.reconciliation"):

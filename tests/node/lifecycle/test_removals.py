@@ -10,6 +10,7 @@ from raftd.duties.member_rules import removal_refusal
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import MemberRemoveRequest
 from raftd.store import ClusterIdentity
+from raftd.store.meta.membership import Declaration
 from tests.node.lifecycle.member_changes import ALL, CLUSTER, member
 from tests.support.methods import CLUSTER as SERVICE
 from tests.support.nodes.calls import refused
@@ -37,6 +38,17 @@ FIVE = ClusterIdentity(1, tuple(map(member, range(1, 6))))
 def test_whether_n3_may_be_removed(cluster, situation, writers, reason):
     refusal = removal_refusal(cluster, cluster.without(3), replace(ALL, **situation), writers)
     assert reason in refusal.text if reason else refusal is None
+
+
+@pytest.mark.parametrize(
+    ("names", "reachable", "is_refused"),
+    [("n1 n4", (1, 2, 3), True), ("n1", (1, 2, 3), False), ("n1 n4", (1, 2), False)],
+)
+def test_a_declared_removal_of_a_working_voter_needs_every_declared_one(names, reachable, is_refused):
+    cluster = replace(FIVE, declaration=Declaration(1, tuple((it, "") for it in names.split())))
+    situation = replace(ALL, reachable=reachable)
+    refusal = removal_refusal(cluster, cluster.without(3), situation, (1, 2, 5), is_declared=True)
+    assert (refusal is not None) == is_refused
 
 
 async def test_a_member_that_only_answers_is_not_relied_on(tmp_path, monkeypatch):

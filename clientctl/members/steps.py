@@ -1,0 +1,204 @@
+"""The rules that choose the next step from a cluster's members towards the declared ones. They do no I/O.
+
+A declared member is never removed, however long it is silent.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import Final
+
+from raftd.shared.pb.rpc_pb2 import MemberDeclaration
+
+MEMBERS_MAX: Final = 15
+"""The leader adds no more."""
+
+
+class Blocked(Exception):
+    """The cluster cannot get further. The text is a one-line message for the operator."""
+
+
+@dataclass(frozen=True, slots=True)
+class MemberState:
+    """A member. Its `name` is empty until its node has joined."""
+
+    id: int
+    name: str
+    peer_urls: tuple[str, ...]
+    is_voter: bool = True
+    is_in_contact: bool = True
+    """The leader hears from it."""
+    is_healthy: bool = True
+    """It has caught up, and answers clients."""
+    has_alarm: bool = False
+    expected_name: str = ""
+    """The name under which it was added, until it joins."""
+    client_urls: tuple[str, ...] = ()
+
+    def name_among(self, nodes: Mapping[str, str]) -> str:
+        """Return its name, or that of the node in `nodes` with its peer URL, or else its id."""
+        awaited = (name for name, url in nodes.items() if self.is_at(url))
+        return self.name or next(awaited, f"{self.id:x}")
+
+    def is_at(self, url: str) -> bool:
+        return url.lower() in map(str.lower, self.peer_urls)
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterState:
+    """The members, the leader's name, and an endpoint through which the leader has answered."""
+
+    members: Sequence[MemberState]
+    leader: str
+    endpoint: str = ""
+    declaration: MemberDeclaration | None = None
+    """None if the leader's release records none."""
+
+
+class Action(Enum):
+    ADD = "adding {}"
+    """As a learner, which the leader promotes once it has caught up."""
+    PROMOTE = "promoting {}"
+    REMOVE = "removing {}"
+    MOVE = "waiting for {} to start at its new address"
+    """The node announces that address itself."""
+    WAIT = "waiting for {} to catch up"
+    WAIT_FOR_ALARM = "waiting for the alarm of {} to end"
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    action: Action
+    name: str
+    member_id: int = 0
+
+    def __str__(self) -> str:
+        return self.action.value.format(self.name)
+
+
+@dataclass(frozen=True, slots=True)
+class _Difference:
+    """The members by name: those that are declared, in that order, and the others, with the leader last."""
+
+    declared: Mapping[str, str]
+    kept: dict[str, MemberState] = field(default_factory=dict)
+    surplus: dict[str, MemberState] = field(default_factory=dict)
+
+    def holder_of(self, url: str) -> str:
+        """Return the name of the member that has this peer URL; empty if it is free."""
+        return next((name for name, it in (self.kept | self.surplus).items() if it.is_at(url)), "")
+
+
+def next_step(
+    state: ClusterState, declared: Mapping[str, str], retired: Mapping[str, str] | None = None
+) -> Step | None:
+    """Return the next step towards the `declared` peer URLs by name, or None if the members are those.
+
+    With `retired`, raises Blocked rather than remove a member that is in neither.
+    """
+    if not 0 < len(declared) <= MEMBERS_MAX:
+        raise Blocked(f"a cluster needs at least one member, and has at most {MEMBERS_MAX}")
+    known = {**declared, **{name: url for name, url in (retired or {}).items() if name not in declared}}
+    difference = _difference(state, declared, known)
+    for name, member in difference.surplus.items():
+        if retired is not None and name not in known and member.expected_name not in known:
+            raise Blocked(f"member {name} is unknown; add it, or run `clientctl member remove {name}`")
+    return next(filter(None, (rule(difference) for rule in _RULES)), None)
+
+
+def next_removal(state: ClusterState, declared: Mapping[str, str]) -> Step | None:
+    """Return the next step towards a cluster that has only `declared` members, or None if it has no other."""
+    difference = _difference(state, declared, declared)
+    if not difference.kept:
+        raise Blocked("none of the listed nodes is a member; add one before you remove the others")
+    kept = {name: it.peer_urls[0] for name, it in difference.kept.items()}
+    return next_step(state, kept) if difference.surplus else None
+
+
+def check_names(state: ClusterState, declared: Mapping[str, str]) -> None:
+    """Raise Blocked if a running member is declared under another name. It would be removed, and its node
+    could then only return under the same name."""
+    for member in state.members:
+        if member.name and member.name not in declared and member.is_in_contact:
+            for name in (name for name, url in declared.items() if member.is_at(url)):
+                raise Blocked(
+                    f"member {member.name} runs at the URL of {name}; correct the name, or stop that node to "
+                    "have it replaced"
+                )
+
+
+def _difference(state: ClusterState, declared: Mapping[str, str], known: Mapping[str, str]) -> _Difference:
+    """A member that has not joined goes by the name that `known` has for its URL, if no other has that."""
+    joined = {it.name for it in state.members}
+    awaited = {name: url for name, url in known.items() if name not in joined}
+    members = {it.name_among(awaited): it for it in state.members}
+    surplus = sorted(members.keys() - declared.keys(), key=lambda name: (name == state.leader, name))
+    kept = {name: members[name] for name in declared if name in members}
+    return _Difference(declared, kept, {name: members[name] for name in surplus})
+
+
+def _remove_idle(difference: _Difference) -> Step | None:
+    """Surplus learners and silent voters leave first: without them, the quorum needs no more of the rest."""
+    for name, member in difference.surplus.items():
+        if not (member.is_voter and member.is_in_contact):
+            return Step(Action.REMOVE, name, member.id)
+    return None
+
+
+def _move(difference: _Difference) -> Step | None:
+    """A member takes its new address once no surplus member has that. One that works restarts only while the
+    other voters are healthy."""
+    kept = difference.kept
+    holders = {name: difference.holder_of(difference.declared[name]) for name in kept}
+    movers = [name for name, holder in holders.items() if holder != name and holder not in difference.surplus]
+    if not movers:
+        return None
+    name = min(movers, key=lambda it: (bool(holders[it]), kept[it].is_healthy))
+    ailing = [other for other, it in (kept | difference.surplus).items() if it.is_voter and not it.is_healthy]
+    return Step(Action.WAIT, ailing[0]) if ailing and kept[name].is_healthy else Step(Action.MOVE, name)
+
+
+def _promote(difference: _Difference) -> Step | None:
+    """A declared learner votes before the next member is added."""
+    for name, member in difference.kept.items():
+        if not member.is_voter:
+            return _wait_for(name, member) or Step(Action.PROMOTE, name, member.id)
+    return None
+
+
+def _add(difference: _Difference) -> Step | None:
+    """New members arrive before working ones leave, if there is room and their addresses are free."""
+    if len(difference.kept) + len(difference.surplus) < MEMBERS_MAX:
+        for name, url in difference.declared.items():
+            if name not in difference.kept and not difference.holder_of(url):
+                return Step(Action.ADD, name)
+    return None
+
+
+def _remove_working(difference: _Difference) -> Step | None:
+    """A voter that works leaves only while all declared members are fit. Unfit ones leave first, and then
+    those whose addresses are needed."""
+    surplus = difference.surplus
+    if not surplus:
+        return None
+    needed = set(map(difference.holder_of, difference.declared.values()))
+    name = min(surplus, key=lambda it: (_wait_for(it, surplus[it]) is None, it not in needed))
+    waits = (_wait_for(other, member) for other, member in difference.kept.items())
+    return next(filter(None, waits), Step(Action.REMOVE, name, surplus[name].id))
+
+
+def _wait_for(name: str, member: MemberState) -> Step | None:
+    """Return the wait until the cluster can rely on a member, or None if it can."""
+    if not member.is_healthy:
+        return Step(Action.WAIT, name)
+    return Step(Action.WAIT_FOR_ALARM, name) if member.has_alarm else None
+
+
+_RULES: Final[Sequence[Callable[[_Difference], Step | None]]] = (
+    _remove_idle,
+    _move,
+    _promote,
+    _add,
+    _remove_working,
+)
+"""The first that has a step decides."""
