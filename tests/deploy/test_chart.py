@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 import subprocess
 from base64 import b64decode
 from datetime import UTC, datetime
@@ -44,8 +45,8 @@ VARIANTS = {
 each_variant = pytest.mark.parametrize("settings", VARIANTS.values(), ids=VARIANTS)
 
 
-def helm(*arguments, settings=(), values=""):
-    command = [PROGRAMS / "helm", *arguments, CHART, "--values=-", *(f"--set={it}" for it in settings)]
+def helm(*arguments, settings=(), values="", chart=CHART):
+    command = [PROGRAMS / "helm", *arguments, chart, "--values=-", *(f"--set={it}" for it in settings)]
     return subprocess.run(command, input=values, capture_output=True, text=True, check=False)
 
 
@@ -87,11 +88,9 @@ def test_nodes_proxies_and_jobs_agree_on_the_members(settings):
     assert all(node.members == declared and node.name in services for node in nodes)
     proxy = configuration(ProxyConfiguration, templates["db-raftd-proxy"])
     assert proxy.endpoints == tuple(node.client_urls[0] for node in nodes[:3])
-    scripts = [
-        it["spec"]["containers"][0]["command"][-1] for name, it in templates.items() if "members" in name
-    ]
-    scripts = [it for it in scripts if "member apply" in it]
-    assert [it.split()[-1] for it in scripts] == 2 * [",".join(map("=".join, declared.items()))]
+    listed = ",".join(map("=".join, declared.items()))
+    assert templates["db-raftd-remove-members"]["spec"]["containers"][0]["command"][-1].split()[-1] == listed
+    assert named(objects, "ConfigMap")["db-raftd-members"]["data"] == {"members": listed}
 
 
 @each_variant
@@ -151,6 +150,58 @@ def test_a_rollback_adds_the_members_that_a_failed_upgrade_removed(tmp_path):
     assert done.stderr.splitlines() == [
         f"member add db-raftd-{it} --peer-urls https://db-raftd-{it}.ns.svc:2380" for it in (0, 2)
     ]
+
+
+@pytest.mark.parametrize(
+    ("members", "status", "calls"),
+    [
+        ("a=b", 0, ["clientctl member apply --wait 1h a=b"]),
+        ("a=b", 3, ["clientctl member apply --wait 1h a=b"]),
+        ("a=b", 1, ["clientctl member apply --wait 1h a=b", "sleep 300"]),
+        ("", 0, []),
+    ],
+    ids=["done", "blocked", "superseded", "uninstalled"],
+)
+def test_a_job_that_outlives_its_revision_declares_only_the_current_members(tmp_path, members, status, calls):
+    (job,) = (it for name, it in pods(rendered()).items() if name.startswith("db-raftd-members-"))
+    (container,) = job["spec"]["containers"]
+    source = {"configMapKeyRef": {"name": "db-raftd-members", "key": "members", "optional": True}}
+    assert {"name": "MEMBERS", "valueFrom": source} in container["env"]
+    for program, ending in (("clientctl", status), ("sleep", 0)):
+        (tmp_path / program).write_text(f'#!/bin/sh\necho {program} "$@"; exit {ending}')
+        (tmp_path / program).chmod(0o700)
+    command = [it.replace("$$", "$") for it in container["command"]]
+    environment = {"PATH": f"{tmp_path}:/usr/bin:/bin"} | ({"MEMBERS": members} if members else {})
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stdout.splitlines()) == (status, calls)
+
+
+@pytest.mark.parametrize("name", ["db-raftd", "db-raftd-proxy"])
+def test_servers_avoid_each_others_machines_whatever_other_labels_these_have(name):
+    preferred = "preferredDuringSchedulingIgnoredDuringExecution"
+    own = {"nodeAffinity": {"a": "b"}, "podAntiAffinity": {preferred: [{"weight": 1}]}}
+    for given in ({}, own):
+        pod = pods(rendered(values=json.dumps({it: {"affinity": given} for it in ("node", "proxy")})))[name]
+        *others, rule = pod["spec"]["affinity"]["podAntiAffinity"][preferred]
+        selector = {"matchLabels": pod["metadata"]["labels"]}
+        assert rule["podAffinityTerm"] == {"topologyKey": "kubernetes.io/hostname", "labelSelector": selector}
+        assert others == ([{"weight": 1}] if given else [])
+        assert pod["spec"]["affinity"].get("nodeAffinity") == given.get("nodeAffinity")
+
+
+@pytest.mark.parametrize("setting", ["monitoring.rules=true", "monitoring.dashboard=true"])
+def test_a_copy_without_symbolic_links_renders_no_empty_monitoring(tmp_path, setting):
+    copy = shutil.copytree(CHART, tmp_path / "chart", ignore=shutil.ignore_patterns("files"))
+    assert helm("template", "db", chart=copy).returncode == 0
+    assert "use the packaged chart" in helm("template", "db", chart=copy, settings=[setting]).stderr
+
+
+def test_the_guides_authority_keeps_its_key_and_is_renewed_before_its_alert():
+    manifests = yaml.safe_load_all(re.search(r"<<END\n(.+?)^END", GUIDE, re.DOTALL | re.MULTILINE)[1])
+    (authority,) = (it["spec"] for it in manifests if it["kind"] == "Certificate")
+    assert authority["privateKey"]["rotationPolicy"] == "Never"
+    # The Secrets get the renewed authority with their own next renewal, within 90 days.
+    assert int(authority["renewBefore"].removesuffix("h")) > (180 + 90) * 24
 
 
 def test_generated_certificates_load_and_name_their_holders(tmp_path):

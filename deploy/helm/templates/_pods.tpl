@@ -19,8 +19,20 @@ spec:
     - name: {{ quote . }}
     {{- end }}
   {{- end }}
-  {{- with pick $values "nodeSelector" "tolerations" "affinity" "priorityClassName" "serviceAccountName" }}
+  {{- with pick $values "nodeSelector" "tolerations" "priorityClassName" "serviceAccountName" }}
   {{- toYaml . | nindent 2 }}
+  {{- end }}
+  {{- $affinity := deepCopy ($values.affinity | default dict) }}
+  {{- /* The scheduler ignores all soft spread rules on a machine that lacks the label of one, such as a zone. */}}
+  {{- if and (has (index . 1) (list "node" "proxy")) (get ($root.Values.topologySpread | default dict) "kubernetes.io/hostname") }}
+  {{- $selector := dict "matchLabels" (include "raftd.selector" (initial .) | fromYaml) }}
+  {{- $rule := dict "weight" 100 "podAffinityTerm" (dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector) }}
+  {{- $apart := $affinity.podAntiAffinity | default dict }}
+  {{- $preferred := "preferredDuringSchedulingIgnoredDuringExecution" }}
+  {{- $_ := set $affinity "podAntiAffinity" (set $apart $preferred (append (get $apart $preferred | default list) $rule)) }}
+  {{- end }}
+  {{- with $affinity }}
+  affinity: {{ toJson . }}
   {{- end }}
 {{- end }}
 

@@ -10,6 +10,20 @@ fi
 exec clientctl member apply --only-remove --wait 4m {{ include "raftd.members" . }}
 {{- end }}
 
+{{- /*
+Helm deletes no Job of an upgrade that failed. So the Job reads the members from a ConfigMap at each attempt, and has nothing to do
+once the release is uninstalled. If a later command has superseded it (status 1), that is most likely the hook of an upgrade, which
+has yet to change the ConfigMap: the Job waits out the hook's deadline.
+*/}}
+{{- $hookSeconds := 300 }}
+{{- define "raftd.applyMembers" }}
+[ -n "$MEMBERS" ] || exit 0
+clientctl member apply --wait 1h "$MEMBERS" && exit
+status=$?
+[ $status != 1 ] || sleep {{ . }}
+exit $status
+{{- end }}
+
 {{- /* After an upgrade that failed, the former revision's Job is still there, so a rollback does not run it again. */}}
 {{- define "raftd.addMembers" }}
 members=$(clientctl member list) || exit 0
@@ -24,7 +38,9 @@ done
 {{- $pod := dict "root" . "component" "members" "endpoints" (join "," $endpoints) }}
 {{- $hook := merge (dict "restartPolicy" "Never" "script" (include "raftd.removeMembers" .)) $pod }}
 {{- $rollback := merge (dict "restartPolicy" "Never" "script" (include "raftd.addMembers" .)) $pod }}
-{{- $job := dict "restartPolicy" "OnFailure" "script" (printf "exec clientctl member apply --wait 1h %s" (include "raftd.members" .)) }}
+{{- $declared := dict "name" (printf "%s-members" (include "raftd.name" .)) "key" "members" "optional" true }}
+{{- $job := dict "restartPolicy" "OnFailure" "script" (include "raftd.applyMembers" $hookSeconds) }}
+{{- $job = merge $job (dict "env" (list (dict "name" "MEMBERS" "valueFrom" (dict "configMapKeyRef" $declared)))) }}
 {{- $job = merge $job (dict "endpoints" (include "raftd.nodeEndpoints" .)) $pod }}
 {{- $template := include "raftd.scriptPod" $hook | fromYaml }}
 {{- /* Argo CD also runs this hook before the first installation, when there is no Secret yet. */}}
@@ -39,7 +55,7 @@ metadata:
 spec:
   backoffLimit: 0
   # If its pod starts late, it must not act on a declaration that Helm has given up.
-  activeDeadlineSeconds: 300
+  activeDeadlineSeconds: {{ $hookSeconds }}
   template: {{- toYaml $template | nindent 4 }}
 ---
 apiVersion: batch/v1
@@ -52,8 +68,15 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 3
-  activeDeadlineSeconds: 300
+  activeDeadlineSeconds: {{ $hookSeconds }}
   template: {{- include "raftd.scriptPod" $rollback | nindent 4 }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "raftd.metadata" (list . "members" "-members") | nindent 2 }}
+data:
+  members: {{ include "raftd.members" . | quote }}
 ---
 apiVersion: batch/v1
 kind: Job

@@ -1,4 +1,5 @@
 {{- $monitoring := .Values.monitoring }}
+{{- $missing := "the chart's files are symbolic links, which this copy lacks; use the packaged chart" }}
 {{- if $monitoring.podMonitor }}
 {{- /* The alert rules and the dashboard need these job names. */}}
 {{- range $component, $job := dict "node" "raftd" "proxy" "proxyd" "backup" "raftd-backup" }}
@@ -28,7 +29,7 @@ kind: PrometheusRule
 metadata:
   {{- include "raftd.metadata" (list . "monitoring" "") | nindent 2 }}
     {{- with $monitoring.labels }}{{ toYaml . | nindent 4 }}{{ end }}
-spec: {{- .Files.Get "files/alerts.yml" | nindent 2 }}
+spec: {{- .Files.Get "files/alerts.yml" | required $missing | nindent 2 }}
 {{- end }}
 {{- if $monitoring.dashboard }}
 ---
@@ -38,5 +39,5 @@ metadata:
   {{- include "raftd.metadata" (list . "monitoring" "-dashboard") | nindent 2 }}
     {{- merge (dict) $monitoring.labels (dict "grafana_dashboard" "1") | toYaml | nindent 4 }}
 data:
-  raftd.json: {{ .Files.Get "files/dashboard.json" | toJson }}
+  raftd.json: {{ .Files.Get "files/dashboard.json" | required $missing | toJson }}
 {{- end }}
