@@ -36,6 +36,14 @@ Parameters:
     MinValue: 4
     MaxValue: 16384
     Description: Size of each node's gp3 data volume. An update can enlarge it.
+  DataVolumeKey:
+    # Not Amazon's by default: the key of an existing stack's volumes cannot change.
+    Type: String
+    Default: ""
+    AllowedValues: ["", alias/aws/ebs]
+    Description: >-
+      Key of the data volumes. Give alias/aws/ebs for a new stack. Empty means the account's default key, which the nodes may
+      use only if it is that one. An update cannot change it.
   ClientVolumeGiB:
     Type: Number
     Default: 40
@@ -82,6 +90,7 @@ Rules:
         AssertDescription: Zone2 and Zone3 must differ
 
 Conditions:
+  NamesDataVolumeKey: !Not [!Equals [!Ref DataVolumeKey, ""]]
   HasSecondProxy: !Equals [!Ref SecondProxy, "yes"]
   RenewsCertificates: !Equals [!Ref RenewCertificates, "yes"]
 
@@ -516,6 +525,7 @@ Resources:
       VolumeType: gp3
       Size: !Ref DataVolumeGiB
       Encrypted: true
+      KmsKeyId: !If [NamesDataVolumeKey, !Ref DataVolumeKey, !Ref AWS::NoValue]
       Tags:
         - {Key: Name, Value: !Sub "${AWS::StackName}-n1-data"}
         - {Key: raftd-owner, Value: !Sub "${AWS::StackName}-n1"}
@@ -536,7 +546,7 @@ Resources:
         MetadataOptions: {HttpTokens: required, HttpPutResponseHopLimit: 1}
         BlockDeviceMappings:
           - DeviceName: /dev/xvda
-            Ebs: {VolumeType: gp3, VolumeSize: 8, Encrypted: true, DeleteOnTermination: true}
+            Ebs: {VolumeType: gp3, VolumeSize: 8, Encrypted: true, KmsKeyId: alias/aws/ebs, DeleteOnTermination: true}
         UserData:
           Fn::Base64: !Sub |
             #!/bin/bash
@@ -573,6 +583,7 @@ Resources:
       VolumeType: gp3
       Size: !Ref DataVolumeGiB
       Encrypted: true
+      KmsKeyId: !If [NamesDataVolumeKey, !Ref DataVolumeKey, !Ref AWS::NoValue]
       Tags:
         - {Key: Name, Value: !Sub "${AWS::StackName}-n2-data"}
         - {Key: raftd-owner, Value: !Sub "${AWS::StackName}-n2"}
@@ -593,7 +604,7 @@ Resources:
         MetadataOptions: {HttpTokens: required, HttpPutResponseHopLimit: 1}
         BlockDeviceMappings:
           - DeviceName: /dev/xvda
-            Ebs: {VolumeType: gp3, VolumeSize: 8, Encrypted: true, DeleteOnTermination: true}
+            Ebs: {VolumeType: gp3, VolumeSize: 8, Encrypted: true, KmsKeyId: alias/aws/ebs, DeleteOnTermination: true}
         UserData:
           Fn::Base64: !Sub |
             #!/bin/bash
@@ -630,6 +641,7 @@ Resources:
       VolumeType: gp3
       Size: !Ref DataVolumeGiB
       Encrypted: true
+      KmsKeyId: !If [NamesDataVolumeKey, !Ref DataVolumeKey, !Ref AWS::NoValue]
       Tags:
         - {Key: Name, Value: !Sub "${AWS::StackName}-n3-data"}
         - {Key: raftd-owner, Value: !Sub "${AWS::StackName}-n3"}
@@ -650,7 +662,7 @@ Resources:
         MetadataOptions: {HttpTokens: required, HttpPutResponseHopLimit: 1}
         BlockDeviceMappings:
           - DeviceName: /dev/xvda
-            Ebs: {VolumeType: gp3, VolumeSize: 8, Encrypted: true, DeleteOnTermination: true}
+            Ebs: {VolumeType: gp3, VolumeSize: 8, Encrypted: true, KmsKeyId: alias/aws/ebs, DeleteOnTermination: true}
         UserData:
           Fn::Base64: !Sub |
             #!/bin/bash
@@ -698,7 +710,7 @@ Resources:
         MetadataOptions: {HttpTokens: required, HttpPutResponseHopLimit: 1}
         BlockDeviceMappings:
           - DeviceName: /dev/xvda
-            Ebs: {VolumeType: gp3, VolumeSize: 8, Encrypted: true, DeleteOnTermination: true}
+            Ebs: {VolumeType: gp3, VolumeSize: 8, Encrypted: true, KmsKeyId: alias/aws/ebs, DeleteOnTermination: true}
         UserData:
           Fn::Base64: !Sub |
             #!/bin/bash
@@ -744,7 +756,7 @@ Resources:
         MetadataOptions: {HttpTokens: required, HttpPutResponseHopLimit: 1}
         BlockDeviceMappings:
           - DeviceName: /dev/xvda
-            Ebs: {VolumeType: gp3, VolumeSize: 8, Encrypted: true, DeleteOnTermination: true}
+            Ebs: {VolumeType: gp3, VolumeSize: 8, Encrypted: true, KmsKeyId: alias/aws/ebs, DeleteOnTermination: true}
         UserData:
           Fn::Base64: !Sub |
             #!/bin/bash
@@ -789,7 +801,7 @@ Resources:
         MetadataOptions: {HttpTokens: required, HttpPutResponseHopLimit: 1}
         BlockDeviceMappings:
           - DeviceName: /dev/xvda
-            Ebs: {VolumeType: gp3, VolumeSize: !Ref ClientVolumeGiB, Encrypted: true, DeleteOnTermination: true}
+            Ebs: {VolumeType: gp3, VolumeSize: !Ref ClientVolumeGiB, Encrypted: true, KmsKeyId: alias/aws/ebs, DeleteOnTermination: true}
         UserData:
           Fn::Base64: !Sub
             - |

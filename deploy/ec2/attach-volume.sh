@@ -21,7 +21,7 @@ found=$(describe "Name=volume-id,Values=$first")
 read -r volume _ <<<"$found"
 if [[ ! $volume ]]; then
     tags="{Key=Name,Value=$owner-data},{Key=raftd-owner,Value=$owner},{Key=raftd-replaces,Value=$first}"
-    volume=$(aws ec2 create-volume --availability-zone "$zone" --size "$gib" --volume-type gp3 --encrypted \
+    volume=$(aws ec2 create-volume --availability-zone "$zone" --size "$gib" --volume-type gp3 --encrypted --kms-key-id alias/aws/ebs \
         --tag-specifications "ResourceType=volume,Tags=[$tags]" --query VolumeId --output text)
     echo "attach-volume.sh: $first is gone; created $volume" >&2
 fi

@@ -10,34 +10,34 @@ groups:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#main-process-exited
           summary: "{{ $labels.instance }} cannot be scraped: the node or its machine is down."
       - alert: RaftdNoLeader
-        expr: max by (cluster) (etcd_server_has_leader) == 0
+        expr: max by (cluster) (etcd_server_has_leader{job="raftd"}) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-no-leader
           summary: "No node knows a leader: all requests fail except serializable reads."
       - alert: RaftdNodeWithoutLeader
-        expr: etcd_server_has_leader == 0
+        expr: etcd_server_has_leader{job="raftd"} == 0
         for: 1m
         labels: {severity: warning}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-no-leader
           summary: "{{ $labels.instance }} knows no leader: it cannot reach a majority of the nodes."
       - alert: RaftdLeaderChanges
-        expr: increase(etcd_server_leader_changes_seen_total[15m]) >= 4
+        expr: increase(etcd_server_leader_changes_seen_total{job="raftd"}[15m]) >= 4
         labels: {severity: warning}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#context-deadline-exceeded
           summary: "{{ $labels.instance }} saw {{ $value | humanize }} leader changes in 15 minutes."
       - alert: RaftdProposalsFailing
-        expr: rate(etcd_server_proposals_failed_total[5m]) > 1
+        expr: rate(etcd_server_proposals_failed_total{job="raftd"}[5m]) > 1
         for: 5m
         labels: {severity: warning}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#context-deadline-exceeded
           summary: "{{ $labels.instance }} rejects {{ $value | humanize }} proposals per second."
       - alert: RaftdSlowDisk
-        expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.1
+        expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job="raftd"}[5m])) > 0.1
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -7,9 +7,9 @@ tests:
     input_series:
       - series: 'up{job="raftd", instance="n1"}'
         values: 1x20 0x20
-      - series: 'etcd_server_has_leader{cluster="c", instance="n1"}'
+      - series: 'etcd_server_has_leader{job="raftd", cluster="c", instance="n1"}'
         values: 1x20 0x20
-      - series: 'etcd_server_has_leader{cluster="c", instance="n2"}'
+      - series: 'etcd_server_has_leader{job="raftd", cluster="c", instance="n2"}'
         values: 1x40
       - series: 'raftd_peer_up{instance="n2", peer="n1"}'
         values: 1x20 0x20
@@ -49,7 +49,7 @@ tests:
       - eval_time: 7m
         alertname: RaftdNodeWithoutLeader
         exp_alerts:
-          - exp_labels: {severity: warning, cluster: c, instance: n1}
+          - exp_labels: {job: raftd, severity: warning, cluster: c, instance: n1}
             exp_annotations:
               runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-no-leader
               summary: "n1 knows no leader: it cannot reach a majority of the nodes."
@@ -69,9 +69,9 @@ tests:
               summary: "p1 cannot reach a node that knows a leader."
   - interval: 15s
     input_series:
-      - series: 'etcd_server_has_leader{cluster="c", instance="n1"}'
+      - series: 'etcd_server_has_leader{job="raftd", cluster="c", instance="n1"}'
         values: 1x4 0x10
-      - series: 'etcd_server_has_leader{cluster="c", instance="n2"}'
+      - series: 'etcd_server_has_leader{job="raftd", cluster="c", instance="n2"}'
         values: 1x4 0x10
     alert_rule_test:
       - {eval_time: 1m, alertname: RaftdNoLeader, exp_alerts: []}
@@ -104,21 +104,21 @@ tests:
       - series: 'raftd_data_free_bytes{instance="n2"}'
         values: 2e10-16666666x480
       # 2 ms; 400 ms.
-      - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{instance="n1", le="0.002"}'
+      - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="raftd", instance="n1", le="0.002"}'
         values: 0+6000x480
-      - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{instance="n1", le="0.512"}'
+      - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="raftd", instance="n1", le="0.512"}'
         values: 0+6000x480
-      - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{instance="n1", le="+Inf"}'
+      - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="raftd", instance="n1", le="+Inf"}'
         values: 0+6000x480
-      - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{instance="n2", le="0.256"}'
+      - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="raftd", instance="n2", le="0.256"}'
         values: 0+0x480
-      - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{instance="n2", le="0.512"}'
+      - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="raftd", instance="n2", le="0.512"}'
         values: 0+100x480
-      - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{instance="n2", le="+Inf"}'
+      - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="raftd", instance="n2", le="+Inf"}'
         values: 0+100x480
-      - series: 'etcd_server_leader_changes_seen_total{instance="n1"}'
+      - series: 'etcd_server_leader_changes_seen_total{job="raftd", instance="n1"}'
         values: 1x480
-      - series: 'etcd_server_leader_changes_seen_total{instance="n2"}'
+      - series: 'etcd_server_leader_changes_seen_total{job="raftd", instance="n2"}'
         values: 0+1x480
     alert_rule_test:
       - eval_time: 7h
@@ -131,14 +131,14 @@ tests:
       - eval_time: 1h
         alertname: RaftdSlowDisk
         exp_alerts:
-          - exp_labels: {severity: warning, instance: n2}
+          - exp_labels: {job: raftd, severity: warning, instance: n2}
             exp_annotations:
               runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#context-deadline-exceeded
               summary: "The 99th percentile of the sync time on n2 is 509.4ms."
       - eval_time: 1h
         alertname: RaftdLeaderChanges
         exp_alerts:
-          - exp_labels: {severity: warning, instance: n2}
+          - exp_labels: {job: raftd, severity: warning, instance: n2}
             exp_annotations:
               runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#context-deadline-exceeded
               summary: "n2 saw 15 leader changes in 15 minutes."

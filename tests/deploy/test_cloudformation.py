@@ -179,6 +179,7 @@ def test_each_instance_is_closed(resources: Mapping[str, Any]) -> None:
         assert group == {"Fn::GetAtt": [f"{name.rstrip('123')}Group", "GroupId"]}
         for disk in properties["BlockDeviceMappings"]:
             assert disk["Ebs"]["Encrypted"]
+            assert disk["Ebs"]["KmsKeyId"] == "alias/aws/ebs", "Auto Scaling may use no other key"
             # EC2 replaces a root volume only with one that is at least as large; Amazon Linux's has 8 GiB.
             assert disk["Ebs"]["VolumeSize"] == ({"Ref": "ClientVolumeGiB"} if name == "Client" else 8)
     for subnet in of_type(resources, "AWS::EC2::Subnet").values():
@@ -207,6 +208,10 @@ def test_data_volumes(stack: Stack, resources: Mapping[str, Any]) -> None:
         assert declared["UpdateReplacePolicy"] == "Retain"
         assert declared["Properties"]["VolumeType"] == "gp3"
         assert declared["Properties"]["Encrypted"]
+        assert declared["Properties"]["KmsKeyId"]["Fn::If"][1:] == [
+            {"Ref": "DataVolumeKey"},
+            {"Ref": "AWS::NoValue"},
+        ]
 
 
 def test_a_terminated_instance_comes_back_with_its_address_and_volume(stack: Stack) -> None:

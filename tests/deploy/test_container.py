@@ -80,3 +80,8 @@ def test_the_proxy_knows_them():
 def test_the_health_check_asks_where_both_programs_answer():
     (asked,) = re.findall(r"'(http://[^/]+)/livez'", IMAGE)
     assert {OF_IMAGE[f"{it}_DEFAULT_LISTEN_METRICS_URLS"] for it in ("RAFTD", "PROXYD")} == {asked}
+
+
+def test_a_container_with_another_user_id_may_write_to_the_volume():
+    """It has the group 0, and Debian 13 makes a home that only its owner may enter."""
+    assert IMAGE.index("chgrp 0 /var/lib/raftd && chmod 770 /var/lib/raftd") < IMAGE.index("VOLUME")

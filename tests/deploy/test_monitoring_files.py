@@ -97,3 +97,8 @@ async def test_every_metric_that_is_shown_or_watched_exists(tmp_path: Path) -> N
     named = {name for expression in expressions() for name in METRIC.findall(expression)} - {"up"}
     assert len(named) > 30
     assert named - there == set()
+
+
+def test_no_alert_fires_for_an_etcd_that_the_same_prometheus_scrapes():
+    selectors = re.findall(r"\betcd_\w+(\{[^}]*\})?", ALERTS)
+    assert set(selectors) == {'{job="raftd"}'}
