@@ -61,18 +61,13 @@ class Follower:
             return False
         return self._replica.now - self.last_contact < self._replica.config.election_timeout_ticks
 
-    def follow(self, leader: int) -> bool:
-        """Record contact with this term's leader. Return False if a different leader is known, in which case
-        the message must be ignored."""
-        if self.leader is None:
-            self.leader = leader
-        if self.leader != leader:
-            self._replica.ignore("second leader in one term")
-            return False
+    def follow(self, leader: int) -> None:
+        """Record contact with this term's leader."""
+        assert self.leader in (None, leader), f"{leader} leads the term of {self.leader}"
+        self.leader = leader
         self.last_contact = self._replica.now
         self.is_leader_stream_broken = False
         self.postpone_election()
-        return True
 
     def postpone_election(self) -> None:
         """§5.2: reset the election timer, after contact with the leader or after granting a vote."""
@@ -179,8 +174,9 @@ class Follower:
             elif node_id == replica.node_id and (
                 index > log.last_index or log.term_at(index) not in (None, term)
             ):
-                # If the entry is committed here, it is the other members that have lost it.
-                replica.ignore(LOST_ENTRIES if index > log.commit_index else OTHER_HISTORY)
+                # Unless the entry can follow those committed here, the other members lack some of them.
+                follows = index > log.commit_index and term >= (log.term_at(log.commit_index) or 0)
+                replica.ignore(LOST_ENTRIES if follows else OTHER_HISTORY)
 
     def _commit_to(self, index: int) -> None:
         if index > self._replica.log.commit_index:

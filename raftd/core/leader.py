@@ -26,7 +26,7 @@ from raftd.core.proposal import ChangeInProgress, NotLeader, Overloaded, Propose
 from raftd.core.quorum import majority, reached_by_majority
 from raftd.core.read_index import ReadRequest, ReadRounds
 from raftd.core.ready import LogRead, Role
-from raftd.core.replica import Replica
+from raftd.core.replica import UNSENT_ENTRIES, Replica
 from raftd.core.send_delay import SendDelay
 
 
@@ -239,7 +239,7 @@ class Leader:
     def on_append_entries_reply(self, sender: int, message: AppendEntriesReply) -> None:
         log, now, progress = self._replica.log, self._replica.now, self.progress[sender]
         if message.match_index > log.last_index:
-            self._replica.ignore("acknowledgement beyond the log")
+            self._replica.note_contradiction(UNSENT_ENTRIES)
             return
         progress.last_contact = now
         if message.success:

@@ -35,7 +35,7 @@ from raftd.core.progress import ProgressState
 from raftd.core.proposal import ChangeInProgress, NotLeader, Overloaded, Proposed
 from raftd.core.read_index import ForwardedReads
 from raftd.core.ready import Ready, Role, SoftState
-from raftd.core.replica import LOST_ENTRIES, OTHER_HISTORY, Replica
+from raftd.core.replica import LOST_ENTRIES, OTHER_HISTORY, SECOND_LEADER, Replica
 from raftd.core.stale_messages import refusal_of
 from raftd.core.status import RaftStatus, status_of
 
@@ -45,6 +45,10 @@ class Raft:
 
     Invalid calls by the node fail assertions. No message from a peer can do so: malformed or stale messages,
     and those from unknown senders, are dropped and counted in `status().ignored_messages`.
+
+    A message that contradicts Raft's safety is never just dropped. If it shows that this node must stop, one
+    of `has_lost_entries`, `has_other_history` and `has_split_off` turns true; otherwise it is in
+    `contradictions`.
     """
 
     def __init__(
@@ -77,6 +81,12 @@ class Raft:
         self._is_flushed = False
         """True if the role has produced its output for all input so far."""
         self._admitted: set[int] = set()
+        self._known_leader = (0, 0)
+        """The last term with a known leader, and that leader. It outlasts the role that has followed it."""
+        self._has_lost_term = False
+        """True if this node has led or followed in a term that a second leader has kept."""
+        self._announced_change = 0
+        """The index of the latest membership change that a peer has applied."""
         self.resignation: str | None = None
         """Why this node last stepped down as leader; None if it never has."""
 
@@ -105,6 +115,23 @@ class Raft:
         """True if a leader's log conflicts with entries committed here, which means that other members have
         lost them."""
         return OTHER_HISTORY in self._replica.ignored
+
+    @property
+    def has_split_off(self) -> bool:
+        """True if this node has led or followed apart from the rest of its cluster: beside another leader of
+        the same term, or without a change of members that a peer has applied. It cannot merely be behind on
+        that change if it has committed another entry in its place, or is the only voter."""
+        if self._has_lost_term or not self._lacks_change():
+            return self._has_lost_term
+        return self.commit_index >= self._announced_change or self.voters == (self.node_id,)
+
+    def _lacks_change(self) -> bool:
+        return self._announced_change > self._replica.members.changed_at
+
+    @property
+    def contradictions(self) -> Sequence[str]:
+        """The kinds of message so far which prove that some member is wrong, but not which."""
+        return self._replica.contradictions
 
     def known_log_end(self, member: int) -> int:
         """Return the last committed index that another member is known to have on disk; 0 if unknown."""
@@ -191,6 +218,10 @@ class Raft:
         """Accept messages from a member that this node's log does not contain yet, because its log is
         behind."""
         self._admitted.add(node_id)
+
+    def note_change(self, index: int) -> None:
+        """Report that a peer has applied a membership change at `index`, later than any applied here."""
+        self._announced_change = max(self._announced_change, index)
 
     def read_index(self, token: int) -> None:
         """Request an index at which a read is linearizable. Each call is answered once, in `Ready.reads`."""
@@ -359,6 +390,7 @@ class Raft:
         assert role.has_won(), f"term {replica.term} is not won"
         assert replica.hard_state.voted_for == replica.node_id, f"won without its vote: {replica.hard_state}"
         self._lost_elections = 0
+        self._known_leader = replica.term, replica.node_id
         self._role = Leader(replica)
 
     def _leave_role(self) -> None:
@@ -535,16 +567,21 @@ class Raft:
     def _follow(self, sender: int) -> Follower | None:
         """Follow `sender`, this term's leader. Return the follower role, or None if the term has another
         leader."""
-        match self._role:
-            case Leader():
-                self._replica.ignore("second leader in one term")
-                return None
-            case PreCandidate() | Candidate():
-                # Another node has won this term, or still leads it (§5.2).
-                self._become_follower(self._replica.term, sender)
+        term, leader = self._known_leader
+        if term == self._replica.term and leader != sender:
+            self._replica.note_contradiction(SECOND_LEADER)
+            # Their entries may differ under the same index and term, which no later leader would notice. So
+            # the side that has lost its quorum, or has the older members, cannot join the other.
+            self._has_lost_term |= self._lacks_change() or not self._has_live_leader()
+            return None
+        self._known_leader = self._replica.term, sender
+        if isinstance(self._role, (PreCandidate, Candidate)):
+            # Another node has won this term, or still leads it (§5.2).
+            self._become_follower(self._replica.term, sender)
         assert isinstance(self._role, Follower), f"{self.role} follows {sender}"
         self._lost_elections = 0
-        return self._role if self._role.follow(sender) else None
+        self._role.follow(sender)
+        return self._role
 
     # Output
 

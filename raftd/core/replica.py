@@ -22,6 +22,9 @@ longer has."""
 OTHER_HISTORY = "append contradicts a committed entry"
 """The reason recorded for ignoring a message that conflicts with a committed entry. This can only happen if a
 majority has lost entries."""
+SECOND_LEADER = "second leader in one term"
+UNSENT_ENTRIES = "acknowledgement beyond the log"
+"""Messages that no correct cluster sends, but that do not show which member is wrong."""
 
 
 @dataclass(slots=True)
@@ -47,6 +50,7 @@ class Replica:
         "_sync_started_tick",
         "_writes",
         "config",
+        "contradictions",
         "durable_hard_state",
         "hard_state",
         "ignored",
@@ -93,6 +97,8 @@ class Replica:
         self.snapshot_from: int | None = None
         self.ignored: Counter[str] = Counter()
         """Remote messages that were dropped, by reason."""
+        self.contradictions: list[str] = []
+        """Those of the reasons that the operator must hear of, although this node continues."""
 
     @property
     def voters(self) -> tuple[int, ...]:
@@ -152,6 +158,12 @@ class Replica:
 
     def ignore(self, reason: str) -> None:
         self.ignored[reason] += 1
+
+    def note_contradiction(self, reason: str) -> None:
+        """Drop a message which proves that some member has forgotten a vote or an entry, or runs twice."""
+        self.ignore(reason)
+        if reason not in self.contradictions:
+            self.contradictions.append(reason)
 
     def take_messages(self) -> tuple[list[Envelope], list[Envelope]]:
         """Return the messages to send at once, and those to send after the write."""

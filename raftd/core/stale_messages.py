@@ -25,7 +25,8 @@ def refusal_of(message: Message, term: int) -> Message | None:
         case LogStart():
             return AppendEntriesReply(term, False, 0, message.index, 0, 0)
         case Heartbeat():
-            return HeartbeatReply(term, message.round)
+            # Its sender may lead the newer term too, whose rounds this reply must not confirm.
+            return HeartbeatReply(term, 0)
         case ReadIndex():
             return ReadIndexReply(term, message.nonce, 0, refused=True)
         case _:

@@ -73,7 +73,7 @@ def test_rejects_requests_of_an_older_term() -> None:
     """ "If a server receives a request with a stale term number, it rejects the request." (§5.1)"""
     cluster = Cluster(3, terms={1: 5})
     assert cluster.ask(1, 2, AppendEntries(4, 0, 0, 0, ())) == [AppendEntriesReply(5, False, 0, 0, 0, 0)]
-    assert cluster.ask(1, 2, Heartbeat(4, 0, 3)) == [HeartbeatReply(5, 3)]
+    assert cluster.ask(1, 2, Heartbeat(4, 0, 3)) == [HeartbeatReply(5, 0)]
     assert cluster.ask(1, 2, vote(4)) == [RequestVoteReply(5, False, False)]
     assert cluster.ask(1, 2, ReadIndex(4, 77)) == [ReadIndexReply(5, 77, 0, True)]
     assert cluster[1].leader is None

@@ -214,6 +214,7 @@ class Checker:
         self.stepped(node)
         require(not node.core.has_lost_entries, "Log Ends", node, "is believed to have lost entries")
         require(not node.core.has_other_history, "Log Ends", node, "believes that others have lost entries")
+        require(not node.core.contradictions, "Election Safety", node, "sees a contradiction")
         view = self.views[node.node_id]
         view.heard[sender] = view.now
 
