@@ -58,9 +58,12 @@ def force_new_cluster(store: Store) -> None:
             f"--force-new-cluster would lose data: {', '.join(live)} can be reached, so the majority is not "
             "lost; start this member without it"
         )
-    _write_mark(mark, "")
-    if cluster is None or me is None:
-        return
+    if cluster is not None and me is not None and not _fork_in(store, store.recover().entries):
+        _append_fork(store, cluster, me)
+    _write_mark(mark, "")  # last, so that a crash does not spend a flag that has had no effect
+
+
+def _append_fork(store: Store, cluster: ClusterIdentity, me: Member) -> None:
     lost = [member for member in cluster.members if member.id != me.id]
     for member in lost:
         cluster = cluster.without(member.id)
@@ -80,11 +83,9 @@ def force_new_cluster(store: Store) -> None:
 def finish_fork(store: Store, entries: Sequence[Entry], bump_revision: int) -> bool:
     """If the unapplied `entries` end with that of `force_new_cluster`, apply them all, begin the new history
     and return True."""
-    if not entries or entries[-1].kind is not EntryKind.MEMBERSHIP:
+    if not (cluster_id := _fork_in(store, entries)):
         return False
-    cluster_id = decode_membership(entries[-1].payload, LOG, entries[-1].index).cluster_id
-    if cluster_id == (parent_id := _stored_cluster(store).cluster_id):
-        return False
+    parent_id = _stored_cluster(store).cluster_id
     state_machine = StateMachine()
     with store.read() as reader:
         # Only the applied entries are known to be committed. The parent may have overwritten the others.
@@ -102,6 +103,15 @@ def finish_fork(store: Store, entries: Sequence[Entry], bump_revision: int) -> b
         revision = state_machine.current_revision(reader)
     log.info("a new history begins", cluster=f"{cluster_id:x}", parent=f"{parent_id:x}", revision=revision)
     return True
+
+
+def _fork_in(store: Store, entries: Sequence[Entry]) -> int:
+    """Return the new cluster id if the unapplied `entries` end with that of `force_new_cluster`, or else
+    0."""
+    if not entries or entries[-1].kind is not EntryKind.MEMBERSHIP:
+        return 0
+    cluster_id = decode_membership(entries[-1].payload, LOG, entries[-1].index).cluster_id
+    return 0 if cluster_id == _stored_cluster(store).cluster_id else cluster_id
 
 
 def allow_next_use(store: Store) -> None:

@@ -171,7 +171,7 @@ class Recoveries:
         survivor.put_back(directory, forcing)
         self._start([survivor])
         stage.expect("a survivor does not start", lambda: survivor.membership)
-        if survivor.membership.cluster_id == former_id:  # it crashed, and the flag is spent
+        if survivor.membership.cluster_id == former_id:  # its last start has spent the flag
             self._story.count("recoveries: forced again")
             for again in (plain, forcing):
                 survivor.kill()
