@@ -58,6 +58,7 @@ async def observe(client: Administration, others: Sequence[str] = ()) -> Cluster
         raise Blocked(f"cannot list the members: {error}") from None
     behind = {**leader.node.entries_behind, leader_id: 0}
     following = {member for member, it in found.nodes.items() if it.table.leader == leader_id}
+    working = {member for member in following if not found.has_hung_disk(member)}
     alarmed = {alarm.member_id for it in found.nodes.values() for alarm in it.table.alarms.raised}
     expected = {it.id: it.expected_name for it in found.members}
     members = [
@@ -67,7 +68,7 @@ async def observe(client: Administration, others: Sequence[str] = ()) -> Cluster
             tuple(it.peerURLs),
             is_voter=not it.isLearner,
             is_in_contact=it.ID in behind or it.ID in following,
-            is_healthy=it.ID in following and behind.get(it.ID, LAGGING_ENTRIES) < LAGGING_ENTRIES,
+            is_healthy=it.ID in working and behind.get(it.ID, LAGGING_ENTRIES) < LAGGING_ENTRIES,
             has_alarm=it.ID in alarmed,
             expected_name=expected.get(it.ID, ""),
             client_urls=tuple(it.clientURLs),

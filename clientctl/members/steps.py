@@ -29,7 +29,7 @@ class MemberState:
     is_in_contact: bool = True
     """The leader hears from it."""
     is_healthy: bool = True
-    """It has caught up, and answers clients."""
+    """It has caught up, answers clients, and its disk does not hang."""
     has_alarm: bool = False
     expected_name: str = ""
     """The name under which it was added, until it joins."""

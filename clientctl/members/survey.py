@@ -15,6 +15,8 @@ from raftd.shared.pb.table_pb2 import ReportRequest, RevocationList, ServerRepor
 REPORT_TIMEOUT_S: Final = 3.0
 LAGGING_ENTRIES: Final = 1_000
 """A member that lacks this many entries is not healthy."""
+HUNG_SYNC_MS: Final = 10_000
+"""Nor is one whose disk has been busy with one sync for this long, which also fails its /livez."""
 
 
 @dataclass
@@ -50,6 +52,9 @@ class Survey:
     def leader(self) -> ServerReport | None:
         leaders = [it for member, it in self.nodes.items() if it.table.leader == member]
         return max(leaders, key=lambda it: it.table.term, default=None)
+
+    def has_hung_disk(self, member_id: int) -> bool:
+        return member_id in self.nodes and self.nodes[member_id].node.syncing_ms >= HUNG_SYNC_MS
 
     def name_of(self, member_id: int) -> str:
         names = (it.name or it.expected_name for it in self.members if it.id == member_id)

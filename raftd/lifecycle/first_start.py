@@ -18,7 +18,7 @@ from raftd.shared.process.daemon import Daemon
 from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.store import Member, Store, StoreRefused
 from raftd.store.files.environment import META
-from raftd.store.meta.marks import FORMER_MEMBER_FILE, is_former_member
+from raftd.store.meta.marks import FORMER_MEMBER_FILE, check_not_split_off, is_former_member
 from raftd.store.meta.membership import decode_membership
 
 log = get_logger()
@@ -28,7 +28,8 @@ R = TypeVar("R")
 
 def check_first_start(configuration: NodeConfiguration, store: Store) -> None:
     """Raise StoreRefused if an empty directory is used with --force-new-cluster, or is to join a cluster
-    whose members are not given."""
+    whose members are not given, or if the directory's member has split off."""
+    check_not_split_off(store.files)
     if store.identity.cluster_id is not None:
         return
     if configuration.force_new_cluster:  # or an empty cluster would replace the lost one

@@ -28,6 +28,7 @@ from raftd.store.bulk_load import update
 from raftd.store.files.directory import FORCED_NEW_CLUSTER_FILE, sync_directory
 from raftd.store.files.environment import LOG
 from raftd.store.files.fence import boot_id
+from raftd.store.meta.marks import SPLIT_OFF_FILE
 from raftd.store.meta.membership import decode_membership, encode_membership
 
 log = get_logger()
@@ -60,6 +61,7 @@ def force_new_cluster(store: Store) -> None:
         )
     if cluster is not None and me is not None and not _fork_in(store, store.recover().entries):
         _append_fork(store, cluster, me)
+    (store.files / SPLIT_OFF_FILE).unlink(missing_ok=True)
     _write_mark(mark, "")  # last, so that a crash does not spend a flag that has had no effect
 
 

@@ -9,6 +9,7 @@ from raftd.kv import TABLES, StateMachine
 from raftd.kv.schema.metadata import MEMBERS_KEY, STATE
 from raftd.node.membership import Membership
 from raftd.store import CorruptRecord, Damaged, Member, Store, StoreRefused
+from raftd.store.meta.marks import SPLIT_OFF_FILE, SplitOff, mark
 from raftd.store.meta.membership import decode_membership
 from raftd.store.salvage import first_members_of, row_of
 
@@ -27,6 +28,8 @@ class Damage:
     def take(self, error: Exception, store: Store) -> bool:
         """Record what the next start must do about an error. Return False if it is no damage. Raises
         StoreRefused if the only member's tables are damaged. Blocks."""
+        if ExceptionGroup("", [error]).subgroup(SplitOff) is not None:
+            mark(store.files, SPLIT_OFF_FILE)
         loss = any_damage_in(error)
         if loss is None:
             return False

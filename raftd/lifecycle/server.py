@@ -276,6 +276,7 @@ class Server:
             restored=lambda peer: self.node.stream_restored(peer),
             dial=self._security.dial,
             admit=lambda peer: self.node.raft.admit(peer),
+            ahead=lambda index: self.node.raft.note_change(index),
             configured={name: address_of(url) for name, url in self._config.members.items()},
         )
 

@@ -1,5 +1,6 @@
 """A node's report for `clientctl doctor`. It uses local state only, so it works without a quorum."""
 
+import time
 from collections import deque
 from typing import Final
 
@@ -61,6 +62,7 @@ class Reporter:
         sync_s = slow_sync_s(self._store.log.commits, self._sync_counts[0])
         advice = advised_timers_ms(round_trip_s, sync_s, timeout_ms) if len(cluster.members) > 1 else None
         heartbeat_ms, election_ms = advice or (0, 0)
+        sync_began_s = self._store.commit_began_s
         return NodeReport(
             learners=cluster.learners,
             joining=[it.id for it in cluster.members if it.role is MemberRole.JOINING],
@@ -82,6 +84,9 @@ class Reporter:
             compacts_when_short=self._configuration.auto_compaction_retention is None,
             last_term=status.last_term,
             last_index=status.last_index,
+            syncing_ms=0 if sync_began_s is None else max(0, int((time.monotonic() - sync_began_s) * 1000)),
+            contradictions=self._node.raft.contradictions,
+            declared=dict(cluster.declaration.members) if cluster.declaration else None,
         )
 
     def _count_syncs(self) -> list[int]:

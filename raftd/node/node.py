@@ -57,6 +57,7 @@ from raftd.store import (
     WriteTransaction,
     is_fatal_store_error,
 )
+from raftd.store.meta.marks import SplitOff
 
 log = get_logger()
 
@@ -71,6 +72,9 @@ OTHER_HISTORY_TEXT = (
     "or their disks have lost writes. Nothing is deleted here. To continue with this member's data, stop "
     "the others and start it with --force-new-cluster; to continue with theirs, run clientctl member "
     "replace for it"
+)
+CONTRADICTION_EVENT = (
+    "a member runs twice or from an older copy, and writes may be lost: find it, and stop it"
 )
 
 
@@ -111,6 +115,7 @@ class Node:
     """The last applied entry that has changed the policy."""
     _nursery: trio.Nursery | None = None
     """None while the node is not running."""
+    _logged_contradictions = 0
     _is_turning = False
     _failure: Exception | None = None
     """The error of a turn that ran on another task, for the node's task to raise."""
@@ -411,10 +416,7 @@ class Node:
         arrived, self._arrived = self._arrived, []
         for step in arrived:
             step()
-        if self.raft.has_lost_entries:
-            raise Damaged(LOST_TEXT)  # this node's vote could make the cluster lose those entries
-        if self.raft.has_other_history:
-            raise StoreRefused(OTHER_HISTORY_TEXT)  # this node may hold the only copy of the newest data
+        self._heed_contradictions()
         if ticks := self._clock.passed_ticks():
             self.raft.tick(ticks)
         if self.proposals.waiting and not (self.has_wrong_data and self.raft.role is Role.LEADER):
@@ -437,6 +439,20 @@ class Node:
         self.raft.set_awaited(writer.awaits_results or bool(self.proposals))
         if writer.has_awaited_reports:
             self._clock.wake()
+
+    def _heed_contradictions(self) -> None:
+        """Stop if Raft has found this node on the wrong side of a contradiction, and log any other."""
+        raft = self.raft
+        if raft.has_split_off:
+            raise SplitOff  # it may have acknowledged writes that the others lack
+        if raft.has_lost_entries:
+            raise Damaged(LOST_TEXT)  # this node's vote could make the cluster lose those entries
+        if raft.has_other_history:
+            raise StoreRefused(OTHER_HISTORY_TEXT)  # this node may hold the only copy of the newest data
+        while self._logged_contradictions < len(raft.contradictions):
+            evidence = raft.contradictions[self._logged_contradictions]
+            self._logged_contradictions += 1
+            self._log.error(CONTRADICTION_EVENT, evidence=evidence, term=raft.term)
 
     def _flush_if_awaited(self, is_wanted_by_reads: bool) -> None:
         """Request a flush if somebody waits for one, if the policy has changed (`PolicyReplay`), or if a

@@ -16,7 +16,7 @@ from functools import partial
 from itertools import cycle
 from secrets import token_hex
 from types import MappingProxyType
-from typing import Any
+from typing import Any, Final
 
 import trio
 
@@ -40,6 +40,7 @@ from raftd.shared.transport.client.connection import DialedStream
 from raftd.shared.transport.client.round_trips import measure_round_trips
 from raftd.shared.transport.options import PEER_OPTIONS
 from raftd.shared.transport.stream import MessageStream, StreamEnded
+from raftd.store.store import BOOTSTRAP_INDEX
 
 log = get_logger()
 
@@ -62,6 +63,10 @@ _COMMANDS_KEY = "raftd-commands"
 
 _FORKS_KEY = "raftd-forks"
 """Present if the sender understands `_left_out_text`. Not sent by earlier releases."""
+
+FORKS_LEVEL: Final = 8
+"""The cluster's format level is this or higher only if all members send `_FORKS_KEY`. Among earlier releases,
+--force-new-cluster keeps the cluster id, so that a member which it has left out seems to be removed."""
 
 _PRIORITY_KEY = "raftd-priority"
 """The sender's --leader-priority. If absent, it is 0."""
@@ -133,6 +138,8 @@ class _Peer:
     """The number of times that it has connected."""
     takes_commands: bool = True
     """False if the peer's release does not serve `Peer.Commands`."""
+    knows_forks: bool = True
+    """False if the peer's release does not send `_FORKS_KEY`."""
     payload_format: int | None = None
     """The newest entry format that the peer can read; None until it has connected."""
 
@@ -152,8 +159,9 @@ class PeerLinks:
 
     `receive(sender, messages)` is called with incoming messages, `broken(peer)` when a peer's control stream
     ends, and `restored(peer)` when a data stream to it opens. `admit(peer)` announces a peer whose membership
-    entry this node does not have yet. `names` are the names in the peers' certificates. `configured` maps
-    names to the addresses that this node was started with.
+    entry this node does not have yet, and `ahead(index)` that a peer has applied a later such entry than this
+    node. `names` are the names in the peers' certificates. `configured` maps names to the addresses that this
+    node was started with.
     """
 
     def __init__(
@@ -167,6 +175,7 @@ class PeerLinks:
         names: Mapping[int, str] | None = None,
         dial: Dial = connect,
         admit: Callable[[int], None] = lambda peer: None,
+        ahead: Callable[[int], None] = lambda index: None,
         configured: Mapping[str, str] = MappingProxyType({}),
     ) -> None:
         self.counters: Counter[str] = Counter()
@@ -184,6 +193,7 @@ class PeerLinks:
         self._broken = broken
         self._restored = restored
         self._admit = admit
+        self._ahead = ahead
         self._configured = configured
         self._members_index = 0
         self._format_level = COMMANDS_FORMAT
@@ -296,6 +306,12 @@ class PeerLinks:
         return min(
             [PAYLOAD_FORMAT, *[it.payload_format or self._format_level for it in self._peers.values()]]
         )
+
+    @property
+    def format_level(self) -> int:
+        """The format level that the cluster should record."""
+        all_know_forks = all(peer.knows_forks for peer in self._peers.values())
+        return self.payload_format if all_know_forks else min(self.payload_format, FORKS_LEVEL - 1)
 
     @property
     def all_take_commands(self) -> bool:
@@ -464,12 +480,15 @@ class PeerLinks:
             raise self._refuse(
                 f"this is node {self._identity.node_id:x}, not {fields['receiver']:x}: was its data wiped?"
             )
-        peer = self._peer_for(fields["sender"], metadata.get(_MEMBERS_KEY, ""))
-        peer.takes_commands = _COMMANDS_KEY in metadata
+        members_index = metadata.get(_MEMBERS_KEY, "")
+        peer = self._peer_for(fields["sender"], members_index)
+        peer.takes_commands, peer.knows_forks = _COMMANDS_KEY in metadata, _FORKS_KEY in metadata
         payload_format = metadata.get(_PAYLOAD_KEY, "")
         peer.payload_format = int(payload_format) if payload_format.isdecimal() else COMMANDS_FORMAT
         if call.identity is not None and peer.name and call.identity.name != peer.name:
             raise self._refuse(f"{call.identity} cannot speak for node {peer.name}")
+        if members_index.isdecimal() and int(members_index) > max(self._members_index, BOOTSTRAP_INDEX):
+            self._ahead(int(members_index))
         return peer
 
     def _peer_for(self, sender: int, members_index: str) -> _Peer:

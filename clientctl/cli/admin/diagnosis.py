@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from clientctl.cli.output.streams import plain_reason
 from clientctl.connection.endpoints import parse_endpoint
+from clientctl.members.steps import MemberState
 from clientctl.members.survey import LAGGING_ENTRIES, Survey
 from raftd.shared.limits import BACKUP_REPORT_LASTS_S, MIB
 from raftd.shared.pb import rpc_pb2
@@ -47,13 +48,14 @@ def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
     newest = max(survey.nodes.values(), key=lambda it: it.table.members_index, default=ServerReport())
     view = (survey.leader or newest).node
     voters = [it.id for it in survey.members if it.id not in view.learners]
-    healthy = [it for it in voters if _is_healthy(survey, it)]
+    voting = [it for it in voters if _takes_part(survey, it)]
+    healthy = [it for it in voting if (it, rpc_pb2.NOSPACE) not in _raised(survey)]
     has_leader = survey.leader is not None or any(it.table.leader for it in survey.nodes.values())
-    tolerated = max(-1, len(healthy) - (len(voters) // 2 + 1)) if has_leader else -1
+    tolerated = max(-1, len(voting) - (len(voters) // 2 + 1)) if has_leader else -1
     problems += _quorum(survey, len(voters), tolerated, has_leader=has_leader)
     for member in survey.members:
         problems += _member(survey, member, view)
-    problems += _alarms(survey)
+    problems += (*_contradictions(survey), *_declaration(survey, view), *_alarms(survey))
     for name, report in survey.servers():
         if report.HasField("node"):
             problems += (*_timing(name, report), *_space(name, report.node))
@@ -76,9 +78,10 @@ def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
     )
 
 
-def _is_healthy(survey: Survey, member_id: int) -> bool:
+def _takes_part(survey: Survey, member_id: int) -> bool:
+    """True if the quorum can count on this member."""
     leader = survey.leader
-    if (member_id, rpc_pb2.CORRUPT) in _raised(survey):
+    if survey.has_hung_disk(member_id) or (member_id, rpc_pb2.CORRUPT) in _raised(survey):
         return False
     if leader is not None and leader.HasField("node") and leader.table.member_id != member_id:
         return leader.node.entries_behind.get(member_id, LAGGING_ENTRIES) < LAGGING_ENTRIES
@@ -142,6 +145,9 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
             else 'start it with its old data; if that is lost, see "no quorum" in the runbook'
         )
         yield Problem(name, "does not answer, or waits without data", remedy)
+    elif survey.has_hung_disk(member.id):
+        problem = f"has a disk that hangs: a sync has been running for {report.node.syncing_ms // 1000} s"
+        yield Problem(name, problem, "check its disk; if that is dead, replace the machine")
     elif leader is not None and not report.table.leader:
         yield Problem(name, "is cut off from the leader", "check its peer port, peer certificate and clock")
     elif behind is not None and behind >= LAGGING_ENTRIES:
@@ -155,6 +161,34 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
             f"--initial-cluster lacks {', '.join(report.node.unlisted)}, so it could form a second cluster"
         )
         yield Problem(name, problem, 'list all members, or set initial-cluster-state = "existing"')
+
+
+def _contradictions(survey: Survey) -> Iterator[Problem]:
+    remedy = 'stop the member that runs twice or from an older copy; see "served apart" in the runbook'
+    leaders = [it.table for member, it in survey.nodes.items() if it.table.leader == member]
+    # A deposed leader that does not know it yet has an earlier term, and other voters.
+    has_only_voter = any(
+        len(it.members) - len(survey.nodes[it.member_id].node.learners) == 1 for it in leaders
+    )
+    if len(leaders) > 1 and (has_only_voter or len({it.term for it in leaders}) < len(leaders)):
+        names = " and ".join(sorted(survey.name_of(it.member_id) for it in leaders))
+        yield Problem("cluster", f"is split: {names} each lead a part, so writes may be lost", remedy)
+    for name, report in survey.servers():
+        for evidence in report.node.contradictions:
+            yield Problem(name, f"has seen what Raft rules out ({evidence}), so writes may be lost", remedy)
+
+
+def _declaration(survey: Survey, view: NodeReport) -> Iterator[Problem]:
+    members = [MemberState(it.id, it.name, tuple(it.peer_urls)) for it in survey.members]
+    present = {it.name_among(view.declared): it for it in members}
+    differences = [f"{name} is not declared" for name in sorted(present) if name not in view.declared]
+    for name, url in sorted(view.declared.items()):
+        if name not in present or not present[name].is_at(url):
+            differences.append(f"{name} is not {f'at {url}' if name in present else 'a member'}")
+    if view.declared and differences:
+        problem = f"differs from its declaration: {', '.join(differences)}"
+        remedy = "declare the members that you want, by `clientctl member apply`, `clientctl deliver` or Helm"
+        yield Problem("cluster", problem, remedy)
 
 
 def _follows(survey: Survey, member_id: int) -> bool:

@@ -465,6 +465,26 @@ class NodeReport(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class DeclaredEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     LEARNERS_FIELD_NUMBER: _builtins.int
     JOINING_FIELD_NUMBER: _builtins.int
     DISCONNECTED_FIELD_NUMBER: _builtins.int
@@ -481,6 +501,9 @@ class NodeReport(_message.Message):
     COMPACTS_WHEN_SHORT_FIELD_NUMBER: _builtins.int
     LAST_TERM_FIELD_NUMBER: _builtins.int
     LAST_INDEX_FIELD_NUMBER: _builtins.int
+    SYNCING_MS_FIELD_NUMBER: _builtins.int
+    CONTRADICTIONS_FIELD_NUMBER: _builtins.int
+    DECLARED_FIELD_NUMBER: _builtins.int
     round_trip_us: _builtins.int
     """To the farthest member."""
     sync_us: _builtins.int
@@ -500,6 +523,8 @@ class NodeReport(_message.Message):
     last_term: _builtins.int
     """The last entry of the log, applied or not. 0 from earlier releases."""
     last_index: _builtins.int
+    syncing_ms: _builtins.int
+    """For how long the log's current sync has been running."""
     @_builtins.property
     def learners(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
@@ -517,6 +542,14 @@ class NodeReport(_message.Message):
     @_builtins.property
     def unlisted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The members whose absence from --initial-cluster would let this node found a second cluster."""
+
+    @_builtins.property
+    def contradictions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The kinds of message since its start which prove that a member runs twice, or from an older copy."""
+
+    @_builtins.property
+    def declared(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The peer URL of each declared member, by name. Empty if there is no declaration."""
 
     def __init__(
         self,
@@ -537,10 +570,13 @@ class NodeReport(_message.Message):
         compacts_when_short: _builtins.bool = ...,
         last_term: _builtins.int = ...,
         last_index: _builtins.int = ...,
+        syncing_ms: _builtins.int = ...,
+        contradictions: _abc.Iterable[_builtins.str] | None = ...,
+        declared: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advised_election_timeout_ms", b"advised_election_timeout_ms", "advised_heartbeat_ms", b"advised_heartbeat_ms", "compacts_when_short", b"compacts_when_short", "disconnected", b"disconnected", "entries_behind", b"entries_behind", "growth_bytes_per_day", b"growth_bytes_per_day", "headroom_bytes", b"headroom_bytes", "joining", b"joining", "last_index", b"last_index", "last_term", b"last_term", "learners", b"learners", "missing_for_copy_bytes", b"missing_for_copy_bytes", "round_trip_us", b"round_trip_us", "sync_us", b"sync_us", "unlisted", b"unlisted", "used_bytes", b"used_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advised_election_timeout_ms", b"advised_election_timeout_ms", "advised_heartbeat_ms", b"advised_heartbeat_ms", "compacts_when_short", b"compacts_when_short", "contradictions", b"contradictions", "declared", b"declared", "disconnected", b"disconnected", "entries_behind", b"entries_behind", "growth_bytes_per_day", b"growth_bytes_per_day", "headroom_bytes", b"headroom_bytes", "joining", b"joining", "last_index", b"last_index", "last_term", b"last_term", "learners", b"learners", "missing_for_copy_bytes", b"missing_for_copy_bytes", "round_trip_us", b"round_trip_us", "sync_us", b"sync_us", "syncing_ms", b"syncing_ms", "unlisted", b"unlisted", "used_bytes", b"used_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,20 +1,26 @@
 """`clientctl doctor`: each problem has one line, and real servers report what it needs."""
 
+import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
 import pytest
+from structlog.testing import capture_logs
 
 from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.client import Client
+from clientctl.members.reconciliation import observe, reconcile
 from clientctl.members.survey import Survey, survey
+from raftd.core.messages import Heartbeat
 from raftd.monitoring.report import growth_per_day
+from raftd.node.node import CONTRADICTION_EVENT
 from raftd.shared.limits import MIB
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.table_pb2 import NodeReport, RevocationList, ServerReport, TableMember, TableUpdate
+from raftd.store import Store
 from tests.support.nodes.serving import proxy_of, serving
-from tests.support.waiting import until
+from tests.support.waiting import BOUND_S, until
 
 
 def healthy() -> Survey:
@@ -44,6 +50,58 @@ def test_a_failing_task_and_refused_certificates_are_problems():
     assert problems.pop("its background task Leases.run keeps failing with KeyError").subject == "n2"
     ((_, refusal),) = problems.items()
     assert ("ca.crt" in refusal.problem, refusal.remedy.startswith("correct the file")) == (True, True)
+
+
+def test_a_member_that_is_out_of_space_votes_but_is_not_healthy():
+    found = healthy()
+    found.nodes[1].table.alarms.raised.add(member_id=2, alarm=rpc_pb2.NOSPACE)
+    assert diagnose(found).summary == "2 of 3 voters are healthy: the cluster can tolerate 1 more failure."
+
+
+@pytest.mark.parametrize(
+    ("term", "is_alone", "is_split"), [(2, False, True), (1, True, True), (1, False, False)]
+)
+def test_two_leaders_are_a_split_unless_one_may_be_deposed(term, is_alone, is_split):
+    found = healthy()
+    table = found.nodes[2].table
+    table.leader, table.term = 2, term
+    del table.members[: 2 * is_alone]
+    assert any(it.problem.startswith("is split: n1 and n2") for it in diagnose(found).problems) == is_split
+
+
+@pytest.mark.parametrize(
+    ("declared", "differences"),
+    [
+        ("n1=1 n2=2 n3=3", None),
+        ("n1=1 n2=2 n4=4", "n3 is not declared, n4 is not a member"),
+        ("n1=1 n2=3 n3=2", "n2 is not at 3, n3 is not at 2"),
+    ],
+)
+def test_the_members_are_compared_with_their_declaration(declared, differences):
+    found = healthy()
+    for _, server in found.servers():
+        for member in server.table.members:
+            member.peer_urls.append(str(member.id))
+    found.nodes[1].node.declared.update(it.split("=") for it in declared.split())
+    problems = [it.problem for it in diagnose(found).problems]
+    assert problems == ([f"differs from its declaration: {differences}"] if differences else [])
+
+
+async def test_a_node_reports_its_declaration_its_disk_and_what_raft_rules_out(tmp_path, monkeypatch):
+    async with serving(tmp_path, 2) as members, Client([it.address for it in members.all]) as client:
+        leader, (other,) = await members.leader(), await members.followers()
+        declared = dict(leader.configuration.members)
+        await reconcile(client, declared, timeout_s=BOUND_S)
+        raft = leader.node.raft
+        with capture_logs() as logs:
+            leader.node.receive(other.node.raft.node_id, [Heartbeat(raft.term, 0, 0)])
+            await until(lambda: any(it["event"] == CONTRADICTION_EVENT for it in logs))
+        monkeypatch.setattr(Store, "commit_began_s", property(lambda _: time.monotonic() - 15))
+        found = await survey(client)
+        assert found.has_hung_disk(raft.node_id)
+        assert not any(it.is_healthy for it in (await observe(client)).members)
+        node = found.nodes[raft.node_id].node
+        assert (dict(node.declared), node.contradictions) == (declared, ["second leader in one term"])
 
 
 def report(**fields: object) -> Callable[[Survey], None]:
@@ -99,6 +157,8 @@ CASES = {
         lambda it: it.nodes[1].table.alarms.raised.add(member_id=2, alarm=rpc_pb2.NOSPACE),
         1,
     ),
+    "n2: has a disk that hangs: a sync has been running for 15 s": (report(syncing_ms=15_000), 0),
+    "n2: has seen what Raft rules out (a second leader)": (report(contradictions=["a second leader"]), 1),
     "n2: replicates, but": (lambda it: it.nodes.pop(2), 1),
     "n2: cannot reach n3": (report(disconnected=[3]), 1),
     "n2: has a slow disk": (report(sync_us=256_000), 1),
