@@ -9,7 +9,6 @@ import trio
 from clientctl.client import Client
 from clientctl.connection.link import MAINTENANCE
 from clientctl.errors import KeyValueError
-from clientctl.members.reconciliation import Blocked, Step, reconcile
 from raftd.shared.pb import rpc_pb2 as rpc
 from tests.full_stack.accounts import ROOT_PASSWORD
 from tests.full_stack.actor import RETRY_S, Actor
@@ -30,7 +29,6 @@ class Administrator(Actor):
         """As last listed."""
         self.has_changed_members = False
         self._spare = [name for name in cluster.possible_nodes if name not in cluster.first_nodes]
-        self._declaring = trio.Lock()
 
     @means("adds a member", 3)
     async def add(self, *, learner: bool = False) -> None:
@@ -64,57 +62,6 @@ class Administrator(Actor):
             self.cluster.servers[name].may_be_removed = True
             await self._try(self.connection.member_remove(member.ID))
 
-    @means("declares {size} members", 30, feature="declared members")
-    async def declare(self, size: int) -> None:
-        """Scale as the Helm chart does: remove members, stop and start nodes, and then add members."""
-        self.has_changed_members = True
-        servers = self.cluster.servers
-        declared = {name: peer_url_of(name) for name in self.cluster.possible_nodes[:size]}
-        async with self._declaring:
-            kept = {name: it.ID for name, it in (await self.list_members()).items() if name in declared}
-            for server in map(servers.get, self.cluster.nodes):
-                server.options = server.options | {"rejoin_if_removed": True}
-                server.may_be_removed = server.may_be_removed or server.name not in declared
-            await self._reconcile(declared, only_remove=True)
-            for name in self.cluster.nodes:
-                if name not in declared:
-                    servers[name].stop()
-            for name in declared:
-                self._start_declared(name, declared, is_member=name in kept)
-            await self._reconcile(declared)
-            voters = {name: it.ID for name, it in (await self.list_members()).items() if not it.isLearner}
-            if voters.keys() != declared.keys() or not kept.items() <= voters.items():
-                self.story.fail("the members are not the declared ones", f"{voters}, before {kept}")
-            self.story.count("declarations reached")
-
-    def _start_declared(self, name: str, declared: dict[str, str], *, is_member: bool) -> None:
-        if name not in self.cluster.servers:
-            self.cluster.servers[name] = Server(self.cluster, name)
-        server = self.cluster.servers[name]
-        server.options = {
-            "initial_cluster": tuple(declared.items()),
-            "initial_cluster_state": "new",
-            "rejoin_if_removed": True,
-        }
-        server.may_be_removed = False
-        if not is_member:
-            if server.runs:  # with its former flags
-                server.kill()
-            server.start()
-
-    async def _reconcile(self, declared: dict[str, str], *, only_remove: bool = False) -> None:
-        async def tell(step: Step) -> None:
-            self.story.tell(f"{self.name}: {step}")
-
-        while True:
-            try:
-                return await reconcile(
-                    self.connection, declared, timeout_s=TIMEOUT_S, only_remove=only_remove, before=tell
-                )
-            except Blocked as blocked:
-                self.story.tell(f"{self.name}: {blocked}")
-                await trio.sleep(RETRY_S)
-
     @means("lets a follower lead", 5)
     async def move_leader(self) -> None:
         await self.let_lead("follower")
@@ -134,7 +81,7 @@ class Administrator(Actor):
         while not (listed := await self._try(self.connection.member_list())):
             continue
         names = {peer_url_of(name): name for name in NODE_NAMES}
-        self.members = {names[url]: member for member in listed.members for url in member.peerURLs}
+        self.members = {names.get(url, url): member for member in listed.members for url in member.peerURLs}
         return self.members
 
     async def await_no_leases(self) -> None:

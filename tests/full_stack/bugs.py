@@ -151,6 +151,19 @@ BUGS = {
     "removed-node-keeps-its-data": Bug(
         "raftd.lifecycle", "configuration.rejoin_if_removed and has_others(configuration)", "False"
     ),
+    "former-members-found-a-cluster": Bug(
+        "raftd.store", "(directory / FORMER_MEMBER_FILE).exists()", "False"
+    ),
+    "voter-is-removed-onto-a-hung-disk": Bug(
+        "raftd.duties", "if set(before.voters) - set(after.voters):", "if False:"
+    ),
+    "each-apply-believes-its-own-list": Bug(
+        "clientctl.members", 'listed.declaration if listed.HasField("declaration") else None', "None"
+    ),
+    "older-image-leads-a-cluster-of-its-own": Bug("raftd.node", "if raft.has_split_off:", "if False:"),
+    "proxy-returns-to-an-abandoned-cluster": Bug(
+        "proxyd", "return self._is_displaced_by(history.id)", "return True"
+    ),
     "session-outlives-its-history": Bug("clientctl", "session.abandon()", "pass"),
     "watch-outlives-its-history": Bug(
         "clientctl", "if not differ(position.cluster_id, cluster_id):", "if True:"

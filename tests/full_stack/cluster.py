@@ -87,6 +87,8 @@ class Server:
         self.name, self.host = name, host_of(name)
         self.process: Process | None = None
         self.may_be_removed = False
+        self.is_stray = False
+        """True while it runs with a copy of old data, whose entries are of no history."""
         self.options: dict[str, object] = {}
         """Replace those that `_node_options` gives a node."""
         self.at_end: Callable[[], object] = tuple
@@ -167,6 +169,12 @@ class Server:
         self.put_back(self._old_data, self.options)
         self._has_old_data = True
         self.start()
+
+    def save_image(self) -> Path:
+        """Return a copy of its directory as it is now."""
+        image = self._cluster.folder / f"{self.name}.image"
+        hand_on(self._directory, image)
+        return image
 
     def take_disk(self) -> Path:
         """Like `lose_data`, but the program stays down. Return the directory."""

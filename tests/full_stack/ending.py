@@ -3,8 +3,9 @@ and the history is checked."""
 
 import math
 from functools import partial
+from pathlib import Path
 
-from tests.full_stack.addresses import ROOT_CLIENT
+from tests.full_stack.addresses import ROOT_CLIENT, UPLOADER
 from tests.full_stack.clients import Client
 from tests.full_stack.recoveries import Recoveries
 from tests.full_stack.stage import Stage
@@ -23,6 +24,7 @@ def end(stage: Stage) -> None:
     stage.wait(LAST_STEP_S)
     stage.faults.heal()
     stage.expect("a node without data is not replaced", lambda: stage.faults.lost_disks.are_replaced)
+    _finish_declarations(stage)
     if stage.operator.has_raised_alarm:
         _check_health(stage)
         stage.operator.begin(stage.operator.await_no_alarms)
@@ -47,11 +49,48 @@ def end(stage: Stage) -> None:
             _check_health(stage)
         stage.wait_until(partial(_have_watches_ended, stage))
     verdict = _judge(stage)
+    if stage.image and not stage.story.report.problem:
+        _roll_back(stage, *stage.image)
     count = stage.cluster.recoveries or min(1, len(stage.operator.backups))
     if count and not stage.story.report.problem:
         Recoveries(stage).run(count, verdict.executed)
     if stage.uploader and not stage.story.report.problem:
         _check_backup(stage)
+
+
+def _finish_declarations(stage: Stage) -> None:
+    """Give each declaration its own time, and clear the alarms that it may be waiting for."""
+    administrator, operator = stage.administrator, stage.operator
+    while count := administrator.declaring:
+        stage.expect("a healed cluster does not serve", lambda: not operator.unfinished)
+        if operator.has_raised_alarm:
+            operator.begin(operator.await_no_alarms)
+        stage.expect("a declaration is not reached", lambda count=count: administrator.declaring < count)
+
+
+def _roll_back(stage: Stage, member_id: int, image: Path) -> None:
+    """If the first member's cluster has grown, start it twice from its image, and then from its disk again.
+    No client reaches it: until a member has, it cannot know that its answers are wrong."""
+    server, story = stage.cluster.servers["n1"], stage.story
+    if server.member_id != member_id or len(server.membership.voters) == 1:
+        return
+    story.tell("n1 is rolled back")
+    story.count("rollbacks")
+    disk, options, may_be_removed = server.take_disk(), server.options, server.may_be_removed
+    for others in ("clients", "proxies", UPLOADER):
+        stage.faults.isolate(server, others, math.inf)
+    server.is_stray = server.may_be_removed = True
+    server.put_back(image, options)
+    server.start()
+    stage.expect("a member that was rolled back keeps serving", lambda: not server.runs)
+    stage.faults.isolate(server, "nodes", math.inf)
+    server.start()
+    stage.expect("a member that was rolled back serves after a restart", lambda: not server.runs)
+    server.is_stray, server.may_be_removed = False, may_be_removed
+    server.put_back(disk, options)
+    server.start()
+    stage.faults.heal()
+    stage.expect("a member does not return", lambda: server.membership and stage.cluster.leader)
 
 
 def _check_backup(stage: Stage) -> None:

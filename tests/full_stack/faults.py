@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import product
 
-from tests.full_stack.addresses import CLIENTS, MACHINES, NODE_NAMES, host_of
+from tests.full_stack.addresses import CLIENTS, MACHINES, NODE_NAMES, UPLOADER, host_of
 from tests.full_stack.cluster import Cluster, Server
 from tests.full_stack.lost_disks import LostDisks
 from tests.full_stack.system.network import Link
@@ -37,7 +37,7 @@ class Faults:
         """Return the machines of a group, or the one with a role or name."""
         if who in GROUPS:
             return GROUPS[who]
-        if who in CLIENTS:
+        if who in (*CLIENTS, UPLOADER):
             return [who]
         name = self._cluster.server_in(who)
         if name != who:
@@ -109,6 +109,7 @@ class Faults:
 
     @means("has a disk that hangs for {seconds} s")
     def hang_disk(self, server: Server, seconds: float) -> None:
+        self._cluster.disks.hung_at[server.host] = self._cluster.world.now
         self._delay(self._cluster.disks.delays_s, server.host, seconds, seconds)
 
     @means("runs {thread} {ms} ms late for {seconds} s", 3)

@@ -13,13 +13,14 @@ from tests.full_stack.addresses import (
     USER_ADMIN,
 )
 from tests.full_stack.faults import Faults
-from tests.full_stack.plots import PLOTS
+from tests.full_stack.plots import PLOTS, SCALING_ONTO_A_HUNG_DISK
 from tests.full_stack.script import Script, Setting, Step
 from tests.full_stack.stage import SUBJECTS, TIME
 from tests.full_stack.vocabulary import BLANKS, KEYS, NODES, PROXIES, sentences
 
 SIZES = (1, 1, 2, *(3,) * 11, 5)
 SIZES_WITH_LOST_DISKS = (3, 3, 5)
+SIZES_WITH_DECLARATIONS = (1, 1, 2, 3, 3, 3)
 FEATURES = {
     "users": 0.55,
     "json": 0.5,
@@ -35,7 +36,7 @@ FEATURES = {
     "priorities": 0.2,
     "lost disks": 0.25,
     "recoveries": 0.25,
-    "declared members": 0.1,
+    "declared members": 0.15,
 }
 """The share of the seeds that draws each, independently of the others."""
 EVENTS = {
@@ -71,6 +72,8 @@ PLOT_SHARE, PROLOGUE_SHARE = 0.3, 0.4
 """Of the plots the latter share comes before all other steps, which could spoil it."""
 CUT_OFF_HOLDER_SHARE = 0.3
 """Of the histories with locks."""
+HUNG_DISK_SHARE = 0.2
+"""Of the histories with declared members."""
 RECOVERIES = (1, 2, 2, 3)
 SHORT_LOG_SHARE, SMALL_BOUND_SHARE = 0.5, 0.15
 
@@ -121,6 +124,8 @@ def script_of(seed: int) -> Script:
             steps += _later(plot, random.uniform(0, length_s / 2))
     if "locks" in features and random.random() < CUT_OFF_HOLDER_SHARE:
         steps += _later(_plot(random, (beliefs.CUT_OFF_HOLDER,)), random.uniform(0, length_s / 2))
+    if "declared members" in features and random.random() < HUNG_DISK_SHARE:
+        steps = _plot(random, (SCALING_ONTO_A_HUNG_DISK,)) + _later(steps, 1.2)
     steps = _compatible(steps)
     if scale == 1:
         steps = [step._replace(words=LONG_DURATION.sub("for 0.7 s", step.words)) for step in steps]
@@ -167,7 +172,8 @@ def _later(steps: list[Step], seconds: float) -> list[Step]:
 
 
 def _settings(random: Random, features: list[str]) -> tuple[Setting, ...]:
-    sizes = SIZES_WITH_LOST_DISKS if "lost disks" in features else SIZES
+    sizes = SIZES_WITH_DECLARATIONS if "declared members" in features else SIZES
+    sizes = SIZES_WITH_LOST_DISKS if "lost disks" in features else sizes
     choices = {"nodes": sizes, "proxies": (1, 1, 2), "busy_ms": (0, 0, 3, 8)} | (
         bounds.SHORT_LOG if random.random() < SHORT_LOG_SHARE else {}
     )

@@ -9,7 +9,7 @@ class LostDisks:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._cluster_id = 0
+        self._has_lost_any = False
         self._lost: dict[Server, int] = {}
         """The nodes that are not known to be voters again, each with its former member id."""
         self._shelved: set[Server] = set()
@@ -41,10 +41,8 @@ class LostDisks:
         """Fail the story if a node's membership breaks a rule. Without an administrator, members are only
         ever replaced."""
         size, fail = len(self._cluster.nodes), self._cluster.story.fail
-        for cluster in self._views() if self._cluster_id else ():
-            if cluster.cluster_id != self._cluster_id:
-                fail("a second cluster was founded", f"{cluster}")
-            elif len(cluster.members) != size:
+        for cluster in self._views() if self._has_lost_any else ():
+            if len(cluster.members) != size:
                 fail("the cluster has changed its size", f"{cluster}")
             elif len(cluster.voters) < size - 1:
                 fail("two members are replaced at once", f"{cluster}")
@@ -62,7 +60,7 @@ class LostDisks:
             return False
         if len(self._lost) >= most:
             return False
-        self._cluster_id = self._cluster_id or server.membership.cluster_id
+        self._has_lost_any = True
         self._lost[server] = server.member_id
         self._cluster.story.count("disks lost")
         server.lose_data()

@@ -73,3 +73,10 @@ PLOTS = (
     NEWCOMER_LEADS,
     RESTART_ALONE,
 )
+
+SCALING_ONTO_A_HUNG_DISK = """
+0.000 n1 has a disk that hangs for 4 s
+1.100 administrator declares 1 members
+2.500 {proxied} reads {key}
+"""
+"""Only for histories with declared members."""

@@ -5,12 +5,13 @@ Clients, proxies and the uploader keep running. In the end every client must be 
 told must be true of the history that told it (`tests.histories.forks`).
 """
 
+import math
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
 from raftd.shared.limits import BUMP_REVISION_AUTO
-from tests.full_stack.addresses import ROOT_CLIENT, peer_url_of
+from tests.full_stack.addresses import ROOT_CLIENT, UPLOADER, peer_url_of
 from tests.full_stack.cluster import Server
 from tests.full_stack.lost_disks import LostDisks
 from tests.full_stack.maintenance import Backup
@@ -32,6 +33,7 @@ FAULTS = (0, 0, 1, 2)
 FAULT_AFTER_S = (0.003, 0.02, 0.1, 0.4)
 FAULT_S = (0.05, 0.2, 0.7)
 OUTAGE_S = (0.0, 0.05, 0.4)
+ABANDONED_RUNS_S = 1.0
 LOAD_S = (0.05, 0.3)
 """How long a cluster serves before the next disaster."""
 LIBRARY_CLIENTS = ("clientctl-at-p1", "clientctl-at-n1")
@@ -130,6 +132,8 @@ class Recoveries:
         fork = stage.replicas.timelines[self.cluster_id].fork
         if fork is None or fork.parent != backup.cluster_id or fork.revision < backup.least_revision:
             self._story.fail("a backup lacks an acknowledged write", f"{fork}, {backup}")
+        if elsewhere := {it: disk for it, disk in saved.items() if it not in self._members}:
+            self._return_abandoned(elsewhere)
 
         def undo() -> None:
             self._strike("they get their former directories back")
@@ -139,6 +143,33 @@ class Recoveries:
             self._start(members, list(saved))
 
         self._undo = undo
+
+    def _return_abandoned(self, saved: dict[Server, tuple[Path, dict[str, object]]]) -> None:
+        """Let members of the replaced cluster run while the restored one restarts. Only proxies reach
+        them."""
+        stage, served, restored = self._stage, self._stage.member_checks.served, self.cluster_id
+        stage.faults.heal()
+        self._restart_proxies()  # their endpoints are now all nodes
+        served.clear()
+        expected = dict.fromkeys(self._cluster.proxies, restored)
+        stage.expect("a proxy does not find a restored cluster", lambda: served == expected)
+        self._story.tell("the restored cluster restarts, and the abandoned one returns")
+        self._story.count("abandoned clusters returned")
+        for server in self._members:
+            stage.faults.kill(server, math.inf)
+        for server, (directory, options) in saved.items():
+            for others in ("clients", UPLOADER):
+                stage.faults.isolate(server, others, math.inf)
+            server.is_stray = server.may_be_removed = True
+            server.put_back(directory, options)
+            server.start()
+        stage.wait(ABANDONED_RUNS_S)
+        if served != expected:
+            self._story.fail("a proxy returns to an abandoned cluster", f"{served}, not {restored}")
+        for server in saved:
+            server.take_disk()
+            server.is_stray = False
+        stage.faults.heal()
 
     def _some_backup(self) -> Backup:
         operator = self._stage.operator

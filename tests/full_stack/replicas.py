@@ -66,6 +66,8 @@ class Replicas:
 
         def apply_and_compare(machine: StateMachine, transaction: Transaction, entry: Entry) -> Applied:
             name = name_of(cluster.world.running.host)
+            if cluster.servers[name].is_stray:
+                return apply(machine, transaction, entry)
             if random.random() < rates[name]:
                 machine.__init__(machine.limits)
             membership = cluster.servers[name].membership

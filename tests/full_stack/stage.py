@@ -4,6 +4,7 @@ import math
 import re
 from collections.abc import Callable, Iterable
 from functools import partial
+from pathlib import Path
 
 from tests.full_stack.actor import Actor
 from tests.full_stack.addresses import (
@@ -15,13 +16,14 @@ from tests.full_stack.addresses import (
     UPLOADER,
     USER_ADMIN,
 )
-from tests.full_stack.administrator import Administrator
 from tests.full_stack.bounds import ALWAYS, OTHERS, SHORT_LOG
 from tests.full_stack.clients import Knowledge
 from tests.full_stack.cluster import SHAPE, Cluster
+from tests.full_stack.declarations import Declarer
 from tests.full_stack.faults import GROUPS, Faults, Time
 from tests.full_stack.lags import Lags
 from tests.full_stack.maintenance import Operator
+from tests.full_stack.member_checks import MemberChecks
 from tests.full_stack.recipes import RecipeClient
 from tests.full_stack.replicas import Replicas
 from tests.full_stack.script import Script, Step
@@ -34,7 +36,7 @@ PATIENCE_S = 30.0
 LOOK_S = 0.02
 TIME = "time"
 SUBJECTS = {
-    ADMINISTRATOR: Administrator,
+    ADMINISTRATOR: Declarer,
     USER_ADMIN: UserAdmin,
     OPERATOR: Operator,
     UPLOADER: BackupService,
@@ -76,9 +78,12 @@ class Stage:
         self.replicas = Replicas(cluster)
         self.lags = Lags(cluster)
         self.user_admin, self.operator = UserAdmin(cluster), Operator(cluster)
-        self.administrator = Administrator(cluster)
+        self.administrator = Declarer(cluster)
+        self.member_checks = MemberChecks(cluster)
         self.clients: dict[str, RecipeClient] = {}
         self.uploader: BackupService | None = None
+        self.image: tuple[int, Path] | None = None
+        """If the cluster begins with one member: its id, and its directory at that time."""
 
     def open(self) -> None:
         """Start the servers, and begin the story when all listen and one leads."""
@@ -93,6 +98,9 @@ class Stage:
             nodes = [cluster.servers[name] for name in cluster.nodes]
             self.expect("a node does not learn of the users", lambda: all(it.has_users for it in nodes))
             cluster.history.facts.settle()
+        if len(cluster.nodes) == 1:
+            only = cluster.servers[cluster.leader]
+            self.image = only.member_id, only.save_image()
         self.story.began = cluster.world.now
         self.story.tell(f"{cluster.leader} leads")
 
@@ -122,6 +130,7 @@ class Stage:
     def wait(self, seconds: float) -> None:
         """Raises Failed."""
         self.cluster.world.run(seconds)
+        self.member_checks.check()
         self.faults.lost_disks.check()
         if self.story.report.problem:
             raise Failed

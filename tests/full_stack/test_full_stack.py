@@ -93,6 +93,27 @@ def test_the_members_follow_their_declaration() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "bug", "failure"),
+    [
+        (
+            "failed_upgrade",
+            "each-apply-believes-its-own-list",
+            "(a declaration is not reached|the members are not)",
+        ),
+        ("former_members", "former-members-found-a-cluster", "a second cluster was founded"),
+        ("grown", "older-image-leads-a-cluster-of-its-own", "a member that was rolled back"),
+        ("grown", "proxy-returns-to-an-abandoned-cluster", "a proxy returns to an abandoned cluster"),
+        ("hung_disk", "voter-is-removed-onto-a-hung-disk", "the quorum depends on a hung disk"),
+    ],
+)
+def test_an_unsafe_change_of_members_is_noticed(name, bug, failure):
+    replay = ("--replay", STORIES / f"{name}.txt")
+    simulate(*replay)
+    assert re.search(f"FAILED: {failure}", simulate(*replay, "--bug", bug, status=1))
+
+
+@pytest.mark.slow
 def test_clients_and_proxies_outlive_recoveries():
     story = simulate("--replay", STORIES / "recoveries.txt")
     assert story.count("all nodes are lost") == 3

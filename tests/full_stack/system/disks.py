@@ -31,9 +31,16 @@ class Disks:
     def __init__(self, world: World) -> None:
         self.delays_s: dict[str, float] = {}
         """By machine, how much longer a sync takes."""
+        self.hung_at: dict[str, float] = {}
+        """By machine, when its disk last began to hang."""
         self._world = world
         self._unsynced: defaultdict[int, list[_Overwritten]] = defaultdict(list)
         """By inode."""
+
+    def hung_for_s(self, host: str) -> float:
+        """Return for how long the machine's disk has certainly completed no new sync."""
+        since_s = self._world.now - self.hung_at.get(host, self._world.now)
+        return since_s if since_s < self.delays_s.get(host, 0.0) else 0.0
 
     def wait(self) -> None:
         """Sleep for the duration of a sync."""
