@@ -95,7 +95,7 @@ class MemberChanges:
                     await self._propose_format(deadline)
 
     def _with_format(self) -> ClusterIdentity:
-        cluster, announced = self._membership.cluster, self._links.payload_format
+        cluster, announced = self._membership.cluster, self._links.format_level
         return replace(cluster, payload_format=0 if announced == COMMANDS_FORMAT else announced)
 
     async def _propose_format(self, deadline: float) -> None:
@@ -104,7 +104,7 @@ class MemberChanges:
             proposed = await self._propose(encode_membership(after), deadline)
             if isinstance(proposed, Proposed):
                 await self._wait_until_applied(proposed, deadline)
-                log.info("the cluster's format level has changed", format=self._links.payload_format)
+                log.info("the cluster's format level has changed", format=self._links.format_level)
 
     async def _promote(self) -> None:
         """Promote joining members to voters."""

@@ -7,9 +7,11 @@ from urllib.parse import urlsplit
 
 from raftd import config
 from raftd.core.quorum import majority
+from raftd.peers.joining import OTHER_HISTORY_TEXT
 from raftd.peers.links import removed_text
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
+from raftd.shared.history import differ
 from raftd.shared.pb.peer_pb2 import MemberChange
 from raftd.shared.settings.configuration import client_url
 from raftd.shared.settings.unix_urls import socket_path
@@ -51,6 +53,8 @@ def changed(
         return _declared(cluster, change), 0
     if change.generation:
         _check_generation(cluster, change)
+    if change.action in (MemberChange.JOIN, MemberChange.REPLACE):
+        _check_history(cluster, change)
     match change.action:
         case MemberChange.ADD:
             if change.is_learner:
@@ -93,6 +97,15 @@ def _check_generation(cluster: ClusterIdentity, change: MemberChange) -> None:
         raise _refused(
             errors.FAILED_PRECONDITION, "raftd: the declared members have changed: read them again"
         )
+
+
+def _check_history(cluster: ClusterIdentity, change: MemberChange) -> None:
+    """Refuse a damaged node whose data are of another history: after any other answer, it may delete them."""
+    is_stranger = change.id != 0 and change.id not in cluster.removed
+    if cluster.member(change.id or change.directory_id) is None and (
+        is_stranger or differ(change.cluster_id, cluster.cluster_id)
+    ):
+        raise _refused(errors.FAILED_PRECONDITION, OTHER_HISTORY_TEXT)
 
 
 def _added(cluster: ClusterIdentity, change: MemberChange, new_id: int) -> tuple[ClusterIdentity, int]:

@@ -7,16 +7,17 @@ from typing import TypeVar
 import trio
 
 from raftd.backup.revision_bump import adopt_revision
-from raftd.lifecycle.repair import other_members
+from raftd.lifecycle.repair import other_members, stored_cluster
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import ClusterExists, Dial, Introductions, address_of
-from raftd.peers.joining import ask_to_join
+from raftd.peers.joining import ask_to_join, check_removal
 from raftd.peers.links import PeerIdentity, PeerLinks
 from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
+from raftd.shared.pb.peer_pb2 import MemberChangeReply
 from raftd.shared.process.daemon import Daemon
 from raftd.snapshots.fetcher import SnapshotFetcher
-from raftd.store import Member, Store, StoreRefused
+from raftd.store import ClusterIdentity, Member, Removed, Store, StoreRefused
 from raftd.store.files.environment import META
 from raftd.store.meta.marks import FORMER_MEMBER_FILE, check_not_split_off, is_former_member
 from raftd.store.meta.membership import decode_membership
@@ -134,6 +135,7 @@ async def _join(configuration: NodeConfiguration, store: Store, me: Member, dial
     members = [url for name, url in configuration.members.items() if name != configuration.name]
     if store.identity.cluster_id is not None:
         members += [url for member in other_members(store) for url in member.peer_urls]
+    own = await trio.to_thread.run_sync(stored_cluster, store) if store.has_log else None
     addresses = list(dict.fromkeys(map(address_of, members)))
     log.info("joining the cluster", members=addresses)
     fetcher: SnapshotFetcher | None = None
@@ -141,9 +143,7 @@ async def _join(configuration: NodeConfiguration, store: Store, me: Member, dial
         while fetcher is None or not fetcher.is_ready.is_set():
             # Ask again whenever the fetch takes long, because the leader may have changed.
             me = replace(me, id=store.identity.member_id)
-            reply = await ask_to_join(
-                me, configuration.initial_cluster_token, addresses, dial, configuration.auto_replace_after_s
-            )
+            reply = await _ask_to_join(configuration, me, addresses, dial, own)
             cluster = decode_membership(reply.members, META, "")
             if store.identity.cluster_id is None:
                 await trio.to_thread.run_sync(store.join, cluster, reply.id)
@@ -159,6 +159,22 @@ async def _join(configuration: NodeConfiguration, store: Store, me: Member, dial
             with trio.move_on_after(REQUEST_TIMEOUT_S):
                 await fetcher.is_ready.wait()
         nursery.cancel_scope.cancel()
+
+
+async def _ask_to_join(
+    configuration: NodeConfiguration,
+    me: Member,
+    addresses: list[str],
+    dial: Dial,
+    own: ClusterIdentity | None,
+) -> MemberChangeReply:
+    """`own` is the membership in this node's data, if it has any. Raises StoreRefused."""
+    token, replace_after_s = configuration.initial_cluster_token, configuration.auto_replace_after_s
+    try:
+        return await ask_to_join(me, token, addresses, dial, replace_after_s, own.cluster_id if own else 0)
+    except Removed as removed:
+        check_removal(removed, own)
+        raise
 
 
 def _ignore(*_: object) -> None: ...

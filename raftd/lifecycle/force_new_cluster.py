@@ -20,7 +20,7 @@ from raftd.core.messages import Entry, EntryKind, HardState
 from raftd.core.quorum import majority
 from raftd.kv import StateMachine
 from raftd.kv.fork import begin_history, bump_to, read_history
-from raftd.node.membership import Membership
+from raftd.lifecycle.repair import stored_cluster
 from raftd.peers.bootstrap import address_of
 from raftd.shared.log import get_logger
 from raftd.store import ClusterIdentity, Member, MemberRole, Store, StoreRefused, WriteTransaction
@@ -50,7 +50,7 @@ def force_new_cluster(store: Store) -> None:
             "--force-new-cluster has no effect any more: remove it; a start without it allows the next use"
         )
         return
-    cluster = _stored_cluster(store) if store.has_log else None
+    cluster = stored_cluster(store) if store.has_log else None
     me = None if cluster is None else cluster.member(store.identity.member_id)
     if cluster is not None and me is not None and (live := _reachable_majority(cluster, me)):
         if not mark.exists():
@@ -87,7 +87,7 @@ def finish_fork(store: Store, entries: Sequence[Entry], bump_revision: int) -> b
     and return True."""
     if not (cluster_id := _fork_in(store, entries)):
         return False
-    parent_id = _stored_cluster(store).cluster_id
+    parent_id = stored_cluster(store).cluster_id
     state_machine = StateMachine()
     with store.read() as reader:
         # Only the applied entries are known to be committed. The parent may have overwritten the others.
@@ -113,18 +113,12 @@ def _fork_in(store: Store, entries: Sequence[Entry]) -> int:
     if not entries or entries[-1].kind is not EntryKind.MEMBERSHIP:
         return 0
     cluster_id = decode_membership(entries[-1].payload, LOG, entries[-1].index).cluster_id
-    return 0 if cluster_id == _stored_cluster(store).cluster_id else cluster_id
+    return 0 if cluster_id == stored_cluster(store).cluster_id else cluster_id
 
 
 def allow_next_use(store: Store) -> None:
     """Record that the node was started without the flag, which re-enables it."""
     (store.files / FORCED_NEW_CLUSTER_FILE).unlink(missing_ok=True)
-
-
-def _stored_cluster(store: Store) -> ClusterIdentity:
-    """Return the membership as of the last applied entry."""
-    with store.read() as reader:
-        return Membership(store.initial_cluster(), StateMachine(), reader).cluster
 
 
 def _is_retry(mark: Path) -> bool:

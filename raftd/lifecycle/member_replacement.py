@@ -12,9 +12,10 @@ from pathlib import Path
 
 import trio
 
+from raftd.lifecycle.repair import cluster_of
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import Dial, address_of
-from raftd.peers.joining import ask_members
+from raftd.peers.joining import ask_members, check_removal
 from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
@@ -51,8 +52,9 @@ async def replaced(
 ) -> NodeConfiguration:
     """Wait until the cluster has replaced this member, and schedule the directory to be wiped. Return the
     configuration for the next start. The store must be closed. Raises Removed if this member was
-    removed and may not rejoin."""
+    removed and may not rejoin, and StoreRefused if the cluster may lack its writes."""
     member_id = await trio.to_thread.run_sync(member_id_of, directory)
+    own = await trio.to_thread.run_sync(cluster_of, directory)
     log.error("data are damaged: asking the cluster for a new place", reason=reason)
     request = peer_pb2.MemberChange(
         action=peer_pb2.MemberChange.REPLACE,
@@ -60,6 +62,7 @@ async def replaced(
         name=configuration.name,
         peer_urls=configuration.peer_urls,
         cluster_token=configuration.initial_cluster_token,
+        cluster_id=own.cluster_id if own else 0,
     )
     others = [address_of(url) for name, url in configuration.members.items() if name != configuration.name]
     try:
@@ -69,8 +72,9 @@ async def replaced(
             log.warning(EVENT, reason=advice)
             await trio.sleep(REQUEST_TIMEOUT_S)
         log.warning("this member restarts without its old data", member=f"{reply.id:x}")
-    except Removed:
+    except Removed as removed:
         if not may_rejoin(configuration):
             raise
+        check_removal(removed, own)
         log.warning(REJOINING)
     return await started_over(configuration, directory)

@@ -8,7 +8,7 @@ from pathlib import Path
 from raftd.kv import TABLES, StateMachine
 from raftd.kv.schema.metadata import MEMBERS_KEY, STATE
 from raftd.node.membership import Membership
-from raftd.store import CorruptRecord, Damaged, Member, Store, StoreRefused
+from raftd.store import ClusterIdentity, CorruptRecord, Damaged, Member, Store, StoreRefused
 from raftd.store.meta.marks import SPLIT_OFF_FILE, SplitOff, mark
 from raftd.store.meta.membership import decode_membership
 from raftd.store.salvage import first_members_of, row_of
@@ -60,12 +60,17 @@ def without_others(reason: str, members: Sequence[Member]) -> StoreRefused:
     )
 
 
-def members_of(directory: Path) -> tuple[Member, ...]:
+def cluster_of(directory: Path) -> ClusterIdentity | None:
     """Return the latest membership that a closed, damaged directory still has. Blocks."""
     if (row := row_of(directory, STATE, MEMBERS_KEY)) is None:
-        return first_members_of(directory)
+        return None
     index, _, payload = row
-    return decode_membership(payload, STATE, index).members
+    return decode_membership(payload, STATE, index)
+
+
+def members_of(directory: Path) -> tuple[Member, ...]:
+    """Return the members of `cluster_of`, if there is one. Blocks."""
+    return first_members_of(directory) if (cluster := cluster_of(directory)) is None else cluster.members
 
 
 def table_damage_in(error: BaseException) -> CorruptRecord | None:
@@ -85,8 +90,12 @@ def any_damage_in(error: BaseException) -> Damaged | None:
     return error if isinstance(error, Damaged) else None
 
 
+def stored_cluster(store: Store) -> ClusterIdentity:
+    """Return the membership as of the last applied entry. Raises CorruptRecord."""
+    with store.read() as reader:
+        return Membership(store.initial_cluster(), StateMachine(), reader).cluster
+
+
 def other_members(store: Store) -> tuple[Member, ...]:
     """Return the other members according to this node's data. Raises CorruptRecord."""
-    with store.read() as reader:
-        membership = Membership(store.initial_cluster(), StateMachine(), reader)
-    return tuple(member for member in membership.members if member.id != store.identity.member_id)
+    return tuple(member for member in stored_cluster(store).members if member.id != store.identity.member_id)

@@ -30,7 +30,7 @@ from raftd.node.slow_work import SlowWork
 from raftd.node.writer_link import WriterThread
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import address_of
-from raftd.peers.links import PeerIdentity, PeerLinks
+from raftd.peers.links import FORKS_LEVEL, PeerIdentity, PeerLinks
 from raftd.security import Security
 from raftd.services.admin.alarm import AlarmCalls
 from raftd.services.admin.cluster import Cluster
@@ -341,7 +341,8 @@ class Server:
     @property
     def has_obsolete_data(self) -> bool:
         """True if this member was removed by a cluster that has all of its committed writes."""
-        return self.node.is_removed and not self._links.is_left_out
+        is_proof = not self._links.is_left_out and self.membership.cluster.payload_format >= FORKS_LEVEL
+        return self.node.is_removed and is_proof
 
     async def _track_membership(self) -> None:
         """Track membership changes, until cancelled."""

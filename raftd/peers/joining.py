@@ -6,14 +6,14 @@ from collections.abc import Collection
 import trio
 
 from raftd.peers.bootstrap import Dial
-from raftd.peers.links import removed_text
+from raftd.peers.links import FORKS_LEVEL, removed_text
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import INTERVAL_S, REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.tls.handshake_errors import is_refusal
-from raftd.store import Member, Removed
+from raftd.store import ClusterIdentity, Member, Removed, StoreRefused
 
 log = get_logger()
 
@@ -21,13 +21,24 @@ _PERMANENT_CODES = (errors.FAILED_PRECONDITION, errors.UNIMPLEMENTED)
 """Status codes of refusals that need an operator's attention."""
 _CHANGE = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name["ChangeMembers"]
 
+OTHER_HISTORY_TEXT = (
+    "the cluster has been forced, restored or founded again without this member. It may have writes that the "
+    "cluster lacks, so nothing is deleted: move its data directory aside, and start it empty"
+)
+"""The leader's refusal of a node that would give up the data of another history."""
+
 
 async def ask_to_join(
-    me: Member, token: str, addresses: Collection[str], dial: Dial, replace_after_s: float = 0.0
+    me: Member,
+    token: str,
+    addresses: Collection[str],
+    dial: Dial,
+    replace_after_s: float = 0.0,
+    cluster_id: int = 0,
 ) -> peer_pb2.MemberChangeReply:
     """Ask the members at these addresses in turn until one admits this node: as a member that was added, or
-    in place of the member of its name, once that has been silent for `replace_after_s`. Raises Removed
-    if it was removed."""
+    in place of the member of its name, once that has been silent for `replace_after_s`. `cluster_id` is that
+    of its data, if it has any. Raises like `ask_members`."""
     request = peer_pb2.MemberChange(
         action=peer_pb2.MemberChange.JOIN,
         name=me.name,
@@ -36,6 +47,7 @@ async def ask_to_join(
         directory_id=me.id,
         cluster_token=token,
         replace_after_ms=math.ceil(replace_after_s * 1000),
+        cluster_id=cluster_id,
     )
     return await ask_members(request, addresses, dial, "waiting to join the cluster")
 
@@ -44,7 +56,8 @@ async def ask_members(
     request: peer_pb2.MemberChange, addresses: Collection[str], dial: Dial, event: str
 ) -> peer_pb2.MemberChangeReply:
     """Retry a membership change until it succeeds. Each distinct refusal, and each unreachable address, is
-    logged once as `event`. Raises Removed if this node was removed."""
+    logged once as `event`. Raises Removed if this node was removed, and StoreRefused if its data are of
+    another history."""
     request.remaining_ms = int(REQUEST_TIMEOUT_S * 1000)
     removed = removed_text(request.directory_id or request.id)
     logged: set[str] = set()
@@ -59,9 +72,18 @@ async def ask_members(
             except Status as failed:
                 if failed.text == removed:
                     raise Removed(failed.text) from None
+                if failed.text == OTHER_HISTORY_TEXT:
+                    raise StoreRefused(failed.text) from None
                 # Transient errors have many different texts, so deduplicate them by address.
                 what = failed.text if failed.code in _PERMANENT_CODES or is_refusal(failed) else address
                 if what not in logged:
                     logged.add(what)
                     log.warning(event, member=address, reason=failed.text)
         await trio.sleep(INTERVAL_S)
+
+
+def check_removal(removed: Removed, own: ClusterIdentity | None) -> None:
+    """Raise StoreRefused unless a removal proves that the cluster has all of this node's writes. `own` is the
+    membership in its data, if it has one."""
+    if own is not None and own.payload_format < FORKS_LEVEL:
+        raise StoreRefused(f"{removed.text}: move its data directory aside, and start it empty") from None

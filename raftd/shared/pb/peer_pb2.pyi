@@ -334,6 +334,7 @@ class MemberChange(_message.Message):
     GENERATION_FIELD_NUMBER: _builtins.int
     DECLARED_FIELD_NUMBER: _builtins.int
     AGE_MS_FIELD_NUMBER: _builtins.int
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
     action: Global___MemberChange.Action.ValueType
     id: _builtins.int
     """The member to remove, update, promote or replace; 0 if its node no longer knows the id."""
@@ -351,6 +352,8 @@ class MemberChange(_message.Message):
     generation: _builtins.int
     """The generation of the declaration that the change depends on, or 0; with DECLARE, of the one that it replaces."""
     age_ms: _builtins.int
+    cluster_id: _builtins.int
+    """With JOIN and REPLACE: the cluster whose data the node has, and would give up. 0 if it has none, or cannot tell."""
     @_builtins.property
     def peer_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -375,10 +378,11 @@ class MemberChange(_message.Message):
         generation: _builtins.int = ...,
         declared: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         age_ms: _builtins.int = ...,
+        cluster_id: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "age_ms", b"age_ms", "client_urls", b"client_urls", "cluster_token", b"cluster_token", "declared", b"declared", "directory_id", b"directory_id", "generation", b"generation", "id", b"id", "is_learner", b"is_learner", "name", b"name", "peer_urls", b"peer_urls", "remaining_ms", b"remaining_ms", "replace_after_ms", b"replace_after_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "age_ms", b"age_ms", "client_urls", b"client_urls", "cluster_id", b"cluster_id", "cluster_token", b"cluster_token", "declared", b"declared", "directory_id", b"directory_id", "generation", b"generation", "id", b"id", "is_learner", b"is_learner", "name", b"name", "peer_urls", b"peer_urls", "remaining_ms", b"remaining_ms", "replace_after_ms", b"replace_after_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -11,9 +11,10 @@ from clientctl.members import reconciliation
 from clientctl.members.reconciliation import reconcile
 from raftd.kv import TABLES
 from raftd.lifecycle.member_replacement import started_over
+from raftd.peers import links
 from raftd.store import Removed, Store
 from raftd.store.files.directory import LOG_FILE
-from tests.node.lifecycle.recoveries import crash, start
+from tests.node.lifecycle.recoveries import crash, force, start
 from tests.support.nodes.growing import add, growing, join
 from tests.support.nodes.serving import serving
 from tests.support.waiting import BOUND_S, until
@@ -109,6 +110,66 @@ async def test_members_that_a_forced_cluster_left_out_keep_their_data(tmp_path):
             members.start(member)
         await others[0].process.is_ready.wait()
         assert await others[0].get(b"key") == b"only here"
+
+
+def lose_log(member):
+    (member.configuration.directory / LOG_FILE).unlink()
+
+
+def damage_tables(member):
+    with Store.open(member.configuration.directory, tables=TABLES) as store:
+        with store.data.lmdb.begin(write=True) as transaction:
+            keys = store.data.lmdb.open_db(b"keys", txn=transaction)
+            transaction.drop(keys, delete=False)
+
+
+async def is_refused_with_its_data(members, member):
+    member.may_be_refused = True
+    members.start(member)
+    await until(lambda: member.ended.is_set() or (member.configuration.directory / "FORMER-MEMBER").exists())
+    return member.refusal is not None and (member.configuration.directory / "data.mdb").exists()
+
+
+@pytest.mark.parametrize("harm", [lose_log, damage_tables])
+@pytest.mark.parametrize("is_added_again", [False, True])
+@pytest.mark.slow
+async def test_a_damaged_member_that_was_left_out_keeps_what_it_has(tmp_path, harm, is_added_again):
+    async with growing(tmp_path, 2) as members:
+        survivor, other = members.all
+        other.configuration = replace(other.configuration, rejoin_if_removed=True)
+        await join(members, other)
+        await other.put(b"key", b"value")
+        await other.flush_tables()
+        await force(members, survivor)
+        if is_added_again:
+            await add(survivor, other)
+        harm(other)
+        assert await is_refused_with_its_data(members, other)
+        assert "nothing is deleted" in other.refusal.text
+
+
+@pytest.mark.parametrize("harm", [bool, lose_log, damage_tables])
+@pytest.mark.slow
+async def test_a_removal_proves_nothing_beside_a_release_that_forces_under_the_same_id(
+    tmp_path, monkeypatch, harm
+):
+    announce = links.PeerLinks._metadata
+
+    def announce_older(self, peer):
+        return {key: value for key, value in announce(self, peer).items() if key != "raftd-forks"}
+
+    monkeypatch.setattr(links.PeerLinks, "_metadata", announce_older)
+    monkeypatch.setattr("raftd.duties.member_changes.INTERVAL_S", 0.01)
+    async with serving(tmp_path, 3, rejoin_if_removed=True) as members:
+        leader, (removed, _) = await members.leader(), await members.followers()
+        await until(lambda: removed.server.membership.cluster.payload_format < links.FORKS_LEVEL)
+        await removed.put(b"key", b"value")
+        await removed.flush_tables()
+        await removed.stop()
+        async with Client([leader.address]) as client:
+            await client.member_remove(removed.node.raft.node_id)
+        harm(removed)
+        assert await is_refused_with_its_data(members, removed)
 
 
 @pytest.mark.slow

@@ -256,7 +256,7 @@ async def test_a_member_is_not_replaced_while_its_node_runs(tmp_path: Path) -> N
             await leader.server._changes.execute(request, trio.current_time() + BOUND_S)
         await one.stop()
         request.id = 5
-        with pytest.raises(Status, match="node 5 was removed"):
+        with pytest.raises(Status, match="nothing is deleted"):
             await leader.server._changes.execute(request, trio.current_time() + BOUND_S)
         assert len(other.node.raft.voters) == 3
 
