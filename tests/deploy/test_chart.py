@@ -90,7 +90,7 @@ def test_nodes_proxies_and_jobs_agree_on_the_members(settings):
     assert proxy.endpoints == tuple(node.client_urls[0] for node in nodes[:3])
     listed = ",".join(map("=".join, declared.items()))
     assert templates["db-raftd-remove-members"]["spec"]["containers"][0]["command"][-1].split()[-1] == listed
-    assert named(objects, "ConfigMap")["db-raftd-members"]["data"] == {"members": listed}
+    assert named(objects, "ConfigMap")["db-raftd-members"]["data"]["members"] == listed
 
 
 @each_variant
@@ -153,25 +153,28 @@ def test_a_rollback_adds_the_members_that_a_failed_upgrade_removed(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("members", "status", "calls"),
+    ("release", "status", "calls"),
     [
-        ("a=b", 0, ["clientctl member apply --wait 1h a=b"]),
-        ("a=b", 3, ["clientctl member apply --wait 1h a=b"]),
-        ("a=b", 1, ["clientctl member apply --wait 1h a=b", "sleep 300"]),
-        ("", 0, []),
+        ((), 0, ["clientctl member apply"]),
+        ((), 3, ["clientctl member apply"]),
+        ((), 1, ["clientctl member apply", "sleep 300"]),
+        (("replicas=5",), 0, []),
+        (None, 0, []),
     ],
-    ids=["done", "blocked", "superseded", "uninstalled"],
+    ids=["done", "blocked", "superseded", "upgraded", "uninstalled"],
 )
-def test_a_job_that_outlives_its_revision_declares_only_the_current_members(tmp_path, members, status, calls):
+def test_a_job_acts_only_while_it_is_that_of_the_release(tmp_path, release, status, calls):
     (job,) = (it for name, it in pods(rendered()).items() if name.startswith("db-raftd-members-"))
     (container,) = job["spec"]["containers"]
-    source = {"configMapKeyRef": {"name": "db-raftd-members", "key": "members", "optional": True}}
-    assert {"name": "MEMBERS", "valueFrom": source} in container["env"]
+    maps = {} if release is None else named(rendered(*release), "ConfigMap")
+    sources = {it["name"]: it["valueFrom"]["configMapKeyRef"] for it in container["env"] if "valueFrom" in it}
+    assert all(it["optional"] for it in sources.values())
+    given = {name: maps[it["name"]]["data"][it["key"]] for name, it in sources.items() if maps}
     for program, ending in (("clientctl", status), ("sleep", 0)):
-        (tmp_path / program).write_text(f'#!/bin/sh\necho {program} "$@"; exit {ending}')
+        (tmp_path / program).write_text(f"#!/bin/sh\necho {program} $1 $2; exit {ending}")
         (tmp_path / program).chmod(0o700)
     command = [it.replace("$$", "$") for it in container["command"]]
-    environment = {"PATH": f"{tmp_path}:/usr/bin:/bin"} | ({"MEMBERS": members} if members else {})
+    environment = {"PATH": f"{tmp_path}:/usr/bin:/bin"} | given
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout.splitlines()) == (status, calls)
 

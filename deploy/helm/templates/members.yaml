@@ -11,16 +11,16 @@ exec clientctl member apply --only-remove --wait 4m {{ include "raftd.members" .
 {{- end }}
 
 {{- /*
-Helm deletes no Job of an upgrade that failed. So the Job reads the members from a ConfigMap at each attempt, and has nothing to do
-once the release is uninstalled. If a later command has superseded it (status 1), that is most likely the hook of an upgrade, which
-has yet to change the ConfigMap: the Job waits out the hook's deadline.
+Helm deletes no Job of an upgrade that failed. So at each attempt, a Job reads from a ConfigMap whether it is still the release's.
+If a later command has superseded it (status 1), that is most likely the hook of an upgrade, which has yet to change the
+ConfigMap: the Job waits out the hook's deadline.
 */}}
 {{- $hookSeconds := 300 }}
 {{- define "raftd.applyMembers" }}
-[ -n "$MEMBERS" ] || exit 0
+[ "$CURRENT_JOB" = {{ first . }} ] || exit 0
 clientctl member apply --wait 1h "$MEMBERS" && exit
 status=$?
-[ $status != 1 ] || sleep {{ . }}
+[ $status != 1 ] || sleep {{ last . }}
 exit $status
 {{- end }}
 
@@ -38,9 +38,13 @@ done
 {{- $pod := dict "root" . "component" "members" "endpoints" (join "," $endpoints) }}
 {{- $hook := merge (dict "restartPolicy" "Never" "script" (include "raftd.removeMembers" .)) $pod }}
 {{- $rollback := merge (dict "restartPolicy" "Never" "script" (include "raftd.addMembers" .)) $pod }}
-{{- $declared := dict "name" (printf "%s-members" (include "raftd.name" .)) "key" "members" "optional" true }}
-{{- $job := dict "restartPolicy" "OnFailure" "script" (include "raftd.applyMembers" $hookSeconds) }}
-{{- $job = merge $job (dict "env" (list (dict "name" "MEMBERS" "valueFrom" (dict "configMapKeyRef" $declared)))) }}
+{{- $env := list }}
+{{- range $variable, $key := dict "CURRENT_JOB" "job" "MEMBERS" "members" }}
+{{- $source := dict "name" (printf "%s-members" (include "raftd.name" $)) "key" $key "optional" true }}
+{{- $env = append $env (dict "name" $variable "valueFrom" (dict "configMapKeyRef" $source)) }}
+{{- end }}
+{{- $script := include "raftd.applyMembers" (list (include "raftd.jobSuffix" .) $hookSeconds) }}
+{{- $job := dict "restartPolicy" "OnFailure" "script" $script "env" $env }}
 {{- $job = merge $job (dict "endpoints" (include "raftd.nodeEndpoints" .)) $pod }}
 {{- $template := include "raftd.scriptPod" $hook | fromYaml }}
 {{- /* Argo CD also runs this hook before the first installation, when there is no Secret yet. */}}
@@ -76,6 +80,7 @@ kind: ConfigMap
 metadata:
   {{- include "raftd.metadata" (list . "members" "-members") | nindent 2 }}
 data:
+  job: {{ include "raftd.jobSuffix" . | quote }}
   members: {{ include "raftd.members" . | quote }}
 ---
 apiVersion: batch/v1
