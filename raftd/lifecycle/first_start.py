@@ -18,8 +18,9 @@ from raftd.shared.pb.peer_pb2 import MemberChangeReply
 from raftd.shared.process.daemon import Daemon
 from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.store import ClusterIdentity, Member, Removed, Store, StoreRefused
+from raftd.store.errors import SplitOff
+from raftd.store.files.directory import FORMER_MEMBER_FILE, SPLIT_OFF_FILE
 from raftd.store.files.environment import META
-from raftd.store.meta.marks import FORMER_MEMBER_FILE, check_not_split_off, is_former_member
 from raftd.store.meta.membership import decode_membership
 
 log = get_logger()
@@ -29,8 +30,9 @@ R = TypeVar("R")
 
 def check_first_start(configuration: NodeConfiguration, store: Store) -> None:
     """Raise StoreRefused if an empty directory is used with --force-new-cluster, or is to join a cluster
-    whose members are not given, or if the directory's member has split off."""
-    check_not_split_off(store.files)
+    whose members are not given, or if the directory's member has split off. Blocks."""
+    if (store.files / SPLIT_OFF_FILE).exists():
+        raise SplitOff
     if store.identity.cluster_id is not None:
         return
     if configuration.force_new_cluster:  # or an empty cluster would replace the lost one
@@ -44,6 +46,19 @@ def check_first_start(configuration: NodeConfiguration, store: Store) -> None:
             "existing: give the directory that this member had, name the cluster's members by "
             "--initial-cluster, or say new to form a cluster"
         )
+    if is_former_member(store):
+        remedy = f"to found a new cluster, delete {store.directory / FORMER_MEMBER_FILE}"
+        if len(configuration.members) == 1:
+            raise StoreRefused(
+                f"data directory {store.directory} has belonged to a cluster: to join that again, name its "
+                f"members by --initial-cluster; {remedy}"
+            )
+        log.info("this node has been a member, so it only joins a cluster that exists", remedy=remedy)
+
+
+def is_former_member(store: Store) -> bool:
+    """True if the directory belongs to no cluster, but has. Blocks."""
+    return store.identity.cluster_id is None and (store.files / FORMER_MEMBER_FILE).exists()
 
 
 def warn_if_members_unlisted(configuration: NodeConfiguration, members: Iterable[Member]) -> None:
@@ -69,9 +84,7 @@ async def enter_cluster(
     log, unless the process is stopping or must restart to install a snapshot. Raises FormationRefused or
     StoreRefused."""
     is_existing = store.identity.cluster_id is not None or configuration.initial_cluster_state == "existing"
-    if store.identity.cluster_id is None and is_former_member(store.files):
-        _check_former_member(configuration, store)
-        is_existing = introductions.has_seen_cluster = True
+    is_existing |= introductions.has_seen_cluster
     what = "joining the cluster" if is_existing else "forming the cluster: waiting for its members"
     daemon.status(what)
     daemon.ready()  # or starting the members one by one would block forever
@@ -82,17 +95,6 @@ async def enter_cluster(
         daemon.status("joining the cluster")
         introductions.has_seen_cluster = True
         await unless_stopped(daemon, lambda: _join(configuration, store, me, dial))
-
-
-def _check_former_member(configuration: NodeConfiguration, store: Store) -> None:
-    """Say why this empty node founds no cluster. Raises StoreRefused if it has nobody to ask either."""
-    remedy = f"to found a new cluster, delete {store.directory / FORMER_MEMBER_FILE}"
-    if len(configuration.members) == 1:
-        raise StoreRefused(
-            f"data directory {store.directory} has belonged to a cluster: to join that again, name its "
-            f"members by --initial-cluster; {remedy}"
-        )
-    log.info("this node has been a member, so it only joins a cluster that exists", remedy=remedy)
 
 
 async def unless_stopped(daemon: Daemon, do: Callable[[], Awaitable[R]]) -> R | None:

@@ -9,10 +9,12 @@ next start takes the second step.
 import secrets
 import socket
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
+
+import trio
 
 from raftd import config
 from raftd.backup.revision_bump import bumped
@@ -20,15 +22,15 @@ from raftd.core.messages import Entry, EntryKind, HardState
 from raftd.core.quorum import majority
 from raftd.kv import StateMachine
 from raftd.kv.fork import begin_history, bump_to, read_history
-from raftd.lifecycle.repair import stored_cluster
-from raftd.peers.bootstrap import address_of
+from raftd.lifecycle.repair import other_members, stored_cluster
+from raftd.options import NodeConfiguration
+from raftd.peers.bootstrap import Dial, Introductions, address_of
 from raftd.shared.log import get_logger
 from raftd.store import ClusterIdentity, Member, MemberRole, Store, StoreRefused, WriteTransaction
 from raftd.store.bulk_load import update
-from raftd.store.files.directory import FORCED_NEW_CLUSTER_FILE, sync_directory
+from raftd.store.files.directory import FORCED_NEW_CLUSTER_FILE, SPLIT_OFF_FILE, sync_directory
 from raftd.store.files.environment import LOG
 from raftd.store.files.fence import boot_id
-from raftd.store.meta.marks import SPLIT_OFF_FILE
 from raftd.store.meta.membership import decode_membership, encode_membership
 
 log = get_logger()
@@ -37,12 +39,23 @@ FORCE_RETRY_S: Final = 3600.0
 """A refused --force-new-cluster may be tried again for this long, unless the machine reboots."""
 
 
-def force_new_cluster(store: Store) -> None:
+async def ask_and_force(configuration: NodeConfiguration, store: Store, dial: Dial) -> None:
+    """Find out which members have come back empty, and then call `force_new_cluster`."""
+    others = await trio.to_thread.run_sync(other_members, store) if store.has_log else ()
+    me = Member(
+        store.identity.member_id, configuration.name, configuration.peer_urls, configuration.client_urls
+    )
+    asking = Introductions(configuration.initial_cluster_token, me, configuration.members, dial)
+    await trio.to_thread.run_sync(force_new_cluster, store, await asking.empty_members(others))
+
+
+def force_new_cluster(store: Store, empty: Collection[int] = ()) -> None:
     """Make this member the only one of a new cluster. Call this before the node runs.
 
     The whole log then counts as committed, because some of it may have been acknowledged. The other members
     are refused from now on. Does nothing if the flag is left over from an earlier start, even one at which it
-    had nothing to do. Raises StoreRefused if a majority is reachable.
+    had nothing to do. Raises StoreRefused if a majority is reachable, not counting the members
+    whose nodes are `empty`.
     """
     mark = store.files / FORCED_NEW_CLUSTER_FILE
     if mark.exists() and not _is_retry(mark):
@@ -52,12 +65,12 @@ def force_new_cluster(store: Store) -> None:
         return
     cluster = stored_cluster(store) if store.has_log else None
     me = None if cluster is None else cluster.member(store.identity.member_id)
-    if cluster is not None and me is not None and (live := _reachable_majority(cluster, me)):
+    if cluster is not None and me is not None and (live := _reachable_majority(cluster, me, empty)):
         if not mark.exists():
             _write_mark(mark, f"{boot_id()} {int(time.monotonic())}")
         raise StoreRefused(
             f"--force-new-cluster would lose data: {', '.join(live)} can be reached, so the majority is not "
-            "lost; start this member without it"
+            "lost; start this member without it or, if their data are damaged, stop them first"
         )
     if cluster is not None and me is not None and not _fork_in(store, store.recover().entries):
         _append_fork(store, cluster, me)
@@ -135,10 +148,14 @@ def _write_mark(mark: Path, content: str) -> None:
     sync_directory(mark.parent)
 
 
-def _reachable_majority(cluster: ClusterIdentity, me: Member) -> list[str]:
+def _reachable_majority(cluster: ClusterIdentity, me: Member, empty: Collection[int]) -> list[str]:
     """Return the names of the other voters that can be reached, if they are a majority with this member."""
     others = [member for member in cluster.members if member.id in cluster.voters and member.id != me.id]
-    live = [member.name for member in others if any(map(_is_listening, member.peer_urls))]
+    live = [
+        member.name
+        for member in others
+        if member.id not in empty and any(map(_is_listening, member.peer_urls))
+    ]
     return live if len(live) + (me.role is MemberRole.VOTER) >= majority(len(cluster.voters)) else []
 
 

@@ -20,7 +20,7 @@ from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.store import Removed
-from raftd.store.meta.marks import FORMER_MEMBER_FILE, mark
+from raftd.store.files.directory import FORMER_MEMBER_FILE, mark_directory
 from raftd.store.salvage import member_id_of, schedule_wipe
 
 log = get_logger()
@@ -42,7 +42,7 @@ def may_rejoin(configuration: NodeConfiguration) -> bool:
 async def started_over(configuration: NodeConfiguration, directory: Path) -> NodeConfiguration:
     """Schedule the directory to be wiped, and return the configuration with which the node joins as a new
     member. The store must be closed, and the cluster must have removed its member."""
-    await trio.to_thread.run_sync(mark, directory, FORMER_MEMBER_FILE)
+    await trio.to_thread.run_sync(mark_directory, directory, FORMER_MEMBER_FILE)
     await trio.to_thread.run_sync(schedule_wipe, directory)
     return replace(configuration, restore=None)
 

@@ -9,9 +9,10 @@ from raftd.kv import TABLES, StateMachine
 from raftd.kv.schema.metadata import MEMBERS_KEY, STATE
 from raftd.node.membership import Membership
 from raftd.store import ClusterIdentity, CorruptRecord, Damaged, Member, Store, StoreRefused
-from raftd.store.meta.marks import SPLIT_OFF_FILE, SplitOff, mark
+from raftd.store.errors import SplitOff
+from raftd.store.files.directory import SPLIT_OFF_FILE, mark_directory
 from raftd.store.meta.membership import decode_membership
-from raftd.store.salvage import first_members_of, row_of
+from raftd.store.salvage import first_cluster_of, row_of
 
 
 @dataclass(slots=True)
@@ -29,7 +30,7 @@ class Damage:
         """Record what the next start must do about an error. Return False if it is no damage. Raises
         StoreRefused if the only member's tables are damaged. Blocks."""
         if ExceptionGroup("", [error]).subgroup(SplitOff) is not None:
-            mark(store.files, SPLIT_OFF_FILE)
+            mark_directory(store.files, SPLIT_OFF_FILE)
         loss = any_damage_in(error)
         if loss is None:
             return False
@@ -63,14 +64,14 @@ def without_others(reason: str, members: Sequence[Member]) -> StoreRefused:
 def cluster_of(directory: Path) -> ClusterIdentity | None:
     """Return the latest membership that a closed, damaged directory still has. Blocks."""
     if (row := row_of(directory, STATE, MEMBERS_KEY)) is None:
-        return None
+        return first_cluster_of(directory)
     index, _, payload = row
     return decode_membership(payload, STATE, index)
 
 
 def members_of(directory: Path) -> tuple[Member, ...]:
     """Return the members of `cluster_of`, if there is one. Blocks."""
-    return first_members_of(directory) if (cluster := cluster_of(directory)) is None else cluster.members
+    return () if (cluster := cluster_of(directory)) is None else cluster.members
 
 
 def table_damage_in(error: BaseException) -> CorruptRecord | None:

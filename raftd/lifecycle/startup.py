@@ -18,8 +18,8 @@ from raftd.backup.restore import import_etcd_restore, restore, restored_from
 from raftd.backup.revision_bump import bump_as_adopted, proposed_revision
 from raftd.kv import TABLES
 from raftd.kv.schema.migration import link_step, upgrade_step
-from raftd.lifecycle.first_start import check_first_start, enter_cluster, unless_stopped
-from raftd.lifecycle.force_new_cluster import allow_next_use, finish_fork, force_new_cluster
+from raftd.lifecycle.first_start import check_first_start, enter_cluster, is_former_member, unless_stopped
+from raftd.lifecycle.force_new_cluster import allow_next_use, ask_and_force, finish_fork
 from raftd.lifecycle.member_replacement import REJOINING, has_others, may_rejoin, replaced, started_over
 from raftd.lifecycle.repair import Damage, members_of, without_others
 from raftd.lifecycle.server import REMOVED_TEXT, Server
@@ -124,7 +124,7 @@ async def _run_once(
     """Run the node until it stops. Return its exit status, or None if it must restart to install or fetch a
     snapshot."""
     try:
-        store = await trio.to_thread.run_sync(_open_store, configuration)
+        store = await _open(configuration, security)
     except Damaged as damaged:
         damage.lost = damaged.text
         return None
@@ -161,6 +161,20 @@ async def _run_once(
     return EXIT_FAILURE if restarts else EXIT_OK
 
 
+async def _open(configuration: NodeConfiguration, security: Security) -> Store:
+    """Open the store, force a new cluster if that is asked for, and check that the node may start."""
+    store = await trio.to_thread.run_sync(_open_store, configuration)
+    configuration = configuration.with_name(store.identity.name or configuration.name)
+    try:
+        if configuration.force_new_cluster and store.identity.cluster_id is not None:
+            await ask_and_force(configuration, store, security.dial)
+        await trio.to_thread.run_sync(check_first_start, configuration, store)
+    except Exception:
+        await trio.to_thread.run_sync(store.abandon)
+        raise
+    return store
+
+
 def _open_store(configuration: NodeConfiguration) -> Store:
     store = Store.open(
         configuration.directory,
@@ -179,8 +193,6 @@ def _open_store(configuration: NodeConfiguration) -> Store:
             restore(store, configuration.restore, configuration.bump_revision)
         if not configuration.force_new_cluster:
             allow_next_use(store)
-        elif store.identity.cluster_id is not None:
-            force_new_cluster(store)
     except BaseException:
         store.abandon()
         raise
@@ -220,7 +232,6 @@ async def _serve_peers(
 ) -> Node | None:
     """Serve as a member. Return the node once it has stopped, or None if none was created because the cluster
     has not formed or data had to be fetched. Damage stops the node and is recorded in `damage`."""
-    check_first_start(configuration, store)
     servers: list[Server] = []
     try:
         await _serve_as_member(configuration, security, store, daemon, damage, servers)
@@ -251,15 +262,7 @@ async def _serve_as_member(
         configuration.peer_urls,
         configuration.client_urls,
     )
-    introductions = Introductions(
-        configuration.initial_cluster_token,
-        me,
-        configuration.members,
-        security.dial,
-        restored_from=await trio.to_thread.run_sync(restored_from, store),
-        cluster_id=lambda: store.identity.cluster_id,
-        first_revision=await trio.to_thread.run_sync(proposed_revision, store),
-    )
+    introductions = await _introductions(configuration, security, store, me)
     peer_service = PeerService(introductions)
     monitoring = NodeMonitoring(store, configuration.host_whitelist)
     async with trio.open_nursery() as nursery:
@@ -296,3 +299,19 @@ async def _serve_as_member(
             monitoring.show(server.node, server.metrics, server.membership)
             await server.run(daemon, monitoring.pages)
         nursery.cancel_scope.cancel()
+
+
+async def _introductions(
+    configuration: NodeConfiguration, security: Security, store: Store, me: Member
+) -> Introductions:
+    introductions = Introductions(
+        configuration.initial_cluster_token,
+        me,
+        configuration.members,
+        security.dial,
+        restored_from=await trio.to_thread.run_sync(restored_from, store),
+        cluster_id=lambda: store.identity.cluster_id,
+        first_revision=await trio.to_thread.run_sync(proposed_revision, store),
+    )
+    introductions.has_seen_cluster = await trio.to_thread.run_sync(is_former_member, store)
+    return introductions

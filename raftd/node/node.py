@@ -57,7 +57,7 @@ from raftd.store import (
     WriteTransaction,
     is_fatal_store_error,
 )
-from raftd.store.meta.marks import SplitOff
+from raftd.store.errors import SplitOff
 
 log = get_logger()
 

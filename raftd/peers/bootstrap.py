@@ -7,7 +7,7 @@ empty nodes could form a second cluster with it.
 """
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
@@ -32,6 +32,8 @@ Dial = Callable[[str], AbstractAsyncContextManager[Channel]]
 
 _EXISTS = re.compile(r"cluster [0-9a-f]+ knows|node .+ is not a member of cluster")
 """Matches the refusals that `Introductions.identify` sends, in any release, once the cluster exists."""
+_EMPTY = re.compile(r"node .+ (is waiting to rejoin|has --initial-cluster ')")
+"""Matches those that it sends only while its node has no data."""
 _IDENTIFY = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name["Identify"]
 
 
@@ -192,10 +194,27 @@ class Introductions:
                 )
         return cluster
 
-    async def _identify_peer(
-        self, name: str, address: str, identified: dict[str, Member], cluster_ids: dict[str, int]
-    ) -> None:
-        request = peer_pb2.IdentifyRequest(
+    async def empty_members(self, members: Iterable[Member]) -> set[int]:
+        """Return the ids of those members in whose place a node without their data answers."""
+        empty: set[int] = set()
+
+        async def ask(member: Member) -> None:
+            try:
+                async with self._dial(address_of(member.peer_urls[0])) as channel:
+                    reply = await channel.unary(_IDENTIFY, self._request(), timeout=config.IDENTIFY_TIMEOUT_S)
+                is_empty = not reply.cluster_id and reply.member_id != member.id
+            except Status as failed:
+                is_empty = failed.code == errors.FAILED_PRECONDITION and bool(_EMPTY.match(failed.text))
+            if is_empty:
+                empty.add(member.id)
+
+        async with trio.open_nursery() as nursery:
+            for member in members:
+                nursery.start_soon(ask, member)
+        return empty
+
+    def _request(self) -> peer_pb2.IdentifyRequest:
+        return peer_pb2.IdentifyRequest(
             cluster_token=self._token,
             name=self._me.name,
             member_id=self._me.id,
@@ -204,6 +223,11 @@ class Introductions:
             initial_cluster=canonical(self._initial_cluster),
             format=config.PEER_FORMAT,
         )
+
+    async def _identify_peer(
+        self, name: str, address: str, identified: dict[str, Member], cluster_ids: dict[str, int]
+    ) -> None:
+        request = self._request()
         log.info("waiting for a member to form the cluster", peer=name, address=address)
         last_logged = ""
         while True:

@@ -16,6 +16,17 @@ class Removed(StoreRefused):
     """The cluster has removed this directory's member."""
 
 
+class SplitOff(StoreRefused):
+    """This member has served apart from the rest of its cluster."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "this member has served apart from the rest of its cluster, as after a return to an older copy "
+            "of its disk. It may have writes that the others lack, so nothing is deleted: move its data "
+            "directory aside, and start it empty"
+        )
+
+
 class Damaged(StoreRefused):
     """The data is corrupt or incomplete, so this member may have forgotten a vote or an acknowledged
     entry."""

@@ -11,7 +11,7 @@ from raftd.store.errors import StoreRefused
 from raftd.store.files.directory import DATA_FILE, FIRST_START_FILE, LOG_FILE, sync_directory
 from raftd.store.files.environment import META, Environment
 from raftd.store.limits import MAP_SIZE_BYTES
-from raftd.store.meta.membership import Member
+from raftd.store.meta.membership import ClusterIdentity
 from raftd.store.meta.persistent_state import CLUSTER_KEY, IDENTITY_KEY, STATE_KEY, read_cluster
 from raftd.store.meta.records import unseal
 from raftd.store.tables.row_encoding import decode_row
@@ -37,11 +37,11 @@ def row_of(directory: Path, table: str, key: bytes) -> Any:
     return None
 
 
-def first_members_of(directory: Path) -> tuple[Member, ...]:
-    """Return the members with which the directory was initialized; empty if they are unreadable."""
+def first_cluster_of(directory: Path) -> ClusterIdentity | None:
+    """Return the membership with which the directory was initialized; None if it is unreadable."""
     with suppress(StoreRefused):
-        return read_cluster(_record(directory, LOG_FILE, META, CLUSTER_KEY)).members
-    return ()
+        return read_cluster(_record(directory, LOG_FILE, META, CLUSTER_KEY))
+    return None
 
 
 def _record(directory: Path, file: str, table: str, key: bytes) -> bytes | None:

@@ -152,7 +152,7 @@ BUGS = {
         "raftd.lifecycle", "configuration.rejoin_if_removed and has_others(configuration)", "False"
     ),
     "former-members-found-a-cluster": Bug(
-        "raftd.store", "(directory / FORMER_MEMBER_FILE).exists()", "False"
+        "raftd.lifecycle", "(store.files / FORMER_MEMBER_FILE).exists()", "False"
     ),
     "voter-is-removed-onto-a-hung-disk": Bug(
         "raftd.duties", "if set(before.voters) - set(after.voters):", "if False:"

@@ -41,12 +41,19 @@ REPLACED_FILE = "replaced.db"
 """A backup of the tables as they were before they were last replaced for differing from the majority's."""
 FIRST_START_FILE = "FIRST-START"
 """This file exists while the first start is in progress."""
+FORMER_MEMBER_FILE = "FORMER-MEMBER"
+"""This file exists once a node has deleted a member's data in order to join its cluster again. It outlasts
+that deletion."""
+SPLIT_OFF_FILE = "SPLIT-OFF"
+"""This file exists once the member has raised `SplitOff`. It would otherwise serve again after each restart,
+until the others reach it."""
 
 _DATABASE_FILES = (LOG_FILE, DATA_FILE)
 _OWN_FILES = (
     *(file + suffix for file in _DATABASE_FILES for suffix in ("", READERS_SUFFIX, SIZE_SUFFIX)),
     *(JOURNAL_FILE, JOURNAL_FILE + SIZE_SUFFIX, LOCK_FILE, FENCE_FILE, FIRST_START_FILE),
     *(SNAPSHOT_FILE, SNAPSHOT_PART_FILE, FORCED_NEW_CLUSTER_FILE, CORRUPT_FILE, REPLACED_FILE),
+    *(FORMER_MEMBER_FILE, SPLIT_OFF_FILE),
     *(
         file + suffix
         for file in (SNAPSHOT_PART_FILE, SNAPSHOT_FILE)
@@ -127,6 +134,13 @@ def end_first_start(directory: Path) -> None:
             os.sync()
 
 
+def mark_directory(directory: Path, name: str) -> None:
+    """Create an empty file durably."""
+    with refused_on_error(directory):
+        (directory / name).touch(mode=0o600)
+        sync_directory(directory)
+
+
 def empty(directory: Path) -> None:
     """Delete all data and the lock file. The caller must hold the lock."""
     with refused_on_error(directory):
@@ -134,7 +148,7 @@ def empty(directory: Path) -> None:
 
 
 def _remove_all_but(directory: Path, *kept: str) -> None:
-    for name in set(_OWN_FILES) - {*kept}:
+    for name in set(_OWN_FILES) - {*kept, FORMER_MEMBER_FILE}:
         (directory / name).unlink(missing_ok=True)
 
 

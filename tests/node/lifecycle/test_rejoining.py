@@ -83,9 +83,8 @@ async def test_a_former_member_that_lists_only_itself_says_how_to_found_a_cluste
         await emptied(members, member)
         await until(lambda: member.ended.is_set() or member.process.is_ready.is_set())
         assert member.refusal.text.endswith(f"to found a new cluster, delete {tmp_path}/n1/FORMER-MEMBER")
-        followed = shutil.copytree(tmp_path / "n1", tmp_path / "copy")  # the refused start holds the lock
-        (followed / "FORMER-MEMBER").unlink()
-        await start(members, member, data_dir=followed)
+        (tmp_path / "n1/FORMER-MEMBER").unlink()
+        await start(members, member)
 
 
 @pytest.mark.slow

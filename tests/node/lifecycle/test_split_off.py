@@ -3,7 +3,7 @@
 import shutil
 from dataclasses import replace
 
-from raftd.store.meta.marks import SplitOff
+from raftd.store.errors import SplitOff
 from tests.node.lifecycle.recoveries import crash, start
 from tests.support.nodes.growing import growing, join
 from tests.support.waiting import until
