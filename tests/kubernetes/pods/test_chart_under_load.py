@@ -55,10 +55,12 @@ class Release:
     def clientctl(self, *arguments):
         return run("kubectl", "exec", f"{self.name}-0", "-c", "raftd", "--", "clientctl", *arguments)
 
+    def members(self):
+        return json.loads(self.clientctl("member", "list", "-w", "json"))["members"]
+
     def voters(self):
         """Return the ids by name."""
-        members = json.loads(self.clientctl("member", "list", "-w", "json"))["members"]
-        return {it["name"]: it["ID"] for it in members if not it.get("isLearner")}
+        return {it["name"]: it["ID"] for it in self.members() if not it.get("isLearner")}
 
     def leader(self):
         (first, *_) = json.loads(self.clientctl("endpoint", "status", "-w", "json"))
@@ -119,6 +121,39 @@ def load_on(release, host):
         yield Load(release.directory / host)
 
 
+def fail_upgrade(release, load):
+    """The new pods get no volumes, so the upgrade times out. Its Job stays, and must leave the members
+    alone."""
+    voters, claims = release.voters(), [f"data-{release.name}-{number}" for number in (3, 4)]
+    for name in claims:
+        wanted = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+        claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}}
+        (path := release.directory / name).write_text(
+            json.dumps(claim | {"spec": wanted | {"storageClassName": "none"}})
+        )
+        run("kubectl", "create", "--filename", path)
+    with pytest.raises(AssertionError):
+        run(
+            "helm",
+            "upgrade",
+            release.name,
+            "deploy/helm",
+            "--reuse-values",
+            "--set=replicas=5",
+            "--wait",
+            "--timeout=30s",
+        )
+    block_until(lambda: len(release.members()) == 4)
+    release.scale(3)
+    (stale,) = (
+        it for it in release.pods("members") if f"{release.name}-members-2-" in it["metadata"]["name"]
+    )
+    block_until(lambda: "a later command has declared" in run("kubectl", "logs", stale["metadata"]["name"]))
+    assert {it["name"]: it["ID"] for it in release.members()} == voters
+    run("kubectl", "delete", "pvc", *claims)
+    load.survives("an upgrade has failed, and is taken back")
+
+
 def lose_nodes(release, load):
     voters = release.voters()
     release.delete_node(release.leader())
@@ -163,6 +198,7 @@ def test_nothing_is_lost_and_no_call_fails(kubernetes, tmp_path):
     assert "true" in release.clientctl("auth", "status")
     with load_on(release, get("service", release.name)["spec"]["clusterIP"]) as load:
         load.survives("the chart is installed")
+        fail_upgrade(release, load)
         lose_nodes(release, load)
         for replicas in (5, 3, 5):
             release.scale(replicas)
