@@ -50,6 +50,18 @@ def check_transport(endpoints: Sequence[str], tls: Tls | None) -> None:
             raise ValueError(f"endpoint {endpoint!r}: plaintext is for loopback addresses only: {_TLS_HINT}")
 
 
+def certificate_flaws(tls: Tls) -> list[str]:
+    """Return why raftd refuses the client's certificate although etcd accepts it."""
+    if not tls.cert:
+        return []
+    from raftd.shared.tls.loader import CertificateRefused, flaws_of_caller
+
+    try:
+        return flaws_of_caller(Path(tls.cacert) if tls.cacert else None, Path(tls.cert))
+    except CertificateRefused:
+        return []  # loading the credentials reports it
+
+
 class Credentials:
     """The credentials loaded from the files of `tls`. The constructor raises ValueError with a user-facing
     message."""

@@ -8,7 +8,6 @@ from proxyd.cluster.dial import address_of_url
 from proxyd.cluster.nearest import AUTO, FOLLOWERS, NEAREST
 from proxyd.config import MAX_ENDPOINTS
 from raftd.shared.settings.configuration import (
-    Configuration,
     ConfigurationError,
     boolean,
     choice,
@@ -23,6 +22,7 @@ from raftd.shared.settings.watch_options import notify_option
 from raftd.shared.tls.options import (
     CLIENT_PORT_TLS,
     CertificateFiles,
+    TlsConfiguration,
     certificate_files,
     check_metrics_urls,
     check_urls,
@@ -44,7 +44,7 @@ def node_address(value: str) -> str:
 
 
 @dataclass(frozen=True, kw_only=True)
-class ProxyConfiguration(Configuration):
+class ProxyConfiguration(TlsConfiguration):
     """The configuration of one proxyd."""
 
     endpoints: tuple[str, ...] = option(
@@ -114,18 +114,20 @@ class ProxyConfiguration(Configuration):
     @property
     def server_certificates(self) -> CertificateFiles | None:
         """The certificates for serving clients; None for plaintext."""
-        return client_port_files(
+        files = client_port_files(
             self.cert_file,
             self.key_file,
             self.trusted_ca_file,
             self.client_crl_file,
             client_cert_auth=self.client_cert_auth,
         )
+        return self.restricted(files)
 
     @property
     def client_certificates(self) -> CertificateFiles | None:
         """The certificates for dialing nodes; None for plaintext."""
-        return certificate_files(CLIENT_TLS, self.cert, self.key, self.cacert)
+        files = certificate_files(CLIENT_TLS, self.cert, self.key, self.cacert)
+        return self.restricted(files)
 
     def check(self) -> None:
         self._check_addresses()

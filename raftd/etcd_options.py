@@ -8,13 +8,15 @@ from typing import Final
 
 from raftd.shared.settings.configuration import Foreign
 
+ETCD_TOKEN_TTL_S: Final = 300
+"""The default of --auth-token-ttl in etcd."""
+
 _OWN_TRANSPORT = "the transport has its own limits"
 _OWN_LOGS = "the log goes to standard output"
 _OWN_STORE = "the tables are flushed and compacted differently"
 _ALWAYS = "it is always enabled"
 _NO_V2 = "there is no v2 API"
 _RUN_PROXYD = "run proxyd for a proxy"
-_TLS_VERSIONS = "clients and members choose TLS 1.2 or 1.3"
 _NO_TRACING = "there is no tracing"
 _CERTIFICATES = "make certificates with `clientctl certs`, and give their files"
 _NO_DISCOVERY = "give all members with --initial-cluster"
@@ -71,7 +73,6 @@ ETCD: Final = Foreign(
         "initial-election-tick-advance": _ALWAYS,
         "strict-reconfig-check": _ALWAYS,
         "pre-vote": _ALWAYS,
-        "enable-grpc-gateway": _ALWAYS,
         "enable-v2": _NO_V2,
         "v2-deprecation": _NO_V2,
         "experimental-enable-v2v3": _NO_V2,
@@ -91,14 +92,9 @@ ETCD: Final = Foreign(
         "raft-write-timeout": _OWN_TRANSPORT,
         "socket-reuse-address": _OWN_TRANSPORT,
         "socket-reuse-port": _OWN_TRANSPORT,
-        "cipher-suites": "Python's own choice of ciphers is used",
-        "tls-min-version": _TLS_VERSIONS,
-        "tls-max-version": _TLS_VERSIONS,
         "client-cert-file": "the JSON gateway needs no connection of its own",
         "client-key-file": "the JSON gateway needs no connection of its own",
         "cors": "cross-origin requests are not supported",
-        "auth-token": "all tokens are of one kind",
-        "auth-token-ttl": "tokens last 24 hours",
         "bcrypt-cost": "it is always 10",
         "enable-pprof": "use py-spy",
         "metrics": "the same metrics are always served",

@@ -1,5 +1,6 @@
 """raftd's flags, named as in etcd. Each can also be set in the environment (`RAFTD_…`) or the TOML file."""
 
+import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -9,11 +10,11 @@ from urllib.parse import urlsplit
 
 from raftd import config
 from raftd.duties.retention import Retention, retention
-from raftd.etcd_options import ETCD
+from raftd.etcd_options import ETCD, ETCD_TOKEN_TTL_S
+from raftd.kv.auth.token_renewals import TOKEN_S
 from raftd.kv.limits import ADMITTED, LIMITS, Limits
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.settings.configuration import (
-    Configuration,
     ConfigurationError,
     boolean,
     choice,
@@ -34,6 +35,7 @@ from raftd.shared.settings.watch_options import notify_option
 from raftd.shared.tls.options import (
     CLIENT_PORT_TLS,
     CertificateFiles,
+    TlsConfiguration,
     certificate_files,
     check_metrics_urls,
     check_required,
@@ -97,7 +99,7 @@ def milliseconds(low: int, high: int) -> Callable[[str], int]:
 
 
 @dataclass(frozen=True, kw_only=True)
-class NodeConfiguration(Configuration):
+class NodeConfiguration(TlsConfiguration):
     """The configuration of one node; an etcd member's configuration works too. URLs are http://HOST:PORT."""
 
     foreign: ClassVar = ETCD
@@ -359,7 +361,46 @@ class NodeConfiguration(Configuration):
         default=False,
     )
 
+    enable_grpc_gateway: bool = option(
+        "enable-grpc-gateway", boolean, "Serve the API as JSON too, under /v3/.", default=True
+    )
+    auth_token_ttl: str = option(
+        "auth-token-ttl",
+        str,
+        "How long an unused token stays valid at this member; a day at most. A bare number is seconds.",
+        "DURATION",
+        default="",
+    )
+    auth_token: str = option(
+        "auth-token",
+        str,
+        "etcd's kind of tokens. Only its option ttl=DURATION counts, in place of --auth-token-ttl.",
+        "KIND,…",
+        default="",
+    )
+
     # Derived values.
+
+    @property
+    def token_ttl_s(self) -> int:
+        """How long an unused token stays valid."""
+        return self._given_token_ttl_s() or ETCD_TOKEN_TTL_S
+
+    def _given_token_ttl_s(self) -> int | None:
+        _, _, of_kind = self.auth_token.partition(",ttl=")
+        try:
+            ttl_s = parse_duration(of_kind.partition(",")[0] or self.auth_token_ttl or "0", "s")
+        except ValueError:
+            return None
+        return min(math.ceil(ttl_s), TOKEN_S) if ttl_s > 0 else TOKEN_S
+
+    def not_obeyed(self) -> dict[str, str]:
+        reasons = super().not_obeyed()
+        if self.auth_token.startswith("jwt"):
+            reasons["auth-token"] = "tokens are raftd's own, and their time counts from their last use"
+        if self._given_token_ttl_s() is None:
+            reasons["auth-token-ttl"] = f"it is not a duration, so tokens last {ETCD_TOKEN_TTL_S} s"
+        return reasons
 
     @property
     def directory(self) -> Path:
@@ -434,18 +475,19 @@ class NodeConfiguration(Configuration):
     @property
     def client_certificates(self) -> CertificateFiles | None:
         """The client port's certificates; None for plaintext."""
-        return client_port_files(
+        files = client_port_files(
             self.cert_file,
             self.key_file,
             self.trusted_ca_file,
             self.client_crl_file,
             client_cert_auth=self.client_cert_auth,
         )
+        return self.restricted(files)
 
     @property
     def peer_certificates(self) -> CertificateFiles | None:
         """The peer port's certificates; None for plaintext."""
-        return certificate_files(
+        files = certificate_files(
             PEER_TLS,
             self.peer_cert_file,
             self.peer_key_file,
@@ -453,6 +495,7 @@ class NodeConfiguration(Configuration):
             self.peer_crl_file,
             revoked_flag="peer-crl-file",
         )
+        return self.restricted(files)
 
     @property
     def peer_client_certificates(self) -> CertificateFiles | None:
@@ -460,7 +503,8 @@ class NodeConfiguration(Configuration):
         certificate, key = self.peer_client_cert_file, self.peer_client_key_file
         if certificate is None and key is None:
             return None
-        return certificate_files(PEER_CLIENT_TLS, certificate, key, self.peer_trusted_ca_file)
+        files = certificate_files(PEER_CLIENT_TLS, certificate, key, self.peer_trusted_ca_file)
+        return self.restricted(files)
 
     def check(self) -> None:
         self._check_times()

@@ -2,6 +2,7 @@
 
 import sys
 from contextlib import AbstractAsyncContextManager, suppress
+from functools import cache
 from typing import TYPE_CHECKING
 
 import click
@@ -13,7 +14,7 @@ from clientctl.config import CATCH_UP_REQUEST_S
 from clientctl.connection import link as links
 from clientctl.connection.endpoints import scheme_of
 from clientctl.errors import KeyValueError
-from clientctl.tls import check_transport
+from clientctl.tls import Tls, certificate_flaws, check_transport
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import ResponseHeader, StatusResponse
 from raftd.shared.pb.table_pb2 import TableUpdate
@@ -34,6 +35,7 @@ class CommandClient(Client):
     def __init__(self, settings: Settings) -> None:
         if settings.debug:
             _show(settings)
+        _warn_of_certificate(settings.tls)
         try:
             self._user = _user(settings) if settings.user else None
             super().__init__(
@@ -87,6 +89,12 @@ class CommandClient(Client):
         if lacks_user and (table := await self.leader_table(endpoint, timeout=timeout)) is not None:
             return table
         raise error
+
+
+@cache  # some commands make several clients
+def _warn_of_certificate(tls: Tls) -> None:
+    for flaw in certificate_flaws(tls):
+        say(f"Warning: {flaw}")
 
 
 def dialling(settings: Settings, user: "User | None" = None) -> links.Dial | None:

@@ -12,15 +12,12 @@ from clientctl.tls import Credentials, Tls
 from raftd.shared import errors
 from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.tls.contexts import client_context
+from raftd.shared.tls.host_names import check_server_name, indicated_name
 
 
 async def read_metric(endpoint: str, name: str, tls: Tls) -> float:
     """Return the value of a metric without labels. Raises `NotDone`."""
-    context = None
-    if tls:
-        context = client_context(await Credentials(tls).present())
-        # With gRPC's default of h2, the server would expect HTTP/2.
-        context.set_alpn_protocols(["http/1.1"])
+    context = client_context(await Credentials(tls).present(), "http/1.1") if tls else None
     try:
         text = await trio.to_thread.run_sync(_read, endpoint, context, abandon_on_cancel=True)
     except (OSError, http.client.HTTPException) as error:
@@ -39,11 +36,12 @@ def _read(endpoint: str, context: ssl.SSLContext | None) -> str:
             errors.INVALID_ARGUMENT, f"metrics are not read from Unix sockets; give HOST:PORT for {endpoint}"
         )
     host, port = host_of(endpoint), int(address.rpartition(":")[2])
-    if context is None:
-        connection = http.client.HTTPConnection(host, port, timeout=METRICS_TIMEOUT_S)
-    else:
-        connection = http.client.HTTPSConnection(host, port, timeout=METRICS_TIMEOUT_S, context=context)
+    connection = http.client.HTTPConnection(host, port, timeout=METRICS_TIMEOUT_S)
     try:
+        if context is not None:
+            connection.connect()
+            connection.sock = context.wrap_socket(connection.sock, server_hostname=indicated_name(host))
+            check_server_name(connection.sock, host)
         connection.request("GET", "/metrics")
         return connection.getresponse().read(METRICS_BYTES_MAX).decode("utf-8", "replace")
     finally:

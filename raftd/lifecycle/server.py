@@ -39,6 +39,7 @@ from raftd.services.admin.usage import Usage
 from raftd.services.auth.authentication import Authenticator
 from raftd.services.auth.service import Auth
 from raftd.services.auth.token_renewals import TokenRenewals
+from raftd.services.auth.tokens import Lifetime
 from raftd.services.backend import NodeBackend
 from raftd.services.keepalive_forwarding import KeepAliveForwarder
 from raftd.services.leader_table import LeaderTable
@@ -187,7 +188,7 @@ class Server:
         self._leases = Leases(self.node, configuration.election_timeout_ms)
         self._renewals = KeepAliveForwarder(self.node, self._links, self._leases, renew=True)
         self._ttl_queries = KeepAliveForwarder(self.node, self._links, self._leases, renew=False)
-        self._token_renewals = TokenRenewals(self.node, self._writes)
+        self._token_renewals = TokenRenewals(self.node, self._writes, Lifetime(configuration.token_ttl_s))
         self._publisher = Publisher(self.node, store)
         self._copies = CopySender(self.node, store)
         self._fetcher = SnapshotFetcher(store, self._links)
@@ -284,7 +285,8 @@ class Server:
         """Serve until asked to stop, then shut down gracefully."""
         services = self._services()
         streams_max = self._config.max_concurrent_streams
-        gateway = Gateway(routes(services), monitoring.health, self._config.host_whitelist, streams_max)
+        json_routes = routes(services) if self._config.enable_grpc_gateway else {}
+        gateway = Gateway(json_routes, monitoring.health, self._config.host_whitelist, streams_max)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.node.run)
             daemon.why_not_alive = lambda: why_not_alive(self._store, self.node)

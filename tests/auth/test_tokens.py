@@ -59,6 +59,27 @@ async def restart_all(members):
         await members.leader()
 
 
+@each_path
+@pytest.mark.parametrize("option", [{"auth_token_ttl": "2400"}, {"auth_token": "jwt,ttl=40m,pub-key=a"}])
+async def test_a_shorter_lifetime_is_obeyed(tmp_path, via, option):
+    async with with_users(tmp_path, via, **option) as (call, channel, tokens):
+        for _ in range(3):
+            await call("ann", GET)
+            channel.node.advance_clock(1_000_000)
+            await call("ann", PUT)
+        member = channel.members.all[0]
+        unused = member.call(KV["Range"], GET, metadata={"token": tokens["root"]})
+        assert await error_of(unused) == errors.INVALID_AUTH_TOKEN
+        tokens["root"] = (await call("", auth.AuthenticateRequest(name="root", password="of root"))).token
+        await call("root", GET)
+
+
+async def test_a_short_lifetime_ends_in_an_idle_cluster(tmp_path):
+    async with with_users(tmp_path, "node", auth_token_ttl="40") as (call, channel, _):
+        await pass_time(channel.members, 45)
+        assert await error_of(call("ann", GET)) == errors.INVALID_AUTH_TOKEN
+
+
 @pytest.mark.slow
 async def test_a_token_in_use_lasts_at_every_member_and_an_unused_one_expires(tmp_path):
     async with with_users(tmp_path, "node", 3) as (call, channel, tokens):

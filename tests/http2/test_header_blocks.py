@@ -62,14 +62,13 @@ blocks = st.lists(st.tuples(st.lists(fields, max_size=5), st.booleans()), min_si
 
 @pytest.mark.slow
 @given(blocks, st.integers(0, 8))
-def test_cached_blocks_decode_like_uncached_ones(blocks, acknowledged_at) -> None:
+def test_cached_blocks_decode_like_uncached_ones(blocks, dropped_at) -> None:
     """Each block is read twice on a connection that uses the dynamic table, and once on one that does not.
     Blocks that differ in the timeout only are frequent: the second time its value is another."""
     known = KnownBlocks(tuple)
     ours, encoder = BlockReader(known), hpack.Encoder()
     for index, (block, changes_timeout) in enumerate(blocks):
-        if index == acknowledged_at:
-            ours.table_size_acknowledged()
+        if index == dropped_at:
             encoder.header_table_size = 0
         for turn in (0, 1):
             if turn and changes_timeout:
@@ -118,7 +117,8 @@ def test_blocks_for_a_zero_size_table_are_cached() -> None:
     known = KnownBlocks(parsed.append)
     block = b"\x40\x01a\x01b" + b"\x40" + PLAIN_NAME + b"\x021S" + b"\x44\x02/p"
     with_table, without = BlockReader(known), BlockReader(known)
-    without.table_size_acknowledged()
+    without.read(b"\x20")
+    parsed.clear()
     for reader, times_parsed in ((without, 1), (without, 1), (with_table, 2), (without, 2)):
         assert reader.read(block).timeout == b"1S"
         assert len(parsed) == times_parsed
@@ -169,10 +169,10 @@ def test_malformed_block_ends_connection(block: bytes) -> None:
     assert failure(server(), headers(1, ENDED, block)) == ErrorCode.COMPRESSION_ERROR
 
 
-def test_dynamic_table_is_over_with_the_acknowledgement() -> None:
+def test_the_dynamic_table_lasts_until_a_block_drops_it() -> None:
     connection = server()
     block = REQUEST + b"\x40\x01a\x01b"
-    assert len(connection.receive(headers(1, block=block) + headers(3, block=REQUEST + b"\xbe"))) == 2
     connection.receive(frames.frame(frames.SETTINGS, frames.ACK, 0))
-    assert len(connection.receive(headers(5, block=block))) == 1
+    assert len(connection.receive(headers(1, block=block) + headers(3, block=REQUEST + b"\xbe"))) == 2
+    assert len(connection.receive(headers(5, block=b"\x20" + block))) == 1
     assert failure(connection, headers(7, block=REQUEST + b"\xbe")) == ErrorCode.COMPRESSION_ERROR

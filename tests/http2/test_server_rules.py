@@ -3,6 +3,7 @@
 import pytest
 
 from raftd.shared.http2 import frames
+from raftd.shared.http2.chunks import Chunks
 from raftd.shared.http2.connection import FRAME_BYTES, PONG_HELD_BYTES
 from raftd.shared.http2.events import Broken, Received, Reset
 from raftd.shared.http2.frames import ErrorCode, Setting
@@ -395,3 +396,26 @@ def test_reply_waits_for_windows() -> None:
     assert rest[0].payload == reply[4:]
     assert rest[1].flags == ENDED
     assert not connection.streams
+
+
+@pytest.mark.parametrize("size", [1, 100_000], ids=["within the window", "beyond it"])
+def test_no_data_frame_is_empty(size: int) -> None:
+    connection = server()
+    [requested] = connection.receive(headers())
+    connection.send(requested.stream, Chunks([b"", bytes(size), b"", b"x", b""]))
+    for number in (0, 1):
+        connection.receive(frames.frame(frames.WINDOW_UPDATE, 0, number, frames.number(size)))
+    sizes = [len(frame.payload) for frame in sent(connection) if frame.kind == frames.DATA]
+    assert all(sizes)
+    assert sum(sizes) == 5 + size + 1
+
+
+def test_a_client_that_uses_the_announced_window_gets_no_early_updates() -> None:
+    connection = server()
+    part, body = 16_384, message(bytes(100_000))
+    for stream in (1, 3):
+        connection.receive(headers(stream))
+        wire = [data(body[at : at + part], stream) for at in range(0, len(body) - part, part)]
+        for piece in [b"".join(wire)] if stream == 1 else wire:
+            connection.receive(piece)
+    assert sent(connection) == []

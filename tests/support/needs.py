@@ -18,6 +18,8 @@ PACKAGES = {
     "etcd": "etcd-server",
     "etcdctl": "etcd-client",
     "gcc": "gcc python3-dev",
+    "go": "golang-go",
+    "h2load": "nghttp2-client",
     "ip": "iproute2",
     "mkfs.ext4": "e2fsprogs",
     "mount": "mount",

@@ -16,7 +16,7 @@ import trio
 from raftd.core.messages import Entry
 from raftd.kv import StateMachine
 from raftd.kv.auth.policy import Policy
-from raftd.kv.auth.token_renewals import expiry_s, renewed_until_s
+from raftd.kv.auth.token_renewals import renewed_until_s
 from raftd.kv.schema.log_entry import Applied
 from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
@@ -142,7 +142,8 @@ class Authenticator:
         self._unary = unary
         self._renewals = renewals
         self._policy = node.policy
-        self._expiry_s = expiry_s(node.tables.cluster_time_ms)
+        self._lifetime = renewals.lifetime
+        self._expiry_s = renewals.expiry_s()
         """The expiry time for a token that is used now."""
         self._long_calls: dict[Call, Need] = {}
         """The open streams and other long-running calls, each with its method's requirement."""
@@ -214,7 +215,7 @@ class Authenticator:
         if not policy.enabled:
             if 0 < len(token) <= TOKEN_CACHED_BYTES:
                 self._cache(token, _Token(b"", "", 0))
-        elif (known := self._verified(policy, token)) is not None:
+        elif (known := self._verified(policy, token)) is not None and self._lifetime.is_replicated:
             known.expires_s = max(known.expires_s, renewed_s)
         return policy
 
@@ -264,7 +265,7 @@ class Authenticator:
 
     def _applied(self, entry: Entry, applied: Applied) -> None:
         policy, before = applied.policy, self._policy
-        if (expires_s := expiry_s(applied.cluster_time_ms)) > self._expiry_s:
+        if (expires_s := self._lifetime.expiry_s(applied.cluster_time_ms)) > self._expiry_s:
             self._expiry_s = expires_s
             if before.enabled:
                 with Contained("callback", function="renewing the tokens of streams"):
@@ -332,6 +333,8 @@ class Authenticator:
         if found is None:
             return None
         name, expires_s = found
+        if not self._lifetime.is_replicated:  # a member with a longer lifetime may have issued it
+            expires_s = min(expires_s, self._expiry_s)
         user = policy.signed_in(name, with_token_key=self._node.knows_token_keys)
         return self._cache(token, _Token(policy.token_key, user, expires_s))
 

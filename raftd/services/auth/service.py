@@ -123,7 +123,7 @@ class Auth:
             raise Status(*(_UNVERIFIED if self._node.quorum.is_lost else errors.AUTH_FAILED))
         return auth_pb2.AuthenticateResponse(
             header=self._headers.header(self._node.revision),
-            token=token_of(policy, request.name, self._node.tables.cluster_time_ms),
+            token=token_of(policy, request.name, self._renewals.expiry_s()),
         )
 
     async def status(self, request: auth_pb2.AuthStatusRequest, call: Call) -> auth_pb2.AuthStatusResponse:

@@ -10,10 +10,10 @@ import trio
 
 from raftd.kv.auth.commands import SET_TOKEN_KEY, encode_change
 from raftd.kv.auth.policy import POLICY_VERSION, ROOT, Policy
-from raftd.kv.auth.token_renewals import encode_renewals, expiry_s
+from raftd.kv.auth.token_renewals import encode_renewals
 from raftd.kv.schema.log_entry import Kind
 from raftd.node.node import Node
-from raftd.services.auth.tokens import KEY_BYTES
+from raftd.services.auth.tokens import KEY_BYTES, Lifetime
 from raftd.services.writes import Writes
 from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import Status
@@ -26,16 +26,21 @@ TOKENS_PER_RENEWAL: Final = 512
 class TokenRenewals:
     """Batches token renewals into log commands. `run` must be running on every node."""
 
-    def __init__(self, node: Node, writes: Writes) -> None:
+    def __init__(self, node: Node, writes: Writes, lifetime: Lifetime) -> None:
+        self.lifetime = lifetime
         self._node = node
         self._writes = writes
         self._due: dict[str, None] = {}
         self._added = trio.Event()
 
+    def expiry_s(self) -> int:
+        """Return when a token that is issued or used now expires."""
+        return self.lifetime.expiry_s(self._node.tables.cluster_time_ms)
+
     def add(self, token: str) -> None:
         """Renew a valid token in the background, as soon as there is a leader and all members support
         renewals."""
-        if len(self._due) < OPERATIONS:
+        if self.lifetime.is_replicated and len(self._due) < OPERATIONS:
             self._due[token] = None
             self._added.set()
 
@@ -64,12 +69,12 @@ class TokenRenewals:
 
     async def _renew_next(self) -> bool:
         tokens = list(islice(self._due, TOKENS_PER_RENEWAL))
-        period = expiry_s(self._node.tables.cluster_time_ms)
+        period = self.expiry_s()
         try:
             await self._write(Kind.RENEW_TOKENS, encode_renewals(tokens), math.inf)
         except Status:
             return False
-        if period == expiry_s(self._node.tables.cluster_time_ms):  # otherwise some may be due again
+        if period == self.expiry_s():  # otherwise some may be due again
             for token in tokens:
                 del self._due[token]
         return True
@@ -84,11 +89,12 @@ class TokenRenewals:
             if node.is_settled and node.policy.users:
                 with suppress(Status):  # retried below
                     await self.prepare(node.policy, math.inf)
-                    is_stale = expiry_s(node.cluster_time_ms()) > expiry_s(node.tables.cluster_time_ms)
+                    is_stale = self.lifetime.expiry_s(node.cluster_time_ms()) > self.expiry_s()
                     if is_stale and node.policy.enabled and node.knows_renewals:
                         await self._write(Kind.RENEW_TOKENS, b"", math.inf)
             is_settling = node.leads and not node.is_settled
-            with trio.move_on_after(INTERVAL_S if is_settling else HOUSEKEEPING_S):
+            pause_s = INTERVAL_S if is_settling else min(HOUSEKEEPING_S, self.lifetime.period_s)
+            with trio.move_on_after(pause_s):
                 await changed.wait()
 
     async def _write(self, kind: Kind, request: bytes, deadline: float) -> None:

@@ -10,17 +10,29 @@ import hmac
 from typing import Final
 
 from raftd.kv.auth.policy import Policy
+from raftd.kv.auth.token_renewals import PERIOD_S
 from raftd.kv.auth.token_renewals import TOKEN_S as TOKEN_S
-from raftd.kv.auth.token_renewals import expiry_s
 from raftd.shared.etcd.token_format import encoded_name, named_in
 
 KEY_BYTES: Final = 32
 EXPIRY_DIGITS_MAX: Final = 16
 
 
-def token_of(policy: Policy, name: str, now_ms: int) -> str:
-    """Return a token for an authenticated user. `now_ms` is the cluster time."""
-    return _token(policy, name, expiry_s(now_ms))
+class Lifetime:
+    """How long a token stays valid after its last use. Expiries are rounded up to a multiple of `period_s`.
+
+    Only the default lifetime is replicated. With a shorter one, as in etcd, a use extends a token only at the
+    member that has seen it.
+    """
+
+    def __init__(self, ttl_s: int = TOKEN_S) -> None:
+        self._ttl_s = ttl_s
+        self.is_replicated = ttl_s == TOKEN_S
+        self.period_s = max(1, ttl_s * PERIOD_S // TOKEN_S)
+
+    def expiry_s(self, now_ms: int) -> int:
+        """Return when a token that is issued or used at this cluster time expires."""
+        return (now_ms // 1000 // self.period_s + 1) * self.period_s + self._ttl_s
 
 
 def verified(policy: Policy, token: str) -> tuple[str, int] | None:
@@ -29,10 +41,11 @@ def verified(policy: Policy, token: str) -> tuple[str, int] | None:
     expires = token.partition(".")[2].partition(".")[0][:EXPIRY_DIGITS_MAX]
     if name is None or name not in policy.users or not policy.token_key or not expires.isdecimal():
         return None
-    is_valid = hmac.compare_digest(token.encode(), _token(policy, name, int(expires)).encode())
+    is_valid = hmac.compare_digest(token.encode(), token_of(policy, name, int(expires)).encode())
     return (name, int(expires)) if is_valid else None
 
 
-def _token(policy: Policy, name: str, expires_s: int) -> str:
+def token_of(policy: Policy, name: str, expires_s: int) -> str:
+    """Return a token for an authenticated user."""
     signed = b"\0".join((name.encode(), str(expires_s).encode(), policy.users[name].password))
     return f"{encoded_name(name)}.{expires_s}.{hmac.new(policy.token_key, signed, 'sha256').hexdigest()}"

@@ -1,6 +1,7 @@
 """Wraps one HTTP request for the gateway: its caller, its body, and the JSON response."""
 
 from collections.abc import Callable, Collection
+from http.client import responses
 from typing import Final
 
 import trio
@@ -150,6 +151,7 @@ class Exchange:
                 "code": status.code,
                 "grpc_code": status.code,
                 "http_code": http_status,
+                "http_status": responses.get(http_status, "Client Closed Request"),
                 "message": status.text,
             }
             line = compact({"error": error}) + "\n"

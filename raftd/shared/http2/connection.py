@@ -19,7 +19,6 @@ from raftd.shared.http2.flow_control import Stream as Stream
 from raftd.shared.http2.frames import ErrorCode, Setting
 from raftd.shared.http2.grpc import NOTHING_READ, BadMessage, MessageReader, message_prefix
 from raftd.shared.http2.header_blocks import Block, BlockReader, KnownBlocks, Malformed
-from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
 
 T = TypeVar("T")
 _SETTING: Final = Struct(">HI")
@@ -34,6 +33,8 @@ HELD_BYTES_MAX: Final = 256 * 1024 * 1024
 FRAME_BYTES: Final = 64 * 1024
 """The largest frame accepted: four times the protocol's minimum, to cut the per-frame cost of large messages.
 It is no larger because an incomplete frame is copied whenever more of it arrives."""
+JOINED_BYTES_MAX: Final = 10 * 1024 * 1024
+"""A larger message is not copied to prepend its length."""
 HEADER_BLOCK_BYTES_MAX: Final = 64 * 1024
 CONTINUATIONS_MAX: Final = 16
 """The maximum number of frames in one header block."""
@@ -83,6 +84,10 @@ class Connection(Generic[T]):
         """The stream id, flags and parts of an incomplete header block."""
         self._events: list[Any] = []
         self._ungranted_bytes = 0
+        self._grant_above_bytes = frames.INITIAL_WINDOW // 2
+        """A stream's window is replenished once this much of it is used. Until the other side has sent more
+        than the default window, it may have ignored the larger one in our settings."""
+        self._due_for_grant: dict[int, Stream] = {}
         self._held_bytes = 0
         self._idle_frames = 0
         self._resets = 0
@@ -114,6 +119,9 @@ class Connection(Generic[T]):
             if not self.is_greeted and len(data) > 4 and (data[3] != frames.SETTINGS or data[4] & frames.ACK):
                 raise Failure(ErrorCode.PROTOCOL_ERROR, "the first frame is not SETTINGS")
             self._rest = self._take_frames(data)
+            # A sender that is in the middle of a frame is not waiting for a window.
+            while self._due_for_grant and not self._rest:
+                self._grant(self._due_for_grant.popitem()[1])
         except Failure as failure:
             self._fail(failure)
         except Malformed as malformed:
@@ -181,9 +189,11 @@ class Connection(Generic[T]):
             return
         stream.received_bytes += size
         stream.ungranted_bytes += size
-        if stream.ungranted_bytes > STREAM_WINDOW + stream.extra_window:
-            self._reset(stream, ErrorCode.FLOW_CONTROL_ERROR)
-            return
+        if stream.ungranted_bytes > frames.INITIAL_WINDOW:
+            self._grant_above_bytes = STREAM_WINDOW // 2
+            if stream.ungranted_bytes > STREAM_WINDOW + stream.extra_window:
+                self._reset(stream, ErrorCode.FLOW_CONTROL_ERROR)
+                return
         if flags & frames.PADDED:
             payload = _without_padding(payload)
         ended = stream.has_ended_there = bool(flags & frames.END_STREAM)
@@ -220,6 +230,8 @@ class Connection(Generic[T]):
             self._events.append(Received(stream, messages, ended))
         elif stream.ungranted_bytes > STREAM_WINDOW // 2:
             self._grant(stream)
+        elif stream.ungranted_bytes > self._grant_above_bytes:
+            self._due_for_grant[stream.id] = stream
 
     def _refuse(self, stream: Stream, code: int, text: str) -> None:
         stream.is_refused = True
@@ -313,7 +325,6 @@ class Connection(Generic[T]):
         wrong_size = len(payload) % 6 != 0 or (is_acknowledgement and len(payload) != 0)
         _check(number == 0 and not wrong_size, wrong_size, "settings are malformed")
         if is_acknowledgement:
-            self._blocks.table_size_acknowledged()
             return
         # Use only the last value of a repeated setting, because each can cost a walk over all streams.
         settings = dict(_SETTING.iter_unpack(payload))
@@ -403,12 +414,18 @@ class Connection(Generic[T]):
         payload = frames.number(last_stream) + frames.number(code) + text.encode()
         self.outgoing.frames.append(frames.frame(frames.GOAWAY, 0, 0, payload))
 
+    def leave(self, code: ErrorCode = ErrorCode.NO_ERROR, text: str = "") -> None:
+        """Send the last GOAWAY before the connection is closed, and process no more input. Idempotent."""
+        if not self.is_over:
+            self.is_over = True
+            self.go_away(min(self.last_stream, self._takes_up_to), code, text)
+
     def send(self, stream: Stream, message: Serialized) -> None:
         """Send a message, or queue it until the other side's window allows. Does nothing if the stream has
         ended."""
         if stream.id in self.streams:
             prefix = message_prefix(message)
-            if isinstance(message, bytes) and len(message) <= LARGE_MESSAGE_BYTES_MAX:
+            if isinstance(message, bytes) and len(message) <= JOINED_BYTES_MAX:
                 self.outgoing.add_data(stream, prefix + message)
                 return
             for piece in (prefix, *pieces_of(message)):
@@ -418,7 +435,7 @@ class Connection(Generic[T]):
         """Send several messages in as few frames as possible."""
         if stream.id not in self.streams:
             return
-        small = [it for it in messages if isinstance(it, bytes) and len(it) <= LARGE_MESSAGE_BYTES_MAX]
+        small = [it for it in messages if isinstance(it, bytes) and len(it) <= JOINED_BYTES_MAX]
         if len(small) < len(messages):
             for message in messages:
                 self.send(stream, message)
@@ -461,7 +478,7 @@ class Connection(Generic[T]):
 
     def _grant(self, stream: Stream) -> None:
         more = stream.ungranted_bytes - stream.untaken_bytes
-        if more > STREAM_WINDOW // 2 and not stream.has_ended_there and stream.id in self.streams:
+        if more > self._grant_above_bytes and not stream.has_ended_there and stream.id in self.streams:
             stream.ungranted_bytes -= more
             self._send_window(stream.id, more)
 
@@ -475,6 +492,8 @@ class Connection(Generic[T]):
         if stream is not None:
             self._held_bytes -= stream.reader.held_bytes
             self.outgoing.drop(stream)
+            if self._due_for_grant:
+                self._due_for_grant.pop(number, None)
         return stream
 
     def _reset(self, stream: Stream, code: ErrorCode) -> None:
@@ -491,8 +510,7 @@ class Connection(Generic[T]):
             self.outgoing.frames.append(frames.frame(frames.RST_STREAM, 0, number, frames.number(code)))
 
     def _fail(self, failure: Failure) -> None:
-        self.is_over = True
-        self.go_away(min(self.last_stream, self._takes_up_to), failure.code, failure.text)
+        self.leave(failure.code, failure.text)
         self._events.append(Broken(failure.code, failure.text))
 
 

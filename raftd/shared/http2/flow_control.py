@@ -77,6 +77,8 @@ class Outgoing:
     def add_data(self, stream: Stream, data: bytes) -> None:
         """Send data on a stream, queuing what the stream's or the connection's window does not allow."""
         size = len(data)
+        if not size:
+            return  # grpclib takes an empty frame for the end of the stream
         if size <= stream.window and size <= self.window and size <= self.frame_bytes and not stream.unsent:
             stream.window -= size
             self.window -= size

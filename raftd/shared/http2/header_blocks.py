@@ -122,7 +122,11 @@ class KnownBlocks(Generic[T]):
 
 
 class BlockReader(Generic[T]):
-    """Decodes the blocks of one connection."""
+    """Decodes the blocks of one connection.
+
+    Our settings ask for no dynamic table, but several clients acknowledge that and go on using the default
+    one. So the table is dropped only when a block says so.
+    """
 
     def __init__(self, known: KnownBlocks[T]) -> None:
         self._known = known
@@ -130,15 +134,6 @@ class BlockReader(Generic[T]):
         """Created at the first cache miss. A program that makes a single call needs none, and importing the
         module would take longer than the call."""
         self._has_table = True
-        self._table_is_allowed = True
-
-    def table_size_acknowledged(self) -> None:
-        """The other side has agreed to use no dynamic table."""
-        self._table_is_allowed = False
-        if self._decoder is not None:
-            self._decoder.max_allowed_table_size = 0
-        # It should confirm this in its next block, but nginx, which never uses the table, does not.
-        self._drop_table()
 
     def read(self, block: bytes) -> Block[T]:
         """Decode a block. Raises Malformed."""
@@ -164,8 +159,6 @@ class BlockReader(Generic[T]):
 
         if self._decoder is None:
             self._decoder = hpack.Decoder(HEADER_LIST_BYTES_MAX)
-            if not self._table_is_allowed:
-                self._decoder.max_allowed_table_size = 0
             if not self._has_table:
                 self._decoder.header_table_size = 0
         try:

@@ -114,7 +114,7 @@ class ServerConnection(Connection[Request]):
             self._end(stream, self.outgoing.header_frames(stream.id, frames.END_STREAM, trailers))
 
     def begin_page(self, stream: Stream, status: int, headers: Headers) -> None:
-        """Send the headers of a response that is not gRPC."""
+        """Send the headers of a response that is not gRPC, or of an informational one before it."""
         if stream.id in self.streams:
             block = encoded([(b":status", b"%d" % status), *headers])
             self.outgoing.add_headers(stream.id, 0, block)

@@ -125,6 +125,8 @@ def run(
     structlog.get_logger().info("starting", program=program, pid=os.getpid(), **changed(configuration))
     for flag, reason in without_effect(configuration).items():
         structlog.get_logger().warning("an option has no effect", option=flag, reason=reason)
+    for flag, reason in configuration.not_obeyed().items():
+        structlog.get_logger().warning("an option cannot be obeyed as given", option=flag, reason=reason)
     known: dict[type[Exception], int] = {ConfigurationError: EXIT_USAGE, OSError: EXIT_FAILURE}
     known.update(exit_statuses or {})
     daemon = Daemon(environ)

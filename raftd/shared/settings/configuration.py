@@ -73,9 +73,10 @@ def path(value: str) -> Path:
 
 
 def boolean(value: str) -> bool:
-    if value.lower() not in ("true", "false"):
+    """Parse true or false, also in Go's short forms."""
+    if value.lower() not in ("true", "t", "1", "false", "f", "0"):
         raise ValueError("true or false")
-    return value.lower() == "true"
+    return value.lower() in ("true", "t", "1")
 
 
 def integer(low: int, high: int) -> Callable[[str], int]:
@@ -230,6 +231,10 @@ class Configuration:
 
     def check(self) -> None:
         """Raise `ConfigurationError` when options contradict each other."""
+
+    def not_obeyed(self) -> dict[str, str]:
+        """Return the flags whose values are tolerated but cannot take effect as given, with the reasons."""
+        return {}
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,12 +21,14 @@ def server_context(credentials: TlsCredentials) -> ssl.SSLContext:
 
 
 @lru_cache(maxsize=16)
-def client_context(credentials: TlsCredentials) -> ssl.SSLContext:
-    """Return a client's context. It verifies the server's certificate against the dialed host name."""
+def client_context(credentials: TlsCredentials, protocol: str = "h2") -> ssl.SSLContext:
+    """Return a client's context. It verifies the server's chain. After the handshake, the caller must verify
+    the server's name with `raftd.shared.tls.host_names.check_server_name`."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
     if credentials.authorities is None:
         context.load_default_certs()
-    context.set_alpn_protocols(["h2"])
+    context.set_alpn_protocols([protocol])
     return _with(context, credentials)
 
 
@@ -38,7 +40,12 @@ def unverifying_context(credentials: TlsCredentials) -> ssl.SSLContext:
 
 
 def _with(context: ssl.SSLContext, credentials: TlsCredentials) -> ssl.SSLContext:
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    protocols = credentials.protocols
+    context.minimum_version, context.maximum_version = protocols.oldest, protocols.newest
+    if protocols.ciphers:
+        context.set_ciphers(":".join(protocols.ciphers))
+    # As in Go, a chain may end at any trusted certificate, even if that is not a root.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if credentials.authorities is not None:
         context.load_verify_locations(cadata=credentials.authorities.decode())
     if credentials.chain is not None and credentials.key is not None:

@@ -2,6 +2,8 @@
 
 from dataclasses import dataclass
 
+from raftd.shared.tls.protocols import DEFAULT_PROTOCOLS, Protocols
+
 
 @dataclass(frozen=True, slots=True)
 class TlsCredentials:
@@ -14,3 +16,4 @@ class TlsCredentials:
     chain: bytes | None = None
     key: bytes | None = None
     authorities: bytes | None = None
+    protocols: Protocols = DEFAULT_PROTOCOLS

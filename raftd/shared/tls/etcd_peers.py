@@ -1,8 +1,7 @@
 """etcd's rules for a peer whose certificate has no raftd identity, such as those that kubeadm makes."""
 
-import ipaddress
 import socket
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
@@ -10,6 +9,7 @@ from typing import Final
 import trio
 from cryptography import x509
 
+from raftd.shared.tls.host_names import canonical_host, is_valid_for
 from raftd.shared.tls.loader import common_name_of, parse_certificate
 
 REVERSE_LOOKUP_S: Final = 2.0
@@ -30,11 +30,11 @@ class PeerRules:
         addresses, names = _alternative_names(certificate)
         if self.common_names and (name := common_name_of(certificate)) not in self.common_names:
             return f"its common name {name!r} is not in --peer-cert-allowed-cn"
-        if self.hostnames and not any(_ip(it) in addresses or _matches(it, names) for it in self.hostnames):
+        if self.hostnames and not any(is_valid_for(name, addresses, names) for name in self.hostnames):
             return "it has none of the names in --peer-cert-allowed-hostname"
         if not self.checks_address or not (addresses or names):
             return ""
-        if _ip(host) in addresses or await _resolves_to(names, host):
+        if canonical_host(host) in addresses or await _resolves_to(names, host):
             return ""
         return f"it does not name the address {host}, from which the connection comes"
 
@@ -45,31 +45,19 @@ def _alternative_names(certificate: x509.Certificate) -> tuple[set[str], list[st
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
         return set(), []
-    addresses = {_ip(str(it)) for it in names.get_values_for_type(x509.IPAddress)}
+    addresses = {canonical_host(str(it)) for it in names.get_values_for_type(x509.IPAddress)}
     return addresses, [it.lower() for it in names.get_values_for_type(x509.DNSName)]
-
-
-def _ip(host: str) -> str:
-    """Return an IP address in its canonical form, and any other text unchanged."""
-    try:
-        address = ipaddress.ip_address(host.partition("%")[0])
-    except ValueError:
-        return host
-    return str(getattr(address, "ipv4_mapped", None) or address)
-
-
-def _matches(host: str, names: Iterable[str]) -> bool:
-    host = host.lower().removesuffix(".")
-    return host in names or f"*.{host.partition('.')[2]}" in names
 
 
 async def _resolves_to(names: list[str], host: str) -> bool:
     """Return True if one of the names resolves to `host`, or matches one of its reverse names."""
-    address = _ip(host)
+    address = canonical_host(host)
     for name in names:
         if not name.startswith("*."):
             with suppress(OSError, UnicodeError):  # a name that does not resolve matches nothing
-                if address in {_ip(str(it[4][0])) for it in await trio.socket.getaddrinfo(name, None)}:
+                if address in {
+                    canonical_host(str(it[4][0])) for it in await trio.socket.getaddrinfo(name, None)
+                }:
                     return True
     return bool(names) and await trio.to_thread.run_sync(
         _has_reverse_name, address, names, abandon_on_cancel=True

@@ -13,7 +13,18 @@ _WORDS: Final = {
     "HTTP_REQUEST": "the other side does not speak TLS",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "the other side says that our certificate has expired",
     "TLSV1_ALERT_UNKNOWN_CA": "the other side does not know our certificate's authority",
+    "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": "the other side says that our certificate lacks a key usage",
+    "TLSV1_ALERT_PROTOCOL_VERSION": "the two sides allow no common version of TLS",
+    "UNSUPPORTED_PROTOCOL": "the two sides allow no common version of TLS",
 }
+_KEY_ID_ADVICE: Final = "if a trusted authority has signed it, reissue it with authorityKeyIdentifier"
+_ADVICE: Final = {
+    "certificate signature failure": _KEY_ID_ADVICE,
+    "self-signed certificate": _KEY_ID_ADVICE,
+    "unsupported certificate purpose": "it needs digitalSignature, and clientAuth or serverAuth",
+    "unsuitable certificate purpose": "it needs digitalSignature, and clientAuth or serverAuth",
+}
+"""For the errors with which OpenSSL refuses some certificates that etcd accepts."""
 
 
 def is_refusal(status: Status) -> bool:
@@ -24,6 +35,7 @@ def is_refusal(status: Status) -> bool:
 def explained(error: ssl.SSLError) -> str:
     """Return a readable reason for an SSL error."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return error.verify_message
+        advice = _ADVICE.get(error.verify_message)
+        return f"{error.verify_message} ({advice})" if advice else error.verify_message
     name = error.reason or ""
     return _WORDS.get(name) or name.replace("_", " ").lower() or str(error)

@@ -4,6 +4,7 @@ trusts.
 Any problem raises `CertificateRefused`, with one line that names the file and says what to do.
 """
 
+import itertools
 import os
 import ssl
 from collections.abc import Collection, Iterator, Mapping
@@ -17,6 +18,7 @@ from typing import Final, NamedTuple
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from raftd.shared.settings.configuration import ConfigurationError
@@ -25,6 +27,7 @@ from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.handshake_errors import explained
 from raftd.shared.tls.identity import SCHEME, Identity, NoIdentity
+from raftd.shared.tls.incompatibilities import ambiguity_in, flaws_of
 from raftd.shared.tls.options import CertificateFiles
 from raftd.shared.tls.pem import CERTIFICATE, PRIVATE_KEY, REVOCATION_LIST, pem_blocks, plain_pem
 from raftd.shared.tls.self_test import try_credentials
@@ -95,6 +98,8 @@ class Material:
     """True if `identity` comes from a URI, not from the common name."""
     distrust: str = ""
     """Why the program's own authorities do not accept its certificate; empty if they do."""
+    flaws: tuple[str, ...] = ()
+    """Why other programs may refuse the certificate, or this one theirs. Each names its file."""
 
 
 def load(
@@ -118,7 +123,14 @@ def load(
             text = f"{files.certificate}: {error}; see clientctl certs issue --help"
             raise CertificateRefused(text) from None
     authorities, trusted = _read_authorities(files.authorities)
-    credentials = TlsCredentials(chain, key, authorities)
+    flaws = _flaws(files.certificate, certificate, trusted, usages)
+    # The certificates of `clientctl certs` all have key ids.
+    if identity is None and (ambiguity := ambiguity_in(trusted)):
+        flaws.append(f"{files.authorities}: {ambiguity}")
+    protocols = files.protocols.usable_with(is_rsa_key=isinstance(certificate.public_key(), RSAPublicKey))
+    if protocols.oldest != files.protocols.oldest:
+        flaws.append(f"{files.certificate}: none of --cipher-suites fits its key, so only TLS 1.3 is allowed")
+    credentials = TlsCredentials(chain, key, authorities, protocols)
     with _tried(files.certificate, files.authorities, credentials):
         distrust = try_credentials(credentials)
     newest = max(trusted, key=lambda it: it.not_valid_after_utc, default=None)
@@ -127,6 +139,7 @@ def load(
         credentials=credentials,
         distrust=(distrust.as_server if Usage.SERVING in usages else "")
         or (distrust.as_client if Usage.CALLING in usages else ""),
+        flaws=tuple(flaws),
         identity=identity,
         has_identity_uri=has_identity_uri,
         serial=serial_of(certificate),
@@ -150,6 +163,12 @@ def load_caller(authorities: Path | None, certificate: Path | None, key: Path | 
     with _tried(certificate, authorities, credentials):
         client_context(credentials)
     return credentials
+
+
+def flaws_of_caller(authorities: Path | None, certificate: Path) -> list[str]:
+    """Return why raftd refuses a client's certificate that etcd accepts. Raises CertificateRefused."""
+    own = _own_certificate(certificate, _read_pem(certificate, CERTIFICATE))
+    return _flaws(certificate, own, _read_authorities(authorities)[1], [Usage.CALLING])
 
 
 def identity_of(certificate: x509.Certificate, *, needs_uri: bool = False) -> Identity:
@@ -334,9 +353,19 @@ def _check_usage(path: Path, certificate: x509.Certificate, usage: Usage) -> Non
         purposes = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
     except x509.ExtensionNotFound:
         return  # no restriction
-    if _PURPOSES[usage] not in purposes:
+    if _PURPOSES[usage] not in purposes and ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE not in purposes:
         side = "the server's" if usage is Usage.SERVING else "the client's"
         raise CertificateRefused(f"{path} is not made for {side} side of a connection; give another one")
+
+
+def _flaws(
+    path: Path, certificate: x509.Certificate, authorities: list[x509.Certificate], usages: Collection[Usage]
+) -> list[str]:
+    found = [flaws_of(certificate, authorities, is_client=usage is Usage.CALLING) for usage in usages]
+    return [
+        f"{path} is refused by OpenSSL, and so by raftd: {flaw}"
+        for flaw in dict.fromkeys(itertools.chain(*found))
+    ]
 
 
 def _revocations(path: Path, authorities: list[x509.Certificate]) -> Revocations:

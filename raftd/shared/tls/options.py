@@ -5,14 +5,15 @@ A listener with certificates speaks only TLS; plaintext is allowed only on loopb
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
-from raftd.shared.settings.configuration import ConfigurationError, option, path
+from raftd.shared.settings.configuration import Configuration, ConfigurationError, option, path
 from raftd.shared.settings.loopback import is_loopback as is_loopback
 from raftd.shared.settings.unix_urls import socket_path
+from raftd.shared.tls.protocols import DEFAULT_PROTOCOLS, Protocols, protocols_of
 
 CLIENT_PORT_TLS: Final = ("cert-file", "key-file", "trusted-ca-file")
 
@@ -28,11 +29,40 @@ class CertificateFiles:
     authorities: Path | None
     revoked: Path | None
     flags: tuple[str, str, str]
+    protocols: Protocols = DEFAULT_PROTOCOLS
 
     @property
     def all(self) -> tuple[Path, ...]:
         files = (self.certificate, self.key, self.authorities, self.revoked)
         return tuple(file for file in files if file is not None)
+
+
+@dataclass(frozen=True, kw_only=True)
+class TlsConfiguration(Configuration):
+    """The options that apply to all TLS connections of a daemon, in both directions."""
+
+    tls_min_version: str = option(
+        "tls-min-version", str, "The oldest version of TLS to allow: TLS1.2 or TLS1.3.", default="TLS1.2"
+    )
+    tls_max_version: str = option(
+        "tls-max-version", str, "The newest version of TLS to allow: TLS1.2 or TLS1.3.", default="TLS1.3"
+    )
+    cipher_suites: str = option(
+        "cipher-suites",
+        str,
+        "The cipher suites to allow with TLS 1.2, such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256; Python's "
+        "defaults if not given.",
+        "SUITE,…",
+        default="",
+    )
+
+    def restricted(self, files: CertificateFiles | None) -> CertificateFiles | None:
+        """Return `files` with the protocols that these options allow."""
+        protocols, _ = protocols_of(self.tls_min_version, self.tls_max_version, self.cipher_suites)
+        return files and replace(files, protocols=protocols)
+
+    def not_obeyed(self) -> dict[str, str]:
+        return protocols_of(self.tls_min_version, self.tls_max_version, self.cipher_suites)[1]
 
 
 def file_option(flag: str, about: str) -> Path | None:

@@ -59,6 +59,7 @@ class Certificates:
         self.steady_time = SteadyWallClock()
         self.material = self._load()
         self.changed = trio.Event()
+        self._log_flaws()
         # Members trust one another's certificates, so they usually trust their own.
         if self.material.distrust and set(self._usages) == set(Usage):
             log.warning(
@@ -118,6 +119,7 @@ class Certificates:
             expires=as_text(material.not_after),
             revoked=len(material.revocations.serials),
         )
+        self._log_flaws()
         self._warned_at_s = float("-inf")
         self._warn()
         changed, self.changed = self.changed, trio.Event()
@@ -150,6 +152,10 @@ class Certificates:
         if update is not None and update < now:
             return f"the list {self._files.revoked} should have been renewed at {as_text(update)}"
         return ""
+
+    def _log_flaws(self) -> None:
+        for flaw in self.material.flaws:
+            log.warning("TLS handshakes may fail", reason=flaw)
 
     def _warn(self) -> None:
         if (warning := self.warning) and trio.current_time() - self._warned_at_s >= REMINDER_S:

@@ -155,7 +155,10 @@ class Socket:
             try:
                 data = self._tls.encrypt(data)
             except ssl.SSLError:
-                return  # the reader has got the same failure
+                return  # the session is closed, or the reader has got the same failure
+        self._send_bytes(data)
+
+    def _send_bytes(self, data: bytes) -> None:
         sent = 0 if self._unsent else self._write(data)
         if sent < len(data):
             self._unsent.append(memoryview(data)[sent:])
@@ -194,6 +197,8 @@ class Socket:
         """Close the socket, dropping unsent data. Idempotent."""
         if self.is_closed:
             return
+        if self._tls is not None and not self._unsent:  # otherwise the reader must see that data is missing
+            self._write(self._tls.close_notify())
         self.is_closed = True
         self._unsent.clear()
         self.unsent_bytes = 0
@@ -205,6 +210,8 @@ class Socket:
     def end_sending(self) -> None:
         """Shut down the sending side once all data has been sent. Idempotent."""
         self._ends_sending = True
+        if self._tls is not None and not self.is_closed:
+            self._send_bytes(self._tls.close_notify())
         if not self.is_closed and not self._unsent:
             self._shut_down(socket.SHUT_WR)
 

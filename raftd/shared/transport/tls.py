@@ -5,7 +5,10 @@ failing one to learn that nothing more has arrived. Here one system call carries
 """
 
 import ssl
+from contextlib import suppress
 from typing import Final
+
+from raftd.shared.tls.host_names import check_server_name, indicated_name
 
 _RECORD_BYTES: Final = 16 * 1024
 """The largest record. OpenSSL's memory buffers never shrink, so they get no more than this at a time."""
@@ -17,7 +20,10 @@ class TlsSession:
     def __init__(self, context: ssl.SSLContext, server_name: str | None = None) -> None:
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
-        self._ssl = context.wrap_bio(self._incoming, self._outgoing, server_name is None, server_name)
+        self._server_name = server_name
+        indicated = server_name and indicated_name(server_name)
+        self._ssl = context.wrap_bio(self._incoming, self._outgoing, server_name is None, indicated)
+        self._has_notified = False
         self.has_ended = False
         """True once the other side has closed the session, or a record was invalid."""
         self.failure: ssl.SSLError | None = None
@@ -38,7 +44,21 @@ class TlsSession:
             self._ssl.do_handshake()
         except ssl.SSLWantReadError:
             return False
+        if self._server_name is not None:
+            try:
+                check_server_name(self._ssl, self._server_name)
+            except ssl.SSLError:
+                self.output()  # discards our last flight, so that the server's handshake fails too
+                raise
         return True
+
+    def close_notify(self) -> bytes:
+        """End the sending side, and return the alert that says so; empty on later calls."""
+        if not self._has_notified:
+            self._has_notified = True
+            with suppress(ssl.SSLError):  # it does not wait for the other side's alert
+                self._ssl.unwrap()
+        return self.output()
 
     def output(self) -> bytes:
         """Return the protocol's own messages that are waiting to be sent, such as an alert."""

@@ -65,6 +65,15 @@ class Output:
         self._is_last = True
         self.send()
 
+    def close(self) -> None:
+        """Send GOAWAY, unless it would have to wait behind other output, and close the socket."""
+        try:
+            self._http2.leave()
+            if not self.unsent_bytes:
+                self.send()
+        finally:
+            self._socket.close()
+
     def resume(self) -> None:
         """Continue sending, now that the socket is writable."""
         if self._left_bytes and not self._socket.unsent_bytes:

@@ -52,10 +52,8 @@ def test_a_members_file(tmp_path: Path, encoding: str, newline: str) -> None:
     told = configured("--config-file", str(file))
     assert (told.name, told.data_dir, told.election_timeout_ms) == ("m1", Path("/var/lib/m1"), 1000)
     assert told.listen_client_urls == ("http://localhost:2379", "http://127.0.0.1:4001")
-    assert without_effect(told) == {
-        f"enable-v2 in {file}": "there is no v2 API",
-        f"cipher-suites in {file}": "Python's own choice of ciphers is used",
-    }
+    assert without_effect(told) == {f"enable-v2 in {file}": "there is no v2 API"}
+    assert told.cipher_suites == "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
 
 
 def test_certificates_are_read_from_sections(tmp_path: Path) -> None:

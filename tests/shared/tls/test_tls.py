@@ -229,7 +229,7 @@ async def test_a_client_names_what_is_wrong_with_the_server(listener: Listener, 
         async with listener.running():
             refusal = await refusal_of(listener, caller)
             # Versions of OpenSSL spell it differently.
-            expected = f"failed to connect to all addresses: TLS handshake failed: {reason}"
+            expected = f"failed to connect to all addresses: TLS handshake failed: {reason}( \\(.*\\))?"
             assert re.fullmatch(expected, refusal.text)
             assert refusal.outcome == NOT_DONE_OUTCOME
 

@@ -17,11 +17,11 @@ from tests.support.waiting import BOUND_S
 
 
 @asynccontextmanager
-async def with_users(directory, via, size=1):
+async def with_users(directory, via, size=1, **options):
     """A server with the users root and ann, who may use all keys that begin with "a/". Yields a function for
     calls by one of them, the channel, and their tokens."""
     async with (
-        serving(directory, size) as members,
+        serving(directory, size, **options) as members,
         address_of(members, via) as address,
         connect(address, isolated=True) as channel,
     ):

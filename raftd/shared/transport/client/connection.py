@@ -339,8 +339,7 @@ class DialedConnection:
         self._http2.streams.clear()
         for stream in streams:
             self._finish(stream, Status(reason.code, reason.text, reason.outcome))
-        self._output.send()
-        self._socket.close()
+        self._output.close()
         self._watching.cancel()
         while self._pings:
             self._pings.popleft().set()

@@ -1,7 +1,8 @@
 """Runs an ASGI application for one request, over any HTTP version. A response body may be `Chunks`."""
 
+import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.http2.header_blocks import Headers
@@ -13,6 +14,8 @@ Scope = Mapping[str, Any]
 Receive = Callable[[], Awaitable[Mapping[str, Any]]]
 Send = Callable[[dict[str, Any]], Awaitable[None]]
 Application = Callable[[Scope, Receive, Send], Awaitable[None]]
+
+_ABSOLUTE_TARGET: Final = re.compile(r"https?://(?:[^/?@]*@)?([^/?]*)/?", re.IGNORECASE)
 
 
 class Responder(Protocol):
@@ -31,6 +34,11 @@ def scope_of(
     version: str, method: str, target: str, headers: Iterable[tuple[bytes, bytes]]
 ) -> dict[str, Any]:
     """Return the ASGI scope of a request."""
+    if absolute := _ABSOLUTE_TARGET.match(target):
+        # Its host replaces the Host header (RFC 9112, 3.2.2).
+        others = [header for header in headers if header[0] != b"host"]
+        headers = [(b"host", absolute[1].encode("latin-1")), *others]
+        target = "/" + target[absolute.end() :]
     path, _, query = target.partition("?")
     scope = {"type": "http", "http_version": version, "method": method, "path": path}
     return {**scope, "query_string": query.encode("latin-1"), "headers": list(headers)}

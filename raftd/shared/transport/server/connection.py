@@ -36,6 +36,9 @@ if TYPE_CHECKING:
 
 STATUS_TEXT_BYTES: Final = 4096
 """A status text is truncated to this size, because some clients accept only 8 KiB of headers."""
+SILENT_WITH_CALLS_S: Final = 2 * 3600.0
+"""How long a client with open streams may leave a ping unanswered, as in etcd. TCP's keepalives detect a dead
+machine much sooner, unless it is behind a load balancer."""
 
 
 class ServedCall(Call):
@@ -90,6 +93,8 @@ class ServedConnection:
         self._alive_at = awake_time()
         self._checked_bytes = 0
         """`received_bytes` at the last call of `ping_if_silent`."""
+        self._is_pinged = False
+        """True if the client has been silent since the last ping."""
 
     @property
     def is_greeted(self) -> bool:
@@ -171,24 +176,35 @@ class ServedConnection:
         return bool(stalled)
 
     def evict(self) -> None:
-        text = "this client holds too much of the limit of open connections"
-        self._http2.go_away(self._http2.last_stream, ErrorCode.NO_ERROR, text)
-        self._output.send()
+        self._http2.leave(text="this client holds too much of the limit of open connections")
         self.close()
 
     def ping_if_silent(self) -> None:
-        """Ping a client that has been silent since the last call, or disconnect it if it has stalled."""
+        """Ping a client that has been silent since the last call, or disconnect it if it has stalled.
+
+        Many clients read only during a call, and answer no ping until then. They may stay.
+        """
         now, is_silent = awake_time(), self.received_bytes == self._checked_bytes
         self._checked_bytes = self.received_bytes
         # The ping may wait behind a backlog of output.
         self._alive_at = max(self._alive_at, self._socket.progress_at()) if is_silent else now
-        if now - self._alive_at >= budgets.STALL_S:
+        silent_s = now - self._alive_at
+        if (silent_s >= budgets.STALL_S and self._is_awaited()) or (
+            silent_s >= SILENT_WITH_CALLS_S and self.has_calls
+        ):
             self.close()
             return
         self._http2.answer_ping()
-        if is_silent:
+        if is_silent and not self._is_pinged:
             self._http2.ping()
+        self._is_pinged = is_silent
         self._output.send()
+
+    def _is_awaited(self) -> bool:
+        """True if the client owes the rest of a request, or has been asked to leave."""
+        calls: list[ServedCall | None] = [stream.call for stream in self._http2.streams.values()]
+        is_incomplete = any(call is not None and not call.has_begun for call in calls)
+        return is_incomplete or self._http2.is_receiving or self._is_leaving
 
     def close(self) -> None:
         """Close the connection and cancel its calls. Idempotent."""
@@ -196,7 +212,7 @@ class ServedConnection:
         self._http2.streams.clear()
         for stream in streams:
             self._cancel_call(stream)
-        self._socket.close()
+        self._output.close()
         self._account.close()
         self.server.connections.discard(self)
         self.server.traffic.closed(self)
@@ -274,7 +290,8 @@ class ServedConnection:
         scope |= {**self.server.scope_of(self.peer, self.certificate), "account": self._account}
 
         async def answer(_: None, call: Call) -> None:
-            await asgi.answer(application, scope, Http2Responder(self._http2, self._output, stream, call))
+            responder = Http2Responder(self._http2, self._output, stream, call, request.headers)
+            await asgi.answer(application, scope, responder)
 
         route = Route(page_method(request.path), in_task(answer), MethodCalls())
         stream.call = call = ServedCall(self, route, stream, ())

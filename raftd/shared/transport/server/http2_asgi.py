@@ -4,7 +4,7 @@ A client that speaks both HTTP versions, such as curl, chooses HTTP/2 over TLS.
 `raftd.shared.transport.server.http1` serves the same application over HTTP/1.1.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 import trio
@@ -27,7 +27,18 @@ def page_method(path: str) -> Method:
 class Http2Responder:
     """Implements `asgi.Responder`. The messages of `call` are the chunks of the request body."""
 
-    def __init__(self, http2: ServerConnection, output: Output, stream: Stream, call: Call) -> None:
+    def __init__(
+        self,
+        http2: ServerConnection,
+        output: Output,
+        stream: Stream,
+        call: Call,
+        headers: Iterable[tuple[bytes, bytes]],
+    ) -> None:
+        self._expects_continue = (b"expect", b"100-continue") in [
+            (name, value.lower()) for name, value in headers
+        ]
+        """True while the client waits for permission to send its body."""
         self._http2 = http2
         self._output = output
         self._stream = stream
@@ -36,6 +47,9 @@ class Http2Responder:
         """True once the application has received the whole body."""
 
     async def receive(self) -> Mapping[str, Any]:
+        if self._expects_continue and not self._stream.has_ended_there:
+            self.begin(100, [])
+            self._output.send()
         if self._has_all:
             # After the body, `receive` waits for the client to disconnect, which cancels this task.
             await trio.sleep_forever()
@@ -47,6 +61,7 @@ class Http2Responder:
         return {"type": "http.request", "body": body, "more_body": True}
 
     def begin(self, status: int, headers: Headers) -> None:
+        self._expects_continue = False
         self._http2.begin_page(self._stream, status, headers)
 
     async def write(self, body: Serialized, *, is_last: bool) -> None:

@@ -1,0 +1,63 @@
+"""Matches a host against the names in a certificate, by Go's rules.
+
+OpenSSL verifies the chain, but its own name check refuses two forms that etcd accepts: a host with a final
+dot, and a wildcard directly below a name of one label, such as `*.db`.
+"""
+
+import ipaddress
+import ssl
+from collections.abc import Iterable
+from typing import Any
+
+
+def indicated_name(host: str) -> str:
+    """Return the name for a client's hello, which must have no final dot (RFC 6066)."""
+    return host.removesuffix(".")
+
+
+def check_server_name(session: ssl.SSLObject | ssl.SSLSocket, host: str) -> None:
+    """Raise ssl.SSLCertVerificationError unless the server's verified certificate is valid for `host`."""
+    try:
+        if is_valid_for(host, *_names_in(session.getpeercert() or {})):
+            return
+    except ValueError:
+        pass  # a name that cannot be decoded matches nothing
+    kind = "Hostname" if _address(host) is None else "IP address"
+    error = ssl.SSLCertVerificationError(1, f"{kind} mismatch, certificate is not valid for {host!r}.")
+    error.verify_message = str(error.strerror)
+    raise error
+
+
+def is_valid_for(host: str, addresses: Iterable[str], names: Iterable[str]) -> bool:
+    """True if a certificate with these IP addresses and DNS names is valid for `host`."""
+    if (address := _address(host)) is not None:
+        return address in map(_address, addresses)
+    host = host.lower() if host.isascii() else host.encode("idna").decode()
+    label, _, parent = indicated_name(host).partition(".")
+    wildcards = [f"*.{parent}"] if label and parent else []
+    return not {host, indicated_name(host), *wildcards}.isdisjoint(
+        name.lower() for name in names if name.isascii()
+    )
+
+
+def canonical_host(host: str) -> str:
+    """Return an IP address in its canonical form, and any other text unchanged."""
+    return _address(host) or host
+
+
+def _address(host: str) -> str | None:
+    try:
+        address = ipaddress.ip_address(host.strip().partition("%")[0])
+    except ValueError:
+        return None
+    return str(getattr(address, "ipv4_mapped", None) or address)
+
+
+def _names_in(certificate: dict[str, Any]) -> tuple[list[str], list[str]]:
+    """Return the IP addresses and the DNS names. As in OpenSSL, the common names count if there is no DNS
+    name."""
+    alternatives = certificate.get("subjectAltName", ())
+    subject = [attribute for part in certificate.get("subject", ()) for attribute in part]
+    addresses = [value for kind, value in alternatives if kind == "IP Address"]
+    names = [value for kind, value in alternatives if kind == "DNS"]
+    return addresses, names or [value for kind, value in subject if kind == "commonName"]

@@ -1,0 +1,74 @@
+"""Finds certificates that Go accepts and OpenSSL refuses, and says how to reissue them.
+
+OpenSSL cannot be made to accept them without switching a check off. An etcd still does, so they cause a
+warning and not a refusal. docs/guides/migrate.md lists them.
+"""
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import Final, TypeVar
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature
+from cryptography.x509.oid import ExtendedKeyUsageOID
+
+_Extension = TypeVar("_Extension", bound=x509.ExtensionType)
+
+_WITH_KEY_ID: Final = "reissue it with authorityKeyIdentifier=keyid"
+
+
+def flaws_of(
+    certificate: x509.Certificate, authorities: Sequence[x509.Certificate], *, is_client: bool
+) -> Iterator[str]:
+    """Yield each reason why OpenSSL refuses a certificate that etcd accepts, with its remedy."""
+    key_id = _extension(certificate, x509.AuthorityKeyIdentifier)
+    if key_id is None or key_id.key_identifier is None:
+        if certificate.subject == certificate.issuer and not _is_self_signed(certificate):
+            yield "it has the name of its authority, and passes for self-signed; reissue it with another name"
+        elif certificate.issuer in ambiguous_names(authorities):
+            yield f"it does not say which of the authorities of one name has signed it; {_WITH_KEY_ID}"
+    usage = _extension(certificate, x509.KeyUsage)
+    if usage and not (
+        usage.digital_signature or usage.key_agreement or (usage.key_encipherment and not is_client)
+    ):
+        yield "its key usage lacks digitalSignature; reissue it with that usage"
+    purposes = _extension(certificate, x509.ExtendedKeyUsage)
+    purpose = ExtendedKeyUsageOID.CLIENT_AUTH if is_client else ExtendedKeyUsageOID.SERVER_AUTH
+    if purposes is not None and purpose not in purposes:
+        name = "clientAuth" if is_client else "serverAuth"
+        yield f"its extended key usage lacks {name}; reissue it with that usage"
+
+
+def ambiguous_names(authorities: Sequence[x509.Certificate]) -> list[x509.Name]:
+    """Return the names of several authorities with different keys. OpenSSL tries only one of them, unless a
+    certificate has the id of its authority's key."""
+    keys: dict[x509.Name, set[bytes]] = {}
+    for authority in authorities:
+        with suppress(Exception):  # the library cannot parse every authority that OpenSSL can
+            key = x509.SubjectKeyIdentifier.from_public_key(authority.public_key()).digest
+            keys.setdefault(authority.subject, set()).add(key)
+    return [name for name, of_name in keys.items() if len(of_name) > 1]
+
+
+def ambiguity_in(authorities: Sequence[x509.Certificate]) -> str:
+    """Return a warning about the certificates that these authorities have signed; empty if there is none."""
+    names = ", ".join(name.rfc4514_string() for name in ambiguous_names(authorities))
+    return names and (
+        f"several authorities are named {names}, so a certificate that lacks its authority's key id may be "
+        f"refused; if one is, {_WITH_KEY_ID}"
+    )
+
+
+def _extension(certificate: x509.Certificate, kind: type[_Extension]) -> _Extension | None:
+    try:
+        return certificate.extensions.get_extension_for_class(kind).value
+    except x509.ExtensionNotFound:
+        return None
+
+
+def _is_self_signed(certificate: x509.Certificate) -> bool:
+    try:
+        certificate.verify_directly_issued_by(certificate)
+    except (InvalidSignature, TypeError, ValueError):
+        return False
+    return True
