@@ -29,7 +29,7 @@ from bench.clusters.records import (
     write_record,
 )
 from bench.flags import ROUND_TRIP_OPTION
-from clientctl.connection.endpoints import parse_endpoint
+from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.connection.link import Dial, dialling
 from raftd.shared.process.ports import PortBusy, PortGuard
 

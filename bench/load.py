@@ -23,8 +23,8 @@ from bench.results.publish import JSON_OPTION, PLOT_OPTION
 from bench.results.tables import number
 from bench.server_options import SERVERS, take_tls
 from bench.signals import stop_at_signal
+from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.cli.options import combined
-from clientctl.connection.endpoints import parse_endpoint
 
 LOOPBACK = ("127.", "localhost:", "[::1]:")
 

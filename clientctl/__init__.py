@@ -5,17 +5,21 @@ programs.
 """
 
 import _thread
+import sys
 from typing import TYPE_CHECKING
+
+from clientctl._old_paths import OldPaths
 
 if TYPE_CHECKING:
     from clientctl.client import Client as Client
 
 __all__ = ["Client"]
 
+sys.meta_path.insert(0, OldPaths())
 
 # True if gevent or eventlet has monkey-patched threading.
 if not isinstance(_thread.start_new_thread, type(len)):
-    from clientctl.internal import greenlets as greenlets
+    from clientctl.threads import greenlets as greenlets
 
 
 def _import_lazily(name: str) -> object:

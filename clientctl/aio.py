@@ -10,7 +10,7 @@
             async for event in events:
                 ...
 
-The client runs on Trio in a thread of its own (`clientctl.internal.trio_thread`). If a lease, a lock or an
+The client runs on Trio in a thread of its own (`clientctl.threads.trio_thread`). If a lease, a lock or an
 election is lost, the block is cancelled, and leaving it raises `LeaseLost`.
 """
 
@@ -27,17 +27,17 @@ import trio
 
 from clientctl import cache, election
 from clientctl import client as trio_client
+from clientctl.arguments.configured_client import arguments_of
+from clientctl.arguments.durations import Duration
 from clientctl.config import ELECTION_TTL_S, LOCK_TTL_S, STALE_AFTER_S, TIMEOUT_S
 from clientctl.connection.lifetime import NOT_ENTERED
 from clientctl.errors import ClientClosed, KeyValueError, WaitTimeout
-from clientctl.internal.background_client import Background, documented_as, with_arguments
-from clientctl.internal.durations import Duration
-from clientctl.internal.machine_settings import arguments_of
-from clientctl.internal.promise import Promise
-from clientctl.internal.thread_safe_handles import Lease, Lock, OpenCache, OpenElection, OpenMutex, usable
-from clientctl.internal.thread_safe_iterators import OpenIterator, OpenWatch
-from clientctl.internal.trio_thread import FORKED_TEXT, Entered, TrioThread
 from clientctl.requests import Data
+from clientctl.threads.background_client import Background, documented_as, with_arguments
+from clientctl.threads.promise import Promise
+from clientctl.threads.thread_safe_handles import Lease, Lock, OpenCache, OpenElection, OpenMutex, usable
+from clientctl.threads.thread_safe_iterators import OpenIterator, OpenWatch
+from clientctl.threads.trio_thread import FORKED_TEXT, Entered, TrioThread
 from clientctl.tls import Tls
 from clientctl.watch import Watch as WatchOnTrio
 from raftd.shared.pb.kv_pb2 import Event, KeyValue

@@ -7,20 +7,18 @@ idle watch is silent, so the cache also checks periodically that it has missed n
 import math
 from abc import abstractmethod
 from collections.abc import ItemsView, Iterator, Mapping, Sequence, ValuesView
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
 import trio
 
+from clientctl.arguments.durations import Duration, seconds_of, timeout_of
 from clientctl.config import CACHE_RETRY_S
-from clientctl.connection.history import Seen
+from clientctl.connection.fork_detection import Seen
 from clientctl.errors import ClientClosed, Compacted, InvalidRequest, KeyValueError, NotDone, WaitTimeout
-from clientctl.internal.durations import Duration, seconds_of, timeout_of
+from clientctl.recipes.client_interface import RecipeClient
 from clientctl.requests import Data, to_bytes
-from raftd.shared.history import differ
+from raftd.shared.cluster_history import differ
 from raftd.shared.pb.rpc_pb2 import WatchResponse
-
-if TYPE_CHECKING:
-    from clientctl.client import Client
 
 __all__ = ["Cache", "Snapshot"]
 
@@ -107,7 +105,7 @@ class Cache(CacheView):
 
     def __init__(
         self,
-        client: "Client",
+        client: RecipeClient,
         nursery: trio.Nursery,
         prefix: bytes,
         stale_after: Duration,

@@ -17,6 +17,9 @@ import trio
 from google.protobuf.message import Message
 
 from clientctl import lock as locks
+from clientctl.arguments.configured_client import arguments_of
+from clientctl.arguments.durations import Duration, timeout_of, ttl_of, whole_seconds_of
+from clientctl.arguments.endpoints import parse_endpoints
 from clientctl.cache import Cache
 from clientctl.config import (
     ELECTION_TTL_S,
@@ -31,8 +34,7 @@ from clientctl.config import (
 )
 from clientctl.connection import link as links
 from clientctl.connection.administration import Administration
-from clientctl.connection.endpoints import parse_endpoints
-from clientctl.connection.history import Seen
+from clientctl.connection.fork_detection import Seen
 from clientctl.connection.lifetime import CLOSED, Lifetime
 from clientctl.connection.operations import CallbackRequest, Operations
 from clientctl.connection.pipeline_driver import PipelineDriver
@@ -40,11 +42,9 @@ from clientctl.connection.shared_link import SharedLink
 from clientctl.connection.watch_stream import WatchStreams
 from clientctl.election import Election
 from clientctl.errors import KeyValueError
-from clientctl.internal.durations import Duration, timeout_of, ttl_of, whole_seconds_of
-from clientctl.internal.kv_interface import Keys
-from clientctl.internal.machine_settings import arguments_of
-from clientctl.internal.wait_queue import QueueEntries
+from clientctl.keys import Keys
 from clientctl.leases import Lease, LeaseKeeper, renew_once
+from clientctl.recipes.wait_queue import QueueEntries
 from clientctl.requests import (
     Consistency,
     Data,

@@ -4,8 +4,8 @@ import math
 from dataclasses import dataclass
 from typing import Final
 
-from clientctl.internal.call_limits import DIAL_TIMEOUT_S as DIAL_TIMEOUT_S
-from clientctl.internal.call_limits import TIMEOUT_S as TIMEOUT_S
+from clientctl.arguments.default_timeouts import DIAL_TIMEOUT_S as DIAL_TIMEOUT_S
+from clientctl.arguments.default_timeouts import TIMEOUT_S as TIMEOUT_S
 from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD as COMMAND_BYTES_OVERHEAD
 from raftd.shared.session.limits import DEADLINE_GRAIN_S as DEADLINE_GRAIN_S
 from raftd.shared.session.limits import READ_BATCH_MIN as READ_BATCH_MIN

@@ -6,11 +6,11 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Self
 
+from clientctl.arguments.durations import Duration
 from clientctl.config import LeaseLimits
 from clientctl.errors import Compacted, LeaseLost
-from clientctl.internal.durations import Duration
-from clientctl.internal.wait_queue import KeyQueue, QueueClient, QueueEntry, retry
 from clientctl.leases import Lease
+from clientctl.recipes.wait_queue import KeyQueue, QueueClient, QueueEntry, retry
 from clientctl.requests import Data, put_request, to_bytes, txn_request, watch_request
 from clientctl.watch import Watch
 from raftd.shared import errors

@@ -13,6 +13,8 @@ from typing import Final
 
 import trio
 
+from clientctl.arguments.durations import Duration
+from clientctl.arguments.key_ranges import Data, key_range, prefix_end, to_bytes
 from clientctl.config import (
     FOLDER_DISTANCES,
     FOLDER_ENTRIES,
@@ -20,10 +22,8 @@ from clientctl.config import (
     FOLDER_S,
     FOLDERS_COUNTED,
 )
-from clientctl.internal.durations import Duration
-from clientctl.internal.key_ranges import Data, key_range, prefix_end, to_bytes
-from clientctl.internal.kv_interface import Keys
-from clientctl.internal.pagination import key_beyond
+from clientctl.connection.pagination import key_beyond
+from clientctl.keys import Keys
 from clientctl.requests import range_request, txn_request
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import RangeResponse

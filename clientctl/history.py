@@ -14,6 +14,8 @@ from dataclasses import dataclass, replace
 
 import trio
 
+from clientctl.arguments.durations import Duration, seconds_of
+from clientctl.arguments.key_ranges import Data, key_range
 from clientctl.client import Client
 from clientctl.config import (
     HISTORY_CHANGES,
@@ -23,11 +25,9 @@ from clientctl.config import (
     TIMEOUT_S,
     TXN_OPERATIONS,
 )
+from clientctl.connection.pagination import Pages
 from clientctl.errors import Compacted, InvalidRequest, NotDone
-from clientctl.internal.durations import Duration, seconds_of
-from clientctl.internal.key_ranges import Data, key_range
-from clientctl.internal.kv_interface import Keys
-from clientctl.internal.pagination import Pages
+from clientctl.keys import Keys
 from clientctl.requests import (
     Operation,
     WatchFilter,

@@ -8,11 +8,11 @@ from typing import Final, Generic, Protocol, TypeVar
 
 import trio
 
+from clientctl.arguments.durations import Duration, seconds_of, timeout_of
 from clientctl.config import LeaseLimits
 from clientctl.errors import WaitTimeout
-from clientctl.internal.durations import Duration, seconds_of, timeout_of
-from clientctl.internal.wait_queue import KeyQueue, QueueClient, QueueEntry
 from clientctl.leases import Lease
+from clientctl.recipes.wait_queue import KeyQueue, QueueClient, QueueEntry
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.rpc_pb2 import Compare
 

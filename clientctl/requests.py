@@ -7,11 +7,11 @@ ValueError or TypeError. All other validation is left to the server.
 from collections.abc import Iterable, Mapping
 from typing import Literal, Protocol, SupportsIndex, TypeVar
 
+from clientctl.arguments.key_ranges import Data as Data
+from clientctl.arguments.key_ranges import key_range as key_range
+from clientctl.arguments.key_ranges import prefix_end as prefix_end
+from clientctl.arguments.key_ranges import to_bytes as to_bytes
 from clientctl.config import TXN_NESTING_MAX
-from clientctl.internal.key_ranges import Data as Data
-from clientctl.internal.key_ranges import key_range as key_range
-from clientctl.internal.key_ranges import prefix_end as prefix_end
-from clientctl.internal.key_ranges import to_bytes as to_bytes
 from raftd.shared.etcd.transactions import is_read_only as is_read_only  # part of this module's API
 from raftd.shared.pb.rpc_pb2 import (
     Compare,

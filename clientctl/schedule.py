@@ -14,22 +14,20 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
 import trio
 
 from clientctl.config import SCHEDULE_CHECK_S, LeaseLimits
 from clientctl.errors import Compacted, OutcomeUnknown
-from clientctl.internal.due_times import Times as Times
-from clientctl.internal.wait_queue import retry
+from clientctl.recipes.client_interface import RecipeClient
+from clientctl.recipes.due_times import Times as Times
+from clientctl.recipes.wait_queue import retry
 from clientctl.requests import compare, put_request
+from raftd.shared.cluster_history import differ
 from raftd.shared.etcd.lock_recipe import quoted
-from raftd.shared.history import differ
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import Compare
-
-if TYPE_CHECKING:
-    from clientctl.client import Client
 
 __all__ = ["Tick"]
 
@@ -70,7 +68,7 @@ class Schedule:
     cancelled during its claim, the next step completes that."""
 
     def __init__(
-        self, client: "Client", key: bytes, times: Times, limits: LeaseLimits, *, skip_missed: bool
+        self, client: RecipeClient, key: bytes, times: Times, limits: LeaseLimits, *, skip_missed: bool
     ) -> None:
         self._client = client
         self._key = key

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from clientctl.connection.endpoints import host_of, scheme_of
+from clientctl.arguments.endpoints import host_of, scheme_of
 
 if TYPE_CHECKING:
     from raftd.shared.tls.credentials import TlsCredentials

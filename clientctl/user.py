@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import Any, Final, Protocol, TypeVar, cast
 
 import trio
 from google.protobuf.descriptor import MethodDescriptor
@@ -13,9 +13,6 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.auth_pb2 import DESCRIPTOR, AuthenticateRequest
 from raftd.shared.transport.stream import MessageStream, StreamEnded
-
-if TYPE_CHECKING:
-    from clientctl.client import Client
 
 __all__ = ["SignInFailed"]
 
@@ -36,6 +33,10 @@ in. Without any token they would treat the call as anonymous, or as coming from 
 
 class SignInFailed(InvalidRequest):
     """The user name or the password is wrong."""
+
+
+class _Caller(Protocol):
+    async def call_once(self, method: MethodDescriptor, request: Any) -> Any: ...
 
 
 class User:
@@ -59,7 +60,7 @@ class User:
 
         return dial_as_user
 
-    async def sign_in(self, client: "Client") -> None:
+    async def sign_in(self, client: _Caller) -> None:
         """Get a token. Raises `SignInFailed`, or `NotDone` if no server answers."""
         try:
             await self.metadata(lambda request: client.call_once(AUTH["Authenticate"], request))

@@ -11,10 +11,10 @@ from typing import Protocol, Self
 
 import trio
 
+from clientctl.arguments.durations import Duration, timeout_of
 from clientctl.config import WatchLimits
 from clientctl.connection.watch_position import WatchPosition
 from clientctl.errors import WaitTimeout
-from clientctl.internal.durations import Duration, timeout_of
 from raftd.shared.pb.kv_pb2 import Event
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchResponse
 

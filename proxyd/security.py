@@ -6,7 +6,7 @@ Without certificates, everything is plaintext and restricted to loopback; `proxy
 from contextlib import AbstractAsyncContextManager
 
 from proxyd.options import ProxyConfiguration
-from raftd.shared.history import CLUSTER_METADATA
+from raftd.shared.cluster_history import CLUSTER_METADATA
 from raftd.shared.metadata import PROXY_METADATA
 from raftd.shared.tls.access_control import Guard
 from raftd.shared.tls.daemon_certificates import DaemonCertificates

@@ -20,11 +20,11 @@ from proxyd.proxy import Proxy, UserOf
 from raftd.shared import errors
 from raftd.shared.admission.admission import identify_again
 from raftd.shared.admission.shares import has_share
+from raftd.shared.cluster_history import History
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import TOKEN_METADATA, named_in, token_in
 from raftd.shared.frontend.watch_rules import METHOD as WATCH_METHOD
 from raftd.shared.frontend.watch_rules import refuse_watches
-from raftd.shared.history import History
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import ATTEMPT_S, HOUSEKEEPING_S, REQUEST_TIMEOUT_S
 from raftd.shared.pb import auth_pb2
@@ -36,7 +36,8 @@ from raftd.shared.tasks.containment import (
 from raftd.shared.tls.identity import Identity, forwarded
 from raftd.shared.transport.call import Call, Start
 from raftd.shared.transport.local_calls import invoke
-from raftd.shared.transport.service import Method, Service
+from raftd.shared.transport.method import Method
+from raftd.shared.transport.service import Service
 
 _USER_GET: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["UserGet"]
 _PUBLIC_SERVICES: Final = frozenset(

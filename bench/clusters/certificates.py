@@ -3,9 +3,9 @@
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from clientctl.certificates import CERTIFICATE_DAYS, CertificateDirectory, Holder
-from clientctl.internal.certificate_authority import CertificatesRefused
 from clientctl.tls import Tls
+from clientctl.tools.certificates.authority import CertificatesRefused
+from clientctl.tools.certificates.directory import CERTIFICATE_DAYS, CertificateDirectory, Holder
 from raftd.shared.tls.identity import Role
 
 ADMIN = "bench"

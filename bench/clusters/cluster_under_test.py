@@ -25,7 +25,7 @@ from bench.config import (
     FAILOVER_STEADY_S,
     STATUS_TIMEOUT_S,
 )
-from clientctl.connection.endpoints import parse_endpoint
+from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.connection.link import MAINTENANCE, Dial, dialling
 from raftd.shared.errors import Status
 from raftd.shared.pb.rpc_pb2 import MoveLeaderRequest, StatusRequest, StatusResponse

@@ -10,7 +10,7 @@ import trio
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 
-from clientctl.connection.endpoints import parse_endpoint
+from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.connection.link import Dial, dial
 from raftd.shared.errors import Status
 from raftd.shared.pb import health_pb2, rpc_pb2

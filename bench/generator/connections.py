@@ -16,14 +16,15 @@ from bench.config import FILL_BATCH_BYTES, FILL_BATCH_KEYS, FILL_WRITERS, PROBE_
 from bench.flags import first_error
 from bench.generator.keys import KEY_PREFIX, key_at
 from bench.generator.workload import Workload
+from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.client import Client
-from clientctl.connection.endpoints import parse_endpoint
-from clientctl.connection.link import KV, SESSION, Link, dialling
+from clientctl.connection.link import KV, Link, dialling
 from clientctl.errors import KeyValueError, NotDone
 from clientctl.requests import prefix_end, put_request, range_request, txn_request
 from raftd.shared import errors
 from raftd.shared.errors import CODE_NAMES, Status
 from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, TxnRequest
+from raftd.shared.session.driver import SESSION_STREAM
 from raftd.shared.session.messages import Kind, Read, encode_request, read_results_of
 from raftd.shared.transport.stream import StreamEnded
 
@@ -249,7 +250,7 @@ _PROBE_REQUEST = RangeRequest(key=b"health")
 async def _probe_session(endpoint: str, channel: Link) -> _Probe:
     """Probe with a read on a session stream. Raises Status, StreamEnded."""
     try:
-        async with channel.stream(SESSION["Stream"]) as stream:
+        async with channel.stream(SESSION_STREAM) as stream:
             await stream.send(encode_request(reads=[Read(1, _PROBE_REQUEST.SerializeToString())]))
             answers = await stream.receive_all()
     except Status as status:

@@ -20,8 +20,8 @@ from bench.config import (
     KUBERNETES_WRITERS,
 )
 from bench.generator.recorder import EVENT, READ, WRITE, Recorder, Recording
+from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.client import Client
-from clientctl.connection.endpoints import parse_endpoint
 from clientctl.connection.link import KV, Link, dialling
 from clientctl.requests import compare, prefix_end, put_request, range_request, txn_request
 from clientctl.tls import Tls

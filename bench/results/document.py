@@ -19,7 +19,7 @@ from bench.generator.recorder import KIND_NAMES
 from bench.generator.workload import Workload
 from bench.results import host
 from bench.results.statistics import percentile_curve_ns, summarize_ns
-from clientctl.internal import output_file
+from clientctl.arguments import output_file
 
 SCHEMA = "raftd-bench"
 SCHEMA_VERSION = 2

@@ -11,9 +11,9 @@ from bench.disk import DiskFigures
 from bench.results.document import check_writable, now, write_document, write_result
 from bench.results.plots import check_plotting
 from bench.results.tables import Draw, aligned, markdown
+from clientctl.arguments.output_file import names_standard_output
 from clientctl.cli.options import combined
 from clientctl.cli.output.paths import OutputPath
-from clientctl.internal.output_file import names_standard_output
 
 Tables = Callable[[Draw], list[tuple[str, str]]]
 """Renders all tables, and returns (heading, table) pairs."""

@@ -7,9 +7,9 @@ from typing import Any
 
 from bench.results.statistics import percentile, summarize_ns
 from bench.results.tables import Draw, number
-from bench.trials.history import Findings
 from bench.trials.timeline import MILESTONES
 from bench.trials.trial import Trial
+from bench.trials.version_check import Findings
 
 PROBLEMS_SHOWN = 20
 

@@ -14,7 +14,6 @@ from bench import config
 from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, address
 from bench.generator.connections import Writer
 from bench.trials.faults import Fault
-from bench.trials.history import Findings, check, read_histories
 from bench.trials.probe import Probe, Write
 from bench.trials.timeline import (
     MILESTONES,
@@ -24,6 +23,7 @@ from bench.trials.timeline import (
     first_success_after,
     longest_gap,
 )
+from bench.trials.version_check import Findings, check, read_histories
 from clientctl.client import Client
 from clientctl.connection.link import KV, LEADER_TABLE, Dial, Link
 from clientctl.errors import KeyValueError

@@ -1,0 +1,1 @@
+"""The `clientctl` command."""

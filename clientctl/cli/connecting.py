@@ -7,12 +7,13 @@ from typing import TYPE_CHECKING
 
 import click
 
+from clientctl.arguments.endpoints import scheme_of
+from clientctl.arguments.settings import FLAGS
 from clientctl.cli.output.streams import say
-from clientctl.cli.settings import FLAGS, Settings
+from clientctl.cli.settings import Settings
 from clientctl.client import Client
 from clientctl.config import CATCH_UP_REQUEST_S
 from clientctl.connection import link as links
-from clientctl.connection.endpoints import scheme_of
 from clientctl.errors import KeyValueError
 from clientctl.tls import Tls, certificate_flaws, check_transport
 from raftd.shared import errors

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 import click
 
-from clientctl.cli.settings import parse_boolean
+from clientctl.arguments.settings import parse_boolean
 
 
 class UnknownCommand(click.UsageError):

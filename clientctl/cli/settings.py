@@ -1,24 +1,18 @@
-"""The global flags. In order of precedence, they come from the command line, the environment, a TOML file, or
-defaults.
+"""The values of the global flags. In order of precedence, they come from the command line, the environment, a
+TOML file, or defaults. `clientctl.arguments.settings` declares the flags.
 
 As in etcdctl, they may appear before or after the command. This module avoids slow imports.
 """
 
-from collections.abc import Callable, Mapping
-from contextlib import suppress
-from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from clientctl.cli.output.streams import DONE, ETCDCTL_ERROR, NEGATIVE, NOT_DONE, say
-from clientctl.connection.endpoints import parse_endpoint
-from clientctl.internal.call_limits import DIAL_TIMEOUT_S, TIMEOUT_S
-from raftd.shared.settings.units import parse_duration, parse_size
+from clientctl.arguments.default_timeouts import DIAL_TIMEOUT_S, TIMEOUT_S
+from clientctl.arguments.settings import DEFAULT_ENDPOINTS, WriteOut
+from clientctl.cli.output.streams import DONE, ETCDCTL_ERROR, NEGATIVE, NOT_DONE
 
 if TYPE_CHECKING:
     from clientctl.tls import Tls
-
-WriteOut = Literal["simple", "json", "fields", "protobuf", "table"]
-_FORMATS = ("simple", "json", "fields", "protobuf", "table")
 
 ETCDCTL: Final = "etcdctl"
 """Invoked under this name, the program uses etcdctl's exit statuses and messages."""
@@ -27,7 +21,7 @@ ETCDCTL: Final = "etcdctl"
 class Settings(NamedTuple):
     """The values of the global flags. Times are in seconds."""
 
-    endpoints: tuple[str, ...] = ("127.0.0.1:2379",)
+    endpoints: tuple[str, ...] = DEFAULT_ENDPOINTS
     write_out: WriteOut = "simple"
     timeout: float = TIMEOUT_S
     dial_timeout: float = DIAL_TIMEOUT_S
@@ -67,185 +61,3 @@ def settings_from(values: Mapping[str, Any], *, as_etcdctl: bool = False) -> Set
     """Build settings from flag values, ignoring flags that have no effect."""
     used = {name: value for name, value in values.items() if name in Settings._fields}
     return Settings(**used, as_etcdctl=as_etcdctl)
-
-
-def merged(lower: Mapping[str, Any], higher: Mapping[str, Any]) -> dict[str, Any]:
-    """Merge flag values from two sources; `higher` takes precedence. A password belongs to the user named in
-    the same source, so it is dropped if `higher` names a different user."""
-    names = [values.get("user", "").partition(":")[0] for values in (lower, higher)]
-    if all(names) and names[0] != names[1]:
-        lower = {name: value for name, value in lower.items() if name != "password"}
-    return {**lower, **higher}
-
-
-def variables_of(name: str) -> list[str]:
-    """Return a flag's environment variables, in order of precedence."""
-    own = [f"CLIENTCTL_{name.upper()}"]
-    if name == "config_file":
-        return own
-    if name == "timeout":
-        return [*own, "CLIENTCTL_COMMAND_TIMEOUT", "ETCDCTL_COMMAND_TIMEOUT"]
-    return [*own, f"ETCDCTL_{name.upper()}"]
-
-
-def parse_interval(text: str) -> float:
-    """Return the seconds in a positive duration. A bare number is seconds. Raises ValueError."""
-    with suppress(ValueError):
-        if seconds := parse_duration(text, "s"):
-            return seconds
-    raise ValueError(f"{text!r} is not a positive duration such as 300ms, 5s or 1h30m")
-
-
-def described(parse: Callable[[str], Any], text: str) -> Any:
-    """Call a parser of `raftd.shared.settings.units`, and name the text in its ValueError."""
-    try:
-        return parse(text)
-    except ValueError as expected:
-        raise ValueError(f"{text!r} is not {expected}") from None
-
-
-def parse_endpoints(text: str) -> tuple[str, ...]:
-    """Split a comma-separated list of endpoints. They are kept as written, because they appear in the output.
-
-    Raises ValueError.
-    """
-    endpoints = tuple(part.strip() for part in text.split(",") if part.strip())
-    if not endpoints:
-        raise ValueError("names no endpoint")
-    for endpoint in endpoints:
-        parse_endpoint(endpoint)
-    return endpoints
-
-
-def parse_write_out(text: str) -> str:
-    """Return one of the output formats. Raises ValueError."""
-    # etcdctl accepts -w=json as well as -w json and -wjson.
-    text = text.removeprefix("=").lower()
-    if text not in _FORMATS:
-        raise ValueError(f"{text!r} is not one of {', '.join(_FORMATS)}")
-    return text
-
-
-def is_text(argument: str) -> bool:
-    """True if an argument was valid UTF-8, so that it contains no surrogate escapes."""
-    return argument.isascii() or not any("\udc80" <= character <= "\udcff" for character in argument)
-
-
-def parse_user(text: str) -> str:
-    """Validate `name` or `name:password`. Raises ValueError if the name is empty or the text is not UTF-8."""
-    if text.startswith(":"):
-        raise ValueError("names no user")
-    if not is_text(text):
-        raise ValueError("it is not UTF-8 text")
-    return text
-
-
-def parse_path(text: str) -> str:
-    """Return a path, unchanged. Raises ValueError if it is empty."""
-    if not text:
-        raise ValueError("names no file")
-    return text
-
-
-def parse_boolean(text: str) -> bool:
-    """Parse a boolean in any spelling that etcdctl accepts. Raises ValueError."""
-    if text.lower() not in ("true", "false", "t", "f", "1", "0"):
-        raise ValueError(f"{text!r} is neither true nor false")
-    return text.lower() in ("true", "t", "1")
-
-
-def parse_domain(text: str) -> str:
-    """Raise ValueError unless the text is empty: DNS discovery is not supported."""
-    if text:
-        raise ValueError("DNS discovery is not supported; name them with --endpoints")
-    return text
-
-
-def read_config_file(path: str) -> dict[str, Any]:
-    """Read the settings in a TOML file. Raises ValueError with a message that names the file and the
-    setting."""
-    from pathlib import Path
-
-    from raftd.shared.settings.configuration import ConfigurationError, read_toml
-
-    try:
-        table = read_toml(Path(path))
-    except ConfigurationError as error:
-        raise ValueError(str(error)) from None
-    settings: dict[str, Any] = {}
-    for key, entry in table.items():
-        name = key.replace("-", "_")
-        name = "timeout" if name == "command_timeout" else name
-        if name not in FLAGS or name == "config_file":
-            raise ValueError(f"{path}: unknown setting {key!r}")
-        if name in settings:
-            raise ValueError(f"{path}: {key!r} is given twice")
-        if isinstance(entry, list) and name == "endpoints":
-            entry = ",".join(map(str, entry))
-        try:
-            settings[name] = FLAGS[name].parse(str(entry))
-        except ValueError as error:
-            raise ValueError(f"{path}: {key}: {error}") from None
-    if "password" in settings or ":" in settings.get("user", ""):
-        _warn_if_exposed(path)
-    return settings
-
-
-_WARNED_OF: Final[set[tuple[str, str]]] = set()
-"""The (path, mode) pairs already warned about. One command may read a file several times."""
-
-
-def _warn_if_exposed(path: str) -> None:
-    from raftd.shared.settings.secret_files import mode_if_exposed
-
-    with open(path, "rb") as file:
-        if (mode := mode_if_exposed(file.fileno())) and (path, mode) not in _WARNED_OF:
-            _WARNED_OF.add((path, mode))
-            say(f"Warning: {path} holds a password, and others have access (mode {mode}); chmod 600 it")
-
-
-class Flag(NamedTuple):
-    """A global flag: its spellings, value parser and help text.
-
-    A boolean flag has no `metavar`. A flag without `help` exists only for etcdctl compatibility; it is hidden
-    and has no effect.
-    """
-
-    spellings: tuple[str, ...]
-    parse: Callable[[str], Any]
-    help: str = ""
-    metavar: str | None = None
-
-
-FLAGS: Mapping[str, Flag] = {
-    "endpoints": Flag(
-        ("--endpoints",), parse_endpoints, "Servers to use, separated by commas.", "HOST:PORT,…"
-    ),
-    "write_out": Flag(("-w", "--write-out"), parse_write_out, "Output format.", "|".join(_FORMATS)),
-    "timeout": Flag(
-        ("--timeout", "--command-timeout"),
-        parse_interval,
-        "Timeout of the command, such as 5s or 300ms.",
-        "DURATION",
-    ),
-    "dial_timeout": Flag(("--dial-timeout",), parse_interval, "Timeout of the first connection.", "DURATION"),
-    "hex": Flag(("--hex",), parse_boolean, r"Show bytes as \xNN in simple output."),
-    "cacert": Flag(("--cacert",), parse_path, "CA certificates for verifying servers.", "FILE"),
-    "cert": Flag(("--cert",), parse_path, "Your certificate.", "FILE"),
-    "key": Flag(("--key",), parse_path, "Its private key; must be accessible only to you.", "FILE"),
-    "user": Flag(("--user",), parse_user, "User to sign in as.", "NAME[:PASSWORD]"),
-    "password": Flag(("--password",), str, "The user's password.", "PASSWORD"),
-    "insecure_transport": Flag(
-        ("--insecure-transport",), parse_boolean, "Use plaintext without certificates; =false: use TLS."
-    ),
-    "debug": Flag(("--debug",), parse_boolean, "Show the settings on standard error."),
-    "config_file": Flag(("--config-file",), read_config_file, "TOML file with these settings.", "FILE"),
-    "insecure_skip_tls_verify": Flag(("--insecure-skip-tls-verify",), parse_boolean),
-    "insecure_discovery": Flag(("--insecure-discovery",), parse_boolean),
-    "discovery_srv": Flag(("-d", "--discovery-srv"), parse_domain, metavar="DOMAIN"),
-    "discovery_srv_name": Flag(("--discovery-srv-name",), str, metavar="NAME"),
-    "keepalive_time": Flag(("--keepalive-time",), parse_interval, metavar="DURATION"),
-    "keepalive_timeout": Flag(("--keepalive-timeout",), parse_interval, metavar="DURATION"),
-    "max_request_bytes": Flag(("--max-request-bytes",), partial(described, parse_size), metavar="SIZE"),
-    "max_recv_bytes": Flag(("--max-recv-bytes",), partial(described, parse_size), metavar="SIZE"),
-}

@@ -1,0 +1,1 @@
+"""Calls to servers: links, failover, retries, and the streams of sessions and watches."""

@@ -12,22 +12,22 @@ import trio
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 
+from clientctl.arguments.durations import Duration, seconds_of, timeout_of
+from clientctl.arguments.endpoints import parse_endpoint
+from clientctl.arguments.key_ranges import to_bytes
+from clientctl.arguments.output_file import OutputFile
 from clientctl.config import ROUND_PAUSE_S, TIMEOUT_S
 from clientctl.connection import link as links
-from clientctl.connection.endpoints import parse_endpoint
-from clientctl.connection.history import first_table
+from clientctl.connection.fork_detection import first_table
 from clientctl.connection.leader_check import with_leader_check
 from clientctl.connection.unary import call_on
 from clientctl.errors import KeyValueError, error_of_unary_write, never_sent, not_done
-from clientctl.internal.durations import Duration, seconds_of, timeout_of
-from clientctl.internal.key_ranges import to_bytes
-from clientctl.internal.output_file import OutputFile
 from clientctl.requests import Consistency
 from clientctl.tls import Tls, check_transport
 from raftd.shared import errors
+from raftd.shared.cluster_history import History
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import BACKUP_AGE_METADATA
-from raftd.shared.history import History
 from raftd.shared.pb import usage_pb2
 from raftd.shared.pb.rpc_pb2 import (
     AlarmRequest,

@@ -12,7 +12,7 @@ from google.protobuf.descriptor import MethodDescriptor
 
 from clientctl.tls import Credentials, Tls
 from raftd.shared import errors
-from raftd.shared.pb import rpc_pb2, session_pb2, table_pb2
+from raftd.shared.pb import rpc_pb2, table_pb2
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.stream import MessageStream
 
@@ -62,10 +62,7 @@ WATCH = _methods(rpc_pb2.DESCRIPTOR.services_by_name, "Watch")
 LEASE = _methods(rpc_pb2.DESCRIPTOR.services_by_name, "Lease")
 CLUSTER = _methods(rpc_pb2.DESCRIPTOR.services_by_name, "Cluster")
 MAINTENANCE = _methods(rpc_pb2.DESCRIPTOR.services_by_name, "Maintenance")
-SESSION = _methods(session_pb2.DESCRIPTOR.services_by_name, "Session")
 LEADER_TABLE = _methods(table_pb2.DESCRIPTOR.services_by_name, "LeaderTable")
-
-SESSION_STREAM = SESSION["Stream"]
 
 REQUIRE_LEADER = {"hasleader": "true"}
 """Metadata that makes a server end a stream when it loses its leader; otherwise the stream just goes

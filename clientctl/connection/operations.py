@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 from clientctl.config import ClientLimits
 from clientctl.connection import link as links
 from clientctl.connection import unary
-from clientctl.connection.history import Seen
+from clientctl.connection.fork_detection import Seen
 from clientctl.connection.pipeline_driver import PipelineDriver
 from clientctl.connection.shared_link import SharedLink
 from clientctl.errors import KeyValueError, error_of_read, error_of_result

@@ -4,14 +4,14 @@ from collections.abc import Mapping
 
 import trio
 
-from clientctl.connection.history import Seen, history_at
+from clientctl.connection.fork_detection import Seen, history_at
 from clientctl.connection.leader_check import LeaderCheck
-from clientctl.connection.link import SESSION_STREAM, Link
+from clientctl.connection.link import Link
 from clientctl.connection.shared_link import SharedLink
 from raftd.shared import errors
+from raftd.shared.cluster_history import CLUSTER_METADATA, differ
 from raftd.shared.errors import Status
-from raftd.shared.history import CLUSTER_METADATA, differ
-from raftd.shared.session.driver import Attempt, keep_driving
+from raftd.shared.session.driver import SESSION_STREAM, Attempt, keep_driving
 from raftd.shared.session.pipeline import DriveResult, Pipeline
 from raftd.shared.session.session import Session
 

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 
 import trio
 
+from clientctl.arguments.endpoints import EndpointSelector
 from clientctl.config import ClientLimits
-from clientctl.connection.endpoints import EndpointSelector
 from clientctl.connection.link import Dial, Link
 from raftd.shared import errors
 from raftd.shared.errors import Status

@@ -6,7 +6,7 @@ from collections import deque
 import trio
 
 from clientctl.config import WatchLimits
-from clientctl.connection.history import Seen, history_at
+from clientctl.connection.fork_detection import Seen, history_at
 from clientctl.connection.lifetime import CLOSED
 from clientctl.connection.link import REFUSALS, REQUIRE_LEADER, WATCH, Link
 from clientctl.connection.shared_link import SharedLink
@@ -14,8 +14,8 @@ from clientctl.connection.watch_position import ALL_WATCHES, WatchPosition
 from clientctl.errors import Compacted, HistoryForked, InvalidRequest, WatchCanceled, not_done
 from clientctl.watch import Stage, Watch
 from raftd.shared import errors
+from raftd.shared.cluster_history import History, differ
 from raftd.shared.errors import Status
-from raftd.shared.history import History, differ
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb.rpc_pb2 import (
     WatchCancelRequest,

@@ -6,16 +6,17 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple, Self
 
+from clientctl.arguments.durations import Duration, timeout_of
 from clientctl.connection.link import MAINTENANCE
 from clientctl.etcd3.events import Event
 from clientctl.etcd3.exceptions import ConnectionFailedError, Etcd3Exception, translated
 from clientctl.etcd3.leases import Lease
 from clientctl.etcd3.locks import Lock
+from clientctl.etcd3.members import Alarm as Alarm
 from clientctl.etcd3.members import Member
 from clientctl.etcd3.transactions import BaseCompare, Part, Transactions, request_of
 from clientctl.etcd3.utils import increment_last_byte, lease_to_id, to_bytes
 from clientctl.etcd3.watch import Callback, Watcher, WatchResponse
-from clientctl.internal.durations import Duration, timeout_of
 from clientctl.requests import (
     Data,
     SortOrder,
@@ -33,7 +34,6 @@ from raftd.shared.pb.rpc_pb2 import (
     NOSPACE,
     AlarmRequest,
     AlarmResponse,
-    AlarmType,
     DeleteRangeResponse,
     HashRequest,
     HashResponse,
@@ -67,11 +67,6 @@ class Status(NamedTuple):
     leader: Member | None
     raft_index: int
     raft_term: int
-
-
-class Alarm(NamedTuple):
-    alarm_type: AlarmType.ValueType
-    member_id: int
 
 
 class Etcd3Client:

@@ -1,17 +1,23 @@
 """python-etcd3's leases. They are renewed only by explicit calls to `refresh`."""
 
-from typing import TYPE_CHECKING
+from collections.abc import Iterator
+from typing import Protocol
 
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, LeaseTimeToLiveResponse
 
-if TYPE_CHECKING:
-    from clientctl.etcd3.client import Etcd3Client
+
+class _Client(Protocol):
+    def get_lease_info(self, lease_id: int) -> LeaseTimeToLiveResponse: ...
+
+    def revoke_lease(self, lease_id: int) -> None: ...
+
+    def refresh_lease(self, lease_id: int) -> Iterator[LeaseKeepAliveResponse]: ...
 
 
 class Lease:
     """A lease with its `id` and its `ttl` in seconds."""
 
-    def __init__(self, lease_id: int, ttl: int, etcd_client: "Etcd3Client") -> None:
+    def __init__(self, lease_id: int, ttl: int, etcd_client: _Client) -> None:
         self.id = lease_id
         self.ttl = ttl
         self.etcd_client = etcd_client

@@ -3,15 +3,26 @@ python-etcd3's own locks, but not with `Client.lock`."""
 
 import time
 import uuid
-from typing import TYPE_CHECKING, Self
+from collections.abc import Sequence
+from typing import Any, Protocol, Self
 
+from clientctl.arguments.durations import Duration, seconds_of
 from clientctl.etcd3.exceptions import WatchTimedOut
 from clientctl.etcd3.leases import Lease
-from clientctl.internal.durations import Duration, seconds_of
-from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, WatchCreateRequest
+from clientctl.etcd3.transactions import BaseCompare, Part, Transactions
+from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, TxnResponse, WatchCreateRequest
 
-if TYPE_CHECKING:
-    from clientctl.etcd3.client import Etcd3Client
+
+class _Client(Protocol):
+    transactions: Transactions
+
+    def get(self, key: str) -> tuple[bytes | None, object]: ...
+
+    def lease(self, ttl: Duration) -> Lease: ...
+
+    def execute_transaction(self, compare: Sequence[BaseCompare], success: Sequence[Part]) -> TxnResponse: ...
+
+    def watch_once(self, key: str, timeout: Duration | None, **options: Any) -> object: ...
 
 
 class Lock:
@@ -19,7 +30,7 @@ class Lock:
 
     lock_prefix = "/locks/"
 
-    def __init__(self, name: str, ttl: Duration = 60, etcd_client: "Etcd3Client | None" = None) -> None:
+    def __init__(self, name: str, ttl: Duration = 60, etcd_client: _Client | None = None) -> None:
         self.name = name
         self.ttl = ttl
         if etcd_client is not None:
@@ -58,10 +69,8 @@ class Lock:
     def release(self) -> bool:
         """Release the lock. Return True if it was held."""
         parts = self.etcd_client.transactions
-        succeeded, _ = self.etcd_client.transaction(
-            compare=[parts.value(self.key) == self.uuid], success=[parts.delete(self.key)], failure=[]
-        )
-        return succeeded
+        is_ours = parts.value(self.key) == self.uuid
+        return self.etcd_client.execute_transaction([is_ours], [parts.delete(self.key)]).succeeded
 
     def refresh(self) -> list[LeaseKeepAliveResponse]:
         """Renew the lock's lease."""

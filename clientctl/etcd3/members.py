@@ -1,10 +1,22 @@
 """python-etcd3's view of cluster members."""
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
+from typing import NamedTuple, Protocol
 
-if TYPE_CHECKING:
-    from clientctl.etcd3.client import Alarm, Etcd3Client
+from raftd.shared.pb.rpc_pb2 import AlarmType
+
+
+class Alarm(NamedTuple):
+    alarm_type: AlarmType.ValueType
+    member_id: int
+
+
+class _Client(Protocol):
+    def remove_member(self, member_id: int) -> None: ...
+
+    def update_member(self, member_id: int, peer_urls: Sequence[str]) -> None: ...
+
+    def list_alarms(self, member_id: int) -> Iterator[Alarm]: ...
 
 
 class Member:
@@ -16,7 +28,7 @@ class Member:
         name: str,
         peer_urls: Sequence[str],
         client_urls: Sequence[str],
-        etcd_client: "Etcd3Client",
+        etcd_client: _Client,
     ) -> None:
         self.id = id
         self.name = name
@@ -36,5 +48,5 @@ class Member:
         self._etcd_client.update_member(self.id, peer_urls)
 
     @property
-    def active_alarms(self) -> "Iterator[Alarm]":
+    def active_alarms(self) -> Iterator[Alarm]:
         return self._etcd_client.list_alarms(member_id=self.id)

@@ -9,11 +9,11 @@ from typing import Any
 
 import trio
 
+from clientctl.arguments.durations import Duration, timeout_of
 from clientctl.errors import ClientClosed, KeyValueError
 from clientctl.etcd3.events import Event, new_event
 from clientctl.etcd3.exceptions import WatchTimedOut, translated
 from clientctl.etcd3.utils import to_bytes
-from clientctl.internal.durations import Duration, timeout_of
 from clientctl.requests import Data
 from clientctl.sync import Client
 from raftd.shared.pb.rpc_pb2 import ResponseHeader, WatchCreateRequest

@@ -10,12 +10,11 @@ from collections.abc import Mapping
 
 import trio
 
-from clientctl.connection.link import SESSION_STREAM
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import MOVED, NodeLink, end_if_refused, redial_pause_s
 from proxyd.cluster.permanent_errors import Refused, ignore
 from raftd.shared.errors import Status
-from raftd.shared.session.driver import Attempt, keep_driving
+from raftd.shared.session.driver import SESSION_STREAM, Attempt, keep_driving
 from raftd.shared.session.limits import SERVER_LIMITS
 from raftd.shared.session.pipeline import DriveResult, Pipeline
 

@@ -5,7 +5,8 @@ else queries it and waits for changes.
 
 Invariants:
 - The known leader's term never decreases: the highest term wins, and a stale leader cannot come back.
-- All views belong to one history (`raftd.shared.history`), the first one seen. For another, the proxy starts
+- All views belong to one history (`raftd.shared.cluster_history`), the first one seen. For another, the proxy
+  starts
   over with a new table.
 """
 
@@ -20,7 +21,7 @@ import trio
 from proxyd.cluster.dial import address_of_url
 from proxyd.cluster.nearest import AUTO, nearest
 from proxyd.cluster.node_view import NodeView as NodeView
-from raftd.shared.history import ANCESTORS_MAX, History
+from raftd.shared.cluster_history import ANCESTORS_MAX, History
 from raftd.shared.limits import CAUGHT_UP_ENTRIES
 from raftd.shared.pb.table_pb2 import TableAlarms, TableMember, TableUpdate
 

@@ -14,7 +14,6 @@ from typing import Any, Protocol
 import trio
 from google.protobuf.descriptor import MethodDescriptor
 
-from clientctl.connection.link import SESSION_STREAM
 from proxyd import config
 from proxyd.cluster.dial import Channel, Dial
 from proxyd.cluster.permanent_errors import Refused, ignore, is_permanent
@@ -22,7 +21,7 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import RETRY_S
 from raftd.shared.metadata import SMALL_REPLIES
-from raftd.shared.session.driver import Attempt, keep_driving
+from raftd.shared.session.driver import SESSION_STREAM, Attempt, keep_driving
 from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD
 from raftd.shared.session.pipeline import DriveResult, Pipeline
 from raftd.shared.session.reads import FinishReads, WaitingRead

@@ -10,7 +10,6 @@ from typing import Any
 import trio
 from google.protobuf.descriptor import MethodDescriptor
 
-from clientctl.connection.link import SESSION_STREAM
 from proxyd.cluster.dial import Channel
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import MOVED, NodeLink, end_if_refused
@@ -18,7 +17,7 @@ from proxyd.cluster.permanent_errors import Refused
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.metadata import SMALL_REPLIES
-from raftd.shared.session.driver import Attempt, keep_driving
+from raftd.shared.session.driver import SESSION_STREAM, Attempt, keep_driving
 from raftd.shared.session.pipeline import DriveResult
 from raftd.shared.transport.stream import MessageStream
 

@@ -27,6 +27,7 @@ from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import StreamEnded
 
 _Forward = Callable[[MethodDescriptor, Any, Call], Awaitable[bytes | None]]
+_WAITING: Final = {"Lock", "Campaign"}
 _SERVICES: Final = (
     rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"],
     rpc_pb2.DESCRIPTOR.services_by_name["Cluster"],
@@ -59,6 +60,7 @@ class Forwarded:
                 service,
                 {method.name: partial(self._route(method), method) for method in service.methods},
                 raw=[method.name for method in service.methods if not method.server_streaming],
+                waiting=_WAITING.intersection(service.methods_by_name),
             )
             for service in _SERVICES
         ]

@@ -5,8 +5,7 @@ It uses etcd's API with the caller's credentials, so it can read and change only
 
 from clientctl.folders import folders
 from clientctl.history import Differences, deletion, differences, take_back
-from clientctl.internal.durations import Duration
-from clientctl.internal.kv_interface import Keys
+from clientctl.keys import Duration, Keys
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.frontend.kv import KV

@@ -20,10 +20,10 @@ from proxyd.routing.reads import SERIALIZABLE_TAG, Reader, Reads
 from proxyd.services.latency import Latencies, StreamSample
 from raftd.shared import errors
 from raftd.shared.budgets import OPERATIONS
+from raftd.shared.cluster_history import check_history
 from raftd.shared.errors import Status
 from raftd.shared.etcd.transactions import is_serializable
 from raftd.shared.frontend.session_stream import SessionFrontend
-from raftd.shared.history import check_history
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb import rpc_pb2, session_pb2
 from raftd.shared.session.commands import Results

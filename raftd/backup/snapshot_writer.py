@@ -26,7 +26,7 @@ from raftd.kv.schema.version_rows import (
     varint,
 )
 from raftd.shared.bolt.writer import write_bolt
-from raftd.shared.history import SNAPSHOT_KEY
+from raftd.shared.cluster_history import SNAPSHOT_KEY
 
 READ_BYTES: Final = 1 << 20
 _EMPTY_BUCKETS: Final = (

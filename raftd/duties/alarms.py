@@ -19,7 +19,7 @@ from raftd import config
 from raftd.duties.compactor import has_old_versions
 from raftd.duties.corrupt_alarm import CorruptAlarm
 from raftd.duties.space_alarm import SpaceAlarm
-from raftd.kv.schema.log_entry import Applied
+from raftd.kv.applied import Applied
 from raftd.node.node import Node
 from raftd.peers.links import PeerLinks
 from raftd.shared import errors

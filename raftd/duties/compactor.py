@@ -7,9 +7,10 @@ import trio
 
 from raftd.core.messages import Entry
 from raftd.duties.retention import Retention
+from raftd.kv.applied import Applied
 from raftd.kv.auth.policy import ROOT
 from raftd.kv.schema.key_encoding import KEYS, LINKS
-from raftd.kv.schema.log_entry import Applied, Kind, Result, single
+from raftd.kv.schema.log_entry import Kind, Result, single
 from raftd.kv.schema.version_rows import REVISIONS
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, execute

@@ -14,8 +14,9 @@ import trio
 
 from raftd.core.messages import Entry, EntryKind
 from raftd.duties.lease_countdown import LeaseCountdown
+from raftd.kv.applied import Applied
 from raftd.kv.schema.lease_rows import Lease, LeaseChange
-from raftd.kv.schema.log_entry import Applied, Kind, single
+from raftd.kv.schema.log_entry import Kind, single
 from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, execute

@@ -15,7 +15,8 @@ from raftd.core.progress import ProgressState
 from raftd.core.proposal import ChangeInProgress, NotLeader, Overloaded, Proposed
 from raftd.duties.alarms import Alarms
 from raftd.duties.member_rules import Situation, changed, removal_refusal
-from raftd.kv.schema.log_entry import COMMANDS_FORMAT, Applied, Kind, single
+from raftd.kv.applied import Applied
+from raftd.kv.schema.log_entry import COMMANDS_FORMAT, Kind, single
 from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.node.proposals import execute

@@ -10,8 +10,8 @@ from raftd.core.quorum import majority
 from raftd.peers.joining import OTHER_HISTORY_TEXT
 from raftd.peers.links import removed_text
 from raftd.shared import errors
+from raftd.shared.cluster_history import differ
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
-from raftd.shared.history import differ
 from raftd.shared.pb.peer_pb2 import MemberChange
 from raftd.shared.settings.configuration import client_url
 from raftd.shared.settings.unix_urls import socket_path

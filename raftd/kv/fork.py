@@ -1,4 +1,5 @@
-"""The changes with which a new history begins in the tables of a stopped member (`raftd.shared.history`)."""
+"""The changes with which a new history begins in the tables of a stopped member
+(`raftd.shared.cluster_history`)."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -17,7 +18,7 @@ from raftd.kv.schema.version_rows import (
     live_revision_key,
     revision_key_of,
 )
-from raftd.shared.history import Fork, History
+from raftd.shared.cluster_history import Fork, History
 
 ANCESTORS_KEY: Final = b"ancestors"
 """The row of the table `state` with `History.ancestors`; absent if there are none."""

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 from raftd.core.messages import Entry, EntryKind
+from raftd.kv.applied import Applied
 from raftd.kv.apply import EntryApplier
 from raftd.kv.auth.authorization import Authorizer
 from raftd.kv.auth.policy import Access, Policies, Policy
@@ -31,7 +32,7 @@ from raftd.kv.requests.split_points import find_split_points
 from raftd.kv.requests.validation import check_range, check_txn
 from raftd.kv.schema.key_encoding import HISTORY, KEYS, LINKS
 from raftd.kv.schema.lease_rows import LEASE_KEYS, LEASES, Lease, LeaseChange, all_leases
-from raftd.kv.schema.log_entry import Applied, GroupResults, decode_payload
+from raftd.kv.schema.log_entry import GroupResults, decode_payload
 from raftd.kv.schema.metadata import MEMBERS_KEY, STATE, State
 from raftd.kv.schema.tables import BlockReader, Reader, Transaction
 from raftd.kv.schema.version_rows import REVISIONS

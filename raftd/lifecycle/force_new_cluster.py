@@ -1,9 +1,9 @@
 """Disaster recovery: continues with a single member after the majority is permanently lost (`raftd
 --force-new-cluster`).
 
-This begins a new history (`raftd.shared.history`), in two atomic steps. `force_new_cluster` appends an entry
-with the new cluster id to the log, and `finish_fork` applies the log up to it. If a crash separates them, the
-next start takes the second step.
+This begins a new history (`raftd.shared.cluster_history`), in two atomic steps. `force_new_cluster` appends
+an entry with the new cluster id to the log, and `finish_fork` applies the log up to it. If a crash separates
+them, the next start takes the second step.
 """
 
 import secrets

@@ -6,7 +6,7 @@ import trio
 
 from raftd.core.messages import Entry
 from raftd.kv import StateMachine
-from raftd.kv.schema.log_entry import Applied
+from raftd.kv.applied import Applied
 from raftd.shared.limits import CACHE_ENTRIES
 from raftd.store import ReadTransaction
 

@@ -8,7 +8,7 @@ import trio
 from raftd.core.members import Members
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv import StateMachine
-from raftd.kv.schema.log_entry import Applied
+from raftd.kv.applied import Applied
 from raftd.store import ClusterIdentity, Member, ReadTransaction
 from raftd.store.files.environment import LOG
 from raftd.store.meta.membership import decode_membership

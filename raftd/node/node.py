@@ -22,17 +22,12 @@ from raftd.core.proposal import ChangeInProgress, NotLeader, Overloaded, Propose
 from raftd.core.raft import Raft
 from raftd.core.ready import LogRead, Ready, Role, SoftState
 from raftd.kv import StateMachine
+from raftd.kv.applied import Applied
 from raftd.kv.auth.policy import POLICY_VERSION
 from raftd.kv.evaluate.evaluator import Evaluator
 from raftd.kv.evaluate.leader_cache import LeaderCache
 from raftd.kv.mvcc.store import View
-from raftd.kv.schema.log_entry import (
-    PAYLOAD_FORMAT,
-    RENEWALS_FORMAT,
-    USERS_FORMAT,
-    WRITE_SETS_FORMAT,
-    Applied,
-)
+from raftd.kv.schema.log_entry import PAYLOAD_FORMAT, RENEWALS_FORMAT, USERS_FORMAT, WRITE_SETS_FORMAT
 from raftd.node.apply_progress import ApplyProgress
 from raftd.node.clocks import ClusterClock, QuorumWatch, TurnClock
 from raftd.node.policy_replay import PolicyReplay

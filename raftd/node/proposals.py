@@ -21,10 +21,10 @@ from raftd.core.messages import Entry, EntryKind
 from raftd.core.proposal import Overloaded, Proposed
 from raftd.core.raft import Raft
 from raftd.core.ready import Role
+from raftd.kv.applied import Applied
 from raftd.kv.evaluate.evaluator import Evaluator, keeps_keys
 from raftd.kv.schema.log_entry import (
     COMMAND_OVERHEAD_BYTES,
-    Applied,
     Group,
     GroupResults,
     Result,

@@ -9,7 +9,7 @@ from typing import Protocol
 import trio
 
 from raftd.core.messages import Entry, Envelope
-from raftd.kv.schema.log_entry import Applied
+from raftd.kv.applied import Applied
 from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.tasks import event_loop
 from raftd.store import AppliedEntries, Flushed, Logged, Store, WriteJob, Writer, WriteTransaction

@@ -6,9 +6,9 @@ import trio
 
 from raftd.node.membership import Membership
 from raftd.node.node import Node
+from raftd.shared.cluster_history import History
 from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.frontend.leader_table import TableFrontend
-from raftd.shared.history import History
 from raftd.shared.pb import table_pb2
 from raftd.shared.pb.rpc_pb2 import AlarmMember
 from raftd.shared.tls.daemon_certificates import DaemonCertificates

@@ -37,10 +37,10 @@ from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
 from raftd.shared.admission.admission import client_of
 from raftd.shared.budgets import OPERATIONS
+from raftd.shared.cluster_history import check_history
 from raftd.shared.errors import COMPACTED, NO_SPACE, OK, PERMISSION_DENIED_ERROR, Status
 from raftd.shared.frontend.parsing import is_slow_to_check, off_trio_if_large, parse
 from raftd.shared.frontend.session_stream import SessionFrontend
-from raftd.shared.history import check_history
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.metadata import SMALL_REPLIES
 from raftd.shared.pb import rpc_pb2, session_pb2

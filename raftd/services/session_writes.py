@@ -29,7 +29,7 @@ from raftd.shared.session.messages import Kind, Outcome, Result
 from raftd.shared.session.pipeline import DriveResult, Pipeline
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.local_stream import LocalStream
-from raftd.shared.transport.service import Method
+from raftd.shared.transport.method import Method
 
 
 class SessionWrites(UnaryWrites):

@@ -13,13 +13,13 @@ from raftd.node.node import Node
 from raftd.node.read import Budget, Read, read_nothing, run_read
 from raftd.services.response_header import Headers
 from raftd.shared import errors, limits
+from raftd.shared.cluster_history import check_history
 from raftd.shared.errors import Status
 from raftd.shared.etcd.key_ranges import NO_END
 from raftd.shared.frontend.backend import check_leader_wanted
 from raftd.shared.frontend.send_pacing import SendPacing
 from raftd.shared.frontend.watch import WatchFrontend
 from raftd.shared.frontend.watch_rules import PERMISSION_DENIED_REASON, event_options
-from raftd.shared.history import check_history
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.metadata import CLIENT_API_VERSION

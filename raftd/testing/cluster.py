@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Self
 
 import trio
 
-from clientctl.internal.greenlets import are_threads_replaced
-from clientctl.internal.trio_thread import TrioThread
+from clientctl.threads.greenlets import are_threads_replaced
+from clientctl.threads.trio_thread import TrioThread
 from raftd import config
 from raftd.lifecycle import startup
 from raftd.options import NodeConfiguration

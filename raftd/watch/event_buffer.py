@@ -10,8 +10,9 @@ from typing import Final, NamedTuple
 
 from raftd import config
 from raftd.core.messages import Entry
+from raftd.kv.applied import Applied
 from raftd.kv.mvcc.events import Change, Compacted, EventFilter, changes_of, read_changes
-from raftd.kv.schema.log_entry import Applied, Kind, compacts, decode_payload
+from raftd.kv.schema.log_entry import Kind, compacts, decode_payload
 from raftd.kv.schema.metadata import State
 from raftd.kv.schema.tables import Reader
 from raftd.shared.frontend.watch_rules import METHOD

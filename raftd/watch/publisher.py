@@ -12,8 +12,8 @@ import trio
 
 from raftd import config
 from raftd.core.messages import Entry
+from raftd.kv.applied import Applied
 from raftd.kv.mvcc.events import EventFilter
-from raftd.kv.schema.log_entry import Applied
 from raftd.node.apply_progress import ApplyProgress
 from raftd.shared import limits
 from raftd.shared.bulk import no_full_collections

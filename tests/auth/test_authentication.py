@@ -17,7 +17,7 @@ from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import election_pb2 as election
 from raftd.shared.pb import health_pb2, lock_pb2, session_pb2, table_pb2
 from raftd.shared.pb import rpc_pb2 as rpc
-from raftd.shared.transport.service import path_of
+from raftd.shared.transport.method import path_of
 from tests.auth.authentication import ANSWERS, answers
 from tests.auth.differential import compare
 from tests.support.methods import WATCH

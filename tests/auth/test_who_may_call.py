@@ -26,7 +26,7 @@ from raftd.shared.pb import (
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.transport.client.channel import connect
-from raftd.shared.transport.service import path_of
+from raftd.shared.transport.method import path_of
 from tests.support.http import ask, get, open_stream
 from tests.support.tls.client_ports import programs, serving
 from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority

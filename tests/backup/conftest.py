@@ -1,8 +1,8 @@
 import pytest
 import trio
 
-from clientctl.backup import config
 from clientctl.client import Client
+from clientctl.tools.backup import config
 from raftd.testing import Cluster
 from tests.support.backup.uploading import Backup
 from tests.support.processes.real_etcd import NEEDS_ETCD, start_etcd, until_it_serves

@@ -8,13 +8,13 @@ from functools import partial
 import pytest
 import trio
 
-from clientctl.backup import config
-from clientctl.backup.choice import Ambiguous
-from clientctl.backup.errors import BackupError, StorageError
-from clientctl.backup.objects import MARKS, Mark, TimelineId
-from clientctl.backup.storage.directory import Directory
 from clientctl.client import Client
 from clientctl.main import run
+from clientctl.tools.backup import config
+from clientctl.tools.backup.choice import Ambiguous
+from clientctl.tools.backup.errors import BackupError, StorageError
+from clientctl.tools.backup.objects import MARKS, Mark, TimelineId
+from clientctl.tools.backup.storage.directory import Directory
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.testing import Cluster
 from tests.support.backup.uploading import Backup, cluster_from, keys_in, until_reported, write

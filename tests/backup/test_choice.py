@@ -2,9 +2,9 @@
 
 import pytest
 
-from clientctl.backup.catalog import timelines_of
-from clientctl.backup.choice import Ambiguous, choose_timeline, outlived
-from clientctl.backup.objects import SEGMENT, SNAPSHOT, Entry, Mark, TimelineId
+from clientctl.tools.backup.catalog import timelines_of
+from clientctl.tools.backup.choice import Ambiguous, choose_timeline, outlived
+from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT, Entry, Mark, TimelineId
 
 MINUTE_MS = 60_000
 

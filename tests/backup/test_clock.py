@@ -3,8 +3,8 @@
 import pytest
 import trio
 
-from clientctl.backup.config import CLOCK_SETTLE_S
-from clientctl.backup.uploader.clock import SteadyClock
+from clientctl.tools.backup.config import CLOCK_SETTLE_S
+from clientctl.tools.backup.uploader.clock import SteadyClock
 from raftd.shared.frontend.backup_age import BackupAge
 
 

@@ -11,14 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from clientctl.backup.moments import Moment
-from clientctl.backup.objects import FAILED, SNAPSHOT, Check, Entry, Mark, Segment
-from clientctl.backup.repository import Repository
-from clientctl.backup.snapshot_file import VERSIONS, SnapshotFile, write_snapshot
-from clientctl.backup.storage.directory import Directory
-from clientctl.backup.times import format_time
-from clientctl.backup.undelete import before_deletions
 from clientctl.main import run
+from clientctl.tools.backup.moments import Moment
+from clientctl.tools.backup.objects import FAILED, SNAPSHOT, Check, Entry, Mark, Segment
+from clientctl.tools.backup.repository import Repository
+from clientctl.tools.backup.snapshot_file import VERSIONS, SnapshotFile, write_snapshot
+from clientctl.tools.backup.storage.directory import Directory
+from clientctl.tools.backup.times import format_time
+from clientctl.tools.backup.undelete import before_deletions
 from raftd.testing import Cluster
 
 HASH_KV = 4111679765

@@ -6,15 +6,15 @@ import os
 import pytest
 import trio
 
-from clientctl.backup import config
-from clientctl.backup.errors import BackupError, StorageError
-from clientctl.backup.objects import FAILED, SEGMENT, SNAPSHOT
-from clientctl.backup.snapshot_file import VERSIONS, SnapshotFile
-from clientctl.backup.storage.directory import Directory
-from clientctl.backup.uploader import OtherCluster, observer
-from clientctl.backup.uploader.chain import Chain
-from clientctl.backup.uploader.recorder import Recorder
 from clientctl.client import Client
+from clientctl.tools.backup import config
+from clientctl.tools.backup.errors import BackupError, StorageError
+from clientctl.tools.backup.objects import FAILED, SEGMENT, SNAPSHOT
+from clientctl.tools.backup.snapshot_file import VERSIONS, SnapshotFile
+from clientctl.tools.backup.storage.directory import Directory
+from clientctl.tools.backup.uploader import OtherCluster, observer
+from clientctl.tools.backup.uploader.chain import Chain
+from clientctl.tools.backup.uploader.recorder import Recorder
 from raftd.backup.__main__ import main as fill_directory
 from raftd.shared.pb import auth_pb2
 from raftd.shared.pb.kv_pb2 import KeyValue

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from clientctl.backup.lineage import current_header
-from clientctl.backup.objects import TimelineId
-from clientctl.backup.snapshot_file import SnapshotFile
 from clientctl.client import Client
+from clientctl.tools.backup.lineage import current_header
+from clientctl.tools.backup.objects import TimelineId
+from clientctl.tools.backup.snapshot_file import SnapshotFile
 from tests.support.archives import unpack
 from tests.support.backup.uploading import cluster_from, keys_in, problems, write
 from tests.support.waiting import BOUND_S

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from clientctl.backup.catalog import Timeline
-from clientctl.backup.config import DAY_S, Policy
-from clientctl.backup.objects import FAILED, SEGMENT, SNAPSHOT, VERIFIED, Entry, TimelineId
-from clientctl.backup.retention import expired
+from clientctl.tools.backup.catalog import Timeline
+from clientctl.tools.backup.config import DAY_S, Policy
+from clientctl.tools.backup.objects import FAILED, SEGMENT, SNAPSHOT, VERIFIED, Entry, TimelineId
+from clientctl.tools.backup.retention import expired
 
 ID = TimelineId(1, 1)
 HOUR_MS = 3600_000

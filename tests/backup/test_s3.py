@@ -10,10 +10,10 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 import trio
 
-from clientctl.backup import config
-from clientctl.backup.errors import Damaged, StorageError
-from clientctl.backup.storage import open_storage
 from clientctl.client import Client
+from clientctl.tools.backup import config
+from clientctl.tools.backup.errors import Damaged, StorageError
+from clientctl.tools.backup.storage import open_storage
 from raftd.testing import Cluster
 from tests.support.backup.uploading import Backup, problems, write
 from tests.support.processes.commands import until_text

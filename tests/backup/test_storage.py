@@ -5,13 +5,13 @@ from unittest.mock import patch
 
 import pytest
 
-from clientctl.backup.config import LIVE_S
-from clientctl.backup.errors import BackupError, StorageError
-from clientctl.backup.objects import TimelineId
-from clientctl.backup.repository import Repository
-from clientctl.backup.service_check import read_url
-from clientctl.backup.storage import directory, open_storage
-from clientctl.backup.uploader.presence import Presence
+from clientctl.tools.backup.config import LIVE_S
+from clientctl.tools.backup.errors import BackupError, StorageError
+from clientctl.tools.backup.objects import TimelineId
+from clientctl.tools.backup.repository import Repository
+from clientctl.tools.backup.service_check import read_url
+from clientctl.tools.backup.storage import directory, open_storage
+from clientctl.tools.backup.uploader.presence import Presence
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from clientctl.backup.times import format_time, parse_time
+from clientctl.tools.backup.times import format_time, parse_time
 
 NOW_MS = 1_798_286_400_000  # 2026-12-26T12:00:00Z
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from bench.trials.history import Version, check
 from bench.trials.probe import Write
+from bench.trials.version_check import Version, check
 
 
 def write(number: int, revision: int | None = None, *, not_done: bool = False) -> Write:

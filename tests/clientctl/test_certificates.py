@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from clientctl.certificates import CertificateDirectory, Holder
-from clientctl.internal.certificate_authority import CertificatesRefused
 from clientctl.main import run
+from clientctl.tools.certificates.authority import CertificatesRefused
+from clientctl.tools.certificates.directory import CertificateDirectory, Holder
 from raftd.shared.tls.identity import Identity, Role
 from raftd.shared.tls.loader import Material, Usage, load
 from raftd.shared.tls.options import CertificateFiles

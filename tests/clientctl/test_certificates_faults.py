@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from clientctl import certificates
-from clientctl.certificates import CertificateDirectory, Holder
-from clientctl.internal.certificate_authority import Authority, CertificatesRefused, Period
 from clientctl.main import run
+from clientctl.tools.certificates import directory as certificates
+from clientctl.tools.certificates.authority import Authority, CertificatesRefused, Period
+from clientctl.tools.certificates.directory import CertificateDirectory, Holder
 from raftd.shared.tls.identity import Identity, Role
 from raftd.shared.tls.loader import Usage, identity_of, load, serial_of
 from raftd.shared.tls.options import CertificateFiles

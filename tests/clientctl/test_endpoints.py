@@ -2,8 +2,8 @@
 
 import pytest
 
+from clientctl.arguments.endpoints import EndpointSelector, parse_endpoint
 from clientctl.config import ClientLimits
-from clientctl.connection.endpoints import EndpointSelector, parse_endpoint
 from clientctl.tls import Tls, check_transport
 
 LIMITS = ClientLimits(redial_pause_min_s=0.02, redial_pause_max_s=0.1, leader_hints_max=4)

@@ -7,7 +7,7 @@ import trio
 
 from clientctl.config import FOLDER_ENTRIES, FOLDER_KEYS, FOLDER_S
 from clientctl.folders import Entry, folders
-from clientctl.internal.kv_interface import Keys
+from clientctl.keys import Keys
 from raftd.shared.pb.rpc_pb2 import PutRequest, ResponseOp, TxnResponse
 from tests.clientctl.servers import Node, Store
 from tests.support.seeds import seeds

@@ -9,13 +9,13 @@ import trio
 from google.protobuf.message import Message
 from trio.testing import MockClock
 
+from clientctl.cli.fast_start.limits import FAST_START_READ_KEYS_MAX
 from clientctl.cli.keys.kv import TXN_LINES
 from clientctl.cli.output import replies
 from clientctl.client import Client
+from clientctl.connection import pagination
+from clientctl.connection.pagination import Pages, key_beyond
 from clientctl.errors import InvalidRequest, NotDone
-from clientctl.internal import pagination
-from clientctl.internal.call_limits import FAST_START_READ_KEYS_MAX
-from clientctl.internal.pagination import Pages, key_beyond
 from clientctl.main import run
 from clientctl.requests import range_request
 from raftd.shared import errors

@@ -8,9 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from clientctl.client import Client
-from clientctl.members import reconciliation
-from clientctl.members.reconciliation import Superseded, reconcile
-from clientctl.members.steps import (
+from clientctl.tools.members import reconciliation
+from clientctl.tools.members.reconciliation import Superseded, reconcile
+from clientctl.tools.members.steps import (
     MEMBERS_MAX,
     Action,
     Blocked,

@@ -9,8 +9,8 @@ import pytest
 import trio
 
 from clientctl import aio, election, lock, sync, watch
+from clientctl.arguments import configured_client as machine_settings
 from clientctl.errors import WaitTimeout
-from clientctl.internal import machine_settings
 from clientctl.tls import Tls
 from raftd.testing import Cluster
 from tests.clientctl.three_clients import CLIENTS, block, done, each_client, following

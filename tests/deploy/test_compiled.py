@@ -5,9 +5,9 @@ import sys
 import pytest
 import trio
 
-from clientctl.connection.link import SESSION_STREAM
 from clientctl.requests import compare, put_request, range_request
 from raftd.shared.errors import Status
+from raftd.shared.session.driver import SESSION_STREAM
 from raftd.shared.session.messages import Batch, Command, Kind, encode_request
 from raftd.shared.transport.client.channel import connect
 from tests.deploy.stack import DEPLOY

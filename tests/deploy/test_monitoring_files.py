@@ -12,7 +12,7 @@ import trio
 
 from bench.clusters import process
 from bench.clusters.readiness import until_healthy
-from clientctl.backup.health import Health
+from clientctl.tools.backup.health import Health
 from raftd.shared.process.ports import PortGuard
 from tests.deploy.stack import DEPLOY
 from tests.support.http import get

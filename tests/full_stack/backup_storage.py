@@ -4,9 +4,9 @@ import math
 import shutil
 from pathlib import Path
 
-from clientctl.backup.errors import StorageError
-from clientctl.backup.objects import Entry
-from clientctl.backup.storage.directory import PARTIAL, Directory
+from clientctl.tools.backup.errors import StorageError
+from clientctl.tools.backup.objects import Entry
+from clientctl.tools.backup.storage.directory import PARTIAL, Directory
 from tests.full_stack.story import Story
 
 

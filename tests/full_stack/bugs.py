@@ -45,7 +45,7 @@ def _within(code: CodeType) -> Iterator[CodeType]:
 
 BUGS = {
     "uploader-trusts-its-storage": Bug(
-        "clientctl.backup", "not repository.storage.exists(entry.name)", "False"
+        "clientctl.tools.backup", "not repository.storage.exists(entry.name)", "False"
     ),
     "leader-decides-before-it-has-applied-its-log": Bug(
         "raftd.node",
@@ -158,7 +158,7 @@ BUGS = {
         "raftd.duties", "if set(before.voters) - set(after.voters):", "if False:"
     ),
     "each-apply-believes-its-own-list": Bug(
-        "clientctl.members", 'listed.declaration if listed.HasField("declaration") else None', "None"
+        "clientctl.tools.members", 'listed.declaration if listed.HasField("declaration") else None', "None"
     ),
     "older-image-leads-a-cluster-of-its-own": Bug("raftd.node", "if raft.has_split_off:", "if False:"),
     "proxy-returns-to-an-abandoned-cluster": Bug(

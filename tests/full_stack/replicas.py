@@ -10,12 +10,12 @@ from typing import NamedTuple
 
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv import StateMachine
+from raftd.kv.applied import Applied
 from raftd.kv.fork import read_history
 from raftd.kv.mvcc.events import changes_of, read_changes
-from raftd.kv.schema.log_entry import Applied
 from raftd.kv.schema.tables import Transaction
 from raftd.kv.schema.write_set import ResultFields, one_by_one
-from raftd.shared.history import Fork
+from raftd.shared.cluster_history import Fork
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.pb.kv_pb2 import Event
 from raftd.store.meta.membership import decode_membership

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from clientctl.backup.snapshot_file import AUTH_BUCKETS, SnapshotFile, write_snapshot
+from clientctl.tools.backup.snapshot_file import AUTH_BUCKETS, SnapshotFile, write_snapshot
 from raftd.kv import StateMachine
 from raftd.lifecycle import startup as raftd
 from raftd.options import NodeConfiguration

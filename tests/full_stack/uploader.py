@@ -10,18 +10,18 @@ from functools import cache, partial
 
 import trio
 
-from clientctl.backup import config
-from clientctl.backup.choice import Ambiguous, choose_timeline
-from clientctl.backup.errors import BackupError, OtherCluster
-from clientctl.backup.health import Health
-from clientctl.backup.moments import Moment, find_moment
-from clientctl.backup.objects import FAILED
-from clientctl.backup.replay import replayed, restore
-from clientctl.backup.repository import Repository
-from clientctl.backup.snapshot_file import is_tombstone
-from clientctl.backup.uploader import Uploader
-from clientctl.backup.verification import trusted
 from clientctl.errors import KeyValueError
+from clientctl.tools.backup import config
+from clientctl.tools.backup.choice import Ambiguous, choose_timeline
+from clientctl.tools.backup.errors import BackupError, OtherCluster
+from clientctl.tools.backup.health import Health
+from clientctl.tools.backup.moments import Moment, find_moment
+from clientctl.tools.backup.objects import FAILED
+from clientctl.tools.backup.replay import replayed, restore
+from clientctl.tools.backup.repository import Repository
+from clientctl.tools.backup.snapshot_file import is_tombstone
+from clientctl.tools.backup.uploader import Uploader
+from clientctl.tools.backup.verification import trusted
 from raftd.shared.pb.kv_pb2 import KeyValue
 from tests.full_stack.accounts import Account
 from tests.full_stack.actor import RETRY_S, Actor

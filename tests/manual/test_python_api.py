@@ -45,7 +45,10 @@ def test_every_public_name_and_member_has_a_docstring(module_name):
 
 
 def test_the_reference_shows_no_internals():
-    assert not re.findall(r"on_trio|TrioThread|\bthread,|:meta|raftd\.shared|clientctl\.internal|_MAX", PAGE)
+    assert not re.findall(
+        r"on_trio|TrioThread|\bthread,|:meta|raftd\.shared|clientctl\.(arguments|connection|recipes|threads)|_MAX",
+        PAGE,
+    )
 
 
 @pytest.mark.parametrize("name", PROGRAMS)

@@ -19,14 +19,8 @@ import trio
 from raftd.core.config import RaftConfig
 from raftd.core.messages import Entry, Envelope
 from raftd.kv import TABLES, StateMachine
-from raftd.kv.schema.log_entry import (
-    COMMAND_OVERHEAD_BYTES,
-    PAYLOAD_FORMAT,
-    Applied,
-    GroupResults,
-    Result,
-    single,
-)
+from raftd.kv.applied import Applied
+from raftd.kv.schema.log_entry import COMMAND_OVERHEAD_BYTES, PAYLOAD_FORMAT, GroupResults, Result, single
 from raftd.kv.schema.write_set import one_by_one
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, Submission

@@ -22,10 +22,10 @@ from raftd.core.messages import Entry, EntryKind
 from raftd.core.proposal import Proposed
 from raftd.core.raft import Raft
 from raftd.core.ready import Role
+from raftd.kv.applied import Applied
 from raftd.kv.evaluate.evaluator import Evaluator
 from raftd.kv.evaluate.leader_cache import LeaderCache
 from raftd.kv.limits import LIMITS
-from raftd.kv.schema.log_entry import Applied
 from raftd.node.proposals import Proposals
 from raftd.services.request_decoding import check_batch
 from raftd.services.session_stream import SessionStream, SessionStreams

@@ -12,11 +12,11 @@ from raftd.core.messages import Entry, EntryKind
 from raftd.core.proposal import NotLeader, Overloaded, Proposed
 from raftd.core.raft import Raft
 from raftd.core.ready import Role
+from raftd.kv.applied import Applied
 from raftd.kv.evaluate.evaluator import Evaluator
 from raftd.kv.evaluate.leader_cache import LeaderCache
 from raftd.kv.limits import LIMITS
 from raftd.kv.schema.log_entry import (
-    Applied,
     Command,
     Group,
     GroupResults,

@@ -7,9 +7,9 @@ import pytest
 import trio
 
 from bench.clusters import process
-from clientctl.backup.lineage import current_header
 from clientctl.client import Client
 from clientctl.requests import delete_request, put_request
+from clientctl.tools.backup.lineage import current_header
 from raftd.shared.pb import auth_pb2
 from raftd.shared.process.ports import PortGuard
 from tests.support.backup.uploading import Backup

@@ -19,8 +19,8 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message_factory import GetMessageClass
 
 from bench.clusters.certificates import certificates_of
-from clientctl.certificates import CertificateDirectory, Holder
-from clientctl.internal.certificate_authority import Authority
+from clientctl.tools.certificates.authority import Authority
+from clientctl.tools.certificates.directory import CertificateDirectory, Holder
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import election_pb2, health_pb2, lock_pb2, peer_pb2, rpc_pb2, session_pb2, table_pb2
@@ -29,7 +29,7 @@ from raftd.shared.tls.identity import IDENTITY_METADATA, Identity, Role
 from raftd.shared.tls.method_roles import ALLOWED_ROLES
 from raftd.shared.transport.call import NOT_SENT_TEXTS
 from raftd.shared.transport.client.channel import connect
-from raftd.shared.transport.service import path_of
+from raftd.shared.transport.method import path_of
 from raftd.shared.transport.stream import StreamEnded
 from tests.support.processes.cluster import LocalCluster, lasting_cluster
 from tests.support.tls.certificates import (

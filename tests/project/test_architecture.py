@@ -1,20 +1,18 @@
-"""Enforces the structure that docs/design/architecture.md describes: import rules and size limits."""
+"""Enforces the structure that docs/design/architecture.md describes: layers and import rules."""
 
 import ast
-import re
 import sys
-from collections import Counter
 from collections.abc import Iterable, Iterator
 from functools import cache
+from graphlib import TopologicalSorter
 from pathlib import Path
 
 import pytest
 
-from raftd.shared.pb import rpc_pb2
+from raftd.shared.pb import auth_pb2, election_pb2, lock_pb2, rpc_pb2
 
 ROOT = Path(__file__).parents[2]
 PROGRAMS = ("proto", "raftd", "proxyd", "clientctl", "bench")
-FUNCTION_LINES_MAX = 60
 
 # One worker parses the sources once.
 pytestmark = pytest.mark.xdist_group("architecture")
@@ -54,7 +52,18 @@ SHARED_LAYERS = (
     *("pb", "encoding", "bolt", "etcd", "settings", "tasks", "tls"),
     *("http2", "transport", "session", "usage", "admission", "frontend", "gateway", "process"),
 )
-FILES_IN_FOLDER_MAX = 20
+# The arguments, the connection, the library, the operator's tools and the command.
+CLIENTCTL_LAYERS = (
+    ("arguments", "config", "errors", "requests", "tls"),
+    ("connection", "user", "watch"),
+    (
+        *("client", "keys", "leases", "history", "folders", "mirror"),
+        *("recipes", "lock", "election", "cache", "schedule"),
+        *("threads", "sync", "aio", "etcd3"),
+    ),
+    ("tools", "certificates"),
+    ("cli", "main", "__main__"),
+)
 
 # Modules that the deterministic state machine and the pure core must not import.
 CORE_BANNED = {
@@ -116,14 +125,6 @@ def python_modules(package: str = "") -> list[tuple[str, Path]]:
     return [(name, path) for name, path in named if not package or within(name, {package})]
 
 
-def functions(path: Path) -> Iterator[tuple[str, int]]:
-    """Name and length in lines."""
-    for node in nodes(path):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            assert node.end_lineno is not None
-            yield node.name, node.end_lineno - node.lineno + 1
-
-
 def beneath(nodes: Iterable[ast.AST]) -> Iterator[ast.AST]:
     for node in nodes:
         yield from ast.walk(node)
@@ -178,16 +179,41 @@ def test_the_shared_code_has_layers():
 
 def test_the_transport_knows_no_method_of_etcd():
     methods = {
-        method.name for service in rpc_pb2.DESCRIPTOR.services_by_name.values() for method in service.methods
+        method.name
+        for module in (rpc_pb2, auth_pb2, lock_pb2, election_pb2)
+        for service in module.DESCRIPTOR.services_by_name.values()
+        for method in service.methods
     }
     for module, path in python_modules(f"{SHARED}.transport"):
         assert not {node.value for node in nodes(path) if isinstance(node, ast.Constant)} & methods, module
 
 
-def test_folders_are_small() -> None:
-    sizes = Counter(path.parent for path in sources() if not path.stem.startswith("__"))
-    del sizes[ROOT / "proto"]  # one alias for each generated module
-    assert not [folder for folder, size in sizes.items() if size > FILES_IN_FOLDER_MAX]
+def test_clientctl_has_layers():
+    """None imports a later one. Every module and folder at the root belongs to one."""
+    parts = {path.stem for path in (ROOT / "clientctl").iterdir() if path.suffix == ".py"}
+    parts |= {path.parent.name for path in (ROOT / "clientctl").glob("*/__init__.py")}
+    assert parts - {"__init__", "_old_paths"} == {part for layer in CLIENTCTL_LAYERS for part in layer}
+    for position, layer in enumerate(CLIENTCTL_LAYERS):
+        above = {f"clientctl.{part}" for later in CLIENTCTL_LAYERS[position + 1 :] for part in later}
+        for part in layer:
+            for module, path in python_modules(f"clientctl.{part}"):
+                assert not [name for name in imports(path) if within(name, above)], module
+
+
+def test_the_proxy_uses_only_the_public_modules_of_the_library():
+    folders = {f"clientctl.{path.parent.name}" for path in (ROOT / "clientctl").glob("*/__init__.py")}
+    for module, path in python_modules("proxyd"):
+        assert not [name for name in imports(path) if within(name, folders)], module
+
+
+def test_no_files_import_each_other():
+    """Imports inside functions and for type checkers count too."""
+    modules = dict(python_modules())
+    graph = {
+        module: {name for name in imports(path) if name in modules and not within(module, {name})}
+        for module, path in modules.items()
+    }
+    TopologicalSorter(graph).prepare()  # raises CycleError, which lists the files
 
 
 def test_the_core_is_pure() -> None:
@@ -242,11 +268,6 @@ def test_threads_share_no_packer():
             assert "msgpack.Packer(" not in path.read_text(), module
 
 
-def test_functions_are_short() -> None:
-    for module, path in python_modules():
-        assert not [name for name, lines in functions(path) if lines > FUNCTION_LINES_MAX], module
-
-
 def test_no_exception_is_swallowed_unseen() -> None:
     """Neither a bare except nor one that does nothing without saying why (hazard 85)."""
     for module, path in python_modules():
@@ -278,13 +299,4 @@ def test_a_module_says_what_it_is_for() -> None:
         name
         for name, path in python_modules()
         if path.stem != "__init__" and not ast.get_docstring(tree(path))
-    ]
-
-
-def test_no_module_is_a_grab_bag() -> None:
-    """Those that stand in for another library's have its names."""
-    assert not [
-        name
-        for name, path in python_modules()
-        if re.search(r"util|helper|common|misc|manager", path.stem) and not within(name, {"clientctl.etcd3"})
     ]

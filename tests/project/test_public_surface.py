@@ -9,6 +9,8 @@ import importlib
 import inspect
 import json
 import re
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from enum import EnumType
 from pathlib import Path
@@ -25,7 +27,7 @@ from raftd.shared.settings.configuration import Answered, Configuration, load, w
 
 SURFACES = {
     release: json.loads(Path(__file__).with_name(f"surface-{release}.json").read_text())
-    for release in ("899ffae", "bb10b04", "490e3d1", "7c876be1")
+    for release in ("899ffae", "bb10b04", "490e3d1", "7c876be1", "c13b7514")
 }
 # Their classes are generated: only the names count, and messages take any field as a keyword.
 GENERATED = "proto."
@@ -93,6 +95,31 @@ def test_removals_are_found() -> None:
         "clientctl.errors.NotDone takes no gone",
         "clientctl.requests.put_request needs key",
     ]
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("proto.errors", "raftd.shared.errors"),
+        ("proto.bolt.writer", "raftd.shared.bolt.writer"),
+        ("clientctl.certificates", "clientctl.tools.certificates.directory"),
+        ("clientctl.backup.errors", "clientctl.tools.backup.errors"),
+        ("clientctl.members", "clientctl.tools.members"),
+    ],
+)
+def test_old_import_paths_name_the_same_modules(old, new):
+    assert importlib.import_module(old) is importlib.import_module(new)
+
+
+@pytest.mark.slow
+def test_units_and_scripts_of_earlier_releases_find_their_modules(tmp_path):
+    (tmp_path / "backup.env").write_text("BACKUP_URL=s3://bucket\n")
+    for arguments, expected in (
+        (["-m", "clientctl.backup.service_check", str(tmp_path / "backup.env")], "s3://bucket\n"),
+        (["-m", "clientctl.machines.receiver", str(tmp_path)], ""),
+        (["-c", "from clientctl.machines.receiver import drops_revocations"], ""),
+    ):
+        assert subprocess.check_output([sys.executable, *arguments], text=True) == expected
 
 
 def help_of(command: str) -> str:

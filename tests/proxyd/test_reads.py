@@ -23,7 +23,7 @@ from raftd.shared.pb.rpc_pb2 import (
 from raftd.shared.session.batching import _PAUSE_MIN_S
 from raftd.shared.session.limits import READ_BATCH_MIN
 from raftd.shared.transport.local_calls import AwaitedCall, invoke
-from raftd.shared.transport.service import Method
+from raftd.shared.transport.method import Method
 from tests.proxyd.conftest import Setting, caller
 from tests.support.waiting import until
 

@@ -3,7 +3,7 @@
 import pytest
 
 from proxyd.cluster.leader_table import ForeignCluster, LeaderTable, Replaced
-from raftd.shared.history import History
+from raftd.shared.cluster_history import History
 from raftd.shared.pb.table_pb2 import TableMember, TableUpdate
 
 N1, N2, ADDED = "127.0.0.1:2371", "127.0.0.1:2372", "127.0.0.1:2373"

@@ -145,7 +145,7 @@ def test_calls_from_a_thread_run_in_order_until_the_end(has_epoll, has_fast_path
 
 FEW_DESCRIPTORS = """
 import gc, os, resource
-from clientctl.internal.trio_thread import TrioThread
+from clientctl.threads.trio_thread import TrioThread
 
 in_use = len(os.listdir("/proc/self/fd")) - 1
 for spare in range(32):

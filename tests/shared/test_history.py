@@ -5,8 +5,15 @@ import math
 import msgpack
 import pytest
 
+from raftd.shared.cluster_history import (
+    ANCESTORS_MAX,
+    CLUSTER_METADATA,
+    Fork,
+    History,
+    ancestors_in,
+    check_history,
+)
 from raftd.shared.errors import Status
-from raftd.shared.history import ANCESTORS_MAX, CLUSTER_METADATA, Fork, History, ancestors_in, check_history
 from raftd.shared.pb.table_pb2 import TableUpdate
 
 GRANDCHILD = History(1).forked(2, 50).forked(3, 70)

@@ -8,8 +8,8 @@ from trio.testing import wait_all_tasks_blocked
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.transport.local_stream import LocalStream
+from raftd.shared.transport.method import Method
 from raftd.shared.transport.options import STREAM_BYTES
-from raftd.shared.transport.service import Method
 
 
 async def opened(nursery, handler):

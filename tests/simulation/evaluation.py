@@ -6,10 +6,11 @@ from contextlib import nullcontext
 
 from raftd.core.messages import Entry, EntryKind
 from raftd.core.ready import Role, SoftState
+from raftd.kv.applied import Applied
 from raftd.kv.evaluate.evaluator import Evaluator
 from raftd.kv.evaluate.leader_cache import LeaderCache
 from raftd.kv.limits import LIMITS
-from raftd.kv.schema.log_entry import Applied, Command, Group, Kind
+from raftd.kv.schema.log_entry import Command, Group, Kind
 from tests.simulation.checker import require
 
 _EVALUATED = re.compile(rb"c\d+@(\d+)")

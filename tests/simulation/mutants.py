@@ -25,8 +25,8 @@ from raftd.core.progress import Progress
 from raftd.core.quorum import reached_by_majority
 from raftd.core.ready import Ready
 from raftd.core.replica import Replica
+from raftd.kv.applied import Applied
 from raftd.kv.evaluate.evaluator import Evaluator
-from raftd.kv.schema.log_entry import Applied
 from tests.simulation.disk import Disk, Snapshot
 from tests.simulation.member_mutants import MEMBER_MUTANTS
 from tests.simulation.mutant import Mutant

@@ -9,8 +9,8 @@ import trio
 
 from raftd.shared.errors import Status, unexpected
 from raftd.shared.transport.local_calls import AwaitedCall
+from raftd.shared.transport.method import Method
 from raftd.shared.transport.options import STREAM_MESSAGES
-from raftd.shared.transport.service import Method
 from raftd.shared.transport.stream import StreamEnded
 
 

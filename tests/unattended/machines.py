@@ -12,10 +12,10 @@ import trio
 
 from bench.clusters import process
 from bench.clusters.netns import HUB_ADDRESS, Network, run_tool
-from clientctl.certificates import CertificateDirectory
 from clientctl.client import Client
 from clientctl.main import run
 from clientctl.tls import Tls
+from clientctl.tools.certificates.directory import CertificateDirectory
 from tests.support.programs import environment_of, installed_packages
 from tests.support.waiting import BOUND_S
 

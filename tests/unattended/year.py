@@ -13,7 +13,7 @@ from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.cli.auth.enable import call
 from clientctl.client import Client
 from clientctl.errors import KeyValueError
-from clientctl.members.survey import survey
+from clientctl.tools.members.survey import survey
 from raftd.shared.limits import MIB
 from tests.unattended.machines import CERTIFICATE_S, DISK_BYTES, NODES, PROXIES, Site
 

@@ -10,22 +10,23 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from clientctl.backup import config
-from clientctl.backup.errors import BackupError, Mismatch
-from clientctl.backup.times import format_time, now_ms, parse_time
+from clientctl.arguments.settings import described, parse_interval
 from clientctl.cli.command import race, subcommand, subgroup, until_signal, with_client
 from clientctl.cli.options import combined
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.streams import DONE, say, say_error, write, write_line
-from clientctl.cli.settings import Settings, described, parse_interval
+from clientctl.cli.settings import Settings
+from clientctl.tools.backup import config
+from clientctl.tools.backup.errors import BackupError, Mismatch
+from clientctl.tools.backup.times import format_time, now_ms, parse_time
 from raftd.shared.settings.units import format_duration, format_size, parse_duration
 
 if TYPE_CHECKING:
-    from clientctl.backup.catalog import Timeline
-    from clientctl.backup.health import Health
-    from clientctl.backup.replay import Restored
-    from clientctl.backup.repository import Repository
     from clientctl.client import Client
+    from clientctl.tools.backup.catalog import Timeline
+    from clientctl.tools.backup.health import Health
+    from clientctl.tools.backup.replay import Restored
+    from clientctl.tools.backup.repository import Repository
 
 _BAR_STEPS = 1000
 _LEASES_NAMED = 10
@@ -130,8 +131,8 @@ def _reported_errors() -> Iterator[None]:
 @contextmanager
 def opened(url: str, s3_endpoint: str | None) -> Iterator["Repository"]:
     """Open a backup for reading, with progress bars on a terminal. Its failures become `NotDone`."""
-    from clientctl.backup.repository import Repository
-    from clientctl.backup.storage import open_storage
+    from clientctl.tools.backup.repository import Repository
+    from clientctl.tools.backup.storage import open_storage
 
     with _reported_errors(), ExitStack() as stack:
         bars: dict[str, Any] = {}
@@ -163,9 +164,9 @@ def _run(
     URL is a directory or s3://BUCKET/PREFIX. Several uploaders may share it. They need an administrator's
     rights in the cluster.
     """
-    from clientctl.backup.health import Health
-    from clientctl.backup.storage import open_storage
-    from clientctl.backup.uploader import Uploader
+    from clientctl.tools.backup.health import Health
+    from clientctl.tools.backup.storage import open_storage
+    from clientctl.tools.backup.uploader import Uploader
 
     async def run(client: "Client") -> None:
         health = Health(say)
@@ -194,8 +195,8 @@ async def _serve_metrics(address: str | None, health: "Health") -> None:
 
 def _list(settings: Settings, url: str, s3_endpoint: str | None) -> int:
     """Show which times and revisions can be restored from URL, with the gaps between them."""
-    from clientctl.backup.choice import require_backup
     from clientctl.cli.output import replies
+    from clientctl.tools.backup.choice import require_backup
 
     refuse_formats(settings, "fields", "protobuf")
     with opened(url, s3_endpoint) as repository:
@@ -222,7 +223,7 @@ def _list(settings: Settings, url: str, s3_endpoint: str | None) -> int:
 
 def _spans(timeline: "Timeline") -> Iterator[dict[str, Any]]:
     """Yield what can be restored. A gap has no snapshots."""
-    from clientctl.backup.objects import VERIFIED, Entry
+    from clientctl.tools.backup.objects import VERIFIED, Entry
 
     def row(first: int, last: int, begin: Entry, end: Entry, snapshots: int = 0, size: int = 0) -> Any:
         checks = [it.end_ms for it in timeline.of_kind(VERIFIED) if first <= it.revision <= last]
@@ -263,7 +264,7 @@ def _restore(
     This needs no cluster. FILE is in etcd's format, for `raftd --restore` and `etcdutl snapshot restore`. The
     default timeline is the one that was written last; if several are live, you must choose.
     """
-    from clientctl.backup.choice import choose_timeline, outlived
+    from clientctl.tools.backup.choice import choose_timeline, outlived
 
     refuse_formats(settings, *_ONLY_SIMPLE)
     if to is not None and rev is not None:
@@ -298,9 +299,9 @@ def _write_moment(
     repository: "Repository", timeline: "Timeline", rev: int | None, to: int | None, file: Path
 ) -> "Restored":
     """A state that has failed its verification is restored only if it is asked for by its revision."""
-    from clientctl.backup.moments import find_moment
-    from clientctl.backup.replay import restore
-    from clientctl.backup.verification import trusted
+    from clientctl.tools.backup.moments import find_moment
+    from clientctl.tools.backup.replay import restore
+    from clientctl.tools.backup.verification import trusted
 
     moment = find_moment(repository, timeline, rev, to)
     try:
@@ -314,8 +315,8 @@ def _write_moment(
 
 def warn_of_gap(timeline: "Timeline", revision: int, to: int) -> None:
     """Warn if `revision`, the last one recorded before `to`, may not have been the cluster's by then."""
-    from clientctl.backup.moments import backdated
-    from clientctl.backup.objects import SEGMENT, SNAPSHOT
+    from clientctl.tools.backup.moments import backdated
+    from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT
 
     if doubtful := backdated(timeline, to):
         say(
@@ -350,8 +351,8 @@ def _verify(settings: Settings, url: str, s3_endpoint: str | None, timeline: int
 
     This needs no cluster. Exits with 1 if something is missing, damaged or different.
     """
-    from clientctl.backup.choice import choose_timeline, require_backup
-    from clientctl.backup.verification import verify
+    from clientctl.tools.backup.choice import choose_timeline, require_backup
+    from clientctl.tools.backup.verification import verify
 
     refuse_formats(settings, *_ONLY_SIMPLE)
     with opened(url, s3_endpoint) as repository:

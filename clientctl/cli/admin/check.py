@@ -132,7 +132,7 @@ def _datascale(settings: Settings, load: str, prefix: bytes, auto_compact: bool,
     workload = DATASCALE_LOADS[_LOADS[load]]
 
     async def check(client: "Client") -> bool:
-        from clientctl.connection.metrics import read_metric
+        from clientctl.cli.admin.check_metrics import read_metric
 
         keys = _Keys(client, prefix, _DATASCALE_BYTES, auto_compact, auto_defrag)
         await keys.require_empty()

@@ -4,10 +4,10 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.cli.output.streams import plain_reason
-from clientctl.connection.endpoints import parse_endpoint
-from clientctl.members.steps import MemberState
-from clientctl.members.survey import LAGGING_ENTRIES, Survey
+from clientctl.tools.members.steps import MemberState
+from clientctl.tools.members.survey import LAGGING_ENTRIES, Survey
 from raftd.shared.limits import BACKUP_REPORT_LASTS_S, MIB
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.table_pb2 import NodeReport, ServerReport, TableMember

@@ -37,7 +37,7 @@ def _doctor(settings: Settings, no_backup: bool) -> int:
     """
     from clientctl.cli.admin.diagnosis import diagnose
     from clientctl.cli.output import replies
-    from clientctl.members.survey import survey
+    from clientctl.tools.members.survey import survey
 
     refuse_formats(settings, "table", "fields", "protobuf")
     default_file = next((it for it in OWN_SETTINGS if os.access(it, os.R_OK)), "")

@@ -6,13 +6,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from clientctl.arguments.settings import is_text
 from clientctl.cli.admin import member_apply
 from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.options import parse_text
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE
 from clientctl.cli.output.tables import printable
-from clientctl.cli.settings import Settings, is_text
+from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
     from clientctl.client import Client
@@ -101,7 +102,7 @@ def _start_settings(settings: Settings, name: str, added: "Member", members: "Se
     """Return the etcd environment variables for starting the new member. Unless this runs as etcdctl, the
     same settings follow for a configuration file, as comments, so that a shell can still evaluate the
     lines."""
-    from clientctl.machines.toml_text import as_toml
+    from clientctl.tools.machines.toml_text import as_toml
 
     cluster = [
         f"{name if member.ID == added.ID else member.name}={url}"
@@ -196,7 +197,7 @@ def _other_endpoints(
 ) -> "Sequence[str]":
     """Return the endpoints other than the lost member's, followed by the remaining members' client URLs, in
     case all given endpoints belong to the lost member."""
-    from clientctl.connection.endpoints import parse_endpoint
+    from clientctl.arguments.endpoints import parse_endpoint
 
     tried = {parse_endpoint(url) for url in lost.clientURLs}
     given = [endpoint for endpoint in endpoints if parse_endpoint(endpoint) not in tried]

@@ -5,15 +5,16 @@ from typing import TYPE_CHECKING
 
 import click
 
+from clientctl.arguments.settings import is_text, parse_interval
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.options import combined
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.streams import DONE, NEGATIVE, NOT_DONE, say, say_error
-from clientctl.cli.settings import Settings, is_text, parse_interval
+from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
     from clientctl.client import Client
-    from clientctl.members.reconciliation import Step
+    from clientctl.tools.members.reconciliation import Step
 
 
 def add_commands(member: click.Group) -> None:
@@ -56,7 +57,7 @@ def _apply(settings: Settings, members: Mapping[str, str], only_remove: bool, wa
     removed, however long it is down. Exits with 3 if the cluster cannot get further; run it again to resume.
     The cluster records the list. Exits with 1 once a later command has declared another one.
     """
-    from clientctl.members.reconciliation import Blocked, Superseded, reconcile
+    from clientctl.tools.members.reconciliation import Blocked, Superseded, reconcile
 
     refuse_formats(settings, "json", "fields", "protobuf", "table")
 

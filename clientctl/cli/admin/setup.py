@@ -5,15 +5,16 @@ from typing import TYPE_CHECKING
 
 import click
 
+from clientctl.arguments.settings import parse_interval
 from clientctl.cli.auth.certs import print_changes, run_in_directory
 from clientctl.cli.command import subcommand
 from clientctl.cli.options import DAYS
 from clientctl.cli.output.streams import NOT_DONE, say, say_error, write_line
-from clientctl.cli.settings import Settings, parse_interval
+from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
-    from clientctl.certificates import CertificateDirectory, Holder
-    from clientctl.machines.description import DescriptionFile
+    from clientctl.tools.certificates.directory import CertificateDirectory, Holder
+    from clientctl.tools.machines.description import DescriptionFile
 
 _DIRECTORY = click.option(
     "--dir",
@@ -66,8 +67,8 @@ def _setup(
     New ones get certificates and configuration, and those that have left are revoked. Machines are dialled at
     their first HOST. This changes no machine: run `deliver` next.
     """
-    from clientctl.certificates import AUTHORITY_DAYS
-    from clientctl.machines.folders import Folders, set_up
+    from clientctl.tools.certificates.directory import AUTHORITY_DAYS
+    from clientctl.tools.machines.preparation import MachineFolders, set_up
 
     def write(certificates: "CertificateDirectory") -> None:
         is_new = not certificates.exists
@@ -82,7 +83,7 @@ def _setup(
             say(f"Certificates last {granted_days:g} days: enable raftd-renewal.timer on this machine.")
         else:
             print_changes(changes)
-        retiring = Folders(certificates, description, days).retiring()
+        retiring = MachineFolders(certificates, description, days).retiring()
         for node in retiring:
             say(f"{node.name}: stays valid until `clientctl deliver` has removed its member")
         if not changes and not retiring:
@@ -94,7 +95,7 @@ def _setup(
 
 
 def _holders(flags: dict[str, tuple[str, ...]]) -> "list[Holder]":
-    from clientctl.certificates import Holder
+    from clientctl.tools.certificates.directory import Holder
     from raftd.shared.tls.identity import Role
 
     holders = []
@@ -114,10 +115,10 @@ def _edited(
     values: dict[str, str | None],
 ) -> "DescriptionFile":
     """Return the directory's description with the flags' changes. Raises CertificatesRefused."""
-    from clientctl.certificates import check_holders
-    from clientctl.internal.certificate_authority import CertificatesRefused
-    from clientctl.machines.description import DescriptionFile
-    from clientctl.machines.folders import adopt
+    from clientctl.tools.certificates.authority import CertificatesRefused
+    from clientctl.tools.certificates.directory import check_holders
+    from clientctl.tools.machines.description import DescriptionFile
+    from clientctl.tools.machines.preparation import adopt
 
     check_holders(added)
     if both := sorted({it.name for it in added} & set(removed)):
@@ -155,11 +156,11 @@ def _deliver(settings: Settings, directory: Path, wait: float, new_cluster: bool
     nodes in turn if their settings have changed. It prints what it did on each machine, and exits with 3 if
     one failed. Run it again to resume. The variable RAFTD_SSH replaces the command ssh.
     """
-    from clientctl.certificates import CERTIFICATE_DAYS
-    from clientctl.internal.certificate_authority import CertificatesRefused
-    from clientctl.machines.delivery import Delivery
-    from clientctl.machines.description import DescriptionFile
-    from clientctl.machines.folders import Folders
+    from clientctl.tools.certificates.authority import CertificatesRefused
+    from clientctl.tools.certificates.directory import CERTIFICATE_DAYS
+    from clientctl.tools.machines.delivery import Delivery
+    from clientctl.tools.machines.description import DescriptionFile
+    from clientctl.tools.machines.preparation import MachineFolders
 
     failed = []
 
@@ -167,7 +168,7 @@ def _deliver(settings: Settings, directory: Path, wait: float, new_cluster: bool
         file = DescriptionFile(directory)
         if not file.exists:
             raise CertificatesRefused(f"{file.path} does not exist; give --dir, or run `clientctl setup`")
-        folders = Folders(certificates, file.description(), CERTIFICATE_DAYS)
+        folders = MachineFolders(certificates, file.description(), CERTIFICATE_DAYS)
         outcomes = Delivery(folders, wait, say, founds_again=new_cluster).run()
         for name, outcome in outcomes.items():
             parts = [*outcome.changes, *([f"FAILED: {outcome.error}"] if outcome.error else [])]

@@ -76,7 +76,7 @@ def _save(settings: Settings, file: Path) -> int:
 
     Restore it with `raftd --restore FILE`, or for etcd with `etcdutl snapshot restore FILE`.
     """
-    from clientctl.internal.output_file import names_standard_output
+    from clientctl.arguments.output_file import names_standard_output
 
     is_piped = names_standard_output(file)
     if is_piped and sys.stdout is not None and sys.stdout.isatty():

@@ -17,8 +17,8 @@ from clientctl.cli.output.streams import DONE, NOT_DONE, say, say_error, write, 
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
-    from clientctl.certificates import CertificateDirectory, Holder
-    from clientctl.machines.folders import Change
+    from clientctl.tools.certificates.directory import CertificateDirectory, Holder
+    from clientctl.tools.machines.preparation import Change
 
 _Decorated = TypeVar("_Decorated", bound=Callable[..., Any])
 
@@ -126,9 +126,9 @@ def _issue(
 
     In a directory of `setup`, this also adds them to cluster.toml, and updates all folders.
     """
-    from clientctl.certificates import OPERATOR
-    from clientctl.machines.description import DescriptionFile
-    from clientctl.machines.folders import Folders, set_up
+    from clientctl.tools.certificates.directory import OPERATOR
+    from clientctl.tools.machines.description import DescriptionFile
+    from clientctl.tools.machines.preparation import MachineFolders, set_up
 
     holders = _parse_holders(node, proxy, client, admin)
     if not holders:
@@ -140,7 +140,9 @@ def _issue(
             for holder in holders:
                 if holder.name != OPERATOR:
                     file.add(holder)
-            Folders(certificates, file.description(), days).changes()  # may refuse, before anything changes
+            MachineFolders(
+                certificates, file.description(), days
+            ).changes()  # may refuse, before anything changes
         for holder in holders:
             certificates.issue(holder, days)
             _print_folders(directory, [holder.name])
@@ -190,8 +192,8 @@ def _revoke(settings: Settings, directory: Path, name: str) -> int:
 
     NAME also leaves cluster.toml. Unlike `setup --remove`, this revokes a node while it is still a member.
     """
-    from clientctl.certificates import OPERATOR, OPERATOR_FOLDER
-    from clientctl.machines.description import DescriptionFile
+    from clientctl.tools.certificates.directory import OPERATOR, OPERATOR_FOLDER
+    from clientctl.tools.machines.description import DescriptionFile
 
     def revoke(certificates: "CertificateDirectory") -> None:
         for path in certificates.revoke(name):
@@ -219,7 +221,7 @@ def _export(settings: Settings, directory: Path, name: str, file: Path) -> int:
     """
     import secrets
 
-    from clientctl.internal.output_file import names_standard_output, write_output
+    from clientctl.arguments.output_file import names_standard_output, write_output
 
     if names_standard_output(file):
         raise click.UsageError("standard output is for the password; name a file")
@@ -274,7 +276,7 @@ def _print_folders(directory: Path, names: Iterable[str]) -> None:
 def _parse_holders(
     nodes: Iterable[str], proxies: Iterable[str], clients: Iterable[str], admins: Iterable[str]
 ) -> "list[Holder]":
-    from clientctl.certificates import Holder
+    from clientctl.tools.certificates.directory import Holder
     from raftd.shared.tls.identity import Role
 
     holders = []
@@ -298,8 +300,8 @@ def run_in_directory(
 ) -> int:
     """Call `operate`, with the directory locked if it `changes`. Print any error, and return the exit
     status."""
-    from clientctl.certificates import CertificateDirectory
-    from clientctl.internal.certificate_authority import CertificatesRefused
+    from clientctl.tools.certificates.authority import CertificatesRefused
+    from clientctl.tools.certificates.directory import CertificateDirectory
 
     try:
         certificates = CertificateDirectory(directory)

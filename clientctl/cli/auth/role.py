@@ -4,11 +4,11 @@ from typing import TYPE_CHECKING
 
 import click
 
+from clientctl.arguments.key_ranges import key_range
 from clientctl.cli.auth.enable import change, one_per_line, show
 from clientctl.cli.command import subcommand, subgroup
 from clientctl.cli.options import FROM_KEY, PREFIX, check_range, combined, parse_text
 from clientctl.cli.settings import Settings
-from clientctl.internal.key_ranges import key_range
 
 if TYPE_CHECKING:
     from raftd.shared.pb.auth_pb2 import AuthRoleGetResponse, Permission
@@ -58,12 +58,6 @@ def simple_role(settings: Settings, role: str, reply: "AuthRoleGetResponse") -> 
         permissions = [it for it in reply.perm if it.permType in (access, Permission.READWRITE)]
         lines += [b"\t" + shown_keys(it, as_etcdctl=settings.as_etcdctl) for it in permissions]
     return b"".join(line + b"\n" for line in lines)
-
-
-def access_name(permission: "Permission") -> str:
-    """Return the name of a permission's type. Servers also store unknown types, which grant nothing."""
-    known = permission.Type.DESCRIPTOR.values_by_number.get(permission.permType)
-    return str(permission.permType) if known is None else known.name
 
 
 def shown_keys(permission: "Permission", *, as_etcdctl: bool = False) -> bytes:

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from clientctl.arguments.settings import is_text
 from clientctl.cli.auth import user_permissions
 from clientctl.cli.auth.enable import call, change, one_per_line, show
 from clientctl.cli.auth.role import simple_role
@@ -13,7 +14,7 @@ from clientctl.cli.input_lines import InputLines
 from clientctl.cli.options import combined, parse_text
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE, write
-from clientctl.cli.settings import Settings, is_text
+from clientctl.cli.settings import Settings
 from clientctl.config import PASSWORD_BYTES_MAX
 
 if TYPE_CHECKING:

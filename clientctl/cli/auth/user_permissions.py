@@ -5,10 +5,11 @@ from typing import TYPE_CHECKING
 import click
 
 from clientctl.cli.auth.enable import call
-from clientctl.cli.auth.role import KEYS, access_name, key_and_end, shown_keys
+from clientctl.cli.auth.role import KEYS, key_and_end, shown_keys
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.options import parse_text
 from clientctl.cli.output.formats import refuse_formats
+from clientctl.cli.output.permissions import access_name
 from clientctl.cli.output.streams import DONE, write
 from clientctl.cli.settings import Settings
 

@@ -3,7 +3,8 @@
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from clientctl.cli.settings import FLAGS, Settings, merged, settings_from
+from clientctl.arguments.settings import FLAGS, merged
+from clientctl.cli.settings import Settings, settings_from
 
 _VARIABLES: Final = {
     "ETCDCTL_ENDPOINTS": "endpoints",

@@ -5,8 +5,8 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING, Final, Self
 
-from clientctl.connection.endpoints import host_of, parse_endpoint, scheme_of
-from clientctl.internal.call_limits import FAST_START_CALL_S, FAST_START_REPLY_BYTES_MAX
+from clientctl.arguments.endpoints import host_of, parse_endpoint, scheme_of
+from clientctl.cli.fast_start.limits import FAST_START_CALL_S, FAST_START_REPLY_BYTES_MAX
 from raftd.shared.http2.client import ClientConnection, Ended
 from raftd.shared.http2.events import Received
 from raftd.shared.http2.grpc import request_block

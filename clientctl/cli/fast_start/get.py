@@ -3,13 +3,13 @@
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from clientctl.arguments.key_ranges import key_range
 from clientctl.cli.fast_start.arguments import Arguments, read_arguments
 from clientctl.cli.fast_start.call import call
+from clientctl.cli.fast_start.limits import FAST_START_READ_KEYS_MAX
 from clientctl.cli.fast_start.plain_messages import PlainRange, PlainRangeRequest
 from clientctl.cli.output.ranges import range_output, whole
 from clientctl.cli.output.streams import DONE, NEGATIVE, write
-from clientctl.internal.call_limits import FAST_START_READ_KEYS_MAX
-from clientctl.internal.key_ranges import key_range
 
 if TYPE_CHECKING:
     from clientctl.cli.settings import Settings

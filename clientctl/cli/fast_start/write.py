@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
+from clientctl.arguments.key_ranges import key_range
 from clientctl.cli.fast_start.arguments import read_arguments
 from clientctl.cli.fast_start.call import BlockingStream
+from clientctl.cli.fast_start.limits import FAST_START_CLOSE_S
 from clientctl.cli.output.streams import DONE, Interrupted, write
-from clientctl.internal.call_limits import FAST_START_CLOSE_S
-from clientctl.internal.key_ranges import key_range
 from raftd.shared.encoding.protobuf_wire import encoded, fields_of
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.session.kinds import Kind, Outcome

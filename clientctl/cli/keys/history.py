@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from clientctl.arguments.key_ranges import key_range
 from clientctl.cli.admin import backup
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.options import FROM_KEY, INT64, PREFIX, check_range, combined, parse_bytes
@@ -15,7 +16,6 @@ from clientctl.cli.output.streams import DONE, say, say_error, write
 from clientctl.cli.output.tables import printable, table
 from clientctl.cli.settings import Settings
 from clientctl.config import HISTORY_CHANGES
-from clientctl.internal.key_ranges import key_range
 
 if TYPE_CHECKING:
     from clientctl.client import Client
@@ -180,10 +180,10 @@ def _find_in_backup(
     timeline: int | None,
     s3_endpoint: str | None,
 ) -> "Differences | None":
-    from clientctl.backup import undelete
-    from clientctl.backup.catalog import Timeline
-    from clientctl.backup.choice import choose_timeline, require_backup
-    from clientctl.backup.moments import Moment
+    from clientctl.tools.backup import undelete
+    from clientctl.tools.backup.catalog import Timeline
+    from clientctl.tools.backup.choice import choose_timeline, require_backup
+    from clientctl.tools.backup.moments import Moment
 
     if rev and to is not None:
         raise click.UsageError("--to and --rev exclude each other")

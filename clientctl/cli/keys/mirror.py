@@ -5,12 +5,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from clientctl.arguments.endpoints import parse_endpoint
+from clientctl.arguments.settings import parse_endpoints
 from clientctl.cli.command import race, subcommand, until_signal, with_client
 from clientctl.cli.options import INT64, combined, parse_bytes
 from clientctl.cli.output.streams import Interrupted, say, say_error, write
-from clientctl.cli.settings import Settings, parse_endpoints
+from clientctl.cli.settings import Settings
 from clientctl.config import MIRROR_REPORT_S, MirrorLimits
-from clientctl.connection.endpoints import parse_endpoint
 
 if TYPE_CHECKING:
     from clientctl.cli.connecting import CommandClient

@@ -5,7 +5,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from clientctl.cli.auth.role import access_name
+from clientctl.cli.output.permissions import access_name
 from clientctl.cli.output.quoting import quoted
 from raftd.shared.pb import auth_pb2, kv_pb2, rpc_pb2
 

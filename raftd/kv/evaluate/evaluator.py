@@ -19,13 +19,14 @@ Invariants:
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
+from raftd.kv.applied import Applied
 from raftd.kv.apply import BUGS
 from raftd.kv.auth.authorization import Authorizer
 from raftd.kv.auth.policy import Policy
 from raftd.kv.evaluate.leader_cache import LeaderCache
 from raftd.kv.evaluate.on_leader import evaluate_group
 from raftd.kv.limits import Limits
-from raftd.kv.schema.log_entry import Applied, Group, Kind
+from raftd.kv.schema.log_entry import Group, Kind
 from raftd.kv.schema.write_set import WriteSet
 from raftd.kv.sessions import are_new
 from raftd.shared.errors import Status

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final, NamedTuple
 
+from raftd.kv.applied import Applied
 from raftd.kv.mvcc.store import View
-from raftd.kv.schema.log_entry import Applied
 from raftd.kv.schema.metadata import State
 from raftd.kv.schema.tables import Reader
 from raftd.kv.schema.version_rows import (

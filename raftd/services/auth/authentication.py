@@ -15,9 +15,9 @@ import trio
 
 from raftd.core.messages import Entry
 from raftd.kv import StateMachine
+from raftd.kv.applied import Applied
 from raftd.kv.auth.policy import Policy
 from raftd.kv.auth.token_renewals import renewed_until_s
-from raftd.kv.schema.log_entry import Applied
 from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
 from raftd.node.read import Budget, Read
@@ -35,7 +35,7 @@ from raftd.shared.tasks.containment import (
     Contained,
 )
 from raftd.shared.transport.call import Call, Start
-from raftd.shared.transport.service import Method
+from raftd.shared.transport.method import Method
 
 TOKEN_CACHED_BYTES: Final = 1024
 

@@ -30,6 +30,7 @@ class Election:
                 "Observe": self.observe,
                 "Resign": self.resign,
             },
+            waiting=["Campaign"],
         )
 
     async def campaign(

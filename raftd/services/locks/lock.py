@@ -19,7 +19,9 @@ class Lock:
 
     def service(self) -> Service:
         return Service(
-            lock_pb2.DESCRIPTOR.services_by_name["Lock"], {"Lock": self.lock, "Unlock": self.unlock}
+            lock_pb2.DESCRIPTOR.services_by_name["Lock"],
+            {"Lock": self.lock, "Unlock": self.unlock},
+            waiting=["Lock"],
         )
 
     async def lock(self, request: lock_pb2.LockRequest, call: Call) -> lock_pb2.LockResponse:

@@ -10,7 +10,8 @@ from google.protobuf.message_factory import GetMessageClass
 
 from raftd.shared.pb import auth_pb2, election_pb2, keys_pb2, lock_pb2, rpc_pb2, usage_pb2
 from raftd.shared.transport.call import Start
-from raftd.shared.transport.service import Method, Service
+from raftd.shared.transport.method import Method
+from raftd.shared.transport.service import Service
 
 _VERSIONS: Final = ("v3", "v3beta", "v3alpha")
 """The path prefixes. Older clients use the ones from before etcd 3.4."""

@@ -1,11 +1,14 @@
 """The loop that opens a session stream, drives a pipeline on it, and retries; for all programs."""
 
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from raftd.shared.errors import Status
+from raftd.shared.pb import session_pb2
 from raftd.shared.session.pipeline import DriveResult, Pipeline
 from raftd.shared.transport.stream import MessageStream, StreamEnded
+
+SESSION_STREAM: Final = session_pb2.DESCRIPTOR.services_by_name["Session"].methods_by_name["Stream"]
 
 
 class Attempt(NamedTuple):

@@ -18,7 +18,8 @@ Invariants:
 - Within a session, a command keeps its sequence number across all retries, and no number is reused.
 - A command that may have run is never sent under another number or in another session. If its session
   expires, its outcome is reported as unknown.
-- A session belongs to one history (`raftd.shared.history`). In another, its id may be somebody else's.
+- A session belongs to one history (`raftd.shared.cluster_history`). In another, its id may be somebody
+  else's.
 - `first_outstanding` never decreases, and passes a number only once its result has arrived or its caller has
   given up.
 - The window stays within `SessionLimits`. Commands queue, in order of arrival, while it is full.
@@ -38,7 +39,7 @@ from typing import Final, Generic, TypeVar
 import trio
 
 from raftd.shared import errors
-from raftd.shared.history import OTHER_HISTORY
+from raftd.shared.cluster_history import OTHER_HISTORY
 from raftd.shared.pb.session_pb2 import Registered
 from raftd.shared.session.commands import Results, each_of
 from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD, SessionLimits

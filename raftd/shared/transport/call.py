@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Mapping
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import trio
 
@@ -18,10 +18,8 @@ from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import CACHE_ENTRIES
 from raftd.shared.tls.identity import Identity
 from raftd.shared.transport.http2_stream import StreamMessages, decoded
+from raftd.shared.transport.method import Method
 from raftd.shared.transport.stream import StreamEnded
-
-if TYPE_CHECKING:
-    from raftd.shared.transport.service import Method
 
 Metadata = tuple[tuple[str, str | bytes], ...]
 LogFailure = Callable[[str, BaseException], None]
@@ -85,7 +83,7 @@ class Call(StreamMessages):
     _scope: trio.CancelScope | None = None
     """Set while a task works for the call."""
 
-    def __init__(self, method: "Method", start: Start, metadata: Metadata, peer: str) -> None:
+    def __init__(self, method: Method, start: Start, metadata: Metadata, peer: str) -> None:
         super().__init__(method.encode_reply, method.decode_request)
         self.method = method
         self.peer = peer

@@ -11,7 +11,7 @@ from raftd.shared.tasks.containment import (
 )
 from raftd.shared.transport.admission import Account
 from raftd.shared.transport.call import Call, Metadata, Start, client_left
-from raftd.shared.transport.service import Method
+from raftd.shared.transport.method import Method
 
 _OWN: Final = Method.unary("own call")
 

@@ -10,7 +10,8 @@ from raftd.shared.tasks.polling import Poller
 from raftd.shared.transport.call import Call, client_left
 from raftd.shared.transport.http2_stream import StreamMessages
 from raftd.shared.transport.local_calls import log_unexpected
-from raftd.shared.transport.service import Handler, Method, in_task
+from raftd.shared.transport.method import Method
+from raftd.shared.transport.service import Handler, in_task
 from raftd.shared.transport.stream import StreamEnded
 
 

@@ -11,10 +11,10 @@ import trio
 from trio.testing import MockClock
 
 from clientctl.cli.admin import check
+from clientctl.cli.admin import check_metrics as metrics
 from clientctl.cli.admin.check_load import Measured, write_all
 from clientctl.client import Client
 from clientctl.config import PERF_LOADS, Load
-from clientctl.connection import metrics
 from clientctl.errors import NotDone
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import PutResponse

@@ -10,8 +10,8 @@ from structlog.testing import capture_logs
 
 from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.client import Client
-from clientctl.members.reconciliation import observe, reconcile
-from clientctl.members.survey import Survey, survey
+from clientctl.tools.members.reconciliation import observe, reconcile
+from clientctl.tools.members.survey import Survey, survey
 from raftd.core.messages import Heartbeat
 from raftd.monitoring.report import growth_per_day
 from raftd.node.node import CONTRADICTION_EVENT

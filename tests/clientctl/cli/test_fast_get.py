@@ -9,12 +9,12 @@ import trio
 from clientctl.cli.fast_start import call as blocking
 from clientctl.cli.fast_start.arguments import read_arguments
 from clientctl.cli.fast_start.get import _FLAGS, get, range_request
+from clientctl.cli.fast_start.limits import FAST_START_READ_KEYS_MAX
 from clientctl.cli.fast_start.plain_messages import PlainRange
 from clientctl.cli.keys.kv import TXN_LINES
 from clientctl.cli.output import replies
 from clientctl.cli.output.ranges import range_output, whole
 from clientctl.cli.settings import Settings
-from clientctl.internal.call_limits import FAST_START_READ_KEYS_MAX
 from raftd.shared.pb import kv_pb2, rpc_pb2
 from tests.clientctl.served import served
 from tests.clientctl.servers import Node, Store

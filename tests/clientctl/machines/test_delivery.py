@@ -6,9 +6,9 @@ import sys
 import pytest
 from cryptography import x509
 
-from clientctl.machines import delivery, receiver
 from clientctl.main import run
-from clientctl.members.survey import Survey
+from clientctl.tools.machines import delivery, receiver
+from clientctl.tools.members.survey import Survey
 from raftd.shared.pb.table_pb2 import ServerReport
 from raftd.shared.tls.loader import version_of
 from tests.clientctl.machines.conftest import certificate

@@ -4,10 +4,10 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from clientctl.machines import delivery, remote
-from clientctl.machines.receiver import EMPTY, JOINING, MEMBER
 from clientctl.main import run
-from clientctl.members.survey import Survey
+from clientctl.tools.machines import delivery, remote
+from clientctl.tools.machines.receiver import EMPTY, JOINING, MEMBER
+from clientctl.tools.members.survey import Survey
 from raftd.shared.pb.table_pb2 import ServerReport
 
 

@@ -6,8 +6,8 @@ import tomllib
 
 import pytest
 
-from clientctl.machines import receiver, remote
 from clientctl.main import run
+from clientctl.tools.machines import receiver, remote
 
 
 @pytest.fixture
@@ -155,3 +155,11 @@ def test_an_empty_volume_holds_no_member(made, tmp_path):
     (tmp_path / "var/lib/raftd/n1/lost+found").mkdir(parents=True)
     machine = receiver.Receiver(receiver.read_folder(made / "n1"), str(tmp_path))
     assert machine.answer("join", "n1") == {"changes": [], "node": receiver.EMPTY, "stale": []}
+
+
+@pytest.mark.parametrize("encodings", [("utf-16", "ascii"), ("ascii", "utf-16"), ("utf-16-be", "utf-8-sig")])
+def test_pem_files_that_were_concatenated_from_several_encodings(made, encodings):
+    file = made / "n1/client.crl"
+    text = file.read_text()
+    file.write_bytes(b"".join(text.encode(encoding) for encoding in encodings))
+    assert receiver.read_folder(made / "n1")["client.crl"].count(text) == 2

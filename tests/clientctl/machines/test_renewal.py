@@ -11,8 +11,8 @@ import pytest
 import trio
 from cryptography import x509
 
-from clientctl.internal.certificate_authority import Period
 from clientctl.main import run
+from clientctl.tools.certificates.authority import Period
 from raftd.options import PEER_TLS
 from raftd.shared.tls import reloader
 from raftd.shared.tls.loader import Usage

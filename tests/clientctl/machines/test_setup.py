@@ -12,7 +12,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import pkcs12
 
 from clientctl.main import run
-from clientctl.members.survey import Survey
+from clientctl.tools.members.survey import Survey
 from proxyd.options import ProxyConfiguration
 from raftd.options import NodeConfiguration
 from raftd.shared.settings.configuration import load
@@ -290,7 +290,7 @@ def test_a_member_is_not_revoked_because_nodes_without_ssh_are_silent(tmp_path, 
         return Survey()
 
     for module in ("machines.delivery", "members.reconciliation"):
-        monkeypatch.setattr(f"clientctl.{module}.survey", nobody_answers)
+        monkeypatch.setattr(f"clientctl.tools.{module}.survey", nobody_answers)
     certs = tmp_path / "certs"
     assert run(["certs", "init", f"--dir={certs}", *NODES]) == 0
     assert setup(certs, "--remove=n3") == 0

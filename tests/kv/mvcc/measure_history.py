@@ -16,8 +16,9 @@ from time import perf_counter
 
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv import TABLES, StateMachine
+from raftd.kv.applied import Applied
 from raftd.kv.mvcc.events import read_changes
-from raftd.kv.schema.log_entry import Applied, Kind, encode_payload
+from raftd.kv.schema.log_entry import Kind, encode_payload
 from raftd.shared.pb import rpc_pb2
 from raftd.store import Store
 from tests.kv.measure_apply import entries_of_puts

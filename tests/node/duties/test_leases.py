@@ -13,7 +13,8 @@ from trio.testing import MockClock
 
 from raftd.core.messages import Entry
 from raftd.duties.leases import Leases
-from raftd.kv.schema.log_entry import Applied, Result
+from raftd.kv.applied import Applied
+from raftd.kv.schema.log_entry import Result
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal
 from raftd.node.read import Read, run_read

@@ -9,17 +9,18 @@ import pytest
 import trio
 
 from clientctl.client import Client
-from clientctl.connection.link import SESSION_STREAM, WATCH
+from clientctl.connection import pagination
+from clientctl.connection.link import WATCH
 from clientctl.errors import Compacted, HistoryForked, OutcomeUnknown
-from clientctl.internal import pagination
 from raftd.backup import revision_bump
 from raftd.core.messages import AppendEntries
 from raftd.kv import TABLES
 from raftd.lifecycle import force_new_cluster
+from raftd.shared.cluster_history import CLUSTER_METADATA
 from raftd.shared.errors import Status
-from raftd.shared.history import CLUSTER_METADATA
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.pb import rpc_pb2
+from raftd.shared.session.driver import SESSION_STREAM
 from raftd.shared.transport.client.channel import connect
 from raftd.store import Store
 from tests.node.lifecycle.recoveries import crash, enable_users, force, refound, restore, save, sign_in, start

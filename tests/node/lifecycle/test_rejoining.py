@@ -7,8 +7,8 @@ import pytest
 import trio
 
 from clientctl.client import Client
-from clientctl.members import reconciliation
-from clientctl.members.reconciliation import reconcile
+from clientctl.tools.members import reconciliation
+from clientctl.tools.members.reconciliation import reconcile
 from raftd.kv import TABLES
 from raftd.lifecycle.member_replacement import started_over
 from raftd.peers import links

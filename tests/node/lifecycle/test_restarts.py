@@ -6,7 +6,7 @@ import trio
 from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.client import Client
 from clientctl.connection.link import KV, WATCH
-from clientctl.members.survey import survey
+from clientctl.tools.members.survey import survey
 from clientctl.user import AUTH
 from proxyd import server as proxyd
 from proxyd.options import ProxyConfiguration

@@ -22,8 +22,8 @@ from raftd.shared.http2.client import ClientConnection
 from raftd.shared.http2.grpc import request_block
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.transport.client.channel import connect
+from raftd.shared.transport.method import path_of
 from raftd.shared.transport.server import listener
-from raftd.shared.transport.service import path_of
 from tests.shared.admission.watches import watches
 from tests.support import http
 from tests.support.methods import KV, WATCH

@@ -165,7 +165,7 @@ async def test_a_connection_stays_open_between_two_requests(monkeypatch: pytest.
 
 def test_a_client_with_both_versions_gets_http2() -> None:
     """Balancers offer both, and carry gRPC."""
-    from clientctl.internal.certificate_authority import Authority
+    from clientctl.tools.certificates.authority import Authority
     from raftd.shared.tls import contexts
     from raftd.shared.tls.identity import Role
     from tests.support.tls.certificates import issue, period

@@ -10,7 +10,7 @@ import pytest
 import structlog
 import trio
 
-from clientctl.internal.certificate_authority import Authority
+from clientctl.tools.certificates.authority import Authority
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
 from raftd.shared.http2.client import ClientConnection
@@ -38,7 +38,7 @@ from raftd.shared.tls.identity import CLIENT_ROLES, IDENTITY_METADATA, Identity,
 from raftd.shared.tls.method_roles import ALLOWED_ROLES
 from raftd.shared.tls.refusal_log import RefusalLog
 from raftd.shared.transport.client.channel import connect
-from raftd.shared.transport.service import path_of
+from raftd.shared.transport.method import path_of
 from tests.shared.service import BIDIRECTIONAL, SERVER_STREAM, UNARY
 from tests.support.tls.certificates import (
     CALLING,
@@ -125,7 +125,7 @@ async def test_a_revoked_client_keeps_no_connection(
     listener: Listener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its address is in the log, even if it never calls anything."""
-    monkeypatch.setattr("raftd.shared.transport.server.grpc_server.STALL_S", 6 * 0.01)
+    monkeypatch.setattr("raftd.shared.transport.server.grpc_server.PING_INTERVAL_S", 0.01)
     revoked = issue(listener.callers)
     assert listener.files.revoked is not None
     listener.files.revoked.write_bytes(list_pem(listener.callers, revoked))

@@ -128,7 +128,7 @@ async def test_a_server_that_hangs_is_unavailable(monkeypatch):
 
 def test_alpn_is_offered():
     """Go's clients refuse a server without it."""
-    from clientctl.internal.certificate_authority import Authority
+    from clientctl.tools.certificates.authority import Authority
     from raftd.shared.tls import contexts
     from raftd.shared.tls.identity import Role
     from tests.support.tls.certificates import issue, period

@@ -14,8 +14,9 @@ from raftd.shared.http2.grpc import request_block
 from raftd.shared.http2.server import ServerConnection
 from raftd.shared.transport import write_coalescing
 from raftd.shared.transport.client.channel import connect
+from raftd.shared.transport.method import path_of
 from raftd.shared.transport.server.grpc_server import serve
-from raftd.shared.transport.service import Service, path_of
+from raftd.shared.transport.service import Service
 from tests.http2.wire import split
 from tests.shared.service import KV
 from tests.support.waiting import BOUND_S

@@ -10,7 +10,7 @@ import pytest
 import trio
 from trio.testing import assert_checkpoints, assert_no_checkpoints
 
-from clientctl.internal.certificate_authority import Authority
+from clientctl.tools.certificates.authority import Authority
 from raftd.shared.tls.contexts import client_context, server_context
 from raftd.shared.transport.server.listener import ACCEPTS_PER_ROUND, listen
 from raftd.shared.transport.sockets import Socket, handshake

@@ -8,21 +8,21 @@ from pathlib import Path
 
 import trio
 
-from clientctl.backup.choice import choose_timeline
-from clientctl.backup.config import Policy
-from clientctl.backup.errors import BackupError
-from clientctl.backup.health import Health
-from clientctl.backup.lineage import current_header
-from clientctl.backup.moments import find_moment
-from clientctl.backup.replay import Restored, restore
-from clientctl.backup.repository import Repository
-from clientctl.backup.snapshot_file import VERSIONS, SnapshotFile, is_tombstone
-from clientctl.backup.storage import Storage
-from clientctl.backup.storage.directory import Directory
-from clientctl.backup.uploader import Uploader
-from clientctl.backup.verification import trusted, verify
 from clientctl.client import Client
 from clientctl.requests import delete_request, put_request
+from clientctl.tools.backup.choice import choose_timeline
+from clientctl.tools.backup.config import Policy
+from clientctl.tools.backup.errors import BackupError
+from clientctl.tools.backup.health import Health
+from clientctl.tools.backup.lineage import current_header
+from clientctl.tools.backup.moments import find_moment
+from clientctl.tools.backup.replay import Restored, restore
+from clientctl.tools.backup.repository import Repository
+from clientctl.tools.backup.snapshot_file import VERSIONS, SnapshotFile, is_tombstone
+from clientctl.tools.backup.storage import Storage
+from clientctl.tools.backup.storage.directory import Directory
+from clientctl.tools.backup.uploader import Uploader
+from clientctl.tools.backup.verification import trusted, verify
 from raftd.backup.__main__ import main as fill_directory
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.testing import Cluster

@@ -8,11 +8,11 @@ from google.protobuf.message import Message
 
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv import TABLES, StateMachine
+from raftd.kv.applied import Applied
 from raftd.kv.limits import LIMITS, Limits
 from raftd.kv.mvcc.events import read_changes
 from raftd.kv.requests.validation import check_delete_range, check_lease_grant, check_put, check_txn
 from raftd.kv.schema.log_entry import (
-    Applied,
     Command,
     Group,
     GroupResults,

@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from clientctl.internal.certificate_authority import Authority, Period
+from clientctl.tools.certificates.authority import Authority, Period
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.identity import Identity, Role
 from raftd.shared.tls.options import CertificateFiles

@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import NameOID
 
-from clientctl.internal.certificate_authority import general_name
+from clientctl.tools.certificates.authority import general_name
 from tests.support.tls.certificates import CALLING, SERVING, period
 
 PEM = serialization.Encoding.PEM

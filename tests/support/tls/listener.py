@@ -6,7 +6,7 @@ from pathlib import Path
 
 import trio
 
-from clientctl.internal.certificate_authority import Authority
+from clientctl.tools.certificates.authority import Authority
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.tls.access_control import Guard
 from raftd.shared.tls.credentials import TlsCredentials

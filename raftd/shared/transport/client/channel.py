@@ -25,8 +25,8 @@ from raftd.shared.transport.call import NOT_CONNECTED_TEXT
 from raftd.shared.transport.client.addresses import connect_to_any, resolve
 from raftd.shared.transport.client.connection import DialedConnection, DialedStream, NotTaken
 from raftd.shared.transport.http2_stream import decoded
+from raftd.shared.transport.method import Method
 from raftd.shared.transport.options import CLIENT_OPTIONS, CONNECT_S, CONNECT_S_MAX, ClientOptions
-from raftd.shared.transport.service import Method
 from raftd.shared.transport.sockets import Socket, detach_socket, handshake
 from raftd.shared.transport.tls import TlsSession
 

@@ -22,8 +22,8 @@ from raftd.shared.tasks.interrupts import uninterrupted
 from raftd.shared.transport.call import OUTCOME_TRAILER, text_metadata
 from raftd.shared.transport.client.ping_backoff import COMPLAINT, complained, ping_pause_s
 from raftd.shared.transport.http2_stream import StreamMessages
+from raftd.shared.transport.method import Method
 from raftd.shared.transport.options import FEW_STREAMS, Liveness
-from raftd.shared.transport.service import Method
 from raftd.shared.transport.sockets import REPLIES_READ_BYTES, Socket
 from raftd.shared.transport.stream import StreamEnded
 from raftd.shared.transport.write_coalescing import Output

@@ -6,7 +6,7 @@ from typing import NamedTuple, Protocol
 
 from raftd.shared.errors import CODE_NAMES
 from raftd.shared.transport.call import Start
-from raftd.shared.transport.service import Method
+from raftd.shared.transport.method import Method
 
 
 class MethodCalls:

@@ -1,8 +1,8 @@
 """The server's side of a client connection: turns requests into calls, and their results into responses."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from time import perf_counter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 
@@ -27,12 +27,10 @@ from raftd.shared.transport.server import asgi
 from raftd.shared.transport.server.active_calls import stopping
 from raftd.shared.transport.server.call_counters import MethodCalls, Route
 from raftd.shared.transport.server.http2_asgi import Http2Responder, page_method
+from raftd.shared.transport.server.port import Port
 from raftd.shared.transport.service import in_task
 from raftd.shared.transport.sockets import Socket
 from raftd.shared.transport.write_coalescing import Output
-
-if TYPE_CHECKING:
-    from raftd.shared.transport.server.grpc_server import GrpcServer
 
 STATUS_TEXT_BYTES: Final = 4096
 """A status text is truncated to this size, because some clients accept only 8 KiB of headers."""
@@ -62,24 +60,32 @@ class ServedCall(Call):
         self.connection.conclude(self)
 
     def _nursery(self) -> trio.Nursery:
-        return self.connection.server.tasks
+        return self.connection.port.tasks
 
 
 class ServedConnection:
     """One client's HTTP/2 connection; see `raftd.shared.transport.admission.Connection`. `certificate` is the
     client's, in PEM. `has_ended` is set when the connection is closed."""
 
-    def __init__(self, server: "GrpcServer", connected: Socket, peer: str, certificate: bytes) -> None:
+    def __init__(
+        self,
+        port: Port,
+        connected: Socket,
+        peer: str,
+        certificate: bytes,
+        on_close: Callable[["ServedConnection"], None],
+    ) -> None:
         self.has_ended = trio.Event()
-        self.server = server
+        self.port = port
+        self._on_close = on_close
         self.peer = peer
         self.certificate = certificate
-        self.identity = server.identity_in(certificate)
-        self._account = server.admission.open(self)
+        self.identity = port.identity_in(certificate)
+        self._account = port.admission.open(self)
         self._http2 = ServerConnection(
-            server.receive_bytes,
-            server.streams_max_for(self.identity),
-            has_pages=server.application is not None,
+            port.receive_bytes,
+            port.streams_max_for(self.identity),
+            has_pages=port.application is not None,
         )
         self._http2.held_bytes_max = min(self._http2.held_bytes_max, budgets.BUFFER_BYTES)
         self._socket = connected
@@ -128,7 +134,7 @@ class ServedConnection:
                 self._is_paused = True
                 self._socket.pause()
         except Exception as error:
-            self.server.log_failure(f"the connection of {self.peer}", error)
+            self.port.log_failure(f"the connection of {self.peer}", error)
             self.close()
 
     def _throttle(self) -> None:
@@ -138,9 +144,9 @@ class ServedConnection:
             self._interval_began = now
             self._http2.new_interval()
             return
-        self.server.refused("slowed down: too many control frames", self.peer)
+        self.port.refused("slowed down: too many control frames", self.peer)
         self._socket.pause()
-        self.server.tasks.start_soon(self._resume_later, self._interval_began + INTERVAL_S)
+        self.port.tasks.start_soon(self._resume_later, self._interval_began + INTERVAL_S)
 
     async def _resume_later(self, when: float) -> None:
         with Contained("connection", self.close, peer=self.peer):
@@ -214,8 +220,8 @@ class ServedConnection:
             self._cancel_call(stream)
         self._output.close()
         self._account.close()
-        self.server.connections.discard(self)
-        self.server.traffic.closed(self)
+        self._on_close(self)
+        self.port.traffic.closed(self)
         self.has_ended.set()
 
     # Input.
@@ -238,7 +244,7 @@ class ServedConnection:
                 self._http2.take_no_more()
                 self._finish_if_idle()
             elif kind is Broken:
-                self.server.refused(f"not HTTP/2: {event.text}", self.peer)
+                self.port.refused(f"not HTTP/2: {event.text}", self.peer)
         # The sender's ping waits behind its long message, perhaps in a middlebox, so show it a sign of life.
         if self._http2.is_receiving and (now := trio.current_time()) - self._pinged_at >= CHECK_S:
             self._pinged_at = now
@@ -246,24 +252,24 @@ class ServedConnection:
         self._output.send()
 
     def _begin(self, event: Requested) -> None:
-        stream, request, server = event.stream, event.request, self.server
+        stream, request, port = event.stream, event.request, self.port
         if request.http_status:
             self._begin_page(stream, request)
             return
-        route = server.routes.get(request.path)
+        route = port.routes.get(request.path)
         if route is None:
             self._end(stream, Status(UNIMPLEMENTED, f"Method not found: {request.path}"))
             return
         route.calls.started += 1
         if request.api_version:
-            server.traffic.count_version(route.method, request.api_version)
+            port.traffic.count_version(route.method, request.api_version)
         call = ServedCall(self, route, stream, request.metadata)
         try:
-            if server.guard is not None:
-                call.identity = server.guard.admit(request.path, self.certificate, request.metadata)
+            if port.guard is not None:
+                call.identity = port.guard.admit(request.path, self.certificate, request.metadata)
             if not grpc.is_compression(request.compression):
                 raise Status(UNIMPLEMENTED, f"no compression {request.compression!r} here")
-            if server.refuses_all or (server.refuses_streams and route.method.is_stream):
+            if port.refuses_all or (port.refuses_streams and route.method.is_stream):
                 raise stopping()
         except Status as refused:
             route.calls.ended[refused.code] += 1
@@ -281,13 +287,13 @@ class ServedConnection:
             self._open(call)
 
     def _begin_page(self, stream: Stream, request: Request) -> None:
-        application = self.server.application
+        application = self.port.application
         assert application is not None, "without one it was refused"
-        if self.server.refuses_all:
+        if self.port.refuses_all:
             self._http2.reset(stream, ErrorCode.REFUSED_STREAM)
             return
         scope = asgi.scope_of("2", request.http_method, request.path, request.headers)
-        scope |= {**self.server.scope_of(self.peer, self.certificate), "account": self._account}
+        scope |= {**self.port.scope_of(self.peer, self.certificate), "account": self._account}
 
         async def answer(_: None, call: Call) -> None:
             responder = Http2Responder(self._http2, self._output, stream, call, request.headers)
@@ -319,8 +325,8 @@ class ServedConnection:
 
     def _open(self, call: ServedCall) -> None:
         call.has_begun = True
-        call.log_failure = self.server.log_failure
-        self.server.calls.in_flight.add(call)
+        call.log_failure = self.port.log_failure
+        self.port.calls.in_flight.add(call)
         began = perf_counter()
         if call.is_page:
             call.execute()  # the application has the account, for the calls that it makes
@@ -336,7 +342,7 @@ class ServedConnection:
         if not self._account.release(call):
             return
         stream = call.stream
-        self.server.calls.in_flight.discard(call)
+        self.port.calls.in_flight.discard(call)
         call.route.calls.ended[OK if call.status is None else call.status.code] += 1
         call.run_at_end()
         if not call.method.is_stream:

@@ -7,8 +7,8 @@ the connection whenever it is readable. `raftd.shared.transport.call` is the han
 import itertools
 import socket
 import ssl
-from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -23,19 +23,18 @@ from raftd.shared.tasks.containment import (
 )
 from raftd.shared.tls.contexts import server_context
 from raftd.shared.tls.handshake_errors import explained
-from raftd.shared.tls.identity import Identity, Role
 from raftd.shared.tls.limits import CERTIFICATES_POLL_S
 from raftd.shared.transport import options
 from raftd.shared.transport.admission import Admission
 from raftd.shared.transport.call import LogFailure
 from raftd.shared.transport.local_calls import log_unexpected
-from raftd.shared.transport.server.active_calls import Calls
 from raftd.shared.transport.server.asgi import Application
-from raftd.shared.transport.server.call_counters import Route, Traffic
+from raftd.shared.transport.server.call_counters import Traffic
 from raftd.shared.transport.server.connection import ServedConnection
 from raftd.shared.transport.server.descriptors import Priority
 from raftd.shared.transport.server.http1 import Http1Connection, answer_in_text, is_http1, may_become_http1
 from raftd.shared.transport.server.listener import Listener, listen, serve_connections
+from raftd.shared.transport.server.port import Port
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.sockets import Socket, detach_socket, handshake
 from raftd.shared.transport.tls import TlsSession
@@ -45,8 +44,8 @@ if TYPE_CHECKING:  # it imports the certificate library, which a plaintext clien
 
 TLS_RECORD: Final = b"\x16\x03"
 """The first bytes of a client that speaks TLS."""
-STREAMS_MAX: Final = 2 * budgets.OPERATIONS
-"""The most calls that one connection may have open."""
+PING_INTERVAL_S: Final = STALL_S / 6
+"""How often silent clients are pinged, and checked for a stall."""
 
 
 async def serve(
@@ -80,11 +79,13 @@ async def serve(
     ports: dict[int, int] = {}
     try:
         # 0.0.0.0 goes last: it takes IPv6 only if no other address of the same port does.
-        for number, address in sorted(enumerate(addresses), key=lambda it: it[1].startswith("0.0.0.0:")):
+        for number, address in sorted(
+            enumerate(addresses), key=lambda numbered: numbered[1].startswith("0.0.0.0:")
+        ):
             opened = await listen(address, priority, admission.evict_connections)
             listeners += opened
             ports[number] = opened[0].port
-        server = GrpcServer(
+        port = Port(
             services,
             application,
             guard,
@@ -94,15 +95,16 @@ async def serve(
             admission,
             streams_max,
         )
-        async with trio.open_nursery() as server.tasks:
+        server = GrpcServer(port)
+        async with trio.open_nursery() as port.tasks:
             try:
                 async with trio.open_nursery() as accepting:
                     for listener in listeners:
-                        accepting.start_soon(serve_connections, listener, server.welcome, server.tasks)
+                        accepting.start_soon(serve_connections, listener, server.welcome, port.tasks)
                     start_supervised(
-                        accepting, server.ping_silent_clients, server.close_before_expiry, server.calls.expel
+                        accepting, server.ping_silent_clients, server.close_before_expiry, port.calls.expel
                     )
-                    task_status.started([port for _, port in sorted(ports.items())])
+                    task_status.started([ports[number] for number in sorted(ports)])
             finally:
                 with trio.CancelScope(shield=True):
                     await server.stop(grace_s)
@@ -112,35 +114,11 @@ async def serve(
 
 
 class GrpcServer:
-    """One listening server, its connections and its calls."""
+    """Accepts the connections of a port, watches over them, and drains them."""
 
-    def __init__(
-        self,
-        services: Iterable[Service],
-        application: Application | None,
-        guard: "Guard | None",
-        log_failure: LogFailure,
-        receive_bytes: int,
-        traffic: Traffic,
-        admission: Admission,
-        streams_max: int,
-    ) -> None:
-        self._streams_max = streams_max
-        self.admission = admission
+    def __init__(self, port: Port) -> None:
+        self._port = port
         self._numbers = itertools.count(1)
-        self.traffic = traffic
-        self.receive_bytes = receive_bytes
-        self.routes = {
-            method.path: Route(method, start, traffic.calls_of(method))
-            for service in services
-            for method, start in service.methods.values()
-        }
-        self.guard = guard
-        self.log_failure = log_failure
-        self.calls = Calls(guard)
-        self.tasks: trio.Nursery
-        self.refuses_streams = self.refuses_all = False
-        self.application = application
         self.connections: set[ServedConnection] = set()
         self._web_connections: dict[Http1Connection, bytes] = {}
         """The HTTP/1.1 connections, each with its client's certificate."""
@@ -164,17 +142,17 @@ class GrpcServer:
             is_served = False
             try:
                 certificate, tls = b"", None
-                if self.guard is not None and self.guard.certificates is not None:
-                    tls = TlsSession(server_context(self.guard.certificates.material.credentials))
+                if self._port.guard is not None and self._port.guard.certificates is not None:
+                    tls = TlsSession(server_context(self._port.guard.certificates.material.credentials))
                     await self._accept_tls(connected, tls, peer)
                     certificate = tls.peer_certificate()
-                    if reason := await self.guard.peer_objection(certificate, host):
-                        self.handshake_failed(f"certificate: {reason}", peer)
+                    if reason := await self._port.guard.peer_objection(certificate, host):
+                        self._port.handshake_failed(f"certificate: {reason}", peer)
                         return
                 await self._serve_protocol(connected, tls, peer, certificate, opening)
                 is_served = True
             except ssl.SSLError as error:
-                self.handshake_failed(explained(error), peer)
+                self._port.handshake_failed(explained(error), peer)
             except OSError:
                 pass  # the client has disconnected
             finally:
@@ -190,7 +168,7 @@ class GrpcServer:
             raise ConnectionResetError
         if first != TLS_RECORD[:1]:
             connected.send(answer_in_text("this port speaks TLS: use https://"))
-            self.handshake_failed("the other side does not speak TLS", peer)
+            self._port.handshake_failed("the other side does not speak TLS", peer)
             raise ConnectionResetError
         await handshake(connected, tls)
 
@@ -213,21 +191,25 @@ class GrpcServer:
                 raise ConnectionResetError
             self._silent.discard(opening)
             if data[:1] == PREFACE[:1] and not is_http1(data):
-                if reason := self._why_not(certificate):
-                    self.handshake_failed(reason, peer)  # its calls fail with the same reason
-                connection = served = ServedConnection(self, wrapped, peer, certificate)
+                if reason := self._port.why_not(certificate):
+                    self._port.handshake_failed(reason, peer)  # its calls fail with the same reason
+                connection = served = ServedConnection(
+                    self._port, wrapped, peer, certificate, self.connections.discard
+                )
                 self.connections.add(served)
-                self.traffic.opened(served)
+                self._port.traffic.opened(served)
                 while not served.is_greeted and not wrapped.is_closed:
                     served.arrived(data)
                     data = b"" if served.is_greeted else await wrapped.receive()
                 if not wrapped.is_closed:
                     wrapped.read_by(served.arrived)
                 return  # the poller serves the connection from here on
-            if is_http1(data) and self.application is not None:
+            if is_http1(data) and self._port.application is not None:
                 opening.stop()
-                scope, identity = self.scope_of(peer, certificate), self.identity_in(certificate)
-                connection = Http1Connection(wrapped, self.application, scope, self.admission, peer, identity)
+                scope, identity = self._port.scope_of(peer, certificate), self._port.identity_in(certificate)
+                connection = Http1Connection(
+                    wrapped, self._port.application, scope, self._port.admission, peer, identity
+                )
                 self._web_connections[connection] = certificate
                 try:
                     await connection.run(data)
@@ -235,10 +217,10 @@ class GrpcServer:
                     del self._web_connections[connection]
             elif data.startswith(TLS_RECORD):
                 wrapped.send(answer_in_text("this port is plaintext: use http://"))
-                self.refused("speaks TLS, and this port is plaintext", peer)
+                self._port.refused("speaks TLS, and this port is plaintext", peer)
             elif data:
                 wrapped.send(answer_in_text("this port speaks gRPC, which is HTTP/2"))
-                self.refused("speaks neither HTTP/2 nor HTTP/1.1", peer)
+                self._port.refused("speaks neither HTTP/2 nor HTTP/1.1", peer)
         except BaseException:
             wrapped.close()
             if connection is not None:
@@ -246,43 +228,19 @@ class GrpcServer:
             raise
         wrapped.close()
 
-    def identity_in(self, certificate: bytes) -> Identity | None:
-        return None if self.guard is None else self.guard.identity_in(certificate)
-
-    def streams_max_for(self, identity: Identity | None) -> int:
-        """Return how many calls one connection may have open. A proxy's carries those of many clients."""
-        is_exempt = not self._streams_max or (identity is not None and identity.role is Role.PROXY)
-        return STREAMS_MAX if is_exempt else min(self._streams_max, STREAMS_MAX)
-
-    def _why_not(self, certificate: bytes) -> str:
-        """Return why this certificate is no longer allowed although TLS accepts it; empty if it is
-        allowed."""
-        return self.guard.why_not(certificate) if self.guard is not None and certificate else ""
-
-    def scope_of(self, peer: str, certificate: bytes) -> Mapping[str, Any]:
-        """Return the ASGI scope of a connection. Its `admit` runs the guard's check for this client."""
-        host, _, port = peer.partition(":")[2].rpartition(":")
-
-        def admit(path: str) -> Identity | None:
-            return None if self.guard is None else self.guard.admit(path, certificate, ())
-
-        is_tls = self.guard is not None and self.guard.certificates is not None
-        scheme = "https" if is_tls else "http"
-        return {"client": (host.strip("[]"), int(port)), "admit": admit, "scheme": scheme}
-
     async def ping_silent_clients(self) -> None:
         """Until cancelled: ping silent clients, and dismiss those with revoked certificates."""
         while True:
-            await trio.sleep(STALL_S / 6)
+            await trio.sleep(PING_INTERVAL_S)
             for connection in list(self.connections):
                 with Contained("connection", connection.close, peer=connection.peer):
                     connection.ping_if_silent()
-                    if self._why_not(connection.certificate):
+                    if self._port.why_not(connection.certificate):
                         connection.send_goaway()
 
     async def close_before_expiry(self) -> None:
         """Until cancelled: close connections gracefully before their clients' certificates expire."""
-        guard = self.guard
+        guard = self._port.guard
         while guard is not None and guard.certificates is not None:
             with trio.move_on_after(CERTIFICATES_POLL_S):
                 await guard.certificates.changed.wait()
@@ -293,23 +251,13 @@ class GrpcServer:
                 if guard.expires_soon(certificate):
                     web_connection.ask_to_reconnect()
 
-    def refused(self, reason: str, peer: str) -> None:
-        """Log a connection that cannot be served."""
-        if self.guard is not None:
-            self.guard.refused_connection(reason, peer)
-
-    def handshake_failed(self, reason: str, peer: str) -> None:
-        """Log a client whose TLS handshake or certificate was rejected."""
-        if self.guard is not None:
-            self.guard.handshake_failed(reason, peer)
-
     async def stop(self, grace_s: float) -> None:
         """Shut down gracefully. Unary calls that arrive before clients have noticed are still served, because
         not every client fails over when it is refused."""
-        self.refuses_streams = True
+        self._port.refuses_streams = True
         for opening in self._silent:
             opening.scope.cancel()
-        self.calls.stop(streams_only=True)
+        self._port.calls.stop(streams_only=True)
         for served in list(self.connections):
             served.send_goaway()
         for web_connection in self._web_connections:
@@ -319,8 +267,8 @@ class GrpcServer:
         with trio.move_on_after(grace_s):
             for connection in connections:
                 await connection.has_ended.wait()
-        self.refuses_all = True
-        self.calls.stop()
+        self._port.refuses_all = True
+        self._port.calls.stop()
         with trio.move_on_after(SHUTDOWN_STEP_S):
             for connection in connections:
                 await connection.has_ended.wait()

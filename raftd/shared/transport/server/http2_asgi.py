@@ -14,7 +14,7 @@ from raftd.shared.http2.flow_control import Stream
 from raftd.shared.http2.header_blocks import Headers
 from raftd.shared.http2.server import ServerConnection
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.service import Method
+from raftd.shared.transport.method import Method
 from raftd.shared.transport.stream import StreamEnded
 from raftd.shared.transport.write_coalescing import Output
 

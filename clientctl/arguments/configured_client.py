@@ -1,0 +1,74 @@
+"""Reads a client's arguments from where the `clientctl` command finds its settings."""
+
+import math
+import os
+from collections.abc import Sequence
+from typing import Any, Final, TypedDict
+
+from clientctl.arguments.default_timeouts import TIMEOUT_S
+from clientctl.arguments.durations import Duration
+from clientctl.arguments.settings import DEFAULT_ENDPOINTS, FLAGS, merged, read_config_file, variables_of
+from clientctl.tls import Tls
+
+INSTALLED_FILE: Final = "/etc/raftd/clientctl.toml"
+"""Login shells name it in CLIENTCTL_CONFIG_FILE, but services and cron jobs have no such variable."""
+
+_USED: Final = (
+    *("endpoints", "timeout", "dial_timeout", "user", "password"),
+    *("cacert", "cert", "key", "insecure_transport", "discovery_srv"),
+)
+
+
+class Arguments(TypedDict):
+    endpoints: Sequence[str]
+    timeout: Duration
+    dial_timeout: Duration
+    tls: Tls
+    user: str
+    password: str
+
+
+def arguments_of(
+    path: str | os.PathLike[str] | None, timeout: Duration | None, user: str, password: str
+) -> Arguments:
+    """Return the arguments for a client. See `Client.from_config`."""
+    path = path or os.environ.get("CLIENTCTL_CONFIG_FILE")
+    file = read_config_file(os.fspath(path or INSTALLED_FILE)) if path or _is_installed() else {}
+    given = {name: value for name, value in (("user", user), ("password", password)) if value}
+    values = merged(merged(file, _from_variables()), given)
+    tls = Tls(*(values.get(name, "") for name in ("cacert", "cert", "key")))
+    if not (values.get("insecure_transport", True) or tls):
+        raise ValueError("insecure-transport is false, but no certificates are set: set cacert")
+    name, separator, own_password = values.get("user", "").partition(":")
+    password = password or own_password or values.get("password", "")
+    if name and not (password or separator):
+        raise ValueError(f"user {name!r} needs a password: set CLIENTCTL_PASSWORD, or give password=")
+    return Arguments(
+        endpoints=values.get("endpoints", DEFAULT_ENDPOINTS),
+        timeout=values.get("timeout", TIMEOUT_S) if timeout is None else timeout,
+        dial_timeout=values.get("dial_timeout", math.inf),
+        tls=tls,
+        user=name if password else "",  # `NAME:` is identified by its certificate
+        password=password,
+    )
+
+
+def _is_installed() -> bool:
+    try:
+        os.lstat(INSTALLED_FILE)
+    except FileNotFoundError:
+        return False
+    except OSError:  # reading it reports the cause
+        pass
+    return True
+
+
+def _from_variables() -> dict[str, Any]:
+    values = {}
+    for name in _USED:
+        if variable := next(filter(os.environ.get, variables_of(name)), None):
+            try:
+                values[name] = FLAGS[name].parse(os.environ[variable])
+            except ValueError as error:
+                raise ValueError(f"{variable}: {error}") from None
+    return values

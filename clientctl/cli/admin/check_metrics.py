@@ -1,0 +1,48 @@
+"""Reads a server's metrics over HTTP from its client address, where etcd serves them too."""
+
+import http.client
+import ssl
+
+import trio
+
+from clientctl.arguments.endpoints import host_of, parse_endpoint
+from clientctl.config import METRICS_BYTES_MAX, METRICS_TIMEOUT_S
+from clientctl.errors import NotDone
+from clientctl.tls import Credentials, Tls
+from raftd.shared import errors
+from raftd.shared.settings.unix_urls import socket_path
+from raftd.shared.tls.contexts import client_context
+from raftd.shared.tls.host_names import check_server_name, indicated_name
+
+
+async def read_metric(endpoint: str, name: str, tls: Tls) -> float:
+    """Return the value of a metric without labels. Raises `NotDone`."""
+    context = client_context(await Credentials(tls).present(), "http/1.1") if tls else None
+    try:
+        text = await trio.to_thread.run_sync(_read, endpoint, context, abandon_on_cancel=True)
+    except (OSError, http.client.HTTPException) as error:
+        reason = (error.strerror if isinstance(error, OSError) else None) or str(error)
+        raise NotDone(errors.UNAVAILABLE, f"{endpoint}: cannot read the metrics: {reason}") from None
+    for line in text.splitlines():
+        if line.startswith(f"{name} "):
+            return float(line.split()[1])
+    raise NotDone(errors.NOT_FOUND, f"{endpoint} has no metric {name}")
+
+
+def _read(endpoint: str, context: ssl.SSLContext | None) -> str:
+    address = parse_endpoint(endpoint)
+    if socket_path(address):
+        raise NotDone(
+            errors.INVALID_ARGUMENT, f"metrics are not read from Unix sockets; give HOST:PORT for {endpoint}"
+        )
+    host, port = host_of(endpoint), int(address.rpartition(":")[2])
+    connection = http.client.HTTPConnection(host, port, timeout=METRICS_TIMEOUT_S)
+    try:
+        if context is not None:
+            connection.connect()
+            connection.sock = context.wrap_socket(connection.sock, server_hostname=indicated_name(host))
+            check_server_name(connection.sock, host)
+        connection.request("GET", "/metrics")
+        return connection.getresponse().read(METRICS_BYTES_MAX).decode("utf-8", "replace")
+    finally:
+        connection.close()

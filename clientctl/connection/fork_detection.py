@@ -1,0 +1,56 @@
+"""Tracks which history a client has seen, and asks servers for theirs (`raftd.shared.cluster_history`)."""
+
+import trio
+
+from clientctl.config import HISTORY_TIMEOUT_S
+from clientctl.connection.link import LEADER_TABLE, Link
+from raftd.shared import errors
+from raftd.shared.cluster_history import History
+from raftd.shared.errors import Status
+from raftd.shared.pb.rpc_pb2 import ResponseHeader
+from raftd.shared.pb.table_pb2 import TableUpdate, WatchTableRequest
+from raftd.shared.transport.stream import StreamEnded
+
+
+class Seen:
+    """The history of a client's latest reply, and the highest revision that it has seen in that history."""
+
+    def __init__(self) -> None:
+        self.cluster_id = 0
+        self.revision = 0
+
+    def reply(self, header: ResponseHeader) -> None:
+        """Record the header of a reply."""
+        self.history(header.cluster_id)
+        self.revision = max(self.revision, header.revision)
+
+    def history(self, cluster_id: int) -> None:
+        """Record that a server belongs to this history."""
+        if cluster_id not in (0, self.cluster_id):
+            self.cluster_id, self.revision = cluster_id, 0
+
+
+async def first_table(link: Link) -> TableUpdate | None:
+    """Return the leader table of the server at `link`, as soon as it names a cluster; None for etcd. Raises
+    Status, UNAVAILABLE for a proxy that has not reached any node yet."""
+    try:
+        async with link.stream(LEADER_TABLE["Watch"], WatchTableRequest()) as stream:
+            updates: list[TableUpdate] = await stream.receive_all()
+            with trio.move_on_after(HISTORY_TIMEOUT_S):
+                while not updates[-1].cluster_id:
+                    updates = await stream.receive_all()
+    except StreamEnded:
+        raise Status(errors.UNAVAILABLE, "the leader table has ended") from None
+    except Status as status:
+        if status.code == errors.UNIMPLEMENTED:
+            return None
+        raise
+    if not updates[-1].cluster_id:
+        raise Status(*errors.NO_LEADER)
+    return next(update for update in updates if update.cluster_id)
+
+
+async def history_at(link: Link) -> History | None:
+    """Return the history of the server at `link`; None for etcd. Raises Status."""
+    table = await first_table(link)
+    return None if table is None else History.of_table(table)

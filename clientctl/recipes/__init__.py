@@ -1,0 +1,1 @@
+"""The parts that locks, elections, schedules and caches are built from."""

@@ -1,0 +1,48 @@
+"""The part of `clientctl.client.Client` that recipes use. The client imports them, so they cannot import
+it."""
+
+from collections.abc import AsyncIterator, Iterable
+from contextlib import AbstractAsyncContextManager
+from typing import Protocol
+
+from clientctl.leases import Lease
+from clientctl.requests import Operation
+from clientctl.watch import Watch
+from raftd.shared.pb.rpc_pb2 import (
+    Compare,
+    DeleteRangeRequest,
+    DeleteRangeResponse,
+    RangeRequest,
+    RangeResponse,
+    TxnRequest,
+    TxnResponse,
+    WatchCreateRequest,
+)
+
+
+class RecipeClient(Protocol):
+    async def get(
+        self,
+        key: bytes,
+        *,
+        prefix: bool = ...,
+        min_mod_revision: int = ...,
+        keys_only: bool = ...,
+        limit: int = ...,
+    ) -> RangeResponse: ...
+
+    def get_pages(self, key: bytes, *, prefix: bool) -> AsyncIterator[RangeResponse]: ...
+
+    async def txn(self, compare: Iterable[Compare], success: Iterable[Operation]) -> TxnResponse: ...
+
+    def watch(self, key: bytes, *, prefix: bool = ..., start_revision: int) -> Watch: ...
+
+    def lease(self, ttl: int) -> AbstractAsyncContextManager[Lease]: ...
+
+    async def execute_range(self, request: RangeRequest) -> RangeResponse: ...
+
+    async def execute_delete(self, request: DeleteRangeRequest) -> DeleteRangeResponse: ...
+
+    async def execute_txn(self, request: TxnRequest) -> TxnResponse: ...
+
+    def watch_request(self, request: WatchCreateRequest) -> Watch: ...

@@ -1,0 +1,245 @@
+"""The client's side of the wait queue of a lock or an election; see `raftd.shared.etcd.lock_recipe`.
+
+Every step is idempotent, so it is retried when its outcome is unknown, until the lease is lost.
+"""
+
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from typing import Protocol, TypeVar
+
+import trio
+
+from clientctl.arguments.durations import Duration, timeout_of
+from clientctl.config import TIMEOUT_S, LeaseLimits
+from clientctl.errors import Compacted, InvalidRequest, KeyValueError, LeaseLost, WaitTimeout
+from clientctl.leases import Lease
+from clientctl.recipes.client_interface import RecipeClient
+from clientctl.requests import (
+    delete_request,
+    watch_request,
+)
+from raftd.shared import errors
+from raftd.shared.etcd import lock_recipe
+from raftd.shared.pb.kv_pb2 import Event
+from raftd.shared.pb.rpc_pb2 import (
+    Compare,
+    RangeRequest,
+    RangeResponse,
+    TxnRequest,
+    TxnResponse,
+)
+
+_Value = TypeVar("_Value")
+_ENDED_WHILE_WAITING = "the lease ended while waiting"
+
+log = logging.getLogger("clientctl")
+
+
+class QueueClient(RecipeClient, Protocol):
+    """A client that also tracks its entries in wait queues."""
+
+    queue_entries: "QueueEntries"
+
+
+class QueueEntry:
+    """A lease's key in a queue, and the key's create revision, which determines the order; 0 until it is
+    known. Callers that share a lease share the entry, and the last one to leave deletes it."""
+
+    def __init__(self, client: QueueClient, key: bytes, lease: Lease, limits: LeaseLimits) -> None:
+        self.key = key
+        self.revision = 0
+        self.users = 0
+        self.has_left = False
+        self.gone = trio.Event()
+        self._client = client
+        self.lease = lease
+        self._limits = limits
+        self._refusal: InvalidRequest | None = None
+
+    @property
+    def held(self) -> Compare:
+        """A transaction condition that is true while this entry exists."""
+        return lock_recipe.is_held(self.key, self.revision)
+
+    @property
+    def is_lost(self) -> bool:
+        """True if the key is deleted, or may be."""
+        return self.has_left or self.lease.lost
+
+    async def leave(self) -> None:
+        """Delete the key, even if the caller is being cancelled.
+
+        If no server is reached in time, the deletion continues in the background. Otherwise a lease that is
+        still renewed would keep the lock from everybody.
+        """
+        if not self.has_left:
+            self.has_left = True
+            self._client.queue_entries.nursery().start_soon(self._delete)
+        with trio.move_on_after(self._limits.release_timeout_s, shield=True):
+            await self.gone.wait()
+        if self._refusal is not None:
+            raise self._refusal
+
+    def forget(self) -> None:
+        """Note that the key is deleted, or is left to end with its lease."""
+        self.has_left = True
+        if not self.gone.is_set():
+            self.gone.set()
+            del self._client.queue_entries.by_key[self.key]
+
+    async def _delete(self) -> None:
+        async def attempt() -> None:
+            try:
+                if self.revision:  # a delayed attempt must not delete the lease's next entry
+                    await self._client.execute_txn(lock_recipe.release(self.key, self.revision))
+                else:
+                    await self._client.execute_delete(delete_request(self.key))
+            except KeyValueError:
+                if not self.lease.lost:
+                    raise
+
+        try:
+            with suppress(trio.ClosedResourceError):
+                await retry(attempt, self._limits)
+        except InvalidRequest as error:
+            self._refusal = error
+        finally:
+            self.forget()
+
+
+class QueueEntries:
+    """The entries that one client has in all queues. `nursery` returns the client's own."""
+
+    def __init__(self, nursery: Callable[[], trio.Nursery]) -> None:
+        self.nursery = nursery
+        self.by_key: dict[bytes, QueueEntry] = {}
+
+
+async def retry(operate: Callable[[], Awaitable[_Value]], limits: LeaseLimits) -> _Value:
+    """Retry an operation until it succeeds. Raises `InvalidRequest` if the server rejects it.
+
+    The caller must bound the retries. A lock, for example, is cancelled when its lease is lost.
+    """
+    while True:
+        try:
+            return await operate()
+        except InvalidRequest:
+            raise
+        except KeyValueError:
+            await trio.sleep(limits.renewal_pause_min_s)
+
+
+class KeyQueue:
+    """One client's view of the queue of a lock or an election."""
+
+    def __init__(self, client: QueueClient, name: bytes, limits: LeaseLimits) -> None:
+        self._name = name
+        self.prefix, _ = lock_recipe.keys_of(name)
+        self._client = client
+        self._limits = limits
+
+    @asynccontextmanager
+    async def acquire(
+        self, value: bytes, ttl: int, lease: Lease | None, timeout: Duration | None = None
+    ) -> AsyncIterator[tuple[QueueEntry, Lease]]:
+        """Join the queue, run the block on reaching its head, and then leave the queue.
+
+        The key holds `value`, and is attached to `lease`, or to a new lease of `ttl` seconds. A loss of the
+        lease cancels the block. Raises `WaitTimeout` if others are still ahead after `timeout`.
+        """
+        if not isinstance(lease, Lease | None):
+            raise TypeError(f"lease must be that of a `client.lease(…)` block, not {type(lease).__name__}")
+        timeout_s = timeout_of(timeout)
+        deadline = trio.current_time() + timeout_s
+        async with AsyncExitStack() as stack:
+            owns_lease = lease is None
+            if lease is None:
+                lease = await stack.enter_async_context(self._client.lease(ttl))
+            else:
+                stack.enter_context(lease.guard())
+            # The deadline only limits the wait for other holders, so a timeout of 0 still takes a free lock.
+            with trio.move_on_at(deadline + TIMEOUT_S) as waiting:
+                entry = await self._entry_of(lease)
+                entry.users += 1
+                stack.push_async_callback(self._stop_using, entry, owns_lease)
+                if not await self._enter(entry, value):
+                    await self._wait_for_turn(entry, deadline, waiting)
+            if waiting.cancelled_caught:
+                raise WaitTimeout.of(lock_recipe.quoted(self._name), timeout_s)
+            if entry.is_lost:
+                raise LeaseLost(errors.NOT_FOUND, _ENDED_WHILE_WAITING)
+            yield entry, lease
+
+    async def _entry_of(self, lease: Lease) -> QueueEntry:
+        """Return the entry that other users of the lease have, or a new one once its last one is deleted."""
+        key, entries = lock_recipe.key_of(self._name, lease.id), self._client.queue_entries.by_key
+        while key in entries and entries[key].has_left:
+            await entries[key].gone.wait()
+        return entries.setdefault(key, QueueEntry(self._client, key, lease, self._limits))
+
+    async def _stop_using(self, entry: QueueEntry, owns_lease: bool) -> None:
+        entry.users -= 1
+        if owns_lease:  # it is revoked next, which deletes the key
+            entry.forget()
+        elif not entry.users:
+            await entry.leave()
+
+    async def first(self) -> RangeResponse:
+        """Read the first key of the queue."""
+        return await self._client.execute_range(lock_recipe.first(self._name))
+
+    async def _transact(self, request: TxnRequest) -> TxnResponse:
+        return await retry(lambda: self._client.execute_txn(request), self._limits)
+
+    async def _enter(self, entry: QueueEntry, value: bytes) -> bool:
+        """Create the entry's key, or update its value if it exists. Return whether the key is known to be
+        first in the queue."""
+        reply = await self._transact(lock_recipe.entry(self._name, entry.lease.id, value))
+        entry.lease.confirm(reply.header)
+        if reply.succeeded:
+            entry.revision = reply.header.revision
+            return lock_recipe.is_first(entry.key, reply)
+        found = reply.responses[0].response_range.kvs[0]
+        entry.revision = found.create_revision
+        if found.value != value:
+            await self._transact(lock_recipe.change(entry.key, entry.revision, entry.lease.id, value))
+        return False
+
+    async def _wait_for_turn(self, entry: QueueEntry, deadline: float, waiting: trio.CancelScope) -> None:
+        """Wait until every older key is deleted, or cancel `waiting` if one remains at the deadline. Raises
+        `LeaseLost` if the entry itself was deleted meanwhile."""
+
+        async def read(request: RangeRequest) -> RangeResponse:
+            reply = await retry(lambda: self._client.execute_range(request), self._limits)
+            entry.lease.confirm(reply.header)
+            return reply
+
+        async def until_deleted(key: bytes, start_revision: int) -> None:
+            waiting.deadline = deadline
+            await self._until_deleted(key, start_revision)
+
+        try:
+            turn = await lock_recipe.wait_for_turn(
+                self._name, entry.key, entry.revision, read, until_deleted, self._warn
+            )
+        except lock_recipe.Obstructed as error:
+            raise InvalidRequest(errors.FAILED_PRECONDITION, str(error)) from None
+        if turn is None:
+            raise LeaseLost(errors.NOT_FOUND, _ENDED_WHILE_WAITING)
+
+    def _warn(self, key: bytes) -> None:
+        log.warning(
+            "%s waits for the key %s: every key below the name of a lock or an election counts as a holder",
+            lock_recipe.quoted(self._name),
+            lock_recipe.quoted(key),
+        )
+
+    async def _until_deleted(self, key: bytes, start_revision: int) -> None:
+        """Wait until the key is deleted, or may have been while the connection was lost."""
+        deletion = watch_request(key, start_revision=start_revision, filters=["noput"])
+        with suppress(Compacted):
+            async with self._client.watch_request(deletion) as watch:
+                async for event in watch:
+                    if event.type == Event.DELETE:
+                        return

@@ -1,0 +1,1 @@
+"""Runs the Trio client on a background thread, for `clientctl.sync` and `clientctl.aio`."""

@@ -1,0 +1,128 @@
+"""Runs the Trio client on a background thread, for `clientctl.sync` and `clientctl.aio`.
+
+A forked child does not inherit the thread, and must not use its parent's sockets or session, so it starts a
+new client on first use.
+"""
+
+import inspect
+import os
+import threading
+import warnings
+import weakref
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from functools import partial, wraps
+from typing import Any, Generic, TypeVar
+
+from clientctl.client import Client
+from clientctl.errors import ClientClosed
+from clientctl.threads.promise import Promise
+from clientctl.threads.trio_thread import Entered, TrioThread
+
+_T = TypeVar("_T")
+_F = TypeVar("_F", bound=Callable[..., Any])
+
+_closed = partial(ClientClosed, "this client is closed")
+
+
+class PerProcess(Generic[_T]):
+    """A value that is created immediately, and again on first use in each forked child."""
+
+    def __init__(self, make: Callable[[], _T]) -> None:
+        self._make = make
+        self._values = {os.getpid(): make()}
+        # One lock per process: another thread may hold the parent's lock during the fork.
+        self._locks: dict[int, threading.Lock] = {}
+
+    def get(self) -> _T:
+        pid = os.getpid()
+        if pid not in self._values:
+            with self._locks.setdefault(pid, threading.Lock()):
+                if pid not in self._values:
+                    self._values[pid] = self._make()
+        return self._values[pid]
+
+    def peek(self) -> _T | None:
+        """Return this process's value, if it has one."""
+        return self._values.get(os.getpid())
+
+
+class _Running:
+    def __init__(self, make: Callable[[], Client]) -> None:
+        self.thread = TrioThread(ended=_closed)
+        self.client: Client | None = None
+        self.entered = Entered(self.thread, partial(self._open, make))
+        self.entered.over.when_set(self.thread.stop_soon)
+        self.entered.enter()
+
+    @asynccontextmanager
+    async def _open(self, make: Callable[[], Client]) -> AsyncIterator[Client]:
+        async with make() as self.client:
+            yield self.client
+            await self.thread.begin_closing(self.entered)  # a waiter needs the client to leave its queue
+
+
+class Background:
+    """Runs a client until `close`, or until `owner` is garbage collected."""
+
+    def __init__(self, owner: object, make: Callable[[], Client]) -> None:
+        self._running = PerProcess(partial(_Running, make))
+        self._finalizer = weakref.finalize(owner, self._close_dropped)
+        self._finalizer.atexit = False
+
+    def _current(self) -> _Running:
+        if not self._finalizer.alive:
+            raise _closed()
+        return self._running.get()
+
+    @property
+    def thread(self) -> TrioThread:
+        return self._current().thread
+
+    @property
+    def opened(self) -> Promise[Client]:
+        """Resolves to the client once it is running, which needs no server."""
+        return self._current().entered.value
+
+    @property
+    def client(self) -> Client:
+        """The client, once it is running."""
+        running = self._current()
+        return running.client or running.entered.value.result()
+
+    def close(self) -> None:
+        """Close this process's client and stop its thread. Blocks; idempotent."""
+        self._finalizer.detach()
+        if (running := self._running.peek()) is not None:
+            try:
+                running.entered.leave().result()
+            finally:
+                if not running.thread.is_current:  # it stops by itself once the client has closed
+                    running.thread.stop()
+
+    def _close_dropped(self) -> None:
+        """Close a client whose owner was garbage collected. Must not block: the collector may run on any
+        thread, including the client's."""
+        if (running := self._running.peek()) is not None:
+            running.entered.leave()
+            warnings.warn("unclosed clientctl client: close it, or use `with`", ResourceWarning, stacklevel=1)
+
+
+def documented_as(method: Callable[..., Any], returns: str = "") -> Callable[[_F], _F]:
+    """Copy the name, signature and docstring of a Trio client method to its wrapper."""
+
+    def document(wrapper: _F) -> _F:
+        signature = inspect.signature(method)
+        wraps(method, assigned=("__name__", "__qualname__", "__doc__"))(wrapper)
+        if returns:
+            signature = signature.replace(return_annotation=returns)
+        vars(wrapper)["__signature__"] = signature
+        return wrapper
+
+    return document
+
+
+def with_arguments(introduction: str | None) -> str:
+    """Build a client's docstring: `introduction`, then the arguments and guarantees common to all clients."""
+    _, _, shared = (inspect.getdoc(Client) or "").partition("\n\n")
+    return f"{inspect.cleandoc(introduction or '')}\n\n{shared}"

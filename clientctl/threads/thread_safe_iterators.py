@@ -1,0 +1,107 @@
+"""Thread-safe handles to the Trio client's iterators and watches, for `clientctl.sync` and `clientctl.aio`.
+
+The client's thread puts each result into a buffer, and the caller takes it from there. So a result that
+arrives while its caller is being cancelled or interrupted goes to the next call.
+"""
+
+import weakref
+from collections import deque
+from collections.abc import AsyncIterator, Callable
+from typing import Any, Generic, TypeVar
+
+import trio
+
+from clientctl.arguments.durations import Duration
+from clientctl.election import Observation
+from clientctl.schedule import Schedule
+from clientctl.threads.trio_thread import TrioThread
+from clientctl.watch import Watch
+from raftd.shared.pb.kv_pb2 import Event
+from raftd.shared.pb.rpc_pb2 import WatchResponse
+
+_T = TypeVar("_T")
+
+
+class OpenIterator(Generic[_T]):
+    """A handle to an async iterator. It references `owner`, to keep the client from being garbage
+    collected."""
+
+    def __init__(self, thread: TrioThread, iterator: AsyncIterator[_T], owner: object) -> None:
+        self._thread = thread
+        self._iterator = iterator
+        self._owner = owner
+        self._items: deque[_T] = deque()
+        self._filling = trio.Lock()  # a cancelled step may still be running
+        self._is_closed = False
+        self._finalize = weakref.finalize(self, _clean_up, thread, iterator, self._items)
+
+    async def _fill(self) -> None:
+        async with self._filling:
+            if not self._items:
+                self._items.append(await anext(self._iterator))
+
+    def _close(self) -> None:
+        self._is_closed = True
+        self._finalize()
+
+
+def _clean_up(thread: TrioThread, iterator: object, unread: deque[Any]) -> None:
+    if isinstance(iterator, Observation):
+        thread.call_soon(iterator.close)
+    elif isinstance(iterator, Schedule):
+        iterator.warn_of(unread)
+
+
+class OpenWatch:
+    """A handle to a watch. It references `client`, to keep that from being garbage collected."""
+
+    def __init__(self, thread: TrioThread, make: Callable[[], Watch], client: object = None) -> None:
+        self._thread = thread
+        self._make = make
+        self._client = client
+        self._watch: Watch | None = None
+        self._responses: deque[WatchResponse] = deque()
+        self._events: deque[Event] = deque()
+        self._filling = trio.Lock()  # a cancelled read may still be running
+        self._is_closed = False
+
+    def close(self) -> None:
+        """Cancel the watch and discard unread events."""
+        self._is_closed = True
+        self._tell(Watch.close)
+
+    def _tell(self, method: Callable[[Watch], None]) -> None:
+        """Call a method of the Trio watch without waiting."""
+
+        def call() -> None:
+            try:
+                watch = self._on_trio()
+            except Exception:  # it would end the thread; the next read raises it
+                return
+            method(watch)
+
+        self._thread.call_soon(call)
+
+    def _on_trio(self) -> Watch:
+        """Return the Trio watch, creating it on first use. Must run on the client's thread."""
+        if self._watch is None:
+            self._watch = self._make()
+        return self._watch
+
+    async def _open(self) -> None:
+        await self._on_trio().__aenter__()
+
+    async def _fill(self, timeout: Duration | None = None) -> None:
+        async with self._filling:
+            if self._is_closed:
+                raise trio.ClosedResourceError("the watch is closed")
+            if not self._responses:
+                self._responses.extend(await self._on_trio().receive_all(timeout=timeout))
+
+    def _has_response(self) -> bool:
+        return bool(self._responses) and not self._is_closed
+
+    def _has_event(self) -> bool:
+        while self._responses and not self._events:
+            self._events.extend(self._responses.popleft().events)
+        return bool(self._events) and not self._is_closed

@@ -1,0 +1,339 @@
+"""Runs Trio on a background thread, for asyncio programs and blocking programs.
+
+`clientctl.sync` and `clientctl.aio` are built on it, so that there is only one client implementation.
+"""
+
+import os
+import sys
+import threading
+import weakref
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from contextlib import AbstractAsyncContextManager, ExitStack, suppress
+from contextvars import Context
+from functools import partial
+from typing import Any, Generic, TypeVar
+
+import trio
+
+from clientctl.threads import greenlets
+from clientctl.threads.promise import Promise
+from raftd.shared.tasks import event_loop
+
+_T = TypeVar("_T")
+
+FORKED_TEXT = "this was opened before the process was forked, and belongs to the parent: open a new one"
+
+
+class ThreadEnded(RuntimeError):
+    """The thread has been stopped."""
+
+
+def _start_thread(function: Callable[[], object], context: Context) -> None:
+    threading.Thread(target=context.run, args=(function,), name="clientctl", daemon=True).start()
+
+
+class _SharedRun:
+    """One Trio run in a greenlet, shared by all clients, because a thread can host only one run."""
+
+    _current: "_SharedRun | None" = None
+
+    def __init__(self) -> None:
+        greenlets.check_trio()
+        self.pid = os.getpid()
+        self._started: Future[trio.lowlevel.TrioToken] = Future()
+        _start_thread(self._run, Context())
+        self.token = self._started.result()
+
+    @classmethod
+    def get(cls) -> "_SharedRun":
+        if cls._current is None or cls._current.pid != os.getpid():
+            cls._current = cls()
+        return cls._current
+
+    def _run(self) -> None:
+        with ExitStack() as start:
+            start.enter_context(greenlets.signals_kept())
+            trio.run(self._run_forever, start)
+
+    async def _run_forever(self, start: ExitStack) -> None:
+        start.close()
+        self._started.set_result(trio.lowlevel.current_trio_token())
+        await trio.sleep_forever()
+
+
+class TrioThread:
+    """A thread that runs Trio until `stop` is called or the process exits. Using it afterwards raises the
+    exception that `ended` returns."""
+
+    def __init__(self, context: Context | None = None, ended: Callable[[], Exception] = ThreadEnded) -> None:
+        self._ended = ended
+        self._pid = os.getpid()
+        self._stopping: trio.Event
+        self._nursery: trio.Nursery
+        self._call_on_trio: event_loop.CallFromThread
+        self._ident = 0
+        self._over = threading.Event()
+        self._is_closing = False
+        self._blocks: set[Entered[Any]] = set()
+        """The context managers that are being entered, held or exited."""
+        started: Promise[None] = Promise()
+        if greenlets.are_threads_replaced():
+            run = partial(trio.lowlevel.spawn_system_task, self._run, started, context=context)
+            _SharedRun.get().token.run_sync_soon(run)
+        else:
+            _start_thread(partial(self._run_loop, started), context or Context())
+        started.result()
+
+    def _run_loop(self, started: Promise[None]) -> None:
+        try:
+            event_loop.run(self._run, started)
+        except OSError as error:
+            if started.is_set:
+                raise
+            started.set(error)  # such as EMFILE
+
+    async def _run(self, started: Promise[None]) -> None:
+        self._call_on_trio = event_loop.call_from_thread()
+        self._ident = threading.get_ident()
+        self._stopping = trio.Event()
+        try:
+            async with trio.open_nursery() as self._nursery:
+                started.set(None)
+                await self._stopping.wait()
+                for block in self._blocks:
+                    block._leaving.set()
+                self._nursery.cancel_scope.cancel()
+        finally:
+            self._over.set()
+
+    @property
+    def is_inherited(self) -> bool:
+        """True in a forked child, where the thread does not exist and its sockets still belong to the
+        parent."""
+        return os.getpid() != self._pid
+
+    @property
+    def is_gone(self) -> bool:
+        """True in a forked child and during interpreter shutdown, where waiting for the thread would hang."""
+        return self.is_inherited or sys.is_finalizing()
+
+    @property
+    def is_current(self) -> bool:
+        """True on this thread itself, where the garbage collector may run any of the program's finalizers."""
+        return threading.get_ident() == self._ident and not self._over.is_set()
+
+    def start(self, function: Callable[[], Awaitable[_T]]) -> Future[_T]:
+        """Run an async function as a task. Cancelling the returned future cancels the task."""
+        result: Future[_T] = Future()
+        scope = trio.CancelScope()
+        self._spawn(function, scope, partial(_finish, result), partial(_fail, result))
+
+        def ended(_: Future[_T]) -> None:
+            if result.cancelled():
+                self.call_soon(scope.cancel)
+
+        result.add_done_callback(ended)
+        return result
+
+    def _spawn(
+        self,
+        function: Callable[[], Awaitable[_T]],
+        scope: trio.CancelScope,
+        finish: Callable[[_T], None],
+        fail: Callable[[Exception], None],
+    ) -> None:
+        """Run an async function within `scope` as a task, which calls either `finish` or `fail`."""
+        if self.is_inherited:
+            raise RuntimeError(FORKED_TEXT)
+        if self._over.is_set() or sys.is_finalizing():
+            raise self._ended()
+
+        async def run() -> None:
+            is_done = False
+            try:
+                with scope:
+                    value = await function()
+                    is_done = True
+                    finish(value)
+            except Exception as error:
+                is_done = True
+                fail(self._public(error))
+            finally:
+                if not is_done:
+                    fail(self._ended())
+
+        def begin() -> None:
+            try:
+                self._nursery.start_soon(run)
+            except RuntimeError:  # the thread is shutting down
+                fail(self._ended())
+
+        try:
+            self._call_on_trio(begin)
+        except trio.RunFinishedError:
+            raise self._ended() from None
+
+    def _public(self, error: Exception) -> Exception:
+        return self._ended() if self._is_closing and isinstance(error, trio.ClosedResourceError) else error
+
+    async def begin_closing(self, closing: "Entered[Any]") -> None:
+        """Cancel the context managers that are still being entered, and wait for them and for those that are
+        exiting, except `closing`, to clean up. From now on, tasks that find a resource closed fail with the
+        error of `ended`."""
+        self._is_closing = True
+        for block in [it for it in self._blocks if it.is_left or not it.value.is_set]:
+            block._end()
+        for block in [it for it in self._blocks if it._leaving.is_set() and it is not closing]:
+            await block._exited.wait()
+
+    def call_soon(self, function: Callable[[], object]) -> None:
+        """Schedule a call on the thread. Does nothing once the thread has ended, or in a forked child."""
+        if not self.is_gone:
+            with suppress(trio.RunFinishedError):
+                self._call_on_trio(function)
+
+    def wait(self, function: Callable[[], Awaitable[_T]]) -> _T:
+        """Run an async function and return its result. Ctrl-C cancels it."""
+        if self.is_current and not self.is_inherited:
+            raise RuntimeError("a finalizer cannot make a blocking call on the client's own thread")
+        # A bare lock: a future's condition variable costs a blocking get several percent.
+        pending = threading.Lock()
+        pending.acquire()
+        results: list[_T | Exception] = []
+
+        def finish(result: _T | Exception) -> None:
+            results.append(result)
+            pending.release()
+
+        scope = trio.CancelScope()
+        try:
+            self._spawn(function, scope, finish, finish)
+            pending.acquire()
+        except BaseException:
+            self.call_soon(scope.cancel)
+            raise
+        result = results.pop()
+        if isinstance(result, Exception):
+            try:
+                raise result
+            finally:
+                del result  # otherwise its traceback would keep the caller's client alive in a cycle
+        return result
+
+    def stop_soon(self) -> None:
+        """Ask the thread and all its tasks to stop, without waiting. Safe to call from any thread, including
+        this one."""
+        self.call_soon(lambda: self._stopping.set())
+
+    def stop(self) -> None:
+        """Stop the thread and all its tasks, and wait for them unless this is the thread. Idempotent."""
+        self.stop_soon()
+        if not (self.is_gone or self.is_current):
+            self._over.wait()
+
+
+class Entered(Generic[_T]):
+    """Enters an async context manager in a task on the thread, and holds it from `enter` until `leave` or
+    `abandon`.
+
+    The context manager may cancel its block, as a lost lease does. It then exits at once, unless it
+    `lingers`: then it waits for `leave`, so that it cleans up after the caller's block has ended.
+    """
+
+    def __init__(
+        self,
+        thread: TrioThread,
+        manager: Callable[[], AbstractAsyncContextManager[_T]],
+        *,
+        lingers: bool = False,
+    ) -> None:
+        self._thread = thread
+        self._manager = manager
+        self._lingers = lingers
+        self._scope = trio.CancelScope()
+        self._leaving, self._exited = trio.Event(), trio.Event()
+        self._is_left = False
+        self._owner: weakref.ref[object] | None = None
+        self.value: Promise[_T] = Promise()
+        """The value that the context manager returned on entry."""
+        self.ending: Promise[None] = Promise()
+        """Set when the block on the thread ends, before the context manager exits."""
+        self.over: Promise[None] = Promise()
+        """Set once the context manager has exited."""
+
+    def enter(self) -> Promise[_T]:
+        """Begin to enter. Whoever is interrupted from here on must call `abandon`."""
+        self._thread._spawn(self._hold, self._scope, self.over.set, self._fail)
+        return self.value
+
+    @property
+    def is_left(self) -> bool:
+        """True once the caller has left, and always in a forked child, where nothing keeps it alive."""
+        return self._is_left or self._thread.is_inherited
+
+    @property
+    def is_over(self) -> bool:
+        """True once the caller has left, or the block has been cancelled."""
+        return self.is_left or self.ending.is_set
+
+    def _fail(self, error: Exception) -> None:
+        self.over.set(error if self.value.is_set else None)
+        self.value.set(error)
+
+    async def _hold(self) -> None:
+        self._thread._blocks.add(self)
+        try:
+            async with self._manager() as value:
+                self.value.set(value)
+                await self._until_left()
+        finally:
+            self._thread._blocks.remove(self)
+            self._exited.set()
+
+    async def _until_left(self) -> None:
+        try:
+            await self._leaving.wait()
+        finally:
+            self.ending.set(None)
+            if self._lingers and not self._thread._stopping.is_set():
+                with trio.CancelScope(shield=True):
+                    await self._leaving.wait()
+
+    def leave(self) -> Promise[None]:
+        """Exit the context manager, and return a promise of its completion. Does nothing in a forked child.
+        The promise is already set wherever waiting for it would hang."""
+        self._is_left = True
+        self._thread.call_soon(self._leaving.set)
+        self._owner = None
+        if self._thread.is_gone or self._thread.is_current:
+            nothing: Promise[None] = Promise()
+            nothing.set(None)
+            return nothing
+        return self.over
+
+    def abandon(self) -> None:
+        """Stop entering, or exit, without waiting for either."""
+        self._is_left = True
+        self._thread.call_soon(self._end)
+        self._owner = None
+
+    def abandon_with(self, owner: object) -> None:
+        """Call `abandon` if `owner` is garbage collected before `leave`."""
+        self._owner = weakref.ref(owner, lambda _: self.abandon())
+
+    def _end(self) -> None:
+        if not self.value.is_set:
+            self._scope.cancel()
+        self._leaving.set()
+
+
+def _finish(result: Future[_T], value: _T) -> None:
+    """Set a future's result, unless it was cancelled."""
+    if result.set_running_or_notify_cancel():
+        result.set_result(value)
+
+
+def _fail(result: Future[_T], error: Exception) -> None:
+    if result.set_running_or_notify_cancel():
+        result.set_exception(error)

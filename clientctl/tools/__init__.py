@@ -1,0 +1,1 @@
+"""The operator's tools, which the commands run: backup, certificates, machines and members."""

@@ -1,0 +1,137 @@
+"""What can be restored from a backup, judged by the names of its objects. This module does no I/O."""
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+from operator import attrgetter
+
+from clientctl.tools.backup.errors import BackupError
+from clientctl.tools.backup.objects import FAILED, SEGMENT, SNAPSHOT, VERIFIED, Entry, Mark, TimelineId
+
+by_position = attrgetter("position")
+
+
+@dataclass(slots=True)
+class Span:
+    """Consecutive revisions that can all be restored. `first` is a snapshot."""
+
+    first: Entry
+    last: Entry
+    snapshots: int = 0
+    size_bytes: int = 0
+
+
+class Timeline:
+    """The objects of one history, ordered by position. Segments overlap if several uploaders wrote them."""
+
+    def __init__(self, identity: TimelineId, entries: Iterable[Entry], marks: Collection[Mark] = ()) -> None:
+        self.id = identity
+        self.entries = sorted(entries, key=by_position)
+        self.snapshots = self.of_kind(SNAPSHOT)
+        self.segments = self.of_kind(SEGMENT)
+        self.marks = marks
+        self.origin = max((it.origin for it in marks), default=0)
+        """As in `Mark`. Unless it is 0, the cluster id is that of no other history."""
+
+    @property
+    def is_live(self) -> bool:
+        return any(it.is_live for it in self.marks)
+
+    @property
+    def recency(self) -> tuple[int, int]:
+        """Is highest for the timeline that was written last. Earlier releases left no marks."""
+        return max((it.turn for it in self.marks), default=0), self.last_ms
+
+    @property
+    def first_ms(self) -> int:
+        return self.entries[0].end_ms if self.entries else 0
+
+    @property
+    def last_ms(self) -> int:
+        return self.entries[-1].end_ms if self.entries else 0
+
+    @property
+    def reached(self) -> int:
+        """The newest revision that was ever stored, whether or not its object is still there."""
+        return max([0, *(it.revision for it in self.marks), *(it.revision for it in self.entries[-1:])])
+
+    def of_kind(self, *kinds: str) -> list[Entry]:
+        return [entry for entry in self.entries if entry.kind in kinds]
+
+    def without(self, names: Collection[str]) -> "Timeline":
+        if not names:
+            return self
+        return Timeline(self.id, (it for it in self.entries if it.name not in names), self.marks)
+
+    def verified_revision(self, snapshot: Entry) -> int:
+        """Return the newest revision to which a replay from the snapshot was verified; 0 if none."""
+        return max((it.revision for it in self._checks(snapshot, VERIFIED)), default=0)
+
+    def failure(self, snapshot: Entry) -> Entry | None:
+        """Return the snapshot's last failed check, unless one of a later revision has passed."""
+        failed = self._checks(snapshot, FAILED)
+        return failed[-1] if failed and failed[-1].revision >= self.verified_revision(snapshot) else None
+
+    def _checks(self, snapshot: Entry, kind: str) -> list[Entry]:
+        # A check's `after` and `begin_ms` are the position of the snapshot that it was replayed from.
+        return [it for it in self.of_kind(kind) if (it.after, it.begin_ms) == snapshot.position]
+
+    def spans(self) -> list[Span]:
+        """Return what can be restored, oldest first."""
+        spans: list[Span] = []
+        for entry in sorted(self.of_kind(SNAPSHOT, SEGMENT), key=lambda it: (it.after, it.kind != SNAPSHOT)):
+            if not spans or entry.after > spans[-1].last.revision:
+                if entry.kind == SEGMENT:
+                    continue
+                # A segment that began before the snapshot may reach beyond it.
+                across = [it for it in self.segments if it.after < entry.revision < it.revision]
+                if across:
+                    spans.append(Span(entry, max(across, key=by_position), 0, across[-1].size_bytes))
+                else:
+                    spans.append(Span(entry, entry))
+            span = spans[-1]
+            span.last = max(span.last, entry, key=by_position)
+            span.snapshots += entry.kind == SNAPSHOT
+            span.size_bytes += entry.size_bytes
+        return spans
+
+    def has(self, revision: int) -> bool:
+        return self.covers(revision, revision)
+
+    def covers(self, after: int, revision: int) -> bool:
+        return any(span.first.revision <= after and revision <= span.last.revision for span in self.spans())
+
+    def chain(self, revision: int, time_ms: int | None = None) -> tuple[Entry, list[Entry]]:
+        """Return the newest snapshot, not later than `time_ms`, and the segments that lead from it to
+        `revision`. Raises BackupError."""
+        bases = [it for it in self.snapshots if it.revision <= revision and is_by(it, time_ms)]
+        if not bases:
+            raise BackupError(f"the backup has no snapshot at or before revision {revision}; see backup list")
+        reached, segments = bases[-1].revision, []
+        for segment in sorted(self.segments, key=lambda it: (it.after, -it.revision)):
+            if reached < revision and segment.after <= reached < segment.revision:
+                segments.append(segment)
+                reached = segment.revision
+        if reached < revision:
+            raise BackupError(
+                f"the backup lacks revision {reached + 1}, so it cannot restore {revision}; "
+                f"--rev {reached} restores everything before that"
+            )
+        return bases[-1], segments
+
+
+def is_by(entry: Entry, time_ms: int | None) -> bool:
+    """True if the object was complete at this time. None is the end of time."""
+    return time_ms is None or entry.end_ms <= time_ms
+
+
+def timelines_of(entries: Iterable[Entry], marks: Collection[Mark] = ()) -> list[Timeline]:
+    """Return the timelines by number. One whose folder is gone counts only if it is live or was the last."""
+    last_turn = max((it.turn for it in marks), default=0)
+    grouped = defaultdict[TimelineId, list[Entry]](list)
+    grouped.update({it.timeline: [] for it in marks if it.is_live or it.turn == last_turn})
+    for entry in entries:
+        grouped[entry.timeline].append(entry)
+    return [
+        Timeline(it, grouped[it], [mark for mark in marks if mark.timeline == it]) for it in sorted(grouped)
+    ]

@@ -1,0 +1,85 @@
+"""Chooses the timeline that a restore takes. This module does no I/O."""
+
+from collections.abc import Sequence
+from operator import attrgetter
+
+from clientctl.tools.backup.catalog import Timeline, is_by
+from clientctl.tools.backup.config import LIVE_S
+from clientctl.tools.backup.errors import BackupError
+from clientctl.tools.backup.times import format_time
+
+
+class Ambiguous(BackupError):
+    """Several timelines fit, so the user must choose."""
+
+    def __init__(self, timelines: Sequence[Timeline], situation: str) -> None:
+        self.timelines = sorted(timelines, key=attrgetter("id"))
+        listed = " and ".join(map(_described, self.timelines))
+        super().__init__(f"{situation} timelines {listed}: choose one with --timeline")
+
+
+def choose_timeline(
+    timelines: Sequence[Timeline], number: int | None, revision: int | None, time_ms: int | None
+) -> Timeline:
+    """Return the timeline with this number, or else the one that has the revision, or was being written at
+    this time, or was written last. Raises Ambiguous, or another BackupError."""
+    require_backup(timelines)
+    if number is not None:
+        timelines = [_numbered(timelines, number)]
+    if revision is not None and (having := [it for it in timelines if it.has(revision)]):
+        if len(having) > 1:
+            raise Ambiguous(having, f"revision {revision} is in")
+        return having[0]
+    return _written_last(timelines) if time_ms is None else _written_at(timelines, time_ms)
+
+
+def require_backup(timelines: Sequence[Timeline]) -> None:
+    if not any(it.entries for it in timelines):
+        raise BackupError("there is no backup at this URL; check it, or start `clientctl backup run`")
+
+
+def outlived(timelines: Sequence[Timeline], chosen: Timeline) -> list[Timeline]:
+    """Return the older timelines that went on after the chosen one began. It may be of a copy of their
+    cluster, and not of a successor."""
+    return [it for it in timelines if it.id < chosen.id and it.last_ms > chosen.first_ms]
+
+
+def _numbered(timelines: Sequence[Timeline], number: int) -> Timeline:
+    found = [it for it in timelines if it.id.number == number and it.entries]
+    if not found:
+        raise BackupError(f"there is no timeline {number}; see backup list")
+    if len(found) > 1:
+        folders = " and ".join(it.id.folder for it in found)
+        raise BackupError(f"the folders {folders} have the same number: copy yours to a URL of its own")
+    return found[0]
+
+
+def _written_last(timelines: Sequence[Timeline]) -> Timeline:
+    last = max(timelines, key=attrgetter("recency"))
+
+    def is_live(timeline: Timeline) -> bool:
+        if timeline.marks:
+            return timeline.is_live
+        # Without marks, only the times can tell whether the two were written side by side.
+        return timeline.last_ms > max(last.first_ms, last.last_ms - LIVE_S * 1000)
+
+    if rivals := [it for it in timelines if it is not last and is_live(it)]:
+        raise Ambiguous([last, *rivals], "clusters are being backed up to")
+    return last
+
+
+def _written_at(timelines: Sequence[Timeline], time_ms: int) -> Timeline:
+    begun = [it for it in timelines if any(is_by(snapshot, time_ms) for snapshot in it.snapshots)]
+    if not begun:
+        raise BackupError(f"the backup begins after {format_time(time_ms)}; see backup list")
+    if all(it.last_ms < time_ms for it in begun):
+        return _written_last(begun)
+    current = [it for it in begun if it.last_ms >= time_ms or it.is_live]
+    if len(current) > 1:
+        raise Ambiguous(current, f"{format_time(time_ms)} is in")
+    return current[0]
+
+
+def _described(timeline: Timeline) -> str:
+    end = f"to {format_time(timeline.last_ms)}" if timeline.entries else "its folder is gone"
+    return f"{timeline.id.number} (cluster {timeline.id.cluster_id:x}, revision {timeline.reached}, {end})"

@@ -1,0 +1,151 @@
+"""Tells whether a cluster continues a timeline, was restored from one, or is a stranger."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from itertools import takewhile
+from pathlib import Path
+
+from trio.to_thread import run_sync
+
+from clientctl.client import Client
+from clientctl.errors import InvalidRequest, KeyValueError
+from clientctl.tools.backup.catalog import Timeline
+from clientctl.tools.backup.config import HASH_TIMEOUT_S
+from clientctl.tools.backup.errors import BackupError, Diverged, Mismatch, Overtaken, StorageError
+from clientctl.tools.backup.moments import Moment
+from clientctl.tools.backup.objects import Check, Row
+from clientctl.tools.backup.replay import Replay, replayed
+from clientctl.tools.backup.repository import Repository
+from clientctl.tools.backup.snapshot_file import VERSIONS, SnapshotFile, is_tombstone, revision_of
+from clientctl.tools.backup.verification import compare
+from raftd.shared import errors
+from raftd.shared.cluster_history import History
+from raftd.shared.pb.kv_pb2 import KeyValue
+from raftd.shared.pb.rpc_pb2 import HashKVResponse, ResponseHeader
+
+
+async def current_header(client: Client) -> ResponseHeader:
+    """Return the cluster's id and revision, from a linearizable read."""
+    return (await client.get(b"\0", count_only=True)).header
+
+
+async def read_cluster(client: Client) -> tuple[ResponseHeader, History | None]:
+    """Return `current_header`, and the history that it is of; None if the servers know no identity."""
+    header, history = await current_header(client), await client.history()
+    if history and history.id != header.cluster_id:
+        raise Diverged("the endpoints belong to different clusters: give those of one")
+    return header, history
+
+
+def origin_of(history: History | None) -> int:
+    """Return the value for `Mark.origin`."""
+    return _ids_of(history)[-1] if history else 0
+
+
+def is_related(history: History, timeline: Timeline) -> bool:
+    """True if the timeline is of this history, or of one with a common ancestor."""
+    return not {timeline.id.cluster_id, timeline.origin}.isdisjoint(_ids_of(history))
+
+
+def _ids_of(history: History) -> list[int]:
+    return [history.id, *(it.parent for it in history.ancestors)]
+
+
+async def check_last_change(client: Client, revision: int, last_row: Row | None) -> None:
+    """Raise Diverged unless the cluster has this revision, and at it the version that the backup ends with.
+    Raises Overtaken if the revision is compacted.
+
+    That is cheap, but may hold by chance: `check_history` is the proof.
+    """
+    pair = KeyValue.FromString(last_row[1] if last_row else b"")
+    with _translated_refusals(revision):
+        found = list((await client.get(pair.key or b"\0", revision=revision)).kvs)
+    if not last_row or not pair.key:
+        return
+    has_it = found == [pair]
+    if is_tombstone(last_row[0]):
+        has_it = not found
+        with suppress(Overtaken), _translated_refusals(revision):
+            before = await client.get(pair.key, revision=revision_of(last_row[0]) - 1, count_only=True)
+            has_it = has_it and before.count == 1
+    if not has_it:
+        raise Diverged(f"the cluster has another revision {revision} than the backup")
+
+
+async def check_history(client: Client, repository: Repository, timeline: Timeline, revision: int) -> None:
+    """Raise Diverged unless a replay to this revision has the cluster's HashKV. Raises Overtaken if the
+    revision is compacted, and another BackupError if it cannot be restored."""
+    reply = await read_hash(client, revision)
+    check = Check(1, reply.hash, reply.compact_revision, timeline.chain(revision)[0].name)
+    try:
+        await run_sync(compare, repository, timeline, revision, check)
+    except Mismatch:
+        raise Diverged(f"the cluster has another history up to revision {revision} than the backup") from None
+
+
+async def read_hash(client: Client, revision: int = 0) -> HashKVResponse:
+    """Return the HashKV of a revision, by default the current one, from the first healthy endpoint. Raises
+    KeyValueError, or Overtaken if the revision is compacted."""
+
+    async def ask(endpoint: str) -> HashKVResponse:
+        await client.health(endpoint)  # a linearizable read, after which a node has the revision
+        try:
+            return await client.hash_kv(endpoint, revision=revision, timeout=HASH_TIMEOUT_S)
+        except KeyValueError as refused:
+            if (refused.code, refused.text) != errors.COMPACTED:
+                raise
+        # etcd does not hash the compacted revision itself, unless it is asked for the current one.
+        reply = await client.hash_kv(endpoint, timeout=HASH_TIMEOUT_S)
+        if (reply.hash_revision or reply.header.revision) != revision:
+            raise Overtaken(f"the cluster has compacted revision {revision}")
+        return reply
+
+    *others, last = client.endpoints
+    for endpoint in others:
+        with suppress(KeyValueError):
+            return await ask(endpoint)
+    return await ask(last)
+
+
+@contextmanager
+def _translated_refusals(revision: int) -> Iterator[None]:
+    try:
+        yield
+    except InvalidRequest as refused:
+        if (refused.code, refused.text) == errors.COMPACTED:
+            raise Overtaken(f"the cluster has compacted the changes after revision {revision}") from None
+        if (refused.code, refused.text) == errors.FUTURE_REVISION:
+            raise Diverged(f"the cluster has gone back to before revision {revision}") from None
+        raise
+
+
+def descends_from(repository: Repository, timeline: Timeline, snapshot: Path, revision: int) -> bool:
+    """True if a cluster, given by its snapshot at `revision`, seems to be restored from the timeline. Blocks.
+
+    Such a cluster has only versions of the timeline, up to the first restorable revision that includes its
+    oldest version.
+    """
+    with SnapshotFile(snapshot) as file:
+        oldest = next((revision_of(key) for key, row in file.rows(VERSIONS) if row), None)
+        if oldest is None:
+            return False
+        spans = (span for span in timeline.spans() if span.last.revision >= oldest)
+        shared = next((max(span.first.revision, oldest) for span in spans), None)
+        if shared is None or shared > revision:
+            return False
+
+        def includes_ours(last: int, replay: Replay) -> bool:
+            theirs = replay.versions()
+            ours = takewhile(lambda row: revision_of(row[0]) <= last, file.rows(VERSIONS))
+            return all(row in theirs for row in ours if row[1])  # both are sorted, and `in` consumes
+
+        # If damage hides that revision, a later snapshot stands in.
+        for last in [shared, *(it.revision for it in timeline.snapshots if shared < it.revision <= revision)]:
+            try:
+                return replayed(repository, timeline, Moment(last), partial(includes_ours, last))[0]
+            except StorageError:
+                raise
+            except BackupError:
+                continue
+        return False

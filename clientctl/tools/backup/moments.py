@@ -1,0 +1,99 @@
+"""Finds the point of a timeline that a revision or a time means. Functions with a repository block."""
+
+from contextlib import suppress
+from dataclasses import dataclass
+
+from clientctl.tools.backup.catalog import Timeline, is_by
+from clientctl.tools.backup.config import CLOCK_SKEW_S
+from clientctl.tools.backup.errors import BackupError, Damaged
+from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT, Entry, Segment
+from clientctl.tools.backup.repository import Repository
+from clientctl.tools.backup.times import now_ms
+
+
+@dataclass(frozen=True, slots=True)
+class Moment:
+    """A point in a timeline. The time tells apart the leases and users of one revision; None is the last."""
+
+    revision: int
+    time_ms: int | None = None
+
+
+def find_moment(
+    repository: Repository, timeline: Timeline, revision: int | None, time_ms: int | None
+) -> Moment:
+    """Return the moment with this revision, or else at this time, or else the newest. Raises BackupError."""
+    is_newest = revision is None and (time_ms is None or time_ms > timeline.last_ms)
+    if is_newest and (error := lost_end(timeline)):
+        raise error
+    moment = _moment_at(repository, timeline, time_ms) if revision is None else Moment(revision)
+    reached = max(
+        (it.last.revision for it in timeline.spans() if it.first.revision <= moment.revision), default=0
+    )
+    lost = _lost_after(repository, timeline, reached) if 0 < reached <= moment.revision else None
+    if lost and (reached < moment.revision or (time_ms is not None and lost.begin_ms <= time_ms)):
+        raise BackupError(f"{lost.name} is missing; --rev {reached} restores everything before it")
+    return moment
+
+
+def lost_end(timeline: Timeline) -> BackupError | None:
+    """Return the error to report if the timeline's newest objects are gone."""
+    if not (spans := timeline.spans()):
+        return BackupError(
+            f"timeline {timeline.id.number} has lost its snapshots; see backup list for others"
+        )
+    if timeline.reached <= timeline.of_kind(SNAPSHOT, SEGMENT)[-1].revision:
+        return None
+    return BackupError(
+        f"timeline {timeline.id.number} had reached revision {timeline.reached}, but its newest objects are "
+        f"missing; --rev {spans[-1].last.revision} restores everything before them"
+    )
+
+
+def backdated(timeline: Timeline, time_ms: int) -> list[Entry]:
+    """Return the objects that claim to be from before this time, but follow changes that were seen well after
+    it. The uploader's clock has gone back in between, and nothing tells which reading was right."""
+    claiming = [it for it in timeline.of_kind(SNAPSHOT, SEGMENT) if it.begin_ms <= time_ms]
+    present_ms, skew_ms = now_ms(), CLOCK_SKEW_S * 1000
+    reached, position = 0, 0
+    for later in timeline.segments:
+        # A time that has not come yet is certainly the wrong one.
+        if later.after < later.revision and time_ms < later.begin_ms <= present_ms:
+            while position < len(claiming) and claiming[position].revision < later.revision:
+                reached, position = claiming[position].revision, position + 1
+            following = [it for it in claiming[position : position + 1] if it.after >= later.revision]
+            # A second uploader may have stored the same changes late, so a gap must remain without these.
+            if any(reached < it.after and it.end_ms + skew_ms < later.begin_ms for it in following):
+                return claiming[position:]
+    return []
+
+
+def _lost_after(repository: Repository, timeline: Timeline, revision: int) -> Entry | None:
+    """Return the absent object that cuts off the next segment from a span that ends at `revision`."""
+    following = next((it for it in timeline.segments if it.after > revision), None)
+    if following and not timeline.has(following.revision):
+        with suppress(Damaged):
+            lost = Entry.parse(repository.get_record(following, Segment).previous)
+            if lost and all(it.name != lost.name for it in timeline.entries):
+                return lost
+    return None
+
+
+def _moment_at(repository: Repository, timeline: Timeline, time_ms: int | None) -> Moment:
+    if time_ms is not None:
+        timeline = timeline.without({it.name for it in backdated(timeline, time_ms)})
+    entries = timeline.of_kind(SNAPSHOT, SEGMENT)
+    revision = max((it.revision for it in entries if is_by(it, time_ms)), default=0)
+    if time_ms is None:
+        return Moment(revision)
+    across = [it for it in timeline.segments if it.begin_ms <= time_ms < it.end_ms and it.revision > revision]
+    failures = []
+    for entry in across:
+        try:
+            batches = repository.get_record(entry, Segment).batches
+            revision = max([revision, *(it.revision for it in batches if it.seen_ms <= time_ms)])
+        except Damaged as damaged:
+            failures.append(damaged)
+    if across and len(failures) == len(across):
+        raise BackupError(f"{failures[0]}; --rev {revision} restores everything before it")
+    return Moment(revision, time_ms)

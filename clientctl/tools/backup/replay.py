@@ -1,0 +1,232 @@
+"""Rebuilds the database of one moment from a snapshot and segments.
+
+No server takes part, so no lease can expire during the replay. All functions block, and raise BackupError, or
+OSError if a local file fails.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final, TypeVar
+
+from google.protobuf.message import DecodeError
+
+from clientctl.tools.backup import snapshot_file
+from clientctl.tools.backup.catalog import Timeline, by_position, is_by
+from clientctl.tools.backup.config import LEASE_SEARCH_SEGMENTS, UNKNOWN_TTL_S
+from clientctl.tools.backup.errors import BackupError, Damaged
+from clientctl.tools.backup.moments import Moment
+from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT, Entry, Row, Segment
+from clientctl.tools.backup.repository import Repository
+from clientctl.tools.backup.snapshot_file import SnapshotFile, is_tombstone, revision_of, rows_of
+from clientctl.tools.backup.storage.directory import sync
+from raftd.shared.bolt.reader import NotBolt
+from raftd.shared.cluster_history import SNAPSHOT_KEY, History
+from raftd.shared.pb.kv_pb2 import KeyValue
+from raftd.shared.pb.rpc_pb2 import WatchResponse
+
+_Value = TypeVar("_Value")
+_ROWS_PER_PROGRESS: Final = 4096
+
+
+@dataclass(frozen=True, slots=True)
+class Restored:
+    revision: int
+    seen_ms: int
+    """When the uploader last saw the cluster at this revision."""
+    stale_auth_ms: int | None
+    """If the backup lacks the users and roles of the moment: the earlier time that they are from."""
+    guessed_ttls: dict[int, int]
+    """The leases whose TTL is not in the backup, and the one that they have got instead."""
+    bypassed: list[Damaged]
+
+
+class Replay:
+    """One attempt to replay, from the objects that `Timeline.chain` selects. Raises Damaged."""
+
+    def __init__(
+        self, repository: Repository, timeline: Timeline, moment: Moment, scratch: Path, stack: ExitStack
+    ) -> None:
+        self._repository = repository
+        self._timeline = timeline
+        self._moment = moment
+        self._scratch = scratch
+        self._stack = stack
+        self._opened: dict[str, SnapshotFile] = {}
+        self.base, self._segments = timeline.chain(moment.revision, moment.time_ms)
+        self._file = self._open(self.base)
+        earlier = (it for it in timeline.segments if it.revision <= moment.revision)
+        # The last object that recorded leases and users before the moment.
+        self._observation = max(
+            [self.base, *(it for it in earlier if is_by(it, moment.time_ms))], key=by_position
+        )
+        self._seen_ms = self._observation.end_ms
+        self._ttls = self._file.leases()
+        """The TTLs that were recorded around the row that `versions` has last yielded."""
+
+    def versions(self) -> Iterator[Row]:
+        """Yield all versions up to the moment, in order."""
+        row, size_bytes = None, 0
+        try:
+            for count, row in enumerate(self._file.rows(snapshot_file.VERSIONS)):
+                size_bytes += len(row[1])
+                if not count % _ROWS_PER_PROGRESS:
+                    self._repository.progress("Reading the snapshot", size_bytes, self._file.size_bytes)
+                yield row
+            reached = self._file.revision(row)
+        except NotBolt as error:
+            raise Damaged(self.base.name, f"is damaged: {error}") from None
+        if reached != self.base.revision:
+            raise Damaged(self.base.name, f"is misnamed: it holds revision {reached}")
+        before = self._ttls
+        for count, entry in enumerate(self._segments):
+            self._repository.progress("Replaying the changes", count, len(self._segments))
+            segment = self._repository.get_record(entry, Segment)
+            after = {lease: ttl_s for lease, ttl_s in segment.leases.items() if ttl_s}
+            self._ttls, before = before | after, after
+            yield from self._changes(entry, segment, reached)
+            reached = entry.revision
+
+    def _changes(self, entry: Entry, segment: Segment, after: int) -> Iterator[Row]:
+        """Yield a segment's rows after a revision, up to the moment."""
+        revision, last = entry.after, self._moment.revision
+        for batch in segment.batches:
+            try:
+                events = WatchResponse.FromString(batch.response).events
+            except DecodeError:
+                raise Damaged(entry.name, "is damaged: its events cannot be read") from None
+            for row in rows_of(events):
+                previous, revision = revision, revision_of(row[0])
+                if not previous <= revision <= previous + 1:
+                    raise Damaged(entry.name, f"is damaged: revision {revision} follows {previous}")
+                if revision > last:
+                    return
+                if revision > after:
+                    self._seen_ms = max(self._seen_ms, batch.seen_ms)
+                    yield row
+        if revision != entry.revision:
+            raise Damaged(entry.name, f"is misnamed: it ends at revision {revision}")
+
+    def write(self, path: Path) -> tuple[int, int | None, dict[int, int]]:
+        """Write the moment as a snapshot. Return `Restored.seen_ms`, `stale_auth_ms` and `guessed_ttls`."""
+        guessed: dict[int, int] = {}
+        attached: dict[bytes, tuple[int, int]] = {}
+
+        def versions() -> Iterator[Row]:
+            for row in self.versions():
+                pair = KeyValue.FromString(row[1])
+                if pair.lease and not is_tombstone(row[0]):
+                    attached[pair.key] = pair.lease, self._ttls.get(pair.lease, 0)
+                elif attached:
+                    attached.pop(pair.key, None)
+                yield row
+
+        def leases() -> Iterator[Row]:
+            """Runs after `versions`. A key's lease exists, even if no observation has caught it."""
+            if self._observation is self.base:
+                found = self._file.leases()
+            else:
+                found = self._repository.get_record(self._observation, Segment).leases
+            for lease, ttl_s in attached.values():
+                found[lease] = found.get(lease) or ttl_s
+            found |= self._search_ttls({lease for lease, ttl_s in found.items() if not ttl_s})
+            # A guess that is too short would delete keys.
+            longest_s = max([UNKNOWN_TTL_S, *found.values()])
+            guessed.update({lease: longest_s for lease, ttl_s in found.items() if not ttl_s})
+            yield from snapshot_file.lease_rows(found | guessed)
+
+        auth = self._auth_snapshot()
+        auth_file = self._file if auth in (None, self.base) else self._open(auth or self.base)
+        buckets: dict[bytes, Iterable[Row]] = {name: self._file.rows(name) for name in self._file.buckets()}
+        buckets |= {name: auth_file.rows(name) for name in snapshot_file.AUTH_BUCKETS}
+        buckets |= {snapshot_file.VERSIONS: versions(), snapshot_file.LEASES: leases()}
+        buckets[snapshot_file.META] = self._meta()
+        snapshot_file.write_snapshot(path, buckets)
+        return self._seen_ms, None if auth else self.base.end_ms, guessed
+
+    def _meta(self) -> list[Row]:
+        """Return the base's bucket `meta`, from which a restored cluster learns where it has forked."""
+        rows, history = dict(self._file.rows(snapshot_file.META)), self._file.history(self.base.revision)
+        if history is None and self._timeline.origin:  # the servers were upgraded after the base was taken
+            history = History(self._timeline.id.cluster_id)
+        if history:
+            rows[SNAPSHOT_KEY] = history.encode(self._moment.revision)
+        return sorted(rows.items())
+
+    def _search_ttls(self, leases: set[int]) -> dict[int, int]:
+        """Return those TTLs of the leases that are in the base, in later segments or in the next snapshot."""
+        found: dict[int, int] = {}
+
+        def take(ttls: dict[int, int]) -> None:
+            found.update({lease: ttls[lease] for lease in leases if ttls.get(lease)})
+            leases.difference_update(found)
+
+        later = [it for it in self._timeline.entries if it.position > self._observation.position]
+        misses = 0
+        for entry in (it for it in later if it.kind == SEGMENT):
+            if not leases or misses == LEASE_SEARCH_SEGMENTS:
+                break
+            with suppress(Damaged):
+                ttls = self._repository.get_record(entry, Segment).leases
+                misses = misses + 1 if leases.isdisjoint(ttls) else 0
+                take(ttls)
+        if leases:
+            take(self._file.leases())
+        if leases and (snapshot := next((it for it in later if it.kind == SNAPSHOT), None)):
+            with suppress(Damaged, NotBolt):
+                take(self._open(snapshot).leases())
+        return found
+
+    def _auth_snapshot(self) -> Entry | None:
+        """Return a snapshot with the users and roles of the moment. Only snapshots have passwords."""
+        wanted = self._observation.auth
+        if wanted in (0, self.base.auth):
+            return self.base
+        later = (it for it in self._timeline.snapshots if it.position > self.base.position)
+        return next((it for it in later if it.auth == wanted), None)
+
+    def _open(self, entry: Entry) -> SnapshotFile:
+        if entry.digest in self._opened:
+            return self._opened[entry.digest]
+        path = self._scratch / entry.digest
+        self._stack.callback(path.unlink, missing_ok=True)
+        self._repository.get_file(entry, path)
+        try:
+            return self._opened.setdefault(entry.digest, self._stack.enter_context(SnapshotFile(path)))
+        except NotBolt as error:
+            raise Damaged(entry.name, f"is damaged: {error}") from None
+
+
+def replayed(
+    repository: Repository,
+    timeline: Timeline,
+    moment: Moment,
+    consume: Callable[[Replay], _Value],
+    scratch: Path | None = None,
+) -> tuple[_Value, list[Damaged]]:
+    """Return what `consume` makes of a replay, and the damaged objects that others have stood in for. Each
+    attempt excludes one more object."""
+    bypassed: list[Damaged] = []
+    with TemporaryDirectory(prefix="raftd-backup-", dir=scratch) as directory:
+        while True:
+            usable = timeline.without({it.name for it in bypassed})
+            try:
+                with ExitStack() as stack:
+                    return consume(Replay(repository, usable, moment, Path(directory), stack)), bypassed
+            except Damaged as damaged:
+                bypassed.append(damaged)
+            except BackupError as error:
+                raise type(error)("; ".join(map(str, [*bypassed, error]))) from None
+
+
+def restore(repository: Repository, timeline: Timeline, moment: Moment, path: Path) -> Restored:
+    """Write the moment to a new file, which appears only once it is complete."""
+    with TemporaryDirectory(prefix="raftd-backup-", dir=path.parent) as directory:
+        partial = Path(directory) / "restored"
+        facts, bypassed = replayed(repository, timeline, moment, lambda it: it.write(partial), partial.parent)
+        partial.chmod(0o600)
+        sync(partial)
+        partial.rename(path)
+    return Restored(moment.revision, *facts, bypassed)

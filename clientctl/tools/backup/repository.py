@@ -1,0 +1,116 @@
+"""Compresses and checksums objects on their way to and from a storage. All methods block."""
+
+import gzip
+import hashlib
+import io
+import tempfile
+import zlib
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import IO, TypeVar
+
+import msgspec
+
+from clientctl.tools.backup.catalog import Timeline, timelines_of
+from clientctl.tools.backup.config import CHUNK_BYTES, COMPRESSION_LEVEL
+from clientctl.tools.backup.errors import Damaged, StorageError
+from clientctl.tools.backup.objects import DIGEST_DIGITS, MARKS, Check, Entry, Mark, Segment
+from clientctl.tools.backup.storage import Storage
+
+_Record = TypeVar("_Record", Segment, Check)
+
+Progress = Callable[[str, int, int], None]
+"""Called with a step's label, the work done and the total. It may raise to abort."""
+
+
+class Repository:
+    """Methods may raise StorageError. Those that read raise Damaged."""
+
+    def __init__(self, storage: Storage, progress: Progress = lambda label, done, total: None) -> None:
+        self.storage = storage
+        self.progress = progress
+
+    def timelines(self) -> list[Timeline]:
+        """Return all timelines, oldest first."""
+        marks = self.marks()  # first, so that none tells of an object that the listing has missed
+        return timelines_of(self.entries(), marks)
+
+    def entries(self, folder: str = "", start: str = "") -> list[Entry]:
+        """Return the objects that `Storage.list` finds with these arguments."""
+        return list(filter(None, (Entry.parse(*found) for found in self.storage.list(folder, start))))
+
+    def marks(self) -> list[Mark]:
+        return list(filter(None, (Mark.parse(name) for name, _ in self.storage.list(MARKS))))
+
+    def put_mark(self, mark: Mark) -> None:
+        self.storage.write(mark.name, io.BytesIO())
+
+    def put_record(self, entry: Entry, record: Segment | Check) -> Entry:
+        """Store a record, and return its entry with digest and size."""
+        packed = gzip.compress(msgspec.msgpack.encode(record), COMPRESSION_LEVEL, mtime=0)
+        return self._put(entry, io.BytesIO(packed))
+
+    def put_file(self, entry: Entry, path: Path) -> Entry:
+        """Like `put_record`, for a file of any size."""
+        with path.open("rb") as source, tempfile.TemporaryFile(dir=path.parent) as packed:
+            with gzip.GzipFile("", "wb", COMPRESSION_LEVEL, packed, mtime=0) as packing:
+                while chunk := source.read(CHUNK_BYTES):
+                    packing.write(chunk)
+                    self.progress("Compressing the snapshot", source.tell(), path.stat().st_size)
+            return self._put(entry, packed)
+
+    def get_record(self, entry: Entry, kind: type[_Record]) -> _Record:
+        packed = io.BytesIO()
+        self.check(entry, packed.write)
+        try:
+            return msgspec.msgpack.decode(gzip.decompress(packed.getvalue()), type=kind)
+        except (gzip.BadGzipFile, EOFError, zlib.error, msgspec.DecodeError) as error:
+            raise Damaged(entry.name, f"is not in a format that this release reads ({error})") from None
+
+    def get_file(self, entry: Entry, path: Path) -> None:
+        with tempfile.TemporaryFile(dir=path.parent) as packed, path.open("wb") as file:
+
+            def receive(chunk: bytes) -> None:
+                packed.write(chunk)
+                self.progress("Fetching the snapshot", packed.tell(), entry.size_bytes)
+
+            self.check(entry, receive)
+            packed.seek(0)
+            try:
+                with gzip.GzipFile(fileobj=packed, mode="rb") as unpacking:
+                    while chunk := unpacking.read(CHUNK_BYTES):
+                        file.write(chunk)
+                        self.progress("Unpacking the snapshot", packed.tell(), entry.size_bytes)
+            except (gzip.BadGzipFile, EOFError, zlib.error) as error:
+                raise Damaged(entry.name, f"is damaged: {error}") from None
+
+    def check(self, entry: Entry, receive: Callable[[bytes], object] = len) -> None:
+        """Pass an object's chunks to `receive`, and then compare its checksum with its name."""
+        if _digest(self.storage.read(entry.name), receive) != entry.digest:
+            raise Damaged(entry.name, "is damaged: its checksum does not match")
+
+    def _put(self, entry: Entry, packed: IO[bytes]) -> Entry:
+        """Store an object and read it back, because not every S3 server checks what it receives."""
+        packed.seek(0)
+        digest = _digest(iter(partial(packed.read, CHUNK_BYTES), b""))
+        entry = replace(entry, digest=digest, size_bytes=packed.tell())
+        packed.seek(0)
+        self.storage.write(entry.name, packed)
+        try:
+            self.check(entry)
+        except Damaged as damaged:
+            with suppress(StorageError):
+                self.storage.delete(entry.name)
+            raise StorageError(f"an upload has failed: {damaged}") from None
+        return entry
+
+
+def _digest(chunks: Iterable[bytes], receive: Callable[[bytes], object] = len) -> str:
+    digest = hashlib.sha256()
+    for chunk in chunks:
+        digest.update(chunk)
+        receive(chunk)
+    return digest.hexdigest()[:DIGEST_DIGITS]

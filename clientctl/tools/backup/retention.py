@@ -1,0 +1,80 @@
+"""Decides which objects of a timeline have expired, and deletes them.
+
+An object expires only if the clock and the backup's own record agree on its age. The record is the time that
+the later objects cover, in which a step of the clock is a gap like an outage, and counts for nothing.
+"""
+
+from bisect import bisect_left
+from collections.abc import Iterable
+from itertools import pairwise
+
+from clientctl.tools.backup.catalog import Timeline
+from clientctl.tools.backup.config import DAY_S, HEARTBEAT_S, Policy
+from clientctl.tools.backup.objects import FAILED, SEGMENT, SNAPSHOT, VERIFIED, Entry, TimelineId
+from clientctl.tools.backup.repository import Repository
+from clientctl.tools.backup.storage.directory import PARTIAL
+
+
+def expired(timeline: Timeline, policy: Policy, now_ms: int, idle_s: float = 0.0) -> list[Entry]:
+    """Return the objects that no kept moment needs, oldest first. `idle_s` is how long the uploader has been
+    running without storing anything, by the monotonic clock.
+
+    Everything stays from the last snapshot before `keep_s`, or from the last verified one if that is older.
+    A snapshot that has failed a verification replaces no other object.
+    """
+
+    def age_s(snapshot: Entry) -> float:
+        return _recorded_s(timeline, snapshot, policy) + idle_s
+
+    # A check's `after` and `begin_ms` are the position of the snapshot that it was replayed from.
+    verified = [(it.after, it.begin_ms) for it in timeline.of_kind(VERIFIED)]
+    failed = {(it.after, it.begin_ms) for it in timeline.of_kind(FAILED)}
+    sound = [it for it in timeline.snapshots if it.position not in failed]
+    old = [it for it in sound if it.end_ms <= now_ms - policy.keep_s * 1000]
+    old = old[: bisect_left(old, True, key=lambda it: age_s(it) < policy.keep_s)]
+    if not verified or not old:
+        return []
+    base = min(old[-1].position, max(verified))
+    present_ms = min(now_ms, old[-1].end_ms + round(age_s(old[-1]) * 1000))
+    preferred = [*sound, *timeline.snapshots]
+    kept = _first_of_each(preferred, DAY_S, policy.keep_daily, present_ms)
+    kept |= _first_of_each(preferred, 7 * DAY_S, policy.keep_weekly, present_ms)
+    return [it for it in timeline.entries if _needed_until(it) < base and it not in kept]
+
+
+def _recorded_s(timeline: Timeline, since: Entry, policy: Policy) -> float:
+    """Return for how long uploaders have been writing the timeline after this object."""
+    gap_max_ms = 2 * max(HEARTBEAT_S, policy.interval_s) * 1000
+    times_ms = sorted([since.end_ms, *(it.end_ms for it in timeline.entries if it.position > since.position)])
+    return sum(later - at for at, later in pairwise(times_ms) if later - at <= gap_max_ms) / 1000
+
+
+def _needed_until(entry: Entry) -> tuple[int, int]:
+    """A check expires with the changes after its snapshot."""
+    return entry.position if entry.kind in (SNAPSHOT, SEGMENT) else (entry.after, entry.begin_ms)
+
+
+def _first_of_each(snapshots: Iterable[Entry], period_s: int, count: int, now_ms: int) -> set[Entry]:
+    """Return the first snapshot of each of the last `count` periods."""
+    period_ms = period_s * 1000
+    first: dict[int, Entry] = {}
+    for snapshot in snapshots:
+        first.setdefault(snapshot.end_ms // period_ms, snapshot)
+    return {it for period, it in first.items() if count and period > now_ms // period_ms - count}
+
+
+def delete_expired(
+    repository: Repository, identity: TimelineId, policy: Policy, now_ms: int, idle_s: float
+) -> None:
+    """Delete a timeline's expired objects, and files that a killed uploader left in it a day ago. Blocks;
+    raises StorageError."""
+    entries, partial = list[Entry](), list[Entry]()
+    for name, _ in repository.storage.list(identity.folder):
+        if entry := Entry.parse(name.removesuffix(PARTIAL)):
+            (entries if entry.name == name else partial).append(entry)
+    timeline = Timeline(identity, entries)
+    names = [it.name + PARTIAL for it in partial if _recorded_s(timeline, it, policy) + idle_s > DAY_S]
+    names += [it.name for it in expired(timeline, policy, now_ms, idle_s)]
+    for count, name in enumerate(names):
+        repository.progress("Deleting expired objects", count, len(names))
+        repository.storage.delete(name)

@@ -1,0 +1,121 @@
+"""Reads and writes snapshots in etcd's format, and converts events to their rows. All I/O blocks."""
+
+import hashlib
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
+from struct import Struct
+from typing import Final
+
+import google_crc32c
+
+from clientctl.tools.backup.objects import Row
+from raftd.shared.bolt.layout import PAGE_BYTES
+from raftd.shared.bolt.reader import BoltFile
+from raftd.shared.bolt.writer import write_bolt
+from raftd.shared.cluster_history import SNAPSHOT_KEY, History, ancestors_in
+from raftd.shared.pb.kv_pb2 import Event, KeyValue
+from raftd.shared.pb.rpc_pb2 import LeaseGrantRequest
+
+VERSIONS: Final = b"key"
+LEASES: Final = b"lease"
+META: Final = b"meta"
+AUTH_BUCKETS: Final = (b"auth", b"authRoles", b"authUsers")
+_REVISION_KEY: Final = Struct(">QcQ")
+_TOMBSTONE: Final = b"t"
+
+
+def revision_of(revision_key: bytes) -> int:
+    return int.from_bytes(revision_key[:8], "big")
+
+
+def is_tombstone(revision_key: bytes) -> bool:
+    return len(revision_key) > _REVISION_KEY.size
+
+
+def rows_of(events: Iterable[Event]) -> Iterator[Row]:
+    """Yield the rows that etcd stores for the events of whole revisions."""
+    revision = sub = 0
+    for event in events:
+        pair = event.kv
+        sub = sub + 1 if pair.mod_revision == revision else 0
+        revision = pair.mod_revision
+        revision_key = _REVISION_KEY.pack(revision, b"_", sub)
+        if event.type == Event.DELETE:
+            yield revision_key + _TOMBSTONE, KeyValue(key=pair.key).SerializeToString()
+        else:
+            yield revision_key, pair.SerializeToString()
+
+
+def lease_rows(leases: Mapping[int, int]) -> list[Row]:
+    # In etcd's leasepb.Lease, field 1 is the id and field 2 the TTL; this message has them swapped.
+    return sorted(
+        (lease.to_bytes(8, "big", signed=True), LeaseGrantRequest(TTL=lease, ID=ttl_s).SerializeToString())
+        for lease, ttl_s in leases.items()
+    )
+
+
+def write_snapshot(path: Path, buckets: Mapping[bytes, Iterable[Row]]) -> None:
+    """Write a snapshot. The buckets are consumed in the order of their names."""
+    with path.open("w+b") as file:
+        write_bolt(file, buckets)
+        file.seek(0)
+        file.write(hashlib.file_digest(file, "sha256").digest())
+
+
+class SnapshotFile(BoltFile):
+    """An open snapshot. All methods may raise NotBolt."""
+
+    def __init__(self, path: Path) -> None:
+        self.size_bytes = path.stat().st_size
+        super().__init__(path, self.size_bytes - self.size_bytes % PAGE_BYTES)
+
+    def leases(self) -> dict[int, int]:
+        """Return the TTL of each lease, by id."""
+        swapped = (LeaseGrantRequest.FromString(row) for _, row in self.rows(LEASES))
+        return {lease.TTL: lease.ID for lease in swapped}
+
+    def history(self, revision: int) -> History | None:
+        """Return the history that this snapshot of `revision` is of; None if its server knew no identity."""
+        forks = ancestors_in(dict(self.rows(META)).get(SNAPSHOT_KEY, b""), revision)
+        return History(forks[0].parent, forks[1:]) if forks else None
+
+    def compacted_revision(self) -> int:
+        meta = dict(self.rows(META))
+        return max(revision_of(meta.get(it, b"")) for it in (b"scheduledCompactRev", b"finishedCompactRev"))
+
+    def revision(self, last_row: Row | None) -> int:
+        """Return the snapshot's revision. Compaction may have removed the rows of the newest one."""
+        return max(1, revision_of(last_row[0]) if last_row else 0, self.compacted_revision())
+
+    def last_row(self) -> Row | None:
+        return max(self.rows(VERSIONS), default=None)
+
+    def hash_kv(self, compacted_revision: int) -> int:
+        """Return the HashKV of a cluster with this history that has compacted it at this revision. The rules
+        are those of `raftd.kv.mvcc.hashes`."""
+        kept = self._hashed_up_to(compacted_revision) if compacted_revision > 0 else set()
+        checksum: int = google_crc32c.value(VERSIONS)
+        for revision_key, row in self.rows(VERSIONS):
+            if revision_key in kept or revision_of(revision_key) > compacted_revision:
+                checksum = google_crc32c.extend(checksum, revision_key + row)
+        return checksum
+
+    def _hashed_up_to(self, compacted_revision: int) -> set[bytes]:
+        """Return the revision keys of the live versions or, if there is none, of those that were live at the
+        compacted revision."""
+        live = self._live(None)
+        if not any(live):  # the empty key, which marks a revision bump, does not count
+            live = self._live(compacted_revision)
+        return set(live.values())
+
+    def _live(self, revision: int | None) -> dict[bytes, bytes]:
+        """Return the revision key of each key that is live at `revision`, or at the end."""
+        live: dict[bytes, bytes] = {}
+        for revision_key, row in self.rows(VERSIONS):
+            if revision is not None and revision_of(revision_key) > revision:
+                break
+            if is_tombstone(revision_key):
+                live.pop(KeyValue.FromString(row).key, None)
+            else:
+                live[KeyValue.FromString(row).key] = revision_key
+        return live

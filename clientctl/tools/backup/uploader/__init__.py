@@ -1,0 +1,146 @@
+"""Keeps a backup current: finds the cluster's timeline, records it, and takes, verifies and expires
+snapshots.
+
+Uploaders need no coordination. Objects are immutable and named by their content, and a replay skips what
+overlaps.
+"""
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Never
+
+import trio
+
+from clientctl.client import Client
+from clientctl.errors import KeyValueError
+from clientctl.tools.backup import config
+from clientctl.tools.backup.errors import Lost, OtherCluster, Overtaken, Spliced, StorageError
+from clientctl.tools.backup.health import Health
+from clientctl.tools.backup.repository import Repository
+from clientctl.tools.backup.retention import delete_expired
+from clientctl.tools.backup.storage import Storage
+from clientctl.tools.backup.times import now_ms
+from clientctl.tools.backup.uploader.attachment import Attachment, Start
+from clientctl.tools.backup.uploader.clock import SteadyClock
+from clientctl.tools.backup.uploader.context import FAILURES, Context, in_thread
+from clientctl.tools.backup.uploader.maintenance import Maintenance
+from clientctl.tools.backup.uploader.presence import Presence
+from clientctl.tools.backup.uploader.recorder import Recorder
+from clientctl.tools.backup.uploader.source import Source
+
+__all__ = ["OtherCluster", "Uploader"]
+
+
+class Uploader:
+    """With `new_timeline`, a cluster that cannot be shown to descend from the backup is accepted, once."""
+
+    def __init__(
+        self,
+        client: Client,
+        storage: Storage,
+        policy: config.Policy,
+        health: Health,
+        *,
+        new_timeline: bool = False,
+        clock: Callable[[], int] = now_ms,
+    ) -> None:
+        repository = Repository(storage, lambda label, done, total: trio.from_thread.check_cancelled())
+        self._client = client
+        self._health = health
+        self._context = Context(
+            repository, policy, health, SteadyClock(clock, health.say), Presence(repository)
+        )
+        self._attachment = Attachment(self._context, new_timeline)
+
+    async def run(self) -> Never:
+        """Back up until cancelled. Raises OtherCluster. Other failures are raised only until the cluster's
+        timeline is found, because they then point to a wrong setting; later they are retried."""
+        self._context.stored_at = trio.current_time()
+        try:
+            async with trio.open_nursery() as nursery:
+                for duty in (self._renew_mark, self._expire, self._report_age):
+                    nursery.start_soon(duty)
+                failure = await self._back_up()
+                nursery.cancel_scope.cancel()
+        finally:
+            with trio.move_on_after(config.STOP_WAIT_S, shield=True), suppress(StorageError):
+                await in_thread(self._context.presence.leave)
+        raise failure
+
+    async def _back_up(self) -> Exception:
+        """Follow one source after another. Return the failure that ends the uploader."""
+        while True:
+            try:
+                async with Source.open(self._client) as source:
+                    await self._follow(source)
+            except FAILURES as error:
+                if isinstance(error, OtherCluster) or self._attachment.timeline is None:
+                    return error
+                await trio.sleep(self._health.failed("resuming", error))
+
+    async def _follow(self, source: Source) -> None:
+        """Record the source, until it may have been replaced."""
+        ended: Exception | None = None
+        while ended is None or isinstance(ended, Lost | Overtaken | Spliced):
+            needs_snapshot = isinstance(ended, Overtaken | Spliced)
+            start = await self._attachment.attach(source, needs_snapshot=needs_snapshot)
+            self._health.succeeded("resuming")
+            ended = await self._record(source, start)
+            if isinstance(ended, Lost):
+                self._health.failures += 1
+            self._health.say(str(ended))
+            await trio.sleep(min(config.PAUSE_MAX_S, self._context.policy.interval_s * config.RESUME_SHARE))
+
+    async def _record(self, source: Source, start: Start) -> Exception:
+        tip = start.tip.entry
+        self._health.verified_ms = start.verified_ms
+        self._health.say(f"backing up timeline {tip.timeline.number} from revision {tip.revision}")
+        recorder = Recorder(self._context, source, start)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(Maintenance(self._context, source, recorder).run)
+            try:
+                await recorder.run()
+            except FAILURES as error:
+                ended = error
+            nursery.cancel_scope.cancel()
+        return ended
+
+    async def _renew_mark(self) -> None:
+        """Continues while the cluster is down, so that a restore does not take a copy's timeline for the only
+        live one."""
+        health, complete_ms = self._health, 0
+        while True:
+            await trio.sleep(self._context.policy.audit_interval_s)
+            has_written, complete_ms = health.complete_ms not in (0, complete_ms), health.complete_ms
+            try:
+                await in_thread(self._context.presence.renew, has_written, trio.current_time())
+                health.succeeded("renewing the mark")
+            except StorageError as error:
+                health.failed("renewing the mark", error)
+
+    async def _expire(self) -> None:
+        """Apply the retention after each verification, and while the storage fails: it may be full."""
+        context, health = self._context, self._health
+        verified_ms = failures = 0
+        while True:
+            while (health.verified_ms, health.storage_failures) == (verified_ms, failures):
+                await health.changed.wait()
+            verified_ms, failures = health.verified_ms, health.storage_failures
+            if timeline := self._attachment.timeline:
+                times = context.clock.now_ms(), trio.current_time() - context.stored_at
+                try:
+                    await in_thread(delete_expired, context.repository, timeline, context.policy, *times)
+                    health.succeeded("deleting expired objects")
+                except StorageError as error:
+                    health.failed("deleting expired objects", error)
+            await trio.sleep(context.policy.audit_interval_s)
+
+    async def _report_age(self) -> None:
+        """Tell the endpoints how old the backup is, for `doctor` and the status pages of proxies."""
+        health = self._health
+        while True:
+            await trio.sleep(min(self._context.policy.interval_s, config.AGE_REPORT_S_MAX))
+            for endpoint in self._client.endpoints if health.complete_ms or health.is_lost else ():
+                with suppress(KeyValueError):
+                    age_ms = max(0, self._context.clock.now_ms() - health.complete_ms)
+                    await self._client.report_backup_age(endpoint, age_ms)

@@ -1,0 +1,65 @@
+"""The objects that a restore of the newest revision needs, and the checks that the storage still has them."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from clientctl.tools.backup.catalog import Timeline
+from clientctl.tools.backup.errors import Lost
+from clientctl.tools.backup.objects import VERIFIED, Entry
+from clientctl.tools.backup.repository import Repository
+
+
+@dataclass(frozen=True, slots=True)
+class Chain:
+    """A snapshot, and the segments that lead from it to the newest revision. Methods with a repository block,
+    and raise Lost or StorageError."""
+
+    base: Entry
+    segments: Sequence[Entry] = ()
+    has_failed: bool = False
+    """True if a replay from the base has failed its verification."""
+
+    @property
+    def revision(self) -> int:
+        return max(it.revision for it in self._ends)
+
+    @property
+    def _ends(self) -> list[Entry]:
+        return [self.base, *self.segments[-1:]]
+
+    def extended(self, segment: Entry) -> "Chain":
+        return replace(self, segments=[*self.segments, segment])
+
+    def rebased(self, snapshot: Entry) -> "Chain":
+        return Chain(snapshot, [it for it in self.segments if it.revision > snapshot.revision])
+
+    def check_last(self, repository: Repository) -> None:
+        """Look for the object that the next segment continues."""
+        _require(repository, self._ends[-1])
+
+    def check_ends(self, repository: Repository) -> None:
+        """Look for the first and the last object, which an emptied or rolled back storage lacks."""
+        for entry in self._ends:
+            _require(repository, entry)
+
+    def audit(self, repository: Repository) -> list[Entry]:
+        """Look for all objects. Return the newest other segment with changes, and the newest passed check."""
+        ours = [self.base, *self.segments]
+        identity = self.base.timeline
+        timeline = Timeline(identity, repository.entries(identity.folder, min(it.name for it in ours)))
+        sizes = {it.name: it.size_bytes for it in timeline.entries}
+        for entry in ours:
+            if (size_bytes := sizes.pop(entry.name, None)) != entry.size_bytes:
+                fate = "vanished from" if size_bytes is None else "changed in"
+                raise Lost(f"{entry.name} has {fate} the storage")
+        if not self.has_failed and (failed := timeline.failure(self.base)):
+            raise Lost(f"revision {failed.revision} has failed another uploader's verification")
+        changes = [it for it in timeline.segments if it.name in sizes and it.after < it.revision]
+        changes = [it for it in changes if it.revision > self.base.revision]
+        checks = [it for it in timeline.of_kind(VERIFIED) if it.position > self.base.position]
+        return [*changes[-1:], *checks[-1:]]
+
+
+def _require(repository: Repository, entry: Entry) -> None:
+    if not repository.storage.exists(entry.name):
+        raise Lost(f"{entry.name} has vanished from the storage")

@@ -1,0 +1,40 @@
+"""The time of day that the uploader records: it follows a step of the system's clock only once that lasts."""
+
+from collections.abc import Callable
+
+import trio
+
+from clientctl.tools.backup import config
+from clientctl.tools.backup.times import format_time
+
+
+class SteadyClock:
+    """Runs on the monotonic clock while `wall_ms` is in doubt. It goes back only to follow a lasting step."""
+
+    def __init__(self, wall_ms: Callable[[], int], say: Callable[[str], None]) -> None:
+        self._wall_ms = wall_ms
+        self._say = say
+        self._offset_s: float | None = None
+        """The time of day, minus the monotonic time."""
+        self._step: tuple[float, float] | None = None
+        """The offset that is in doubt, and when it was first read."""
+        self._last_ms = 0
+
+    def now_ms(self) -> int:
+        wall_ms, monotonic_s = self._wall_ms(), trio.current_time()
+        offset_s = wall_ms / 1000 - monotonic_s
+        if self._offset_s is None or abs(offset_s - self._offset_s) <= config.CLOCK_STEP_S:
+            self._offset_s, self._step = offset_s, None
+        elif self._step is None or abs(offset_s - self._step[0]) > config.CLOCK_STEP_S:
+            self._step = offset_s, monotonic_s
+            self._say(f"the clock has jumped to {format_time(wall_ms)}; that is ignored unless it lasts")
+        elif monotonic_s - self._step[1] >= config.CLOCK_SETTLE_S:
+            self._offset_s, self._step, self._last_ms = offset_s, None, 0
+            self._say(f"following the clock to {format_time(wall_ms)}")
+        self._last_ms = max(self._last_ms, round((monotonic_s + self._offset_s) * 1000))
+        return self._last_ms
+
+
+def has_passed(seconds: float, since_ms: int, now_ms: int) -> bool:
+    """True if that much time is between the two. A clock that has gone back must not postpone anything."""
+    return abs(now_ms - since_ms) >= seconds * 1000

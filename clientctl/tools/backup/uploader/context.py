@@ -1,0 +1,37 @@
+"""What the parts of an uploader share."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final, TypeVar
+
+import trio
+
+from clientctl.errors import KeyValueError
+from clientctl.tools.backup.config import Policy
+from clientctl.tools.backup.errors import BackupError
+from clientctl.tools.backup.health import Health
+from clientctl.tools.backup.repository import Repository
+from clientctl.tools.backup.uploader.clock import SteadyClock
+from clientctl.tools.backup.uploader.presence import Presence
+from raftd.shared.bolt.reader import NotBolt
+
+FAILURES: Final = (KeyValueError, BackupError, OSError, NotBolt)
+"""What the cluster, the storage and local files may raise."""
+
+_Value = TypeVar("_Value")
+
+
+@dataclass(slots=True)
+class Context:
+    repository: Repository
+    policy: Policy
+    health: Health
+    clock: SteadyClock
+    presence: Presence
+    stored_at: float = 0.0
+    """When the uploader last stored a segment, or else began, on Trio's clock."""
+
+
+async def in_thread(work: Callable[..., _Value], *arguments: object) -> _Value:
+    """Call the storage. A cancellation does not wait for it, because it may hang."""
+    return await trio.to_thread.run_sync(work, *arguments, abandon_on_cancel=True)

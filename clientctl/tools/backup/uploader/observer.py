@@ -1,0 +1,59 @@
+"""Polls what no watch reports: leases, users and roles."""
+
+import zlib
+from typing import Any, Final
+
+import trio
+from google.protobuf.message import Message
+
+from clientctl.client import Client
+from clientctl.errors import InvalidRequest, KeyValueError
+from clientctl.tools.backup.config import LEASE_LOOKUPS_IN_FLIGHT, LEASE_LOOKUPS_S
+from raftd.shared import errors
+from raftd.shared.pb import auth_pb2
+
+_AUTH: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name
+
+
+async def read_leases(client: Client, known: dict[int, int]) -> dict[int, int]:
+    """Return the TTL of each lease by id, asking only for those that are not `known`. A TTL of 0 is left for
+    the next call."""
+    leases = {lease.ID: known.get(lease.ID, 0) for lease in (await client.leases()).leases}
+    unknown = [lease for lease, ttl_s in leases.items() if not ttl_s]
+    deadline = trio.current_time() + LEASE_LOOKUPS_S
+
+    async def look_up() -> None:
+        while unknown and trio.current_time() < deadline:
+            lease = unknown.pop()
+            try:
+                leases[lease] = (await client.lease_time_to_live(lease)).grantedTTL
+            except KeyValueError:
+                return
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(min(len(unknown), LEASE_LOOKUPS_IN_FLIGHT)):
+            nursery.start_soon(look_up)
+    return leases
+
+
+async def read_auth(client: Client) -> int:
+    """Return a positive number that changes whenever users or roles do."""
+
+    async def call(method: str, request: Message) -> Any:
+        reply = await client.call_once(_AUTH[method], request)
+        reply.ClearField("header")
+        return reply
+
+    try:
+        status = await call("AuthStatus", auth_pb2.AuthStatusRequest())
+        return int(1 + 2 * status.authRevision + status.enabled)
+    except InvalidRequest as refused:
+        if refused.code != errors.UNIMPLEMENTED:
+            raise
+    # etcd 3.4 does not tell its auth revision. Its listings show every change but that of a password.
+    users = await call("UserList", auth_pb2.AuthUserListRequest())
+    roles = await call("RoleList", auth_pb2.AuthRoleListRequest())
+    replies = [users, roles]
+    replies += [await call("UserGet", auth_pb2.AuthUserGetRequest(name=name)) for name in users.users]
+    replies += [await call("RoleGet", auth_pb2.AuthRoleGetRequest(role=name)) for name in roles.roles]
+    return 1 + zlib.crc32(b"\0".join(reply.SerializeToString() for reply in replies))

@@ -1,0 +1,87 @@
+"""Keeps the uploader's mark in the storage, from which a restore learns which timelines are being written."""
+
+import secrets
+import threading
+from dataclasses import replace
+
+from clientctl.tools.backup import config
+from clientctl.tools.backup.objects import Mark, TimelineId
+from clientctl.tools.backup.repository import Repository
+
+_NONCE_BYTES = 4
+
+
+class Presence:
+    """All methods block, may raise StorageError, and may be called from several threads."""
+
+    def __init__(self, repository: Repository) -> None:
+        self._repository = repository
+        self._lock = threading.Lock()
+        self._mark: Mark | None = None
+        self._has_left = False
+        self._revision = 0
+        """The newest revision that was confirmed on the mark's timeline."""
+        self._first_seen_s: dict[Mark, float] = {}
+        """The live marks of other uploaders, and since when each has not been renewed."""
+
+    def confirm(self, timeline: TimelineId, origin: int, revision: int) -> int:
+        """Make sure that the storage has this uploader's mark on the timeline, which has this revision.
+        Return the newest revision that the mark tells of, or will."""
+        with self._lock:
+            if self._has_left:  # the thread of a cancelled call may run after `leave`
+                return revision
+            old = self._mark
+            if old and (old.timeline, old.origin) != (timeline, origin):
+                self._retire(old, self._revision)
+            elif old and self._repository.storage.exists(old.name):
+                self._revision = max(self._revision, revision)
+                return self._revision
+            self._mark = None
+            marks, self._revision = self._repository.marks(), revision
+            self._write(Mark(timeline, origin, _next_turn(marks), revision, ""), marks)
+            return revision
+
+    def renew(self, has_written: bool, monotonic_s: float) -> None:
+        """Show that the uploader is alive, and retire the marks of dead ones. Only if it `has_written` since
+        the last call does its timeline become the one that was written last."""
+        with self._lock:
+            if not (old := self._mark):
+                return
+            # If this renewal fails, so may those of others: their time then starts over.
+            first_seen_s, self._first_seen_s = self._first_seen_s, {}
+            marks = self._repository.marks()
+            if old in marks:
+                turn = _next_turn(marks) if has_written else old.turn
+                self._write(replace(old, turn=turn, revision=self._revision), marks)
+            others = [it for it in marks if it.is_live and it != old]
+            self._first_seen_s = {it: first_seen_s.get(it, monotonic_s) for it in others}
+            for mark, since_s in self._first_seen_s.items():
+                if monotonic_s - since_s > config.LIVE_S:
+                    self._retire(mark, mark.revision)
+
+    def leave(self) -> None:
+        """Record that the uploader has stopped for good."""
+        with self._lock:
+            old, self._mark, self._has_left = self._mark, None, True
+            if old:
+                self._retire(old, self._revision)
+
+    def _write(self, mark: Mark, marks: list[Mark]) -> None:
+        """Store a new mark, and delete those of the listed ones that it supersedes."""
+        old, mark = self._mark, replace(mark, nonce=secrets.token_hex(_NONCE_BYTES))
+        self._repository.put_mark(mark)
+        self._mark = mark
+        for it in marks:
+            is_outdated = it.timeline == mark.timeline and not it.is_live and it.revision <= mark.revision
+            if it == old or is_outdated:
+                self._repository.storage.delete(it.name)
+
+    def _retire(self, mark: Mark, revision: int) -> None:
+        # If the mark is gone, so may be the objects that it tells of.
+        if self._repository.storage.exists(mark.name):
+            self._repository.put_mark(replace(mark, is_live=False, revision=revision))
+            self._repository.storage.delete(mark.name)
+
+
+def _next_turn(marks: list[Mark]) -> int:
+    return 1 + max((it.turn for it in marks), default=0)

@@ -1,0 +1,263 @@
+"""Watches all keys, and stores their changes as segments that continue one timeline."""
+
+import math
+from collections import deque
+from contextlib import suppress
+from typing import Never
+
+import trio
+
+from clientctl.errors import Compacted, HistoryForked, KeyValueError
+from clientctl.tools.backup import config
+from clientctl.tools.backup.errors import Damaged, Diverged, Lost, Overtaken, Replaced, Spliced, StorageError
+from clientctl.tools.backup.lineage import check_last_change, origin_of, read_hash
+from clientctl.tools.backup.objects import SEGMENT, Check, Entry, RecordedEvents, Segment
+from clientctl.tools.backup.snapshot_file import rows_of
+from clientctl.tools.backup.uploader.attachment import Start, twins_of
+from clientctl.tools.backup.uploader.clock import has_passed
+from clientctl.tools.backup.uploader.context import Context, in_thread
+from clientctl.tools.backup.uploader.observer import read_auth, read_leases
+from clientctl.tools.backup.uploader.source import Source
+from raftd.shared.pb.rpc_pb2 import WatchResponse
+
+
+class Recorder:
+    """Continues a timeline, and reports a revision only after it has seen that the storage can restore it.
+
+    Storing never depends on the cluster, so the last changes of a lost cluster still reach the backup.
+    """
+
+    def __init__(self, context: Context, source: Source, start: Start) -> None:
+        self.tip = start.tip.entry
+        self.chain = start.chain
+        self.auth = self.tip.auth
+        self.stored_bytes = 0
+        """The size of the stored changes before compression."""
+        self.own_check: Entry | None = None
+        """The last verification by this uploader."""
+        self._context = context
+        self._source = source
+        self._client = source.client
+        self._health = context.health
+        self._clock = context.clock.now_ms
+        self._period_s = context.policy.interval_s * config.SEGMENT_SHARE
+        self._start = start
+        self._last_row = start.tip.last_row
+        self._leases = self._stored_leases = start.tip.leases
+        self._stored_ms = self.tip.end_ms
+        self._received = self.tip.revision
+        self._batches: list[RecordedEvents] = []
+        self._waiting_bytes = 0
+        self._polls = deque[tuple[int, int]](maxlen=config.POLLS_MAX)
+        """Times, and the cluster's revision at each, that the backup has not reached yet."""
+        self._is_due = trio.Event()
+        self._has_room = trio.Event()
+        self._end: Exception | None = None
+
+    async def run(self) -> Never:
+        """Record until cancelled. Raises Overtaken, Diverged, Lost, Spliced, or KeyValueError if the watch
+        is refused."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._receive)
+            nursery.start_soon(self._observe)
+            nursery.start_soon(self._audit)
+            while True:
+                await self._until_due()
+                self._is_due = trio.Event()
+                end = self._end
+                await self._store()
+                if end is not None:
+                    break
+            nursery.cancel_scope.cancel()
+        assert self._end is not None
+        raise self._end
+
+    async def check_cluster(self) -> int:
+        """Return the cluster's revision. Raises Diverged if it has been replaced, or KeyValueError."""
+        revision = await self._source.revision()
+        with suppress(Overtaken):  # the watch may be ahead of the tip, and reports it otherwise
+            await check_last_change(self._client, self.tip.revision, self._last_row)
+        return revision
+
+    async def _until_due(self) -> None:
+        """Wait for the next cut. If cancelled, first store what has been received."""
+        try:
+            with trio.move_on_after(self._period_s + config.OBSERVATION_WAIT_S):
+                await self._is_due.wait()
+        except trio.Cancelled:
+            if self._batches:
+                with trio.move_on_after(config.STOP_WAIT_S, shield=True):
+                    await self._store()
+            raise
+
+    def _stop(self, error: Exception) -> None:
+        self._end = error if isinstance(error, Lost) else self._end or error
+        self._is_due.set()
+
+    async def _receive(self) -> None:
+        start = self._received + 1
+        try:
+            async with self._client.watch(
+                b"\0", from_key=True, start_revision=start, fragment=True, timeout=math.inf
+            ) as watch:
+                while self._end is None:
+                    self._take(await watch.receive())
+                    if self._waiting_bytes >= config.SEGMENT_BYTES_MAX:
+                        self._is_due.set()
+                        self._has_room = trio.Event()
+                        await self._has_room.wait()
+        except HistoryForked:
+            self._stop(Diverged("the cluster has begun another history"))
+        except Compacted:
+            self._stop(Overtaken(f"the cluster has compacted the changes after revision {self._received}"))
+        except (KeyValueError, Diverged, Overtaken) as error:
+            self._stop(error)
+
+    def _take(self, response: WatchResponse) -> None:
+        if not response.events or self._end is not None:
+            return
+        self._source.check(response.header)
+        # Every revision has an event, but etcd omits deletions at the compacted revision.
+        revisions = {event.kv.mod_revision for event in response.events}
+        if max(revisions) != self._received + len(revisions):
+            raise Overtaken(f"the cluster has skipped changes after revision {self._received}")
+        self._received += len(revisions)
+        self._batches.append(RecordedEvents(self._clock(), self._received, response.SerializeToString()))
+        self._waiting_bytes += len(self._batches[-1].response)
+
+    async def _observe(self) -> None:
+        """Poll the cluster once per period, and then have a segment cut."""
+        while True:
+            next_at = trio.current_time() + self._period_s
+            try:
+                asked_ms = self._clock()
+                self._polls.append((asked_ms, await self.check_cluster()))
+                leases, auth = await read_leases(self._client, self._leases), await read_auth(self._client)
+                await self._source.revision()  # they must not be another cluster's
+                self._leases, self.auth = leases, auth
+                self._health.succeeded("polling the cluster")
+            except KeyValueError as error:
+                self._health.failed("polling the cluster", error)
+            except Diverged as error:
+                if not isinstance(error, Replaced):
+                    self._batches = []  # they may be of the other history
+                self._stop(error)
+                return
+            self._is_due.set()
+            await trio.sleep_until(next_at)
+
+    async def _audit(self) -> None:
+        """Look for everything that a restore needs, and at what other uploaders store."""
+        activity, compared = "checking the storage", list[Entry]()
+        while True:
+            await trio.sleep(self._context.policy.audit_interval_s)
+            try:
+                theirs = await self._audit_chain()
+                marks = await in_thread(self._context.repository.marks)
+                self._health.succeeded(activity)
+                if twins := twins_of(self.tip.timeline, marks) - self._start.twins:
+                    return self._stop(Diverged(f"timeline {max(twins).number} may be of this cluster too"))
+                with suppress(Damaged, Overtaken, KeyValueError):
+                    for entry in theirs:
+                        if entry not in (*compared, self.own_check):
+                            await self._compare(entry)
+                    compared = theirs
+            except StorageError as error:
+                self._health.failed(activity, error)
+            except Lost as error:
+                return self._lose(error)
+            except Diverged:
+                number = self.tip.timeline.number
+                return self._stop(Spliced(f"timeline {number} has the changes of a clone of the cluster"))
+
+    async def _audit_chain(self) -> list[Entry]:
+        """See `Chain.audit`."""
+        chain, repository = self.chain, self._context.repository
+        try:
+            return await in_thread(chain.audit, repository)
+        except Lost:
+            if chain is self.chain:
+                raise
+        # The chain has changed meanwhile, so the audit may have seen our own failed verification.
+        return await in_thread(self.chain.audit, repository)
+
+    async def _compare(self, entry: Entry) -> None:
+        """Raise Diverged if another uploader's segment or check is not of this cluster."""
+        repository = self._context.repository
+        if entry.kind == SEGMENT:
+            segment = await in_thread(repository.get_record, entry, Segment)
+            await check_last_change(self._client, entry.revision, segment.last_row)
+            return
+        check = await in_thread(repository.get_record, entry, Check)
+        await check_last_change(self._client, entry.revision, None)
+        reply = await read_hash(self._client, entry.revision)
+        if reply.compact_revision == check.compacted_revision and reply.hash != check.hash:
+            raise Diverged(f"the cluster has another HashKV than {entry.name}")
+
+    def _lose(self, error: Lost) -> None:
+        self._health.lost()
+        self._stop(error)
+
+    async def _store(self) -> None:
+        """Store what has been received, and report it. Retries for as long as the storage fails."""
+        batches, self._batches, self._waiting_bytes = self._batches, [], 0
+        self._has_room.set()
+        pending, complete_ms = self._cut(batches), 0
+        while self._polls and self._polls[0][1] <= (pending[0] if pending else self.tip).revision:
+            complete_ms = self._polls.popleft()[0]
+        while True:
+            try:
+                if pending:
+                    await self._append(*pending)
+                    pending = None
+                return await self._report(complete_ms)
+            except StorageError as error:
+                await trio.sleep(self._health.failed("storing changes", error))
+            except Lost as error:
+                return self._lose(error)
+
+    def _cut(self, batches: list[RecordedEvents]) -> tuple[Entry, Segment] | None:
+        """Return the next segment; None if nothing has changed and no heartbeat is due."""
+        tip, now_ms = self.tip, self._clock()
+        if batches:
+            begin_ms, end_ms, revision = min(batches[0].seen_ms, now_ms), now_ms, batches[-1].revision
+        else:
+            is_current = bool(self._polls) and self._polls[-1][1] <= tip.revision
+            has_changed = (self._leases, self.auth) != (self._stored_leases, tip.auth)
+            if not is_current or not (has_changed or has_passed(config.HEARTBEAT_S, self._stored_ms, now_ms)):
+                return None
+            # Only their times order the objects of one revision.
+            begin_ms = end_ms = max(now_ms, tip.end_ms + 1)
+            revision = tip.revision
+        entry = Entry(tip.timeline, SEGMENT, begin_ms, end_ms, tip.revision, revision, self.auth)
+        return entry, Segment(1, tip.name, batches, self._leases, self._last_row)
+
+    async def _append(self, entry: Entry, segment: Segment) -> None:
+        repository, chain = self._context.repository, self.chain
+
+        def put() -> Entry:
+            chain.check_last(repository)
+            if segment.batches:
+                segment.last_row = max(rows_of(WatchResponse.FromString(segment.batches[-1].response).events))
+            return repository.put_record(entry, segment)
+
+        self.tip = await in_thread(put)
+        self.chain = self.chain.extended(self.tip)
+        self._last_row, self._stored_leases, self._stored_ms = segment.last_row, segment.leases, self._clock()
+        self.stored_bytes += sum(len(batch.response) for batch in segment.batches)
+        self._context.stored_at = trio.current_time()
+
+    async def _report(self, complete_ms: int) -> None:
+        """Report the tip as stored, if a restore would now give it."""
+        context, tip, chain = self._context, self.tip, self.chain
+
+        def confirm() -> int:
+            chain.check_ends(context.repository)
+            return context.presence.confirm(tip.timeline, origin_of(self._source.history), chain.revision)
+
+        reached = max(self._start.reached, await in_thread(confirm))
+        has_failed = self.chain.has_failed or isinstance(self._end, Lost)
+        # A restore fails while the timeline lacks revisions that it has had.
+        if not has_failed and chain.base == self.chain.base and chain.revision >= reached:
+            self._health.stored(tip.revision, complete_ms)
+        self._health.succeeded("storing changes")

@@ -1,0 +1,81 @@
+"""Fetches the cluster's snapshots, and stores them."""
+
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import trio
+from trio.to_thread import run_sync
+
+from clientctl.errors import NotDone
+from clientctl.tools.backup import config
+from clientctl.tools.backup.errors import Diverged
+from clientctl.tools.backup.objects import SNAPSHOT, Entry, Row, TimelineId
+from clientctl.tools.backup.snapshot_file import SnapshotFile
+from clientctl.tools.backup.uploader.context import Context, in_thread
+from clientctl.tools.backup.uploader.observer import read_auth
+from clientctl.tools.backup.uploader.source import Source
+from raftd.shared import errors
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshot:
+    """A snapshot in a local file."""
+
+    path: Path
+    time_ms: int
+    auth: int
+    revision: int
+    last_row: Row | None
+    leases: dict[int, int]
+
+
+@asynccontextmanager
+async def fetch_snapshot(context: Context, source: Source) -> AsyncIterator[Snapshot]:
+    """Raises KeyValueError, Diverged, NotBolt or OSError."""
+    directory = await run_sync(lambda: TemporaryDirectory(prefix="raftd-backup-"))
+    try:
+        path = Path(directory.name) / SNAPSHOT
+        auth = await read_auth(source.client)
+        with trio.move_on_after(config.SNAPSHOT_TIMEOUT_S) as waiting:
+            await source.client.save_snapshot(path)
+        if waiting.cancelled_caught:
+            raise NotDone(errors.DEADLINE_EXCEEDED, "the snapshot has not arrived in time")
+        time_ms = context.clock.now_ms()
+        auth = auth if auth == await read_auth(source.client) else 0
+        await source.revision()
+        # Only the file knows its revision: the cluster has moved on since.
+        yield Snapshot(path, time_ms, auth, *await run_sync(describe, path, source.cluster_id))
+    finally:
+        with trio.CancelScope(shield=True):
+            await run_sync(directory.cleanup)
+
+
+async def store_snapshot(
+    context: Context, timeline: TimelineId, snapshot: Snapshot, predecessors: Iterable[Entry]
+) -> Entry:
+    """Store a snapshot that a restore prefers to those among `predecessors`. Raises NotDone, StorageError or
+    OSError."""
+    time_ms, revision = snapshot.time_ms, snapshot.revision
+    for it in predecessors:
+        if it.kind == SNAPSHOT and it.revision > revision:
+            raise NotDone(errors.UNAVAILABLE, "the member that gave its snapshot is behind the backup")
+        if it.kind == SNAPSHOT and it.revision == revision:
+            time_ms = max(time_ms, it.end_ms + 1)  # only their times order the objects of one revision
+    entry = Entry(timeline, SNAPSHOT, time_ms, time_ms, revision, revision, snapshot.auth)
+    entry = await in_thread(context.repository.put_file, entry, snapshot.path)
+    context.health.say(f"stored a snapshot of revision {revision}")
+    return entry
+
+
+def describe(path: Path, cluster_id: int) -> tuple[int, Row | None, dict[int, int]]:
+    """Return a snapshot's revision, newest version and leases. Blocks; raises Diverged if it is of another
+    history."""
+    with SnapshotFile(path) as file:
+        last_row = file.last_row()
+        revision = file.revision(last_row)
+        if (history := file.history(revision)) and history.id != cluster_id:
+            raise Diverged("the endpoints belong to different clusters: give those of one")
+        return revision, last_row, file.leases()

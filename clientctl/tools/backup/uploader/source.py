@@ -1,0 +1,57 @@
+"""Notices when the servers at the client's endpoints may have come to serve another history."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import Self
+
+from clientctl.client import Client
+from clientctl.tools.backup.errors import Diverged, Replaced
+from clientctl.tools.backup.lineage import current_header, read_cluster
+from clientctl.watch import Stage, Watch
+from raftd.shared.cluster_history import History
+from raftd.shared.pb.rpc_pb2 import ResponseHeader
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """The cluster, for as long as it is certain to be the same one.
+
+    With a `history`, the cluster id in each reply tells. Other servers may keep their id when they are
+    restored or forced. But that breaks the connection or, behind a proxy, changes the term, so either of
+    these ends the source.
+    """
+
+    client: Client
+    cluster_id: int
+    history: History | None
+    term: int
+    sentinel: Watch
+    """Has no events, so it is recreated only if the stream of all watches is lost."""
+
+    @classmethod
+    @asynccontextmanager
+    async def open(cls, client: Client) -> AsyncIterator[Self]:
+        """Raises KeyValueError or Diverged."""
+        await current_header(client)  # its errors say more than those of a watch
+        async with client.watch(b"\0", filters=("noput", "nodelete")) as sentinel:
+            header, history = await read_cluster(client)
+            yield cls(client, header.cluster_id, history, header.raft_term, sentinel)
+
+    async def revision(self) -> int:
+        """Return the cluster's revision. Raises Diverged or KeyValueError."""
+        header = await current_header(self.client)
+        self._check(header, header.raft_term != self.term)
+        return header.revision
+
+    def check(self, header: ResponseHeader) -> None:
+        """Raise Diverged unless a watch response is of this history."""
+        # A response from a proxy's buffer may have an earlier term.
+        self._check(header, header.raft_term > self.term)
+
+    def _check(self, header: ResponseHeader, has_other_term: bool) -> None:
+        if header.cluster_id != self.cluster_id:
+            raise Replaced(f"cluster {header.cluster_id:x} has replaced cluster {self.cluster_id:x}")
+        is_connected = self.sentinel.stage is Stage.LIVE and self.sentinel.creations == 1
+        if self.history is None and (has_other_term or not is_connected):
+            raise Diverged("the connection or the leader has changed: comparing the cluster with the backup")

@@ -1,0 +1,127 @@
+"""Checks a backup: the checksums of its objects, their continuity, and the cluster's HashKV.
+
+All functions block.
+"""
+
+from collections.abc import Iterator
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from msgspec.structs import replace
+
+from clientctl.tools.backup.catalog import Timeline
+from clientctl.tools.backup.errors import BackupError, Damaged, Mismatch, StorageError
+from clientctl.tools.backup.moments import Moment, lost_end
+from clientctl.tools.backup.objects import FAILED, SEGMENT, SNAPSHOT, VERIFIED, Check, Entry, Segment
+from clientctl.tools.backup.replay import restore
+from clientctl.tools.backup.repository import Repository
+from clientctl.tools.backup.snapshot_file import SnapshotFile
+
+
+def compare(repository: Repository, timeline: Timeline, revision: int, check: Check) -> None:
+    """Restore a revision from the check's snapshot, and compare the result with the cluster's HashKV. Raises
+    Mismatch, or another BackupError if the revision cannot be restored."""
+    others = {it.name for it in timeline.snapshots} - {check.snapshot}
+    with TemporaryDirectory(prefix="raftd-backup-") as directory:
+        path = Path(directory) / "restored"
+        restored = restore(repository, timeline.without(others), Moment(revision), path)
+        with SnapshotFile(path) as file:
+            found = file.hash_kv(check.compacted_revision)
+    if restored.bypassed:
+        raise restored.bypassed[0]
+    if found != check.hash:
+        raise Mismatch(
+            f"revision {revision}, replayed from {check.snapshot}, has HashKV {found}, but the cluster had "
+            f"{check.hash}: restore from another snapshot"
+        )
+
+
+def trusted(repository: Repository, timeline: Timeline, moment: Moment) -> Timeline:
+    """Return a timeline that restores the moment from a snapshot that no verification speaks against.
+
+    A failed check is repeated, because its cause may be gone, and then tried with the preceding snapshot.
+    Raises Mismatch if neither has the cluster's HashKV, or another BackupError.
+    """
+    base, _ = timeline.chain(moment.revision, moment.time_ms)
+    verified = timeline.verified_revision(base)
+    if not (failed := timeline.failure(base)) or moment.revision <= min(verified, failed.revision - 1):
+        return timeline
+    try:
+        check = repository.get_record(failed, Check)
+    except Damaged as damaged:
+        raise Mismatch(f"revision {failed.revision} has failed its verification, and {damaged}") from None
+    try:
+        compare(repository, timeline, failed.revision, check)
+    except Mismatch:
+        for earlier in [it for it in timeline.snapshots if it.position < base.position][-1:]:
+            if _has_hash(repository, timeline, failed.revision, replace(check, snapshot=earlier.name)):
+                return timeline.without({base.name})
+        passed = [it.revision for it in timeline.of_kind(VERIFIED) if it.revision < failed.revision]
+        advice = f"--rev {passed[-1]} is the last that passed one" if passed else "no earlier one has passed"
+        raise Mismatch(
+            f"revision {failed.revision} has failed its verification: it differs from the cluster's; {advice}"
+        ) from None
+    except StorageError:
+        raise
+    except BackupError:
+        pass  # a restore notices by itself if it needs an object that is damaged or missing
+    return timeline
+
+
+def _has_hash(repository: Repository, timeline: Timeline, revision: int, check: Check) -> bool:
+    try:
+        compare(repository, timeline, revision, check)
+    except StorageError:
+        raise
+    except BackupError:
+        return False
+    return True
+
+
+def verify(repository: Repository, timeline: Timeline) -> Iterator[BackupError | int]:
+    """Read every object, and replay each snapshot to its newest check. Yield each problem, and each revision
+    that has the cluster's HashKV. Raises StorageError."""
+    links: list[tuple[Entry, str]] = []
+    checks: dict[str, tuple[int, Check]] = {}
+    for count, entry in enumerate(timeline.entries):
+        repository.progress("Reading the objects", count, len(timeline.entries))
+        try:
+            if entry.kind == SNAPSHOT:
+                repository.check(entry)
+            elif entry.kind == SEGMENT:
+                links.append((entry, repository.get_record(entry, Segment).previous))
+            elif entry.kind in (VERIFIED, FAILED):
+                check = repository.get_record(entry, Check)
+                checks[check.snapshot] = entry.revision, check
+        except Damaged as damaged:
+            yield damaged
+    yield from _missing(timeline, links)
+    if lost := lost_end(timeline):
+        yield lost
+    snapshots = {it.name for it in timeline.snapshots}
+    for name, (revision, check) in checks.items():
+        try:
+            if name not in snapshots:
+                raise Damaged(name, "is missing")
+            compare(repository, timeline, revision, check)
+            yield revision
+        except StorageError:
+            raise
+        except BackupError as error:
+            yield error
+
+
+def _missing(timeline: Timeline, links: list[tuple[Entry, str]]) -> Iterator[Damaged]:
+    """Yield the absent objects that segments continue, unless others cover them or retention removed them."""
+    names, spans = {it.name for it in timeline.entries}, timeline.spans()
+
+    def is_covered(after: int, revision: int) -> bool:
+        return any(span.first.revision <= after and revision <= span.last.revision for span in spans)
+
+    for entry, name in links:
+        previous = None if name in names else Entry.parse(name)
+        if previous is None or is_covered(previous.after, previous.revision):
+            continue
+        has_expired = previous.position < timeline.segments[0].position
+        if not (has_expired and is_covered(entry.revision, entry.revision)):
+            yield Damaged(name, "is missing")

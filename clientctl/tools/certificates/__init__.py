@@ -1,0 +1,1 @@
+"""A cluster's own certificate authorities, and what they issue."""

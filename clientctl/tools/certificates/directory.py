@@ -1,0 +1,565 @@
+"""Issues, renews and revokes the certificates of one cluster, in a directory.
+
+There are three certificate authorities, one per purpose: serving clients (`server`), calling servers
+(`client`), and being a member (`peer`). Each machine or person gets a folder with just the files it needs:
+
+    authorities/{server,client,peer}-ca.{crt,key}   the keys stay here
+    n1/      server.crt .key   peer.crt .key     client-ca.crt client.crl   peer-ca.crt peer.crl
+    p1/      server.crt .key   client.crt .key   client-ca.crt client.crl   server-ca.crt
+    alice/   client.crt .key                                                server-ca.crt
+
+Used by `clientctl setup`, `clientctl certs` and `bench cluster --tls`.
+"""
+
+import fcntl
+import json
+import os
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import pkcs12
+from cryptography.x509.oid import ExtendedKeyUsageOID
+
+from clientctl.arguments.output_file import write_output
+from clientctl.tools.certificates.authority import Authority, CertificatesRefused, Period, general_name
+from clientctl.tools.certificates.revocation_lists import lists_by, revoked_by
+from raftd.shared.tls.identity import Identity, Role
+from raftd.shared.tls.limits import RENEWAL_DUE
+from raftd.shared.tls.loader import ListVersion, identity_of, version_of
+from raftd.shared.tls.pem import REVOCATION_LIST, pem_blocks, plain_pem
+
+CERTIFICATE_DAYS: Final = 30
+AUTHORITY_DAYS: Final = 5 * 365
+
+DESCRIPTION_FILE: Final = "cluster.toml"
+OPERATOR: Final = "root"
+"""The user that operators' certificates name, and the holder whose key stays with the authorities. That user
+exists, with all rights, whenever authentication is on."""
+OPERATOR_FOLDER: Final = "operator"
+"""Within a server's folder: the certificate for `clientctl` on that machine."""
+
+SERVER, CLIENT, PEER = "server", "client", "peer"
+AUTHORITIES: Final = (SERVER, CLIENT, PEER)
+REVOCABLE: Final = (CLIENT, PEER)
+"""The authorities that have revocation lists. Servers check these lists on every call."""
+
+_PURPOSES: Final[Mapping[str, Sequence[x509.ObjectIdentifier]]] = {
+    SERVER: (ExtendedKeyUsageOID.SERVER_AUTH,),
+    CLIENT: (ExtendedKeyUsageOID.CLIENT_AUTH,),
+    PEER: (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH),
+}
+
+HOLDINGS: Final[Mapping[Role, Sequence[str]]] = {
+    Role.NODE: (SERVER, PEER),
+    Role.PROXY: (SERVER, CLIENT),
+    Role.CLIENT: (CLIENT,),
+    Role.ADMIN: (CLIENT,),
+}
+"""The authorities that issue certificates to each role."""
+
+_TRUSTS: Final[Mapping[Role, Sequence[str]]] = {
+    Role.NODE: (CLIENT, PEER),
+    Role.PROXY: (CLIENT, SERVER),
+    Role.CLIENT: (SERVER,),
+    Role.ADMIN: (SERVER,),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Holder:
+    """A machine or person that holds certificates. `hosts` are the names and addresses that clients dial."""
+
+    name: str
+    role: Role
+    hosts: tuple[str, ...] = ()
+
+
+class CertificateDirectory:
+    """The directory with all certificates of a cluster.
+
+    Every method may raise CertificatesRefused, or OSError for disk errors.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self._register = directory / "register.json"
+
+    @property
+    def exists(self) -> bool:
+        """True once the authorities have been created."""
+        return self._register.exists()
+
+    @property
+    def cluster(self) -> str:
+        return str(self._load()["cluster"])
+
+    def holders(self, *, revoked: bool = False) -> list[Holder]:
+        """Return the valid holders, or the revoked ones."""
+        return [
+            Holder(name, Role(known["role"]), tuple(known["hosts"]))
+            for name, known in self._load()["holders"].items()
+            if known["revoked"] == revoked
+        ]
+
+    def init(
+        self, cluster: str, holders: Sequence[Holder], days: float, authority_days: float = AUTHORITY_DAYS
+    ) -> None:
+        """Create the authorities, and issue certificates to each holder."""
+        if self._register.exists():
+            raise CertificatesRefused(f"{self.directory} has authorities already; use certs issue, or renew")
+        check_holders(holders)
+        if not cluster:
+            raise CertificatesRefused("the cluster needs a name; give the nodes' --initial-cluster-token")
+        period = Period.from_now(authority_days)
+        Period.from_now(days)  # validates `days` before any file is created
+        _private_directory(self.directory)
+        _private_directory(self.directory / "authorities")
+        for name in AUTHORITIES:
+            # The kind comes first, because a long common name is truncated.
+            authority = Authority.make(f"{name} authority of {cluster}", period)
+            write_output(self._authority_path(name, "crt"), _certificate_pem(authority.certificate), 0o644)
+            write_output(self._authority_path(name, "key"), _key_pem(authority.key), 0o600)
+            if name in REVOCABLE:
+                self._write_crl(name, authority, ())
+        self._save({"cluster": cluster, "holders": {}, "revoked": {name: [] for name in REVOCABLE}})
+        for holder in holders:
+            self.issue(holder, days)
+
+    def issue(self, holder: Holder, days: float) -> None:
+        """Write all files that `holder` needs to its folder, replacing any existing ones."""
+        check_holders([holder])
+        register = self._load()
+        known = register["holders"].get(holder.name)
+        if known is not None and known["role"] != holder.role:
+            raise CertificatesRefused(f"{holder.name} is a {known['role']}; choose another name")
+        identity = Identity(register["cluster"], holder.role, holder.name)
+        serials: dict[str, list[int]] = known["serials"] if known else {}
+        period = Period.from_now(days)
+        made = {}
+        for name in HOLDINGS[holder.role]:
+            hosts = () if name == CLIENT else holder.hosts
+            certificate, key = self.authority(name).issue(identity, hosts, _PURPOSES[name], period)
+            made[name] = certificate, key
+            serials.setdefault(name, []).append(certificate.serial_number)
+        register["holders"][holder.name] = {
+            "role": str(holder.role),
+            "hosts": list(holder.hosts),
+            "serials": serials,
+            "revoked": False,
+        }
+        # Save the register first: only certificates that are recorded in it can be revoked.
+        self._save(register)
+        folder = self.directory / holder.name
+        for name, (certificate, key) in made.items():
+            _write_pair(folder, name, certificate, key)
+        self._distribute(holder.name, holder.role)
+        if _has_own_operator(folder):
+            self.issue_operator(holder.name, days)
+
+    def issue_operator(self, name: str, days: float) -> None:
+        """Give a server an administrator's certificate for the user root. It is renewed and revoked with the
+        server's other certificates."""
+        register = self._load()
+        identity = Identity(register["cluster"], Role.ADMIN, name, user=OPERATOR)
+        certificate, key = self.authority(CLIENT).issue(
+            identity, (), _PURPOSES[CLIENT], Period.from_now(days)
+        )
+        self._holder(register, name)["serials"].setdefault(CLIENT, []).append(certificate.serial_number)
+        self._save(register)
+        _write_pair(self.directory / name / OPERATOR_FOLDER, CLIENT, certificate, key)
+        self._distribute(f"{name}/{OPERATOR_FOLDER}", Role.ADMIN)
+
+    def shared_operator_folders(self) -> list[Path]:
+        """Return the servers' copies of the certificate of `OPERATOR`, which earlier releases gave them."""
+        copies = sorted(self.directory.glob(f"*/{OPERATOR_FOLDER}/{CLIENT}.crt"))
+        return [it.parent for it in copies if not _has_own_operator(it.parent.parent)]
+
+    def refresh_shared_operator(self) -> None:
+        """Copy the current certificate of `OPERATOR` into `shared_operator_folders`."""
+        for folder in self.shared_operator_folders():
+            for file in (self.directory / OPERATOR / f"{CLIENT}.{ending}" for ending in ("key", "crt")):
+                write_output(folder / file.name, file.read_bytes(), file.stat().st_mode & 0o777)
+
+    def renew(self, names: Sequence[str], days: float, *, all_of_them: bool = False) -> list[str]:
+        """Renew the certificates of `names`, or of all holders that are due. Returns the renewed holders'
+        names."""
+        register = self._load()
+        for name in names:
+            if self._holder(register, name)["revoked"]:
+                raise CertificatesRefused(f"{name} is revoked; use certs issue to give it new certificates")
+        renewed = []
+        for name, known in register["holders"].items():
+            if known["revoked"] or (names and name not in names):
+                continue
+            if names or all_of_them or self.is_due(name, Role(known["role"])):
+                self.issue(Holder(name, Role(known["role"]), tuple(known["hosts"])), days)
+                renewed.append(name)
+        return renewed
+
+    def extend(self, folder: Path, days: float | None) -> bool:
+        """Give the certificates in a holder's folder a new lifetime, keeping their keys. Returns False, and
+        changes nothing, if one is revoked. Needs only `authorities/`. Without `days`, the lifetime is
+        `CERTIFICATE_DAYS`, or what a valid certificate has left if that is more.
+
+        A revocable certificate also keeps its serial number, so that a revocation covers all its extensions
+        without their being in the register.
+        """
+        paths = {kind: path for kind in AUTHORITIES if (path := folder / f"{kind}.crt").exists()}
+        if not paths:
+            raise CertificatesRefused(f"{folder} has no certificates; name the folder of a holder")
+        period, extended = Period.from_now(CERTIFICATE_DAYS if days is None else days), {}
+        for kind, path in paths.items():
+            old = _read_certificate(path, "certs renew recreates it")
+            lists = (self._authority_path(kind, "crl"), folder / f"{kind}.crl")
+            if any(_is_listed(old, listed) for listed in lists if listed.exists()):
+                return False
+            serial = old.serial_number if kind in REVOCABLE else x509.random_serial_number()
+            authority = self.authority(kind)
+            # One that is not valid yet was issued by a wrong clock, so its end is wrong too.
+            is_kept = days is None and old.not_valid_before_utc <= datetime.now(UTC)
+            end = max(period.end, old.not_valid_after_utc) if is_kept else period.end
+            try:
+                extended[path] = authority.extend(old, Period(period.start, end), serial)
+            except CertificatesRefused as refused:
+                raise CertificatesRefused(f"{path}: {refused}") from None
+        for path, certificate in extended.items():
+            write_output(path, _certificate_pem(certificate), 0o644)
+        if _has_own_operator(folder):
+            self.extend(folder / OPERATOR_FOLDER, days)
+        return True
+
+    def folders(self) -> list[Path]:
+        """Return the folders of all holders, but for those that were revoked and then deleted."""
+        return [
+            self.directory / name
+            for name, known in self._load()["holders"].items()
+            if not known["revoked"] or (self.directory / name).is_dir()
+        ]
+
+    def revoke(self, name: str) -> list[Path]:
+        """Revoke all certificates that `name` ever had. Returns the paths of the new revocation lists."""
+        register = self._load()
+        known = self._holder(register, name)
+        revoked = register["revoked"]
+        kinds = [it for it in AUTHORITIES if it in (*HOLDINGS[Role(known["role"])], *known["serials"])]
+        for kind in kinds:
+            # Move the serials to the revoked list, so that they stay revoked if the holder gets new
+            # certificates.
+            serials = known["serials"].pop(kind, [])
+            if kind in REVOCABLE:
+                revoked[kind] += serials
+        known["revoked"] = True
+        # Save the register before the lists. Otherwise, after a crash in between, the next revocation would
+        # write lists that omit this one.
+        self._save(register)
+        changed = [
+            self._write_crl(kind, self.authority(kind), revoked[kind]) for kind in kinds if kind in REVOCABLE
+        ]
+        self._distribute_to_all()
+        return changed
+
+    def has_incomplete_lists(self) -> bool:
+        """True if an authority's or a valid server's list lacks a revocation, as after an interrupted one."""
+        revoked = self._load()["revoked"]
+        lists = [(kind, self._authority_path(kind, "crl")) for kind in REVOCABLE]
+        for holder in self.holders():
+            if (folder := self.directory / holder.name).is_dir():
+                lists += [(it, folder / f"{it}.crl") for it in _TRUSTS[holder.role] if it in REVOCABLE]
+        return not all(_lists_all(path, revoked[kind]) for kind, path in lists)
+
+    def complete_lists(self) -> None:
+        """Bring all revocation lists up to date with the register."""
+        for kind, serials in self._load()["revoked"].items():
+            if not _lists_all(self._authority_path(kind, "crl"), serials):
+                self._write_crl(kind, self.authority(kind), serials)
+        self._distribute_to_all()
+
+    def recover_revocations(self, lists: str) -> bool:
+        """Add what these PEM lists revoke to the register and all lists, as an older copy of the directory
+        needs. Only lists that its authorities have signed count. Returns False if nothing was missing."""
+        register = self._load()
+        before = sum(map(len, register["revoked"].values()))
+        for kind, serials in register["revoked"].items():
+            serials += sorted(
+                revoked_by(_read_pem(self._authority_path(kind, "crt")).decode(), lists) - set(serials)
+            )
+        if sum(map(len, register["revoked"].values())) == before:
+            return False
+        self._save(register)
+        self.complete_lists()
+        return True
+
+    def revoked_elsewhere(self) -> list[str]:
+        """Return the valid holders whose certificates are among the recovered revocations."""
+        register = self._load()
+        return [
+            name
+            for name, known in register["holders"].items()
+            if any(set(it) <= set(register["revoked"].get(kind, ())) for kind, it in known["serials"].items())
+        ]
+
+    def list_versions(self) -> list[ListVersion]:
+        """Return the versions of the authorities' revocation lists, as servers report them."""
+        versions = []
+        for kind in REVOCABLE:
+            authority, listed = (self._authority_path(kind, it) for it in ("crt", "crl"))
+            certificate = _read_certificate(authority, "restore it from a backup")
+            versions += [
+                version_of(it, certificate)
+                for it in lists_by(_read_pem(authority).decode(), _read_pem(listed).decode())
+            ]
+        return versions
+
+    def show(self) -> list[tuple[str, str, Identity, datetime, str]]:
+        """Return the folder, kind, identity, expiry and state of every certificate."""
+        register = self._load()
+        rows = []
+        for name in (folder.name for folder in self.folders()):
+            known = register["holders"][name]
+            role = Role(known["role"])
+            for kind in HOLDINGS[role]:
+                certificate = self._certificate(name, kind)
+                state = "revoked" if known["revoked"] else _state(certificate)
+                identity = Identity(register["cluster"], role, name)
+                rows.append((name, kind, identity, certificate.not_valid_after_utc, state))
+        return rows
+
+    def authority(self, name: str) -> Authority:
+        """Read one of `AUTHORITIES`, with its key."""
+        key_path = self._authority_path(name, "key")
+        try:
+            key = serialization.load_pem_private_key(_read_pem(key_path), None)
+            certificate = x509.load_pem_x509_certificate(_read_pem(self._authority_path(name, "crt")))
+        except FileNotFoundError:
+            raise CertificatesRefused(
+                f"{key_path} is missing; run this on the machine that keeps the authorities' keys"
+            ) from None
+        except (ValueError, TypeError):
+            raise CertificatesRefused(f"{key_path} or its certificate cannot be read") from None
+        if not isinstance(key, ec.EllipticCurvePrivateKey):
+            raise CertificatesRefused(f"{key_path} is not a key that this program made")
+        return Authority(certificate, key)
+
+    def authorities(self) -> list[tuple[str, datetime, str]]:
+        """Return the kind, expiry and state of each authority. The state is never "due": authorities are not
+        renewed."""
+        self._load()
+        rows = []
+        for kind in AUTHORITIES:
+            end = _read_certificate(
+                self._authority_path(kind, "crt"), "restore it from a backup"
+            ).not_valid_after_utc
+            rows.append((kind, end, "valid" if datetime.now(UTC) <= end else "expired"))
+        return rows
+
+    @contextmanager
+    def alone(self) -> Iterator[None]:
+        """Lock the directory while the block runs. Raises CertificatesRefused if another process holds the
+        lock.
+
+        Without it, concurrent updates of the register would lose each other's serials.
+        """
+        try:
+            descriptor = os.open(self.directory, os.O_RDONLY | os.O_DIRECTORY)
+        except FileNotFoundError:
+            # Only `init` creates the directory. Until then, other commands have nothing to change.
+            yield
+            return
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            os.close(descriptor)
+            raise CertificatesRefused(
+                f"another certs command is running in {self.directory}; try again"
+            ) from None
+        try:
+            yield
+        finally:
+            os.close(descriptor)
+
+    def is_due(self, name: str, role: Role) -> bool:
+        """True if one of the holder's certificates has less than a third of its lifetime left."""
+        return any(_state(self._certificate(name, kind)) != "valid" for kind in HOLDINGS[role])
+
+    def export(self, name: str, password: str) -> bytes:
+        """Return a person's certificate and key as an encrypted PKCS #12 file, which browsers import."""
+        known = self._holder(self._load(), name)
+        if known["revoked"] or known["role"] not in (Role.ADMIN, Role.CLIENT):
+            state = "revoked" if known["revoked"] else f"a {known['role']}"
+            raise CertificatesRefused(f"{name} is {state}; add a person with clientctl setup --admin NAME")
+        certificate, path = self._certificate(name, CLIENT), self.directory / name / f"{CLIENT}.key"
+        if _state(certificate) == "expired":
+            raise CertificatesRefused(f"the certificate of {name} has expired; run clientctl setup first")
+        # macOS and older Windows read no stronger cipher in this format.
+        encryption = (
+            serialization.PrivateFormat.PKCS12.encryption_builder()
+            .key_cert_algorithm(pkcs12.PBES.PBESv1SHA1And3KeyTripleDESCBC)
+            .hmac_hash(hashes.SHA1())
+            .build(password.encode())
+        )
+        with suppress(ValueError, TypeError):
+            key = serialization.load_pem_private_key(_read_pem(path), None)
+            if isinstance(key, ec.EllipticCurvePrivateKey):
+                return pkcs12.serialize_key_and_certificates(
+                    name.encode(), key, certificate, None, encryption
+                )
+        raise CertificatesRefused(f"{path} is damaged; certs renew {name} recreates it")
+
+    # Files and register
+
+    def _certificate(self, name: str, kind: str) -> x509.Certificate:
+        return _read_certificate(self.directory / name / f"{kind}.crt", f"certs renew {name} recreates it")
+
+    @staticmethod
+    def _holder(register: dict[str, Any], name: str) -> dict[str, Any]:
+        if name not in register["holders"]:
+            raise CertificatesRefused(f"there is no holder {name}; certs show lists all of them")
+        holder: dict[str, Any] = register["holders"][name]
+        return holder
+
+    def _distribute(self, name: str, role: Role) -> None:
+        """Copy the CA certificates and revocation lists that a holder needs to verify others into its
+        folder."""
+        for authority in _TRUSTS[role]:
+            pem = self._authority_path(authority, "crt").read_bytes()
+            write_output(self.directory / name / f"{authority}-ca.crt", pem, 0o644)
+            # Only servers verify callers, so only they need the lists.
+            if authority in REVOCABLE and role in (Role.NODE, Role.PROXY):
+                listed = self._authority_path(authority, "crl").read_bytes()
+                write_output(self.directory / name / f"{authority}.crl", listed, 0o644)
+
+    def _distribute_to_all(self) -> None:
+        for name, holder in self._load()["holders"].items():
+            if (self.directory / name).is_dir():  # a deleted folder must not keep the lists from the others
+                self._distribute(name, Role(holder["role"]))
+
+    def _write_crl(self, name: str, authority: Authority, serials: Iterable[int]) -> Path:
+        path = self._authority_path(name, "crl")
+        listed = authority.revoke(serials, datetime.now(UTC).replace(microsecond=0))
+        write_output(path, listed.public_bytes(serialization.Encoding.PEM), 0o644)
+        return path
+
+    def _authority_path(self, name: str, extension: str) -> Path:
+        file = f"{name}.crl" if extension == "crl" else f"{name}-ca.{extension}"
+        return self.directory / "authorities" / file
+
+    def _load(self) -> dict[str, Any]:
+        try:
+            register = json.loads(self._register.read_text())
+        except FileNotFoundError:
+            raise CertificatesRefused(
+                f"{self.directory} has no authorities; give --dir, or create them with clientctl setup"
+            ) from None
+        except ValueError:
+            register = None
+        if not isinstance(register, dict) or not {"cluster", "holders", "revoked"} <= register.keys():
+            raise CertificatesRefused(f"{self._register} is damaged; restore it from a backup")
+        return register
+
+    def _save(self, register: dict[str, Any]) -> None:
+        write_output(self._register, (json.dumps(register, indent=2) + "\n").encode(), 0o600)
+
+
+# Building and writing
+
+
+def check_holders(holders: Sequence[Holder]) -> None:
+    """Raise CertificatesRefused unless certificates can be issued to all of them."""
+    names = [holder.name for holder in holders]
+    for holder in holders:
+        if names.count(holder.name) > 1:
+            raise CertificatesRefused(f"{holder.name} is named twice; every holder needs a name of its own")
+        if (
+            not holder.name.isprintable()
+            or holder.name in ("", "authorities", "register.json", DESCRIPTION_FILE)
+            or holder.name.startswith(".")
+            or "/" in holder.name
+        ):
+            raise CertificatesRefused(f"{holder.name!r} cannot be the name of a folder; choose another one")
+        if holder.role in (Role.NODE, Role.PROXY) and not holder.hosts:
+            raise CertificatesRefused(
+                f"{holder.role} {holder.name} needs its host names; give NAME=HOST[,HOST]"
+            )
+        for host in holder.hosts:
+            general_name(host)
+
+
+def _state(certificate: x509.Certificate) -> str:
+    now, end = datetime.now(UTC), certificate.not_valid_after_utc
+    if now > end:
+        return "expired"
+    return "due" if end - now < RENEWAL_DUE * (end - certificate.not_valid_before_utc) else "valid"
+
+
+def _read_pem(path: Path) -> bytes:
+    """Return a file's PEM blocks; none if it is cut off, which its reader then reports as damage."""
+    with suppress(ValueError):
+        return plain_pem(path.read_bytes())
+    return b""
+
+
+def _read_certificate(path: Path, remedy: str) -> x509.Certificate:
+    """Read a certificate. If it is missing or damaged, raise CertificatesRefused and suggest `remedy`."""
+    try:
+        return x509.load_pem_x509_certificate(_read_pem(path))
+    except FileNotFoundError:
+        raise CertificatesRefused(f"{path} is missing; {remedy}") from None
+    except ValueError:
+        raise CertificatesRefused(f"{path} is damaged; {remedy}") from None
+
+
+def _is_listed(certificate: x509.Certificate, path: Path) -> bool:
+    try:
+        listed = x509.load_pem_x509_crl(_read_pem(path))
+    except ValueError:
+        raise CertificatesRefused(f"{path} is damaged; restore it from a backup") from None
+    return listed.get_revoked_certificate_by_serial_number(certificate.serial_number) is not None
+
+
+def _lists_all(path: Path, serials: Iterable[int]) -> bool:
+    """True if a file revokes all of `serials`. While authorities are being replaced, it has several lists."""
+    try:
+        parts = pem_blocks(path.read_bytes(), REVOCATION_LIST)
+        listed = {it.serial_number for part in parts for it in x509.load_pem_x509_crl(part)}
+    except (FileNotFoundError, ValueError):
+        return False
+    return bool(parts) and listed.issuperset(serials)
+
+
+def _has_own_operator(folder: Path) -> bool:
+    """True if a holder's folder has an operator's certificate that no other machine has."""
+    if not (path := folder / OPERATOR_FOLDER / f"{CLIENT}.crt").exists():
+        return False
+    certificate = _read_certificate(path, "delete it, and run clientctl setup")
+    return identity_of(certificate).name != OPERATOR
+
+
+def _write_pair(
+    folder: Path, kind: str, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey
+) -> None:
+    _private_directory(folder)
+    # Write the key first. A program that reads between the two writes sees that the key does not match the
+    # old certificate, and retries.
+    write_output(folder / f"{kind}.key", _key_pem(key), 0o600)
+    write_output(folder / f"{kind}.crt", _certificate_pem(certificate), 0o644)
+
+
+def _certificate_pem(certificate: x509.Certificate) -> bytes:
+    return certificate.public_bytes(serialization.Encoding.PEM)
+
+
+def _key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
+    return key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+
+
+def _private_directory(path: Path) -> None:
+    path.mkdir(mode=0o700, parents=True, exist_ok=True)

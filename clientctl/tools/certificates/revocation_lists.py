@@ -1,0 +1,35 @@
+"""Compares the revocation lists in PEM texts.
+
+`clientctl.tools.machines.remote` sends this module to machines with other releases, so it imports nothing of
+ours.
+"""
+
+import re
+from contextlib import suppress
+from itertools import product
+from typing import Any, Final
+
+from cryptography import x509
+
+_PEM: Final = re.compile("-----BEGIN [^-]+-----[^-]+-----END [^-]+-----")
+
+
+def lists_by(authorities: str, text: str) -> list[x509.CertificateRevocationList]:
+    """Return the revocation lists in a PEM text that one of the authorities has signed."""
+    lists = []
+    for pem, part in product(_PEM.findall(authorities), _PEM.findall(text)):
+        with suppress(ValueError, TypeError):  # a damaged part revokes nothing
+            key: Any = x509.load_pem_x509_certificate(pem.encode()).public_key()
+            if (listed := x509.load_pem_x509_crl(part.encode())).is_signature_valid(key):
+                lists.append(listed)
+    return lists
+
+
+def revoked_by(authorities: str, text: str) -> set[int]:
+    """Return the serial numbers in `lists_by`."""
+    return {revoked.serial_number for listed in lists_by(authorities, text) for revoked in listed}
+
+
+def drops_revocations(authorities: str, installed: str, text: str) -> bool:
+    """True if the lists `text` lack a revocation of `installed` by an authority that remains trusted."""
+    return not revoked_by(authorities, installed) <= revoked_by(authorities, text)

@@ -1,0 +1,97 @@
+"""The settings of the programs on each machine."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from clientctl.tools.machines.description import Description, Machine, is_address
+from raftd.shared.tls.identity import Role
+
+CLIENT_PORT, PEER_PORT, PROXY_PORT = 2379, 2380, 5379
+ADDRESS_SETTINGS: Final = (
+    *("listen-client-urls", "advertise-client-urls", "listen-peer-urls", "initial-advertise-peer-urls"),
+    *("listen-addr", "initial-cluster", "endpoints"),
+)
+"""The settings that follow from the description. The others are defaults, which the operator may edit."""
+_TLS: Final = "/etc/raftd/tls"
+
+
+def settings_of(machine: Machine, description: Description) -> dict[str, dict[str, str]]:
+    """Return the settings of a machine's programs, by file name."""
+    nodes, proxies = description.of(Role.NODE), description.of(Role.PROXY)
+    if machine.role is Role.CLIENT:
+        endpoints = _urls(proxies, PROXY_PORT) or _urls(nodes, CLIENT_PORT)
+        return {"clientctl.toml": _calling(endpoints, _TLS)}
+    files = {"clientctl.toml": operator_settings(description, "/etc/raftd/operator")}
+    if machine.role is Role.NODE:
+        return files | {f"{machine.name}.toml": _node(description, machine)}
+    return files | {"proxyd.toml": _proxy(nodes, machine)}
+
+
+def operator_settings(description: Description, folder: str) -> dict[str, str]:
+    """Return the settings of `clientctl` for the operator's certificate in `folder`."""
+    # The nodes too, so that the operator's commands work while no proxy does.
+    return _calling(
+        _urls(description.of(Role.PROXY), PROXY_PORT) + _urls(description.of(Role.NODE), CLIENT_PORT), folder
+    )
+
+
+def peer_url(node: Machine) -> str:
+    return _url(node.hosts[0], PEER_PORT)
+
+
+def proxy_url(proxy: Machine) -> str:
+    return _url(proxy.hosts[0], PROXY_PORT)
+
+
+def _node(description: Description, node: Machine) -> dict[str, str]:
+    return {
+        "listen-client-urls": _url(_listening_host(node), CLIENT_PORT),
+        "advertise-client-urls": _url(node.hosts[0], CLIENT_PORT),
+        "listen-peer-urls": _url(_listening_host(node), PEER_PORT),
+        "initial-advertise-peer-urls": peer_url(node),
+        "initial-cluster": ",".join(f"{it.name}={peer_url(it)}" for it in description.of(Role.NODE)),
+        "initial-cluster-token": description.cluster,
+        "auto-compaction-retention": "24h",
+        "listen-metrics-urls": "http://127.0.0.1:2381",
+        **_serving(),
+        "peer-cert-file": f"{_TLS}/peer.crt",
+        "peer-key-file": f"{_TLS}/peer.key",
+        "peer-trusted-ca-file": f"{_TLS}/peer-ca.crt",
+        "peer-crl-file": f"{_TLS}/peer.crl",
+    }
+
+
+def _proxy(nodes: Sequence[Machine], proxy: Machine) -> dict[str, str]:
+    return {
+        "listen-addr": _url(_listening_host(proxy), PROXY_PORT).removeprefix("https://"),
+        "listen-metrics-urls": "http://127.0.0.1:5381",
+        **_serving(),
+        **_calling(_urls(nodes, CLIENT_PORT), _TLS),
+    }
+
+
+def _serving() -> dict[str, str]:
+    return {
+        "cert-file": f"{_TLS}/server.crt",
+        "key-file": f"{_TLS}/server.key",
+        "trusted-ca-file": f"{_TLS}/client-ca.crt",
+        "client-crl-file": f"{_TLS}/client.crl",
+    }
+
+
+def _calling(endpoints: Sequence[str], folder: str) -> dict[str, str]:
+    files = {"cacert": "server-ca.crt", "cert": "client.crt", "key": "client.key"}
+    return {"endpoints": ",".join(endpoints)} | {key: f"{folder}/{file}" for key, file in files.items()}
+
+
+def _listening_host(machine: Machine) -> str:
+    """A machine's own name often resolves to loopback there, so one without an address listens on all."""
+    return machine.hosts[0] if is_address(machine.hosts[0]) else "0.0.0.0"
+
+
+def _urls(machines: Sequence[Machine], port: int) -> list[str]:
+    return [_url(machine.hosts[0], port) for machine in machines]
+
+
+def _url(host: str, port: int) -> str:
+    return f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"

@@ -1,0 +1,301 @@
+"""Delivers the folders to their machines, and changes the running cluster to match the description.
+
+Each stage begins with what the machines and the cluster report, so running it again resumes it.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+import trio
+
+from clientctl.arguments.output_file import write_output
+from clientctl.connection.administration import Administration
+from clientctl.tls import Tls
+from clientctl.tools.certificates.authority import CertificatesRefused
+from clientctl.tools.certificates.directory import OPERATOR
+from clientctl.tools.machines import remote
+from clientctl.tools.machines.configuration import operator_settings, peer_url, proxy_url
+from clientctl.tools.machines.description import Machine
+from clientctl.tools.machines.host import read_text
+from clientctl.tools.machines.preparation import MachineFolders
+from clientctl.tools.machines.receiver import BACKUP_UNIT, JOINING, MEMBER, read_folder
+from clientctl.tools.members.reconciliation import Action, Blocked, Step, observe, reconcile, until_healthy
+from clientctl.tools.members.survey import survey
+from raftd.shared.tls.identity import Role
+
+PARALLEL_MACHINES: Final = 8
+CALL_TIMEOUT_S: Final = 10.0
+CLUSTER: Final = "(cluster)"
+"""Takes the place of a machine's name in the outcome that concerns all nodes."""
+FOUNDED_FILE: Final = "founded"
+"""This file exists in the authorities' directory once a delivery has seen the cluster run."""
+_DONE: Final = {Action.ADD: "joined the cluster", Action.REMOVE: "removed from the cluster"}
+_CONFIGURE: Final = "/opt/raftd/venv/share/raftd/configure.sh"
+
+
+@dataclass
+class Outcome:
+    """What has been done for a machine, and what has failed."""
+
+    changes: list[str] = field(default_factory=list)
+    error: str = ""
+    node: str = ""
+    stale: list[str] = field(default_factory=list)
+    lists: list[str] = field(default_factory=list)
+
+
+class Delivery:
+    """`wait_s` bounds each wait for the cluster. `progress` gets a line whenever a slow step begins. With
+    `founds_again`, empty nodes may found a cluster although there has been one."""
+
+    def __init__(
+        self,
+        folders: MachineFolders,
+        wait_s: float,
+        progress: Callable[[str], None],
+        *,
+        founds_again: bool = False,
+    ) -> None:
+        self._founds_again = founds_again
+        self._founded = folders.certificates.directory / FOUNDED_FILE
+        self._folders = folders
+        self._description = folders.description
+        self._wait_s = wait_s
+        self._progress = progress
+        self._outcomes: defaultdict[str, Outcome] = defaultdict(Outcome)
+
+    def run(self) -> dict[str, Outcome]:
+        """Deliver, and return the outcomes by machine. Raises CertificatesRefused or OSError."""
+        certificates = self._folders.certificates
+        # The operator may have added the lists of a machine without SSH to its folder.
+        lists = (read_text(path) or "" for path in certificates.directory.glob("*/*.crl"))
+        certificates.recover_revocations("".join(lists))
+        if changes := self._folders.changes():
+            names = ", ".join(dict.fromkeys(it.name for it in changes))
+            raise CertificatesRefused(f"the folders of {names} are out of date; run `clientctl setup` first")
+        for machine in self._folders.in_service().machines:
+            self._outcomes[machine.name] = Outcome(
+                [] if machine.ssh else [f"not delivered: copy its folder, and run {_CONFIGURE} FOLDER"]
+            )
+        in_use = {it.hosts[0] for it in self._description.machines}
+        revoked = self._folders.revoked()
+        self._stop_revoked(it for it in revoked if it.role is not Role.NODE and it.hosts[0] in in_use)
+        # Early, so that revocations take effect whatever the state of the cluster.
+        self._install()
+        self._stop_revoked(it for it in self._folders.revoked() if it.role is not Role.NODE)
+        try:
+            if not self._cluster_exists():
+                self._prepare_founding()
+            self._ask_all("start", self._description.machines)
+            self._change_members()
+            self._restart_nodes()
+        except Blocked as blocked:
+            self._outcomes[CLUSTER].error = str(blocked)
+        self._restart_others()
+        with suppress(Blocked):  # the cluster's outcome has it already
+            self._check_undelivered_lists()
+        return dict(self._outcomes)
+
+    def _install(self) -> None:
+        """Install the folders. If machines know of more revocations, recover those and install again."""
+        certificates, machines = self._folders.certificates, self._folders.in_service().machines
+        self._fail_revoked_holders()
+        self._ask_all("install", machines)
+        ahead = [it for it in self._outcomes.values() if it.lists]
+        if certificates.recover_revocations("".join(text for it in ahead for text in it.lists)):
+            for outcome in ahead:
+                outcome.error = ""
+                outcome.changes.append("recovered its revocations, which this directory lacked")
+            self._fail_revoked_holders()
+            self._ask_all("install", machines)
+
+    def _fail_revoked_holders(self) -> None:
+        """Only the operator knows whether such a holder has left, or has newer keys."""
+        listed = {OPERATOR, *(it.name for it in self._description.holders)}
+        for name in sorted(listed.intersection(self._folders.certificates.revoked_elsewhere())):
+            self._outcomes[name].error = (
+                f"revoked after this directory was copied; run `clientctl setup --remove {name}`, "
+                f"or `clientctl certs renew {name}` for new keys"
+            )
+
+    def _cluster_exists(self) -> bool:
+        """True if a listed node has the cluster's data. Raises Blocked if none does although there has been a
+        cluster, because the nodes would found a second one when they start."""
+        found = trio.run(survey, self._client())
+        if found.members:
+            self._note_founded()
+        listed = {peer_url(it) for it in self._folders.in_service().of(Role.NODE)}
+        running = [it for it in found.members if it.id in found.nodes]
+        has_data = any(it.node == MEMBER for it in self._outcomes.values())
+        if has_data or any(listed.intersection(it.peer_urls) for it in running):
+            return True
+        if running:
+            raise Blocked(
+                f"not started, because the cluster runs at {running[0].peer_urls[0]}, and no listed node has "
+                "its data; keep its nodes in the description, and add the new machines under other names"
+            )
+        if self._founded.exists() and not self._founds_again:
+            raise Blocked(
+                "not started, because no listed node that answers has the cluster's data; correct the "
+                "addresses, restore a backup, or give --new-cluster to begin without data"
+            )
+        return False
+
+    def _note_founded(self) -> None:
+        if not self._founded.exists():
+            write_output(self._founded, b"", 0o644)
+
+    def _prepare_founding(self) -> None:
+        """Leave all nodes with the same list of founders. Raises Blocked."""
+        # A node that was not reached may have the data of a cluster.
+        if failed := self._failed_nodes():
+            gone = [it.name for it in self._folders.retiring() if it.name in failed]
+            hint = f"; if {gone[0]} has no data, run `clientctl certs revoke {gone[0]}`" if gone else ""
+            raise Blocked(f"not started, because a new cluster needs {', '.join(failed)}{hint}")
+        # So may one that is served by other means.
+        if all(it.ssh for it in self._folders.in_service().of(Role.NODE)):
+            self._retire_nodes(members=())
+        self._ask_all("stop", [it for it in self._description.of(Role.NODE) if self._outcomes[it.name].stale])
+        if waiting := [name for name, it in self._outcomes.items() if it.node == JOINING]:
+            raise Blocked(
+                f"not started, because {waiting[0]} waits to join an earlier cluster; stop it, and empty its "
+                "data directory"
+            )
+
+    def _change_members(self) -> None:
+        """Raises Blocked, after it has retired the nodes whose members are gone."""
+        declared = {it.name: peer_url(it) for it in self._description.of(Role.NODE)}
+        former = (*self._folders.retiring(), *(it for it in self._folders.revoked() if it.role is Role.NODE))
+        retired = {it.name: peer_url(it) for it in former}
+
+        async def change() -> None:
+            await reconcile(
+                self._client(),
+                declared,
+                retired=retired,
+                timeout_s=self._wait_s,
+                before=self._before_step,
+                after=self._after_step,
+            )
+
+        try:
+            trio.run(change)
+        except Blocked:
+            with suppress(Blocked):
+                members = trio.run(observe, self._client()).members
+                self._retire_nodes({it.name_among(retired) for it in members})
+            raise
+        self._note_founded()
+        self._retire_nodes(members=())
+
+    async def _before_step(self, step: Step) -> None:
+        self._progress(f"{step}")
+        if step.action in (Action.ADD, Action.MOVE):
+            (node,) = (it for it in self._description.machines if it.name == step.name)
+            await trio.to_thread.run_sync(self._ask, "join" if step.action is Action.ADD else "restart", node)
+            if self._outcomes[node.name].error:
+                raise Blocked(f"the members stay as they are until {node.name} runs")
+
+    def _after_step(self, step: Step) -> None:
+        if step.action in _DONE:
+            self._outcomes[step.name].changes.append(_DONE[step.action])
+
+    def _retire_nodes(self, members: Iterable[str]) -> None:
+        """Revoke and stop the former nodes that are not among `members`, and tell the other machines."""
+        remaining = set(members)
+        if gone := [it for it in self._folders.retiring() if it.name not in remaining]:
+            for node in gone:
+                self._folders.certificates.revoke(node.name)
+                self._outcomes[node.name].changes.append("revoked")
+            self._folders.update()
+            self._ask_all("install", self._folders.in_service().machines)
+        revoked = self._folders.revoked()
+        self._stop_revoked(it for it in revoked if it.role is Role.NODE and it.name not in remaining)
+
+    def _stop_revoked(self, machines: Iterable[Machine]) -> None:
+        """Each is tried once only, because it may be gone for good."""
+        running = [it for it in machines if it.ssh]
+        self._ask_all("retire", running)
+        for machine in running:
+            self._folders.forget_destination(machine.name)
+            if (outcome := self._outcomes[machine.name]).error:
+                outcome.error = f"revoked, but not stopped, so switch it off yourself: {outcome.error}"
+
+    def _restart_nodes(self) -> None:
+        """Restart the nodes with outdated settings, each while all others are healthy. Raises Blocked."""
+        nodes = self._description.of(Role.NODE)
+        stale = [it for it in nodes if self._outcomes[it.name].stale]
+        if failed := self._failed_nodes():
+            if stale:
+                names = ", ".join(it.name for it in stale)
+                raise Blocked(f"{names} must restart, which waits until {', '.join(failed)} can be reached")
+            return
+        leader = trio.run(until_healthy, self._client(), self._wait_s).leader
+        for node in sorted(stale, key=lambda it: it.name == leader):
+            self._progress(f"restarting {node.name}")
+            self._ask("restart", node)
+            trio.run(until_healthy, self._client(), self._wait_s)
+
+    def _restart_others(self) -> None:
+        """Restart proxies and the uploader where their settings have changed, until one fails."""
+        for machine in self._description.machines:
+            outcome = self._outcomes[machine.name]
+            if outcome.stale and (machine.role is Role.PROXY or outcome.stale == [BACKUP_UNIT]):
+                had_failed = bool(outcome.error)
+                self._ask("restart", machine)
+                if outcome.error and not had_failed:
+                    return
+
+    def _check_undelivered_lists(self) -> None:
+        """Fail the servers without SSH that report another revocation list than the directory's."""
+        machines = self._folders.in_service().machines
+        if not (servers := [it for it in machines if not it.ssh and it.role is not Role.CLIENT]):
+            return
+        found = trio.run(survey, self._client())
+        reports = {found.name_of(member): it for member, it in found.nodes.items()}
+        own = {it.issuer: it for it in self._folders.certificates.list_versions()}
+        for server in servers:
+            is_node, outcome = server.role is Role.NODE, self._outcomes[server.name]
+            report = reports.get(server.name) if is_node else found.proxies.get(proxy_url(server))
+            for listed in report.revocation_lists if report else ():
+                if outcome.error or (current := own.get(listed.issuer)) is None:
+                    continue
+                if listed.entries > current.entries:
+                    outcome.error = (
+                        "it has more revocations; append its .crl files to its folder's, and deliver again"
+                    )
+                elif (listed.issued_s, listed.entries) < (current.issued_s, current.entries):
+                    outcome.error = (
+                        "its revocation list is out of date, so it may accept revoked certificates"
+                    )
+
+    def _failed_nodes(self) -> list[str]:
+        return [it.name for it in self._folders.in_service().of(Role.NODE) if self._outcomes[it.name].error]
+
+    def _client(self) -> Administration:
+        folder = self._folders.certificates.directory / OPERATOR
+        settings = operator_settings(self._folders.in_service(), str(folder))
+        tls = Tls(settings["cacert"], settings["cert"], settings["key"])
+        try:
+            return Administration(settings["endpoints"].split(","), CALL_TIMEOUT_S, tls=tls)
+        except ValueError as error:
+            raise Blocked(str(error)) from None
+
+    def _ask_all(self, action: str, machines: Iterable[Machine]) -> None:
+        with ThreadPoolExecutor(PARALLEL_MACHINES) as pool:
+            list(pool.map(lambda machine: self._ask(action, machine), machines))
+
+    def _ask(self, action: str, machine: Machine) -> None:
+        """Have a machine carry out an action, unless an earlier one has failed."""
+        outcome = self._outcomes[machine.name]
+        if outcome.error or not machine.ssh:
+            return
+        files = read_folder(self._folders.certificates.directory / machine.name)
+        reply = remote.ask(machine.ssh, action, f"{machine.name} of {self._description.cluster}", files)
+        outcome.changes += [it for it in reply.changes if it not in outcome.changes]
+        outcome.error, outcome.node, outcome.stale = reply.error, reply.node, list(reply.stale)
+        outcome.lists = list(reply.lists)

@@ -1,0 +1,254 @@
+"""The file `cluster.toml`, which describes a cluster's machines and people."""
+
+import ipaddress
+import re
+import tomllib
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from clientctl.arguments.output_file import write_output
+from clientctl.tools.certificates.authority import CertificatesRefused
+from clientctl.tools.certificates.directory import DESCRIPTION_FILE, OPERATOR, Holder, check_holders
+from clientctl.tools.machines.toml_text import as_toml, with_value
+from raftd.shared.encoding.text_files import decode_text
+from raftd.shared.tls.identity import Role
+
+DEFAULT_CLUSTER: Final = "raftd-cluster"
+_TABLES: Final = {Role.NODE: "nodes", Role.PROXY: "proxies", Role.CLIENT: "clients"}
+_PEOPLE: Final = "people"
+_SETTINGS: Final = ("cluster", "backup", "backup-on")
+_TEMPLATE: Final = """\
+# The machines and people of a raftd cluster. After a change, run `clientctl setup` and `clientctl deliver`.
+#
+# A machine is NAME = "HOST". With several hosts, NAME = ["HOST", "OTHER"], it is dialled at the first.
+# Deliveries go to root@HOST, unless you write NAME = {{ hosts = "HOST", ssh = "root@OTHER" }}.
+{settings}
+[nodes]
+
+[proxies]
+
+# The machines of applications.
+[clients]
+
+# Those who fetch their certificate themselves: NAME = "admin", or NAME = "client".
+[people]
+"""
+
+_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
+_HOST_NAME: Final = re.compile(r"(?![\d.]+$)[A-Za-z0-9][A-Za-z0-9.-]{0,252}")
+_RESERVED: Final = re.compile(r"clientctl|proxyd(-.*)?")
+"""Names that would collide with another file in /etc/raftd."""
+_HIDDEN: Final = re.compile(r"/*(/home|/root|/run/user|/tmp|/var/tmp|/dev)(/|$)")
+"""Directories that raftd-backup.service cannot reach, or of which it has a private copy."""
+
+
+@dataclass(frozen=True, slots=True)
+class Machine:
+    """A machine, which is dialled at its first host. `ssh` is empty if its folder is delivered by other
+    means."""
+
+    name: str
+    role: Role
+    hosts: tuple[str, ...]
+    ssh: str
+
+    @property
+    def holder(self) -> Holder:
+        return Holder(self.name, self.role, self.hosts)
+
+
+@dataclass(frozen=True, slots=True)
+class Description:
+    """`backup` is a URL or empty, and `backup_on` names the machine that runs the uploader."""
+
+    cluster: str
+    machines: Sequence[Machine]
+    people: Sequence[Holder]
+    backup: str
+    backup_on: str
+
+    def of(self, role: Role) -> list[Machine]:
+        return [machine for machine in self.machines if machine.role is role]
+
+    @property
+    def holders(self) -> list[Holder]:
+        return [*(machine.holder for machine in self.machines), *self.people]
+
+
+class DescriptionFile:
+    """The text of a directory's description. Changes keep its comments, and are written by `save`.
+
+    Every method may raise CertificatesRefused or OSError.
+    """
+
+    def __init__(self, directory: Path, cluster: str = DEFAULT_CLUSTER) -> None:
+        """Read the file. If there is none, begin one for `cluster`."""
+        self.path = directory / DESCRIPTION_FILE
+        self.exists = self.path.exists()
+        try:
+            self._saved = decode_text(self.path.read_bytes()) if self.exists else ""
+        except UnicodeDecodeError:
+            raise CertificatesRefused(f"{self.path} is not in UTF-8; save it as that") from None
+        self._text = self._saved if self.exists else _TEMPLATE.format(settings=as_toml({"cluster": cluster}))
+
+    def description(self) -> Description:
+        """Return what the text describes, after checking it."""
+        document = self._document()
+        try:
+            return _checked(_parsed(document))
+        except CertificatesRefused as refused:
+            raise CertificatesRefused(f"{self.path}: {refused}" if self.exists else str(refused)) from None
+
+    def set(self, setting: str, value: str) -> None:
+        self._change((setting,), value)
+
+    def add(self, holder: Holder, ssh: str | None = None) -> None:
+        """Add a machine or change its hosts; without hosts, add a person. `ssh` replaces the default
+        destination."""
+        document = self._document()
+        if holder.role is Role.ADMIN or (holder.role is Role.CLIENT and not holder.hosts):
+            if holder.role is Role.ADMIN or holder.name not in document.get(_TABLES[Role.CLIENT], {}):
+                self._change((_PEOPLE, holder.name), str(holder.role))
+            return
+        table = _TABLES[holder.role]
+        before = document.get(table, {}).get(holder.name)
+        if ssh is None and isinstance(before, dict):
+            ssh = before.get("ssh")
+        hosts = holder.hosts[0] if len(holder.hosts) == 1 else list(holder.hosts)
+        is_default = ssh is None or ssh == _default_ssh(holder.hosts)
+        self._change((table, holder.name), hosts if is_default else {"hosts": hosts, "ssh": ssh})
+
+    def remove(self, name: str) -> bool:
+        """Remove a machine or person. Returns False if there is none of that name."""
+        document = self._document()
+        tables = [table for table in (*_TABLES.values(), _PEOPLE) if name in document.get(table, {})]
+        for table in tables:
+            self._change((table, name), None)
+        if document.get("backup-on") == name:
+            self._change(("backup-on",), None)
+        return bool(tables)
+
+    def save(self) -> None:
+        if self._text != self._saved:
+            write_output(self.path, self._text.encode(), 0o644)
+            self._saved, self.exists = self._text, True
+
+    def _document(self) -> dict[str, Any]:
+        try:
+            document = tomllib.loads(self._text)
+        except tomllib.TOMLDecodeError as error:
+            raise CertificatesRefused(f"{self.path} is not valid TOML: {error}") from None
+        tables = (*_TABLES.values(), _PEOPLE)
+        for key, value in document.items():
+            if key not in (*_SETTINGS, *tables):
+                known = ", ".join((*_SETTINGS, *(f"[{it}]" for it in tables)))
+                raise CertificatesRefused(f"{self.path}: {key!r} is unknown; there are {known}")
+            if key in tables and isinstance(value, dict) and "backup-on" in value:
+                raise CertificatesRefused(
+                    f"{self.path}: backup-on is in [{key}]; move it above the first table"
+                )
+            if not isinstance(value, dict if key in tables else str):
+                form = f"a table, [{key}]" if key in tables else "a string in quotes"
+                raise CertificatesRefused(f"{self.path}: {key} must be {form}")
+        return document
+
+    def _change(self, path: tuple[str, ...], value: object) -> None:
+        self._document()
+        try:
+            self._text = with_value(self._text, path, value)
+            self._text.encode()
+        except UnicodeEncodeError:
+            raise CertificatesRefused(f"{path[-1]!r} or its value is not UTF-8 text") from None
+        except ValueError:
+            raise CertificatesRefused(f"{self.path}: cannot change {path[-1]} there; edit the file") from None
+
+
+def is_address(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+def canonical(host: str) -> str:
+    """Return the same text for all spellings of an address or host name."""
+    return str(ipaddress.ip_address(host)) if is_address(host) else host.lower()
+
+
+def _default_ssh(hosts: Sequence[str]) -> str:
+    return f"root@{hosts[0]}" if hosts else ""
+
+
+def _parsed(document: Mapping[str, Any]) -> Description:
+    machines = [
+        _machine(name, role, entry)
+        for role, table in _TABLES.items()
+        for name, entry in document.get(table, {}).items()
+    ]
+    people = []
+    for name, role in document.get(_PEOPLE, {}).items():
+        if str(role).lower() not in (Role.ADMIN, Role.CLIENT):
+            raise CertificatesRefused(f'{name} in [{_PEOPLE}] must be "admin" or "client"')
+        people.append(Holder(name, Role(role.lower())))
+    servers = [it.name for role in (Role.PROXY, Role.NODE) for it in machines if it.role is role]
+    backup_on = document.get("backup-on", servers[0] if servers else "")
+    if servers and backup_on not in servers:
+        raise CertificatesRefused(f"backup-on: {backup_on!r} is no node or proxy; name one of them")
+    cluster = document.get("cluster", DEFAULT_CLUSTER)
+    return Description(cluster, machines, people, document.get("backup", ""), backup_on)
+
+
+def _machine(name: str, role: Role, entry: object) -> Machine:
+    fields = entry if isinstance(entry, dict) else {"hosts": entry}
+    given = fields.get("hosts")
+    listed = given.split(",") if isinstance(given, str) else given
+    if not (
+        fields.keys() <= {"hosts", "ssh"}
+        and isinstance(listed, list)
+        and all(isinstance(it, str) for it in (*listed, fields.get("ssh", "")))
+    ):
+        key = f'"{name}"' if name.isprintable() else repr(name)
+        raise CertificatesRefused(f'write {key} = "HOST", or {key} = {{ hosts = "HOST", ssh = "root@HOST" }}')
+    hosts = tuple(host.strip("[] ") for host in listed if host.strip())
+    return Machine(name, role, hosts, str(fields.get("ssh", _default_ssh(hosts))))
+
+
+def _checked(description: Description) -> Description:
+    if not description.of(Role.NODE):
+        raise CertificatesRefused("a cluster needs nodes; give --node NAME=HOST for each, usually three")
+    _check_backup(description.backup)
+    seen: dict[str, str] = {}
+    for machine in description.machines:
+        if not _NAME.fullmatch(machine.name) or _RESERVED.fullmatch(machine.name):
+            raise CertificatesRefused(f"{machine.name!r} cannot name a machine; choose another, such as n1")
+        if not machine.hosts:
+            raise CertificatesRefused(f"{machine.name} needs its address; give {machine.name}=HOST")
+        host = machine.hosts[0]
+        if not is_address(host) and not _HOST_NAME.fullmatch(host):
+            raise CertificatesRefused(f"{host!r} is neither an IP address nor a host name (without port)")
+        if not re.fullmatch(r"[!-~]*", machine.ssh):
+            raise CertificatesRefused(f"{machine.ssh!r} is no SSH destination; write root@HOST")
+        # Each would overwrite the other's certificates in /etc/raftd/tls.
+        if (other := seen.setdefault(canonical(host), machine.name)) != machine.name:
+            raise CertificatesRefused(
+                f"{other} and {machine.name} are both at {host}; give each its own machine"
+            )
+    if any(holder.name == OPERATOR for holder in description.holders):
+        raise CertificatesRefused(f"{OPERATOR} is the name of this directory's own key; choose another")
+    check_holders(description.holders)
+    return description
+
+
+def _check_backup(url: str) -> None:
+    if re.search(r"""[\s"'\\]""", url):
+        raise CertificatesRefused(f"backup {url!r}: give a URL without spaces, quotes or backslashes")
+    if url and not re.match(r"/|s3://[^/]", url):
+        raise CertificatesRefused(f"backup {url!r}: give an absolute path, or s3://BUCKET/PREFIX")
+    if hidden := _HIDDEN.match(url):
+        raise CertificatesRefused(
+            f"backup {url!r}: the service's sandbox hides {hidden[1]}; give /var/lib/raftd-backup, "
+            "or a directory in /mnt or /srv"
+        )

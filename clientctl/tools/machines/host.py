@@ -1,0 +1,65 @@
+"""A machine's files and programs, as `receiver` uses them.
+
+`remote` sends this module to machines with other releases, so it imports only what it sends too.
+"""
+
+import os
+import re
+import shutil
+import subprocess
+from pathlib import Path
+from typing import Final
+
+PEM_SUFFIXES: Final = (".key", ".crt", ".crl")
+
+
+class Refused(Exception):
+    """The text is a one-line message for the operator."""
+
+
+def read_text(path: Path) -> str | None:
+    """Return a file's text, in whichever encoding it was saved; None if it does not exist."""
+    try:
+        content = path.read_bytes()
+    except FileNotFoundError:
+        return None
+    if path.suffix in PEM_SUFFIXES and b"\0" in content:
+        # Such files are often concatenated, and only some of their parts may be in UTF-16.
+        content = re.sub(b"\0|\xff\xfe|\xfe\xff", b"", content)
+    is_wide = content.startswith((b"\xff\xfe", b"\xfe\xff"))
+    return content.decode("utf-16" if is_wide else "utf-8-sig", "replace")
+
+
+def write_text(path: Path, text: str, mode: int | None = 0o644, group: str = "") -> None:
+    """Replace a file atomically, unless it has this text. Without `mode`, it keeps its mode and owner."""
+    if read_text(path) == text:
+        return
+    path.parent.mkdir(parents=True, exist_ok=True)
+    new = path.with_name(f".{path.name}.new")
+    with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+        file.write(text.encode())
+        file.flush()
+        if mode is None:
+            old = path.stat()
+            os.fchown(file.fileno(), old.st_uid, old.st_gid)
+            mode = old.st_mode & 0o777
+        if group:
+            shutil.chown(new, group=group)
+        os.fchmod(file.fileno(), mode)
+        os.fsync(file.fileno())
+    new.replace(path)
+
+
+def entries_of(directory: Path) -> list[Path]:
+    """Return what is in a directory, other than what an empty file system has."""
+    return (
+        [entry for entry in directory.iterdir() if entry.name != "lost+found"] if directory.is_dir() else []
+    )
+
+
+def run(*argv: str) -> str:
+    """Run a program, and return its output. Raises Refused."""
+    done = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise Refused(" ".join(done.stderr.split()) or f"{' '.join(argv)} failed")
+    return done.stdout.strip()

@@ -1,0 +1,231 @@
+"""Makes the folders of a `CertificateDirectory` match its description.
+
+Besides its certificates, a machine's folder has:
+
+    NAME.toml or proxyd.toml   the configuration of its server
+    clientctl.toml             the settings of `clientctl` on that machine
+    operator/                  on servers: an administrator's certificate that only this machine has
+    backup.env                 on the machine that runs the continuous backup
+    ssh-destination            where it is delivered; a revoked machine keeps it until it has been stopped
+
+Whoever leaves the description is revoked. A node is first *retiring*: it stays valid, and in the others'
+lists, until `delivery` has removed its member, because the cluster may need its vote until then.
+"""
+
+import re
+import shutil
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from clientctl.arguments.output_file import write_output
+from clientctl.tools.certificates.authority import CertificatesRefused
+from clientctl.tools.certificates.directory import (
+    HOLDINGS,
+    OPERATOR,
+    OPERATOR_FOLDER,
+    CertificateDirectory,
+    Holder,
+)
+from clientctl.tools.machines.configuration import ADDRESS_SETTINGS, operator_settings, settings_of
+from clientctl.tools.machines.description import Description, DescriptionFile, Machine, canonical
+from clientctl.tools.machines.settings_files import BACKUP_FILE, backup_url, with_backup_url
+from clientctl.tools.machines.toml_text import as_toml, with_value
+from raftd.shared.encoding.text_files import decode_text
+from raftd.shared.tls.identity import Role
+
+SSH_FILE: Final = "ssh-destination"
+_SERVERS: Final = (Role.NODE, Role.PROXY)
+
+
+class Change(NamedTuple):
+    """Something that the folder `name` needs. `text` describes it in the past tense."""
+
+    name: str
+    text: str
+    make: Callable[[], object]
+
+
+class MachineFolders:
+    """Every method may raise CertificatesRefused or OSError."""
+
+    def __init__(self, certificates: CertificateDirectory, description: Description, days: float) -> None:
+        self.certificates = certificates
+        self.description = description
+        self._days = days
+        self._directory = certificates.directory
+
+    def update(self) -> list[Change]:
+        """Make all changes, and return them. The authorities are created if there are none."""
+        if not self.certificates.exists:
+            self.certificates.init(self.description.cluster, (), self._days)
+        changes = self.changes()
+        for change in changes:
+            change.make()
+        return changes
+
+    def changes(self) -> list[Change]:
+        """Return what `update` would do in a directory that has authorities."""
+        cluster = self.certificates.cluster
+        if self.description.cluster != cluster:
+            raise CertificatesRefused(
+                f"the certificates in {self._directory} are those of the cluster {cluster!r}, which cannot "
+                "be renamed; use another --dir for another cluster"
+            )
+        return [*self._revocations(), *self._certificates(), *self._files()]
+
+    def retiring(self) -> list[Machine]:
+        """Return the nodes that have left the description, but may still be members."""
+        listed = {it.name for it in self.description.holders}
+        valid = self.certificates.holders()
+        return [self._machine(it) for it in valid if it.role is Role.NODE and it.name not in listed]
+
+    def revoked(self) -> list[Machine]:
+        """Return the revoked machines. Those whose services may still run have an `ssh`."""
+        return [self._machine(it) for it in self.certificates.holders(revoked=True) if it.hosts]
+
+    def forget_destination(self, name: str) -> None:
+        (self._directory / name / SSH_FILE).unlink(missing_ok=True)
+
+    def in_service(self) -> Description:
+        """Return the description with the retiring nodes."""
+        retiring = self.retiring()
+        for node in retiring:
+            for machine in self.description.machines:
+                if canonical(machine.hosts[0]) == canonical(node.hosts[0]):
+                    raise CertificatesRefused(
+                        f"{node.name} may still be a member at {node.hosts[0]}; remove it and run "
+                        f"`clientctl deliver` before you add {machine.name} there"
+                    )
+        # Sorted, so that neither a retirement nor the order in the file restarts the nodes.
+        nodes = sorted((*self.description.of(Role.NODE), *retiring), key=lambda it: it.name)
+        others = [it for it in self.description.machines if it.role is not Role.NODE]
+        return replace(self.description, machines=[*nodes, *others])
+
+    def _machine(self, holder: Holder) -> Machine:
+        ssh = _read(self._directory / holder.name / SSH_FILE) or ""
+        return Machine(holder.name, holder.role, holder.hosts, ssh.strip())
+
+    def _revocations(self) -> Iterator[Change]:
+        if self.certificates.has_incomplete_lists():
+            yield Change("authorities", "completed the revocation lists", self.certificates.complete_lists)
+        listed = {OPERATOR, *(it.name for it in self.description.holders)}
+        for holder in self.certificates.holders():
+            if holder.name not in listed and holder.role is not Role.NODE:
+                yield Change(holder.name, "revoked", partial(self.certificates.revoke, holder.name))
+        if self.certificates.shared_operator_folders():
+            yield Change(OPERATOR, "revoked the key that all servers shared", self._revoke_shared_key)
+
+    def _revoke_shared_key(self) -> None:
+        self.certificates.revoke(OPERATOR)
+        for folder in self.certificates.shared_operator_folders():
+            shutil.rmtree(folder)
+
+    def _certificates(self) -> Iterator[Change]:
+        certificates = self.certificates
+        shared = certificates.shared_operator_folders()
+        valid = {it.name: it for it in certificates.holders() if not (shared and it.name == OPERATOR)}
+        roles = {it.name: it.role for it in (*certificates.holders(), *certificates.holders(revoked=True))}
+        for holder in (Holder(OPERATOR, Role.ADMIN), *self.in_service().holders):
+            name, folder = holder.name, self._directory / holder.name
+            if roles.get(name, holder.role) is not holder.role:
+                raise CertificatesRefused(f"{name} was issued as {roles[name]}; choose another name")
+            is_server = holder.role in _SERVERS
+            has_moved = is_server and name in valid and valid[name].hosts != holder.hosts
+            if has_moved and holder.role is Role.PROXY and set(valid[name].hosts).isdisjoint(holder.hosts):
+                # The former machine may still run, and it gets no more revocation lists.
+                yield Change(name, "revoked its former certificates", partial(certificates.revoke, name))
+            if name not in valid or has_moved or not _has_keys(folder, *HOLDINGS[holder.role]):
+                yield Change(name, "issued certificates", partial(certificates.issue, holder, self._days))
+            elif certificates.is_due(name, holder.role):
+                yield Change(name, "extended certificates", partial(certificates.extend, folder, self._days))
+            operator = folder / OPERATOR_FOLDER
+            if is_server and (operator in shared or not _has_keys(operator, "client")):
+                issue = partial(certificates.issue_operator, name, self._days)
+                yield Change(name, "issued an operator's key", issue)
+
+    def _files(self) -> Iterator[Change]:
+        description = self.in_service()
+        own = self._directory.resolve() / OPERATOR
+        wanted: dict[Path, str | None] = {}
+        settings = {self._directory / OPERATOR / "clientctl.toml": operator_settings(description, str(own))}
+        for machine in description.machines:
+            folder = self._directory / machine.name
+            settings |= {folder / name: it for name, it in settings_of(machine, description).items()}
+            wanted[folder / SSH_FILE] = f"{machine.ssh}\n" if machine.ssh else None
+            wanted[folder / BACKUP_FILE] = None
+            if description.backup and machine.name == description.backup_on:
+                text = _read(folder / BACKUP_FILE) or ""
+                wanted[folder / BACKUP_FILE] = with_backup_url(text, description.backup)
+        wanted |= {path: _with_settings(path, it) for path, it in settings.items()}
+        for path, content in wanted.items():
+            if content is None and path.exists():
+                yield Change(path.parent.name, f"removed {path.name}", path.unlink)
+            elif content is not None and content != _read(path):
+                mode = 0o600 if path.name == BACKUP_FILE else 0o644
+                write = partial(write_output, path, content.encode(), mode)
+                yield Change(path.parent.name, f"wrote {path.name}", write)
+
+
+def set_up(certificates: CertificateDirectory, file: DescriptionFile, days: float) -> list[Change]:
+    """Save the description, and make the folders match it. A description that is refused changes nothing."""
+    description = file.description()
+    if description.backup:
+        # Recorded, so that a later proxy does not take the backup away from its directory.
+        file.set("backup-on", description.backup_on)
+    folders = MachineFolders(certificates, description, days)
+    if certificates.exists:
+        folders.changes()
+    else:
+        certificates.init(description.cluster, (), days)
+    file.save()
+    return folders.update()
+
+
+def adopt(certificates: CertificateDirectory) -> DescriptionFile:
+    """Return a description of a directory that has certificates, but no description yet."""
+    directory = certificates.directory
+    file = DescriptionFile(directory, certificates.cluster)
+    is_of_setup = (directory / OPERATOR / "clientctl.toml").exists()
+    for holder in certificates.holders():
+        folder = directory / holder.name
+        ssh = _read(folder / SSH_FILE)
+        if ssh is None and (not is_of_setup or (folder / "clientctl.toml").exists()):
+            ssh = ""  # it has been served by other means
+        if holder.role is Role.CLIENT and ssh and not holder.hosts:
+            holder = replace(holder, hosts=(re.sub(r".*@", "", ssh.strip()),))
+        if holder.name != OPERATOR:
+            file.add(holder, ssh and ssh.strip())
+        if url := backup_url(_read(folder / BACKUP_FILE) or ""):
+            file.set("backup", url)
+            file.set("backup-on", holder.name)
+    return file
+
+
+def _has_keys(folder: Path, *kinds: str) -> bool:
+    return all((folder / f"{kind}.{ending}").exists() for kind in kinds for ending in ("crt", "key"))
+
+
+def _with_settings(path: Path, settings: Mapping[str, str]) -> str:
+    """Return the file's text with the addresses of `settings`, or all of these if it does not exist."""
+    if (text := _read(path)) is None:
+        return as_toml(settings)
+    # The operator's own settings name this directory, which may have moved.
+    keys = settings if path.parent.name == OPERATOR else [it for it in settings if it in ADDRESS_SETTINGS]
+    try:
+        for key in keys:
+            text = with_value(text, (key,), settings[key])
+    except ValueError as error:
+        raise CertificatesRefused(f"{path}: {error}; correct or delete the file") from None
+    return text
+
+
+def _read(path: Path) -> str | None:
+    try:
+        return decode_text(path.read_bytes())
+    except FileNotFoundError:
+        return None
+    except UnicodeDecodeError:
+        raise CertificatesRefused(f"{path} is not in UTF-8; save it as that") from None

@@ -1,0 +1,88 @@
+"""Merges a folder's settings into the files on a machine, which may have been edited there.
+
+`remote` sends this module to machines with other releases, so it imports only what it sends too.
+"""
+
+import re
+import tomllib
+from typing import Final
+
+from clientctl.tools.machines.toml_text import with_value
+
+BACKUP_FILE: Final = "backup.env"
+_LISTS: Final = ("initial-cluster", "endpoints")
+_BACKUP_URL: Final = re.compile(r"""^[ \t]*BACKUP_URL[ \t]*=[ \t]*["']?([^\s"']*).*$""", re.MULTILINE)
+_VARIABLE: Final = re.compile(
+    r"""^[ \t]*(\w+)[ \t]*=[ \t]*(?:"(?:[^"\\]|\\.)*"|'[^']*')?(?:\\.|[^\n])*\n?""", re.MULTILINE | re.DOTALL
+)
+
+
+def backup_url(text: str) -> str:
+    """Return the URL in the text of a backup.env."""
+    return str(["", *_BACKUP_URL.findall(text)][-1])
+
+
+def with_backup_url(text: str, url: str) -> str:
+    if backup_url(text) == url:
+        return text
+    changed, count = _BACKUP_URL.subn(lambda _: f"BACKUP_URL={url}", text)
+    return changed if count else f"BACKUP_URL={url}\n{text}"
+
+
+def merged(name: str, installed: str, delivered: str, wanted: str) -> str:
+    """Return the installed text with the folder's lists of machines, and with what else has changed in the
+    folder since the last delivery. Raises ValueError."""
+    if name == BACKUP_FILE:
+        return wanted if installed == delivered else _merged_variables(installed, delivered, wanted)
+    before, after = tomllib.loads(delivered), tomllib.loads(wanted)
+    spellings = {key.replace("_", "-"): key for key in tomllib.loads(installed)}
+    for key in {**before, **after}:
+        if key in _LISTS or before.get(key) != after.get(key):
+            installed = with_value(installed, (spellings.get(key, key),), after.get(key))
+    merged, key = tomllib.loads(installed), "initial-advertise-peer-urls"
+    if key in after and (own := merged.get(key, merged.get("listen-peer-urls"))) != after[key]:
+        raise ValueError(f"its peer URL is {own}, but the other nodes are told {after[key]}")
+    return installed
+
+
+def _merged_variables(installed: str, delivered: str, wanted: str) -> str:
+    """Like `merged`, for an environment file."""
+    present, before, after = map(_variables, (installed, delivered, wanted))
+    changed = {
+        name: f"{after[name]}\n" if name in after else ""
+        for name in before | after
+        if before.get(name) != after.get(name)
+    }
+    text = _VARIABLE.sub(lambda found: changed.get(found[1], found[0]), installed)
+    added = "".join(line for name, line in changed.items() if name not in present)
+    return text + ("\n" if added and not text.endswith("\n") else "") + added
+
+
+def _variables(text: str) -> dict[str, str]:
+    return {found[1]: found[0].rstrip() for found in _VARIABLE.finditer(text)}
+
+
+def differences(name: str, installed: str, wanted: str) -> list[str]:
+    """Return the settings of `wanted` that the installed text lacks, or has with another value."""
+    if installed == wanted:
+        return []
+    own, given = (
+        _variables(text)
+        if name == BACKUP_FILE
+        else {key.replace("_", "-"): value for key, value in tomllib.loads(text).items()}
+        for text in (installed, wanted)
+    )
+    return [key for key in given if own.get(key) != given[key]]
+
+
+def differs_only_in_machines(installed: str, text: str) -> bool:
+    """True if two TOML texts are equal but for their lists of members and endpoints."""
+    lists = dict.fromkeys(_LISTS)
+    return tomllib.loads(installed) | lists == tomllib.loads(text) | lists
+
+
+def adds_members(installed: str, text: str) -> bool:
+    listed, wanted = (
+        set(str(tomllib.loads(toml).get("initial-cluster")).split(",")) for toml in (installed, text)
+    )
+    return not wanted <= listed

@@ -1,0 +1,236 @@
+"""Changes a cluster's members to a declared set, one safe step at a time.
+
+    await reconcile(client, {"n1": "https://10.0.1.11:2380", …}, timeout_s=120)
+
+A call records its declaration in the cluster, and the leader takes its steps only while that is the newest.
+Each step follows from the declaration and the cluster's present state alone
+(`clientctl.tools.members.steps`), so a call that was interrupted is resumed by the next one. Starting and
+stopping the nodes is the caller's business.
+"""
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+import trio
+
+from clientctl.connection.administration import Administration
+from clientctl.connection.link import CLUSTER
+from clientctl.errors import KeyValueError
+from clientctl.tools.members.steps import Action as Action
+from clientctl.tools.members.steps import Blocked as Blocked
+from clientctl.tools.members.steps import ClusterState as ClusterState
+from clientctl.tools.members.steps import MemberState as MemberState
+from clientctl.tools.members.steps import Step as Step
+from clientctl.tools.members.steps import check_names, next_removal, next_step
+from clientctl.tools.members.survey import LAGGING_ENTRIES, survey
+from raftd.shared import errors
+from raftd.shared.pb import rpc_pb2
+
+POLL_S: Final = 0.5
+_PERMANENT_CODES: Final = (errors.PERMISSION_DENIED, errors.UNAUTHENTICATED, errors.INVALID_ARGUMENT)
+
+
+class Superseded(Blocked):
+    """A later command has declared other members."""
+
+    def __init__(self, declaration: rpc_pb2.MemberDeclaration) -> None:
+        super().__init__(
+            f"a later command has declared the members {', '.join(sorted(declaration.members))}, so this one "
+            "has stopped; run it again only to overrule that"
+        )
+
+
+async def observe(client: Administration, others: Sequence[str] = ()) -> ClusterState:
+    """Return the cluster's state as its leader knows it. `others` are asked if the endpoints lead to no
+    leader. Raises Blocked."""
+    found = await survey(client, others)
+    if len({it.table.cluster_id for it in found.nodes.values()} - {0}) > 1:
+        raise Blocked("the nodes belong to different clusters; stop those that do not belong")
+    if (leader := found.leader) is None:
+        raise Blocked("no leader answers; run `clientctl doctor`")
+    leader_id = leader.table.member_id
+    endpoint = found.sources[leader_id]
+    request = rpc_pb2.MemberListRequest(linearizable=True, with_declaration=True)
+    try:
+        listed = await client.call_once(CLUSTER["MemberList"], request, endpoint=endpoint)
+    except KeyValueError as error:
+        raise Blocked(f"cannot list the members: {error}") from None
+    behind = {**leader.node.entries_behind, leader_id: 0}
+    following = {member for member, it in found.nodes.items() if it.table.leader == leader_id}
+    working = {member for member in following if not found.has_hung_disk(member)}
+    alarmed = {alarm.member_id for it in found.nodes.values() for alarm in it.table.alarms.raised}
+    expected = {it.id: it.expected_name for it in found.members}
+    members = [
+        MemberState(
+            it.ID,
+            it.name,
+            tuple(it.peerURLs),
+            is_voter=not it.isLearner,
+            is_in_contact=it.ID in behind or it.ID in following,
+            is_healthy=it.ID in working and behind.get(it.ID, LAGGING_ENTRIES) < LAGGING_ENTRIES,
+            has_alarm=it.ID in alarmed,
+            expected_name=expected.get(it.ID, ""),
+            client_urls=tuple(it.clientURLs),
+        )
+        for it in listed.members
+    ]
+    declaration = listed.declaration if listed.HasField("declaration") else None
+    return ClusterState(members, found.name_of(leader_id), endpoint, declaration)
+
+
+async def until_healthy(client: Administration, timeout_s: float) -> ClusterState:
+    """Wait until all members vote and are healthy, so that one may restart. An alarm does not count, because
+    a restart with other settings may be its remedy. Raises Blocked."""
+    deadline = trio.current_time() + timeout_s
+    while True:
+        try:
+            state = await observe(client)
+            ailing = [it.name_among({}) for it in state.members if not (it.is_voter and it.is_healthy)]
+            if not ailing:
+                return state
+            reason = f"{', '.join(ailing)} did not catch up; run `clientctl doctor`"
+        except Blocked as blocked:
+            reason = str(blocked)
+        if trio.current_time() >= deadline:
+            raise Blocked(f"after {timeout_s:g} s, {reason}")
+        await trio.sleep(POLL_S)
+
+
+async def reconcile(
+    client: Administration,
+    declared: Mapping[str, str],
+    *,
+    timeout_s: float,
+    retired: Mapping[str, str] | None = None,
+    only_remove: bool = False,
+    before: Callable[[Step], Awaitable[None]] | None = None,
+    after: Callable[[Step], None] | None = None,
+) -> None:
+    """Record the declaration, and take each `next_step` until none is left. Raises Blocked after `timeout_s`,
+    though not before it has looked at the cluster once, and the subclass Superseded for a later declaration.
+
+    `before` is awaited once for each step, for example to start the node, and may raise Blocked. `after` is
+    called when the cluster has accepted a change. With `only_remove`, take each `next_removal` instead; if
+    there is nothing to remove, that needs no leader.
+    """
+    began_at = trio.current_time()
+    if only_remove and await _has_only(client, declared):
+        return
+    applier = _Applier(client, dict(declared), retired, only_remove, before, after, began_at)
+    obstacle = await applier.advance()
+    with trio.move_on_at(began_at + timeout_s):
+        while obstacle:
+            await trio.sleep(POLL_S)
+            obstacle = await applier.advance()
+    if obstacle:
+        raise Blocked(f"after {timeout_s:g} s, {obstacle}")
+
+
+@dataclass
+class _Applier:
+    """The state of one call of `reconcile`."""
+
+    client: Administration
+    declared: dict[str, str]
+    retired: Mapping[str, str] | None
+    only_remove: bool
+    before: Callable[[Step], Awaitable[None]] | None
+    after: Callable[[Step], None] | None
+    began_at: float
+    _generation: int = 0
+    """That under which the cluster has this declaration; 0 until it has."""
+    _addresses: Sequence[str] = ()
+    """Of the members last seen, since those at the endpoints may be removed."""
+    _previous: Step | None = None
+    _begun: set[Step] = field(default_factory=set)
+
+    async def advance(self) -> str:
+        """Look at the cluster, and take a step if one is due. Return what remains, or nothing. Raises
+        Blocked."""
+        previous, self._previous = self._previous, None
+        try:
+            state = await observe(self.client, self._addresses)
+        except Blocked as blocked:
+            return str(blocked)
+        self._addresses = [url for it in state.members for url in it.client_urls[:1]]
+        must_declare = state.declaration is not None and not self._is_recorded(state.declaration)
+        if self.retired is None:
+            check_names(state, self.declared)
+        if self.only_remove:
+            step = next_removal(state, self.declared)
+        else:
+            step = next_step(state, self.declared, self.retired)
+        if must_declare and (failure := await self._declare(state)):
+            return failure
+        if step is None:
+            return ""
+        self._previous = step
+        # A new leader has not heard from everybody yet, so a step must hold for two observations.
+        if step == previous and (failure := await self._take(step, state.endpoint)):
+            return failure
+        return f"still {step}; run `clientctl doctor`"
+
+    def _is_recorded(self, present: rpc_pb2.MemberDeclaration) -> bool:
+        """False until this call has declared its members, and after a leader of an earlier release has
+        dropped them. Raises Superseded."""
+        if self._generation and dict(present.members) == self.declared:
+            self._generation = present.generation
+        elif 0 < self._generation < present.generation:
+            raise Superseded(present)
+        else:
+            self._generation = 0
+        return self._generation > 0
+
+    async def _declare(self, state: ClusterState) -> str:
+        """Record the declaration. Return why that has failed, or nothing. Raises Blocked."""
+        assert state.declaration is not None
+        replaced, age_ms = state.declaration.generation, int((trio.current_time() - self.began_at) * 1000)
+        declaration = rpc_pb2.MemberDeclaration(generation=replaced, members=self.declared, age_ms=age_ms)
+        request = rpc_pb2.MemberUpdateRequest(declaration=declaration)
+        try:
+            reply = await self.client.call_once(CLUSTER["MemberUpdate"], request, endpoint=state.endpoint)
+        except KeyValueError as error:
+            # A node of an earlier release takes the request for an update without URLs.
+            if error.code in _PERMANENT_CODES and error.text != errors.MEMBER_BAD_URLS.text:
+                raise Blocked(f"cannot declare the members: {error}") from None
+            return f"cannot declare the members: {error}"
+        if dict(reply.declaration.members) != self.declared:
+            raise Superseded(reply.declaration)
+        self._generation = reply.declaration.generation
+        return ""
+
+    async def _take(self, step: Step, endpoint: str) -> str:
+        """Ask the cluster for the step's change, if it has one. Return why that has failed, or nothing.
+        Raises Blocked."""
+        if step not in self._begun and self.before is not None:
+            await self.before(step)
+        self._begun.add(step)
+        request: rpc_pb2.MemberAddRequest | rpc_pb2.MemberPromoteRequest | rpc_pb2.MemberRemoveRequest
+        match step.action:
+            case Action.ADD:
+                method = "MemberAdd"
+                request = rpc_pb2.MemberAddRequest(peerURLs=[self.declared[step.name]], name=step.name)
+            case Action.PROMOTE:
+                method, request = "MemberPromote", rpc_pb2.MemberPromoteRequest(ID=step.member_id)
+            case Action.REMOVE:
+                method, request = "MemberRemove", rpc_pb2.MemberRemoveRequest(ID=step.member_id)
+            case _:
+                return ""
+        request.generation = self._generation
+        try:
+            await self.client.call_once(CLUSTER[method], request, endpoint=endpoint)
+        except KeyValueError as error:
+            if error.code in _PERMANENT_CODES:
+                raise Blocked(f"{step} failed: {error}") from None
+            return f"{step} failed: {error}"
+        if self.after is not None:
+            self.after(step)
+        return ""
+
+
+async def _has_only(client: Administration, declared: Mapping[str, str]) -> bool:
+    """True if there is no leader to ask, and the other servers know of no undeclared node."""
+    found = await survey(client)
+    names = {it.name for it in found.members if it.name}
+    return found.leader is None and bool(names) and names <= declared.keys()
