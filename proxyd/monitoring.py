@@ -66,7 +66,7 @@ class ProxyMonitoring:
         call = own_call(trio.current_time() + CHECK_TIMEOUT_S)
         request = rpc_pb2.RangeRequest(key=b"health", keys_only=True, serializable=serializable)
         try:
-            await invoke(self._proxy.kv.range, request.SerializeToString(), call)
+            await invoke(self._proxy.anonymous.kv.range, request.SerializeToString(), call)
         except Status as status:
             if (status.code, status.text) != errors.USER_EMPTY:  # authentication is on
                 raise

@@ -71,9 +71,7 @@ def _proxies(
     if successor is not None:  # or a stale node of the former cluster might be seen first
         address, update, previous = successor
         table.succeed(previous, address, update, trio.current_time())
-    clients = Clients(
-        configuration.slow_request_s, configuration.audit_log, lambda call: users.user_name(call)
-    )
+    clients = Clients(configuration.slow_request_s, configuration.audit_log)
     proxy = Proxy(
         configuration.addresses,
         dial,
@@ -83,7 +81,8 @@ def _proxies(
         admission=FairAdmission(clients),
         table=table,
     )
-    users: UserProxies = UserProxies(proxy, lambda user: Proxy((), dial, log, security, user=user))
+    users = UserProxies(proxy)
+    clients.user_of = users.user_name
     return proxy, users
 
 

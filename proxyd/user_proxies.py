@@ -9,14 +9,15 @@ them, get the refusal, and authenticate again.
 """
 
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final
 
 import trio
 
 from proxyd import config
-from proxyd.proxy import Proxy, UserOf
+from proxyd.proxy import Proxy
+from proxyd.user_proxy import UserProxy
 from raftd.shared import errors
 from raftd.shared.admission.admission import identify_again
 from raftd.shared.admission.shares import has_share
@@ -58,10 +59,10 @@ _Credentials = str | Identity
 class _User:
     """One user's proxy, its implementations by method path, and its open streams."""
 
-    def __init__(self, proxy: Proxy) -> None:
+    def __init__(self, proxy: UserProxy) -> None:
         self.proxy = proxy
         self.starts = {
-            method.path: start for it in proxy.checked_services() for method, start in it.methods.values()
+            method.path: start for service in proxy.services() for method, start in service.methods.values()
         }
         self.streams: dict[Call, None] = {}
         self.used_at = trio.current_time()
@@ -86,13 +87,13 @@ class _User:
 
 
 class UserProxies:
-    """Routes each call to its user's proxy, which `make` creates on demand. `run` must be running while calls
+    """Routes each call to its user's proxy, which is created on demand. `run` must be running while calls
     are served."""
 
-    def __init__(self, anonymous: Proxy, make: Callable[[UserOf], Proxy]) -> None:
-        self._table = anonymous.table
-        self._anonymous = _User(anonymous)
-        self._make = make
+    def __init__(self, proxy: Proxy) -> None:
+        self._table = proxy.table
+        self._proxy = proxy
+        self._anonymous = _User(proxy.anonymous)
         self._users: dict[_Credentials, _User] = {}
         self._per_name: Counter[str] = Counter()
         """The number of `_users` by user name. A client that signs in for every call has many."""
@@ -102,8 +103,11 @@ class UserProxies:
 
     def services(self) -> list[Service]:
         """Return the services, with handlers that dispatch by user."""
-        services = self._anonymous.proxy.services()
-        return [it if it.name in _PUBLIC_SERVICES else it.wrapped(self._per_user) for it in services]
+        services = self._proxy.services()
+        return [
+            service if service.name in _PUBLIC_SERVICES else service.wrapped(self._per_user)
+            for service in services
+        ]
 
     async def run(self) -> None:
         """Run the users' proxies until cancelled."""
@@ -115,7 +119,7 @@ class UserProxies:
     async def _follow_authentication(self) -> None:
         while True:
             if self._table.has_users != self._had_users:
-                self._anonymous.proxy.admission.clients.forget_callers()
+                self._proxy.admission.clients.forget_callers()
                 if self._table.has_users:
                     self._anonymous.end_streams()
                 self._had_users = self._table.has_users
@@ -125,7 +129,7 @@ class UserProxies:
         """Stop accepting requests on session streams, tell watchers where to resume, and return once
         everything is answered."""
         async with trio.open_nursery() as nursery:
-            for stream in self._anonymous.proxy.watch_streams():
+            for stream in self._proxy.watch_streams():
                 stream.notify_resume_points()
                 nursery.start_soon(stream.flushed)
             for proxy in self._proxies():
@@ -135,7 +139,7 @@ class UserProxies:
         """Cancel the watches that have passed a revision which the succeeding cluster may lack, and return
         once their clients are told. Stock clients would otherwise resume them, and miss events."""
         shared_revision = History.of_table(successor).shared_with(self._table.cluster_id)
-        streams = self._anonymous.proxy.watch_streams()
+        streams = self._proxy.watch_streams()
         for stream in streams:
             stream.cancel_beyond(shared_revision, successor)
         for stream in streams:
@@ -147,8 +151,8 @@ class UserProxies:
             for proxy in self._proxies():
                 nursery.start_soon(proxy.close)
 
-    def _proxies(self) -> list[Proxy]:
-        return [self._anonymous.proxy, *self._anonymous.proxy.users]
+    def _proxies(self) -> list[UserProxy]:
+        return [self._anonymous.proxy, *self._proxy.users]
 
     def _per_user(self, method: Method, start: Start) -> Start:
         return start if method.path == "/etcdserverpb.Auth/Authenticate" else self._dispatch
@@ -175,7 +179,7 @@ class UserProxies:
             user.used_at = trio.current_time()
         if call.method.is_stream:
             user.streams[call] = None
-            call.at_end = partial(user.stream_ended, call)
+            call.at_end(partial(user.stream_ended, call))
         if path in _SWITCHES:
             call.spawn(partial(self._switch, user.starts[path], request, call))
         else:
@@ -256,9 +260,8 @@ class UserProxies:
                 self._evict(key, created)
                 created.end_streams()
 
-        created = self._users[key] = _User(self._make(UserOf(self._anonymous.proxy, metadata, refused)))
+        created = self._users[key] = _User(self._proxy.add_user(metadata, refused))
         self._per_name[_name_in(key)] += 1
-        self._anonymous.proxy.users.add(created.proxy)
         self._nursery.start_soon(self._run, key, created)
         return created
 
@@ -270,7 +273,7 @@ class UserProxies:
             with Contained("task", task="closing a user's sessions"):
                 await user.proxy.close()
             nursery.cancel_scope.cancel()
-        self._anonymous.proxy.remove_user(user.proxy)
+        self._proxy.remove_user(user.proxy)
 
     def _evict(self, key: _Credentials, user: _User) -> None:
         """Evict a user, so that the next call with these credentials is checked again."""

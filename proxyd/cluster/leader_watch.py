@@ -8,7 +8,7 @@ import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import structlog
 import trio
@@ -29,6 +29,9 @@ from raftd.shared.tasks.containment import (
 from raftd.shared.tls.handshake_errors import is_refusal
 from raftd.shared.transport.client.round_trips import measure_round_trips
 from raftd.shared.transport.stream import MessageStream, StreamEnded
+
+REFUSED_PAUSE_S: Final = SLOW_INTERVAL_S / 2
+"""The pause before an endpoint that has refused this proxy is tried again."""
 
 
 class Refused(Exception):
@@ -139,7 +142,7 @@ class LeaderWatch:
                     if watch.last_logged != str(refused):
                         self._log.error("endpoint refused", address=address, reason=str(refused))
                     watch.up, watch.last_logged, watch.refusal = False, str(refused), str(refused)
-                    pause_s = SLOW_INTERVAL_S / 2
+                    pause_s = REFUSED_PAUSE_S
                 finally:
                     self._table.lost(address)
                 self._update_no_endpoint()

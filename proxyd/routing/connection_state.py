@@ -5,9 +5,13 @@ from collections import OrderedDict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import partial
+from typing import Final
 
 from raftd.shared.budgets import OPERATIONS
 from raftd.shared.session.fast_codec import revision_of
+
+CONNECTIONS_MAX: Final = OPERATIONS // 4
+"""The client connections whose state is kept; the least recently used one is dropped."""
 
 
 @dataclass(slots=True, eq=False)
@@ -37,7 +41,7 @@ class ConnectionStates:
         connection = self._by_peer.get(peer)
         if connection is None:
             connection = self._by_peer[peer] = ConnectionState()
-            if len(self._by_peer) > OPERATIONS // 4:
+            if len(self._by_peer) > CONNECTIONS_MAX:
                 self._by_peer.popitem(last=False)
         else:
             self._by_peer.move_to_end(peer)

@@ -3,7 +3,7 @@
 import math
 import random
 from collections.abc import Awaitable, Callable, Container, Iterable
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import trio
 
@@ -15,6 +15,8 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import RETRY_S
 
 _T = TypeVar("_T")
+PASS_PAUSE_S: Final = RETRY_S / 2
+"""The pause between two passes over the nodes, before jitter."""
 
 
 def next_node(candidates: Iterable[NodeView], failed: Container[int]) -> NodeView | None:
@@ -25,7 +27,7 @@ def next_node(candidates: Iterable[NodeView], failed: Container[int]) -> NodeVie
 async def pause(table: LeaderTable, deadline: float = math.inf) -> None:
     """Wait before the next pass over the nodes. Return early if the leader table changes or the deadline
     passes."""
-    pause_s = (RETRY_S / 2) * random.uniform(*config.REDIAL_JITTER)
+    pause_s = PASS_PAUSE_S * random.uniform(*config.REDIAL_JITTER)
     with trio.move_on_at(min(deadline, trio.current_time() + pause_s)):
         await table.wait_change()
 

@@ -6,6 +6,7 @@ Keepalives are idempotent, so unsent ones for the same lease are coalesced into 
 
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import Final
 
 import trio
 
@@ -25,6 +26,8 @@ from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveRespons
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 KEEP_ALIVE = rpc_pb2.DESCRIPTOR.services_by_name["Lease"].methods_by_name["LeaseKeepAlive"]
+KEEPALIVES_PER_SEND: Final = COMMANDS_AT_ONCE // 4
+KEEPALIVES_IN_FLIGHT_MAX: Final = OPERATIONS
 
 
 class _Waiter:
@@ -117,8 +120,8 @@ class KeepAlives:
         pending, first for the streams that send a large `batch`."""
         renewal = self._unsent.get(lease)
         if renewal is None:
-            if not has_share(batch, len(self._unsent) + len(self._sent), OPERATIONS):
-                raise limit_reached(f"{OPERATIONS} keepalives in flight")
+            if not has_share(batch, len(self._unsent) + len(self._sent), KEEPALIVES_IN_FLIGHT_MAX):
+                raise limit_reached(f"{KEEPALIVES_IN_FLIGHT_MAX} keepalives in flight")
             renewal = self._unsent[lease] = _Renewal()
             self._work.set()
         return renewal
@@ -180,7 +183,7 @@ class KeepAlives:
                     await self._work.wait()
                     continue
                 requests: list[LeaseKeepAliveRequest] = []
-                for lease in leases[: COMMANDS_AT_ONCE // 4]:
+                for lease in leases[:KEEPALIVES_PER_SEND]:
                     renewal = self._unsent.pop(lease)
                     if renewal.waiting > 0:  # otherwise everyone has given up
                         self._sent[lease] = renewal

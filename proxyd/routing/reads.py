@@ -42,6 +42,8 @@ from raftd.shared.tasks.future import Future
 SERIALIZABLE_TAG: Final = b"\x38"
 """The tag of `RangeRequest.serializable`. A request without this byte is linearizable, and need not be
 parsed."""
+WAITING_READS_MAX: Final = OPERATIONS // 4
+"""The reads that may wait for a node; further ones are refused."""
 
 
 @dataclass(slots=True, eq=False)
@@ -188,7 +190,7 @@ class Reads:
             _end(batch.reader, batch.reads, errors.TOO_MANY_REQUESTS)
 
     def _enqueue(self, batch: _Batch) -> None:
-        if self._waiting_reads + len(batch.reads) > OPERATIONS // 4:
+        if self._waiting_reads + len(batch.reads) > WAITING_READS_MAX:
             _end(batch.reader, batch.reads, errors.TOO_MANY_REQUESTS)
             return
         self._waiting.setdefault(batch.reader, []).append(batch)

@@ -14,6 +14,8 @@ from raftd.shared.transport.local_calls import own_call
 
 _ALARM: Final = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name["Alarm"]
 _NAMES: Final[dict[int, str]] = {number: name for name, number in rpc_pb2.AlarmType.items()}
+ASK_LEADER_S: Final = ATTEMPT_S / 2
+"""How long a health check waits for the alarms of a leader."""
 
 
 class Alarms:
@@ -37,7 +39,7 @@ class Alarms:
         return None if alarms is None else [(it.member_id, it.alarm) for it in alarms.raised]
 
     async def _ask_leader(self) -> list[tuple[int, int]] | None:
-        call = own_call(trio.current_time() + ATTEMPT_S / 2)
+        call = own_call(trio.current_time() + ASK_LEADER_S)
         try:
             reply = rpc_pb2.AlarmResponse.FromString(await self._nodes.ask_leader(_ALARM, b"", call))
         except (Status, DecodeError):

@@ -64,7 +64,7 @@ class ClusterBackend(Backend):
                 call.spawn(partial(self._nodes.call_leader, _WRITES_KEYS[kind], request, call, again=False))
                 return
         elif kind is Kind.COMPACT:
-            call.at_end = partial(self._compacted, request, call)
+            call.at_end(partial(self._compacted, request, call))
         self._writes.add(kind, request, call)
 
     def _compacted(self, request: bytes, call: Call) -> None:

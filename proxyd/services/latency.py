@@ -30,7 +30,7 @@ class Latencies(Histogram):
     def begins(self, call: Call) -> None:
         """Start timing a unary call that has just arrived, if it is sampled."""
         if self.is_due():
-            call.at_end = partial(self.ended, trio.current_time())
+            call.at_end(partial(self.ended, trio.current_time()))
 
     def ended(self, began: float) -> None:
         self.observe(trio.current_time() - began)

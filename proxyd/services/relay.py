@@ -47,6 +47,8 @@ from raftd.shared.transport.stream import ServedStream, ends_its_call
 _NO_REGISTRATION: Final = errors.Error(
     errors.INVALID_ARGUMENT, "session 0 is for commands that register a session, only"
 )
+IN_FLIGHT_PER_STREAM_MAX: Final = OPERATIONS // 8
+"""With this many operations in flight, a session stream is not read."""
 
 
 class Relay:
@@ -141,7 +143,7 @@ class RelayedStream(SessionFrontend):
             await self._wait_change()
 
     def _is_full(self) -> bool:
-        return super()._is_full() or self._in_flight() >= OPERATIONS // 8 or bool(self._reader.held)
+        return super()._is_full() or self._in_flight() >= IN_FLIGHT_PER_STREAM_MAX or bool(self._reader.held)
 
     def _read_capacity(self) -> int:
         return config.MAX_STREAM_READS - self._reads

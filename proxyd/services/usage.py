@@ -20,6 +20,8 @@ from raftd.shared.usage.registry import WINDOW_S
 
 _USAGE: Final = usage_pb2.DESCRIPTOR.services_by_name["Usage"]
 _AUTH_STATUS: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["AuthStatus"]
+UNSUPPORTED_PAUSE_S: Final = 60 * WINDOW_S
+"""The pause in the reports to a node that has rejected one."""
 
 
 class UsageService:
@@ -80,4 +82,4 @@ class Reporter:
             await link.unary(_USAGE.methods_by_name["Report"], report, deadline, None)
         except Status as status:
             if status.code not in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED):  # an older release, say
-                self._paused_until[link.address] = trio.current_time() + 60 * WINDOW_S
+                self._paused_until[link.address] = trio.current_time() + UNSUPPORTED_PAUSE_S

@@ -33,6 +33,8 @@ from raftd.shared.transport.stream import ServedStream, ends_its_call
 
 FEED_WATCHES: Final = 3
 """A watched range takes as much memory as this many watches."""
+RESUME_BELOW_BYTES: Final = config.WATCH_OUTBOX_BYTES // 2
+"""Paused watches resume once the backlog has shrunk to this."""
 
 
 class WatchStream(WatchFrontend):
@@ -268,7 +270,7 @@ class WatchStream(WatchFrontend):
         return self._header(self._shared.known_revision)
 
     def _sent(self) -> None:
-        if self.backlog.size_bytes <= config.WATCH_OUTBOX_BYTES // 2:
+        if self.backlog.size_bytes <= RESUME_BELOW_BYTES:
             self._resume_paused()
 
     def _resume_paused(self) -> None:

@@ -8,6 +8,7 @@ import random
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from typing import Final
 
 import trio
 
@@ -34,6 +35,10 @@ LOST_TEXT = (
     f"proxyd: {config.WATCH_LOST_NODES_MAX} nodes were lost just after they had accepted this watch, "
     "which may be the reason"
 )
+PATIENCE_MAX_S: Final = STALL_S / 2
+"""The limit of the backoff for a node that serves no watch."""
+STABLE_AFTER_S: Final = STALL_S / 2
+"""A stream that has lasted this long resets that backoff."""
 
 
 class Sources:
@@ -210,10 +215,10 @@ class Upstream:
                 if any(feed.expected and feed.lost_nodes for feed in self._feeds):
                     # A catch-up of the same range may have taken down another node at the same moment.
                     await trio.sleep(redial_pause_s())
-            if self._served > served or trio.current_time() - began_at > STALL_S / 2:
+            if self._served > served or trio.current_time() - began_at > STABLE_AFTER_S:
                 self._patience_s = 0.0
             else:
-                self._patience_s = min(2 * self._patience_s + 1, STALL_S / 2)
+                self._patience_s = min(2 * self._patience_s + 1, PATIENCE_MAX_S)
             failed = "" if self._sources.has_better_node(view.address) else view.address
             self.resumptions += 1
 

@@ -86,7 +86,7 @@ class Alarms:
 
     def _publish_own_verdict(self) -> None:
         self._node.reads.has_wrong_data = self.own_data.verdict == peer_pb2.DIFFERS
-        self._node.is_corrupt |= self.own_data.has_diverged
+        self._node.gates.is_corrupt |= self.own_data.has_diverged
 
     async def run(self) -> None:
         """Monitor the disk and report to the leader, until cancelled. Store errors propagate and stop the
@@ -269,10 +269,10 @@ class Alarms:
     def _publish(self) -> None:
         node, verdict = self._node, self.own_data.verdict
         # Learners do not count: they can still be replaced by a node with more space.
-        node.lacks_space = not {CLUSTER_WIDE, *node.raft.voters}.isdisjoint(self.raised())
+        node.gates.lacks_space = not {CLUSTER_WIDE, *node.raft.voters}.isdisjoint(self.raised())
         reclaiming = self._with_own(self.own.is_reclaiming, self._others_reclaiming)
-        node.stall_writes(not set(node.raft.voters).isdisjoint(reclaiming))
-        node.is_corrupt = bool(self._with_own(verdict == peer_pb2.UNDECIDED, self._undecided))
+        node.gates.stall_writes(not set(node.raft.voters).isdisjoint(reclaiming))
+        node.gates.is_corrupt = bool(self._with_own(verdict == peer_pb2.UNDECIDED, self._undecided))
         self._publish_own_verdict()
 
 

@@ -130,7 +130,7 @@ class Compactor:
         procedure compacts at the current revision, and must not fail because that was done already."""
         node = self._node
         return revision == node.tables.compacted_revision and (
-            revision == self._halved_at or node.lacks_space
+            revision == self._halved_at or node.gates.lacks_space
         )
 
     async def _compact(self, revision: int) -> bool:

@@ -97,7 +97,7 @@ class Quota:
             may_fit = cost <= self.left_bytes or (
                 cost < alarm.quota_bytes and self._alarms.can_compact(space)
             )
-            if cost <= room_bytes or not may_fit or node.lacks_space or trio.current_time() >= deadline:
+            if cost <= room_bytes or not may_fit or node.gates.lacks_space or trio.current_time() >= deadline:
                 return space, room_bytes
             alarm.wanted_bytes = cost
             await trio.sleep(SPACE_CHECK_MIN_S)

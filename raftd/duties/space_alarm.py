@@ -27,6 +27,8 @@ WRITE_STALL_S: Final = 4.0
 """How long writes wait for a compaction to make room, before NOSPACE is raised. Less than their timeout."""
 QUOTA_ALARM_MIN_S: Final = 5.0
 """An alarm for the quota lasts at least this long, unless an operator clears it, so that it does not flap."""
+AMPLE_SPACE_BYTES: Final = 2 * config.RESERVED_BYTES
+"""With less space than this, it is checked more often."""
 
 
 class SpaceAlarm:
@@ -109,7 +111,7 @@ class SpaceAlarm:
         """Return the delay until the next check: less than a fast disk needs to fill half the remaining
         space."""
         available_bytes = min(space.free_bytes, space.available_bytes, self.quota_bytes - space.used_bytes)
-        soon_s = SPACE_CHECK_S * available_bytes / (2 * config.RESERVED_BYTES)
+        soon_s = SPACE_CHECK_S * available_bytes / AMPLE_SPACE_BYTES
         return min(SPACE_CHECK_S, max(soon_s, SPACE_CHECK_MIN_S))
 
     def set_manually(self, *, raised: bool) -> None:

@@ -6,6 +6,7 @@ defragment at a time, because that ends with a restart.
 """
 
 import math
+from typing import Final
 
 import trio
 
@@ -24,6 +25,12 @@ from raftd.snapshots.defragmenter import Defragmenter
 from raftd.store import Space, Store
 
 log = get_logger()
+RENEW_TURN_S: Final = config.DEFRAGMENT_TURN_S / 4
+"""How often a member that defragments renews its turn."""
+ASK_TIMEOUT_S: Final = 2 * ATTEMPT_S
+"""The timeout of a request to the leader."""
+ASK_AGAIN_S: Final = 2 * ATTEMPT_S
+"""The pause after such a request has failed."""
 
 
 def is_fragmented(space: Space) -> bool:
@@ -116,7 +123,7 @@ class SpaceReclamation:
 
     async def _keep_turn(self) -> None:
         while True:
-            await trio.sleep(config.DEFRAGMENT_TURN_S / 4)
+            await trio.sleep(RENEW_TURN_S)
             await self._has_turn()
 
     async def _has_turn(self) -> bool:
@@ -128,8 +135,8 @@ class SpaceReclamation:
         if leader is None or self._node.leads:
             return await self.answer(request)
         try:
-            return await self._links.reclaim(leader, request, trio.current_time() + 2 * ATTEMPT_S)
+            return await self._links.reclaim(leader, request, trio.current_time() + ASK_TIMEOUT_S)
         except Status as failed:
             log.debug("could not ask the leader for space", reason=failed.text)
-            await trio.sleep(2 * ATTEMPT_S)  # a leader of an earlier release logs each attempt
+            await trio.sleep(ASK_AGAIN_S)  # a leader of an earlier release logs each attempt
             return ReclaimReply()

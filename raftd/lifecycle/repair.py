@@ -26,6 +26,10 @@ class Damage:
     is_removed: bool = False
     """The cluster has removed this member, which is to start over."""
 
+    @property
+    def needs_restart(self) -> bool:
+        return bool(self.reason or self.lost or self.is_removed)
+
     def take(self, error: Exception, store: Store) -> bool:
         """Record what the next start must do about an error. Return False if it is no damage. Raises
         StoreRefused if the only member's tables are damaged. Blocks."""

@@ -9,6 +9,7 @@ directory closed.
 import time
 from contextlib import closing
 from dataclasses import replace
+from enum import Enum, auto
 from functools import partial
 from typing import Final
 
@@ -18,11 +19,12 @@ from raftd.backup.restore import import_etcd_restore, restore, restored_from
 from raftd.backup.revision_bump import bump_as_adopted, proposed_revision
 from raftd.kv import TABLES
 from raftd.kv.schema.migration import link_step, upgrade_step
+from raftd.lifecycle.assembly.core import REMOVED_TEXT
 from raftd.lifecycle.first_start import check_first_start, enter_cluster, is_former_member, unless_stopped
 from raftd.lifecycle.force_new_cluster import allow_next_use, ask_and_force, finish_fork
 from raftd.lifecycle.member_replacement import REJOINING, has_others, may_rejoin, replaced, started_over
 from raftd.lifecycle.repair import Damage, members_of, without_others
-from raftd.lifecycle.server import REMOVED_TEXT, Server
+from raftd.lifecycle.server import Server
 from raftd.monitoring.endpoints import NodeMonitoring
 from raftd.monitoring.liveness import why_not_alive
 from raftd.node.node import Node
@@ -52,6 +54,17 @@ UNFLUSHED_QUOTA_DIVISOR: Final = 16
 """Space is measured only in flushed tables, so at most the quota divided by this stays unflushed."""
 MAX_NAMED_PROBLEMS: Final = 3
 """How many problems of a damaged directory are listed in its one-line error."""
+LEAVE_STORE_S: Final = STALL_S / 2
+"""How long a node that restarts within its process waits for its reads and its last sync."""
+
+
+class _Ending(Enum):
+    """How one run of the node has ended."""
+
+    STOPPED = auto()
+    FAILED = auto()
+    RESTART = auto()
+    """It must start again, to install or fetch a snapshot or to rejoin."""
 
 
 async def run(configuration: NodeConfiguration, daemon: Daemon) -> int:
@@ -97,14 +110,16 @@ async def _run_in(
     directory: PinnedDirectory, configuration: NodeConfiguration, security: Security, daemon: Daemon
 ) -> int:
     """Run the node, and restart it within the process as often as its data are replaced."""
-    status, damage = None, Damage()
-    while status is None:
-        status = await _run_once(configuration, security, daemon, damage)
+    damage = Damage()
+    while True:
+        ending = await _run_once(configuration, security, daemon, damage)
         await trio.to_thread.run_sync(directory.check)
-        if status is None and damage.is_removed:
+        if ending is not _Ending.RESTART:
+            return EXIT_OK if ending is _Ending.STOPPED else EXIT_FAILURE
+        if damage.is_removed:
             log.warning(REJOINING)
             configuration, damage = await started_over(configuration, directory.files), Damage()
-        elif status is None and damage.lost:
+        elif damage.lost:
             if not has_others(configuration):
                 raise without_others(damage.lost, await trio.to_thread.run_sync(members_of, directory.files))
             daemon.status("rejoining the cluster: the data is damaged")
@@ -115,50 +130,58 @@ async def _run_in(
             if new_configuration is None:
                 return EXIT_OK
             configuration, damage = new_configuration, Damage()
-    return status
 
 
 async def _run_once(
     configuration: NodeConfiguration, security: Security, daemon: Daemon, damage: Damage
-) -> int | None:
-    """Run the node until it stops. Return its exit status, or None if it must restart to install or fetch a
-    snapshot."""
+) -> _Ending:
+    """Run the node until it stops. What a restart has to repair is recorded in `damage`."""
     try:
         store = await _open(configuration, security)
     except Damaged as damaged:
         damage.lost = damaged.text
-        return None
+        return _Ending.RESTART
     daemon.why_not_alive = lambda: why_not_alive(store, None)
     configuration = configuration.with_name(store.identity.name or configuration.name)
+    await _check_client_addresses(configuration, store)
+    node = await _serve_peers(configuration, security, store, daemon, damage)
+    if has_snapshot := await trio.to_thread.run_sync(is_ready, store.files):
+        damage.reason = ""
+    restarts = (has_snapshot or damage.needs_restart) and not daemon.shutdown_requested.is_set()
+    if node is not None and not await _has_left_store(node, LEAVE_STORE_S if restarts else 0):
+        return _without_closing(node, restarts=restarts)
+    await trio.to_thread.run_sync(store.close)
+    if node is not None and node.is_removed and not damage.is_removed:
+        raise Removed(REMOVED_TEXT)
+    return _Ending.RESTART if restarts else _Ending.STOPPED
+
+
+async def _check_client_addresses(configuration: NodeConfiguration, store: Store) -> None:
+    """Close the store and raise OSError if one is in use. They are bound only after the cluster has formed,
+    and by then the other members have stored them."""
     try:
-        # Check the client addresses now. They are bound only after the cluster has formed, and by then the
-        # other members have stored them.
         for url in configuration.served_client_urls:
             await check_free(address_of(url))
     except OSError:
         await trio.to_thread.run_sync(store.close)
         raise
-    node = await _serve_peers(configuration, security, store, daemon, damage)
-    has_snapshot = await trio.to_thread.run_sync(is_ready, store.files)
-    if has_snapshot:
-        damage.reason = ""
-    restarts = has_snapshot or bool(damage.reason or damage.lost or damage.is_removed)
-    restarts = restarts and not daemon.shutdown_requested.is_set()
-    if restarts and node is not None:
-        for _ in range(int(STALL_S / 2 / POLL_S)):
-            if node.has_left_store:
-                break
-            await trio.sleep(POLL_S)
-    if node is None or node.has_left_store:
-        await trio.to_thread.run_sync(store.close)
-        if node is not None and node.is_removed and not damage.is_removed:
-            raise Removed(REMOVED_TEXT)
-        return None if restarts else EXIT_OK
+
+
+async def _has_left_store(node: Node, timeout_s: float) -> bool:
+    """Wait until no thread of a stopped node uses the store. Return False after `timeout_s`."""
+    for _ in range(int(timeout_s / POLL_S)):  # counted, so that a pause of the process uses up no time
+        if node.has_left_store:
+            break
+        await trio.sleep(POLL_S)
+    return node.has_left_store
+
+
+def _without_closing(node: Node, *, restarts: bool) -> _Ending:
     if node.writer_hangs:
         log.error("the disk hangs: stopping without closing the data directory")
-        return EXIT_FAILURE
+        return _Ending.FAILED
     log.warning("a read is still running: stopping without closing the data directory")
-    return EXIT_FAILURE if restarts else EXIT_OK
+    return _Ending.FAILED if restarts else _Ending.STOPPED
 
 
 async def _open(configuration: NodeConfiguration, security: Security) -> Store:
@@ -296,7 +319,7 @@ async def _serve_as_member(
                 # The previous server's caches are in reference cycles, and in the heaps of ended threads.
                 release_memory()
             introductions.joined(server.membership)
-            monitoring.show(server.node, server.metrics, server.membership)
+            monitoring.show(server.node, server.services.metrics, server.membership)
             await server.run(daemon, monitoring.pages)
         nursery.cancel_scope.cancel()
 

@@ -48,7 +48,7 @@ class NodeMonitoring:
     async def _alarms(self) -> list[str]:
         if (node := self._node) is None:
             return []
-        alarms = {"NOSPACE": node.lacks_space, "CORRUPT": node.is_corrupt or node.has_wrong_data}
+        alarms = {"NOSPACE": node.gates.lacks_space, "CORRUPT": node.gates.is_corrupt or node.has_wrong_data}
         return [name for name, is_raised in alarms.items() if is_raised]
 
     async def _progress(self) -> str:

@@ -31,6 +31,10 @@ class ApplyProgress:
         self.compaction_pending = state_machine.compaction_pending(reader)
         self.compaction_ended_index = 0
         """The entry that finished the last compaction since this process started."""
+        self.policy_index = 0
+        """The last applied entry that has changed the policy."""
+        self._flush_requested_index = 0
+        """The index up to which an immediate flush was last requested."""
         self._terms: deque[tuple[int, int]] = deque([(applied_index, applied_term)], CACHE_ENTRIES)
         """The first index and the term of each of the most recently applied terms."""
         self._unflushed: deque[tuple[int, int]] = deque()
@@ -58,6 +62,21 @@ class ApplyProgress:
     def term_at(self, index: int) -> int | None:
         """Return the term of an applied entry; None if it is too old."""
         return next((term for first, term in reversed(self._terms) if first <= index), None)
+
+    def requests_flush(self, is_wanted: bool) -> bool:
+        """Return True if the caller is to request a flush now: because it `is_wanted`, somebody waits for a
+        revision, the policy has changed (`PolicyReplay`), or a compaction has finished, whose space the flush
+        frees."""
+        is_awaited = (
+            is_wanted
+            or self.awaited_revision > self.flushed_revision
+            or max(self.compaction_ended_index, self.policy_index)
+            > max(self.flushed_index, self._flush_requested_index)
+        )
+        if not is_awaited or self._flush_requested_index >= self.submitted_index:
+            return False
+        self._flush_requested_index = self.submitted_index
+        return True
 
     def flushed(self, index: int) -> None:
         """Record that the entries up to `index` are in LMDB."""

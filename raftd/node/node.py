@@ -23,18 +23,20 @@ from raftd.core.raft import Raft
 from raftd.core.ready import LogRead, Ready, Role, SoftState
 from raftd.kv import StateMachine
 from raftd.kv.applied import Applied
-from raftd.kv.auth.policy import POLICY_VERSION
 from raftd.kv.evaluate.evaluator import Evaluator
 from raftd.kv.evaluate.leader_cache import LeaderCache
 from raftd.kv.mvcc.store import View
-from raftd.kv.schema.log_entry import PAYLOAD_FORMAT, RENEWALS_FORMAT, USERS_FORMAT, WRITE_SETS_FORMAT
+from raftd.kv.schema.log_entry import WRITE_SETS_FORMAT
 from raftd.node.apply_progress import ApplyProgress
 from raftd.node.clocks import ClusterClock, QuorumWatch, TurnClock
+from raftd.node.contradictions import Contradictions
+from raftd.node.formats import Formats
 from raftd.node.policy_replay import PolicyReplay
 from raftd.node.proposals import Proposals, Submission
 from raftd.node.read import Read
 from raftd.node.read_scheduler import ReadScheduler
 from raftd.node.slow_work import SlowWork
+from raftd.node.write_gates import WriteGates
 from raftd.node.writer_link import Report, StartWriter, WriterLink
 from raftd.shared.admission.unsent import UnsentBytes
 from raftd.shared.limits import RETRY_S
@@ -42,35 +44,18 @@ from raftd.shared.log import get_logger
 from raftd.shared.tasks import containment
 from raftd.store import (
     AppliedEntries,
-    Damaged,
     Logged,
     Recovered,
     Store,
-    StoreRefused,
     Trimmed,
     WriteJob,
     WriteTransaction,
     is_fatal_store_error,
 )
-from raftd.store.errors import SplitOff
 
 log = get_logger()
 
 REPLICAS_POLL_S: Final = 0.002
-
-LOST_TEXT = (
-    "this member has lost entries of the log that it had acknowledged: its data directory is an older copy, "
-    "or the disk has lost writes"
-)
-OTHER_HISTORY_TEXT = (
-    "the other members lack committed entries that this one has: their data directories are older copies, "
-    "or their disks have lost writes. Nothing is deleted here. To continue with this member's data, stop "
-    "the others and start it with --force-new-cluster; to continue with theirs, run clientctl member "
-    "replace for it"
-)
-CONTRADICTION_EVENT = (
-    "a member runs twice or from an older copy, and writes may be lost: find it, and stop it"
-)
 
 
 class Links(Protocol):
@@ -91,26 +76,13 @@ class Node:
     leaving = False
     is_removed = False
     """True if this node was removed from the cluster."""
-    lacks_space = False
-    """True if any member has the NOSPACE alarm, as far as this node knows. A leader then refuses commands
-    that add data, before they enter the log."""
-    is_corrupt = False
-    """True if members have different data and no majority agrees. A leader then refuses all clients'
-    writes."""
     is_watched = False
     """True if there are watchers; entries are then applied as soon as they are committed."""
-    write_stall: trio.Event | None = None
-    """While a member is reclaiming space: the event that a leader's session streams wait for."""
     _settled_term = 0
     """The term of the last applied no-op. Until its own is applied, a leader knows neither the revision nor
     the leases."""
-    _flush_requested_index = 0
-    """The index up to which an immediate flush was last requested."""
-    _policy_index = 0
-    """The last applied entry that has changed the policy."""
     _nursery: trio.Nursery | None = None
     """None while the node is not running."""
-    _logged_contradictions = 0
     _is_turning = False
     _failure: Exception | None = None
     """The error of a turn that ran on another task, for the node's task to raise."""
@@ -144,6 +116,9 @@ class Node:
             self._cluster_clock = ClusterClock(state_machine.cluster_time_ms(reader))
             self.policy = state_machine.policy(reader)
             """Users, roles and permissions, as of the last applied entry."""
+        self.gates = WriteGates()
+        self.formats = Formats(lambda: self.policy, lambda: links.payload_format)
+        self._contradictions = Contradictions(self.raft, self._log)
         self.policy_replay = PolicyReplay(recovered.entries)
         self._evaluator = Evaluator(state_machine.limits, LeaderCache(self._flushed_view), self.policy)
         self._evaluator.cache.flushed(recovered.applied_index, self.tables.flushed_revision)
@@ -234,14 +209,6 @@ class Node:
         else:
             self._clock.wake()
 
-    def stall_writes(self, is_stalled: bool) -> None:
-        """Begin or end a write stall."""
-        if is_stalled and self.write_stall is None:
-            self.write_stall = trio.Event()
-        elif not is_stalled and self.write_stall is not None:
-            self.write_stall.set()
-            self.write_stall = None
-
     def await_flush(self, revision: int) -> None:
         """Request a flush as soon as this revision is applied; `tables.revision_flushed` signals it."""
         self.tables.awaited_revision = max(self.tables.awaited_revision, revision)
@@ -311,22 +278,6 @@ class Node:
     async def wait_change(self) -> None:
         """Wait until role, term, leader or `leaving` may have changed."""
         await self.soft_state_changed.wait()
-
-    @property
-    def knows_users(self) -> bool:
-        """True if all members can read log entries that carry users. If users exist, the log already has such
-        entries, so a member that is down does not block them."""
-        return self.policy.revision > 1 or self._links.payload_format >= USERS_FORMAT
-
-    @property
-    def knows_renewals(self) -> bool:
-        """True if all members can read commands of kind RENEW_TOKENS, or the log has one already."""
-        return self.policy.version >= POLICY_VERSION or self._links.payload_format >= RENEWALS_FORMAT
-
-    @property
-    def knows_token_keys(self) -> bool:
-        """True if all members can read users that name a token key."""
-        return self.policy.version >= POLICY_VERSION and self._links.payload_format >= PAYLOAD_FORMAT
 
     @property
     def is_settled(self) -> bool:
@@ -411,7 +362,7 @@ class Node:
         arrived, self._arrived = self._arrived, []
         for step in arrived:
             step()
-        self._heed_contradictions()
+        self._contradictions.heed()
         if ticks := self._clock.passed_ticks():
             self.raft.tick(ticks)
         if self.proposals.waiting and not (self.has_wrong_data and self.raft.role is Role.LEADER):
@@ -428,41 +379,15 @@ class Node:
         self._take_table_reports()
         if has_reads := self.reads.pending > 0:
             self.reads.dispatch()
-        self._flush_if_awaited(has_reads and self.reads.wants_flush)
+        if self.tables.requests_flush(
+            (has_reads and self.reads.wants_flush) or self._evaluator.awaited_index > 0
+        ):
+            writer.submit(WriteJob(flush_now=True))
         writer.awaits_results = self._is_more_awaited()
         writer.awaits_log = self.raft.awaits_own_disk()
         self.raft.set_awaited(writer.awaits_results or bool(self.proposals))
         if writer.has_awaited_reports:
             self._clock.wake()
-
-    def _heed_contradictions(self) -> None:
-        """Stop if Raft has found this node on the wrong side of a contradiction, and log any other."""
-        raft = self.raft
-        if raft.has_split_off:
-            raise SplitOff  # it may have acknowledged writes that the others lack
-        if raft.has_lost_entries:
-            raise Damaged(LOST_TEXT)  # this node's vote could make the cluster lose those entries
-        if raft.has_other_history:
-            raise StoreRefused(OTHER_HISTORY_TEXT)  # this node may hold the only copy of the newest data
-        while self._logged_contradictions < len(raft.contradictions):
-            evidence = raft.contradictions[self._logged_contradictions]
-            self._logged_contradictions += 1
-            self._log.error(CONTRADICTION_EVENT, evidence=evidence, term=raft.term)
-
-    def _flush_if_awaited(self, is_wanted_by_reads: bool) -> None:
-        """Request a flush if somebody waits for one, if the policy has changed (`PolicyReplay`), or if a
-        compaction has finished: the flush frees its space and lets the log be trimmed."""
-        tables = self.tables
-        is_awaited = (
-            is_wanted_by_reads
-            or tables.awaited_revision > tables.flushed_revision
-            or self._evaluator.awaited_index > 0
-            or max(tables.compaction_ended_index, self._policy_index)
-            > max(tables.flushed_index, self._flush_requested_index)
-        )
-        if is_awaited and self._flush_requested_index < tables.submitted_index:
-            self._flush_requested_index = tables.submitted_index
-            self._writer.submit(WriteJob(flush_now=True))
 
     def _is_more_awaited(self) -> bool:
         """Return True if somebody waits for an entry to be applied."""
@@ -545,7 +470,7 @@ class Node:
         self.tables.applied(entry, applied)
         self.policy_replay.applied(entry)
         if applied.policy is not None and applied.policy is not self.policy:
-            self.policy, self._policy_index = applied.policy, entry.index
+            self.policy, self.tables.policy_index = applied.policy, entry.index
         if entry.kind is EntryKind.COMMANDS:
             self._cluster_clock.applied(entry)
         elif entry.kind is EntryKind.NOOP:

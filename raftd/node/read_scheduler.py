@@ -12,7 +12,7 @@ treated like any other read. `raftd.node.node` drives this module from its turns
 
 import math
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Final
 
 import trio
 
@@ -41,6 +41,9 @@ from raftd.shared.tasks.containment import (
     report,
 )
 from raftd.store import CorruptRecord, Store
+
+PENDING_READS_MAX: Final = OPERATIONS
+"""Further reads are refused."""
 
 
 class ReadScheduler:
@@ -96,7 +99,7 @@ class ReadScheduler:
         for read in reads:
             if self.has_wrong_data and not read.internal:
                 read.done(Status(*errors.WRONG_DATA))
-            elif self.pending + read.count > OPERATIONS:
+            elif self.pending + read.count > PENDING_READS_MAX:
                 refused.append(read)
             else:
                 self.pending += read.count

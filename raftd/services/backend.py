@@ -35,6 +35,8 @@ from raftd.shared.transport.call import Call
 DIGITS_MAX: Final = 19
 SORTED_LEASES_BYTES: Final = 128 * KIB
 """A longer list, of about 10,000 leases, is not sorted by expiry: that would block the event loop."""
+LARGE_UNARY_REPLY_BYTES: Final = 4 * config.LARGE_REPLY_BYTES
+"""The size from which the reply to a unary range counts as large."""
 
 
 class NodeBackend(Backend):
@@ -85,9 +87,7 @@ class NodeBackend(Backend):
         machine = self._state_machine
         if isinstance(parsed, rpc_pb2.RangeRequest):
             parts = _metadata_number(call, RANGE_PARTS)
-            read = range_read(
-                machine, parsed, call.user, parts=parts, large_bytes=4 * config.LARGE_REPLY_BYTES
-            )
+            read = range_read(machine, parsed, call.user, parts=parts, large_bytes=LARGE_UNARY_REPLY_BYTES)
         else:
             read = txn_read(machine, parsed, call.user, self._unary.limits)
         client = client_of(call)

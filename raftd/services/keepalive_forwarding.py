@@ -8,6 +8,7 @@ renewing a lease twice is harmless.
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from typing import Final
 
 import trio
 
@@ -21,6 +22,8 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S, COMMANDS_AT_ONCE, POLL_S
 from raftd.shared.pb import peer_pb2
 from raftd.shared.tasks.future import Future
+
+KEEPALIVES_IN_FLIGHT_MAX: Final = OPERATIONS
 
 
 @dataclass(slots=True, eq=False)
@@ -48,8 +51,8 @@ class KeepAliveForwarder:
         deadline."""
         assert len(ids) <= COMMANDS_AT_ONCE, len(ids)
         # A stream has one batch in flight, so a flood comes in large ones.
-        if not has_share(len(ids), self._pending + len(ids) - 1, OPERATIONS):
-            raise limit_reached(f"{OPERATIONS} keepalives in flight")
+        if not has_share(len(ids), self._pending + len(ids) - 1, KEEPALIVES_IN_FLIGHT_MAX):
+            raise limit_reached(f"{KEEPALIVES_IN_FLIGHT_MAX} keepalives in flight")
         pending = _Pending(ids, deadline)
         self._pending += len(ids)
         self._waiting.append(pending)

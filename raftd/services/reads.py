@@ -1,6 +1,7 @@
 """Turns Range requests and read-only transactions into reads for the node."""
 
 from collections.abc import Callable
+from typing import Final
 
 from raftd import config
 from raftd.kv import StateMachine
@@ -16,6 +17,9 @@ from raftd.shared.http2.chunks import Serialized, joined
 from raftd.shared.limits import MIB, REPLY_BYTES_MAX
 from raftd.shared.pb import rpc_pb2
 from raftd.store import AppliedView, ReadTransaction
+
+PAGE_WEIGHT_MIN: Final = config.PAGE_KEYS // 5
+"""A page counts as at least this many keys, for its fixed cost."""
 
 
 def range_read(
@@ -50,7 +54,7 @@ def range_read(
 
     read = _read_of_unknown_size(execute, linearizable, large_bytes, refuses_large)
     if 0 < request.limit <= config.PAGE_KEYS and request.revision <= 0 and is_by_key(request):
-        read.cost, read.weight = Cost.PAGE, max(request.limit, config.PAGE_KEYS // 5)
+        read.cost, read.weight = Cost.PAGE, max(request.limit, PAGE_WEIGHT_MIN)
     return read
 
 

@@ -60,6 +60,8 @@ from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import ServedStream, ends_its_call
 
 _COMPACT: Final = int(Kind.COMPACT)
+READS_PER_STREAM_MAX: Final = OPERATIONS // 4
+"""With this many reads pending, a session stream is not read."""
 
 
 class SessionStreams:
@@ -140,21 +142,23 @@ class SessionStream(SessionFrontend):
     # Requests.
 
     def _read_capacity(self) -> int:
-        return OPERATIONS // 4 - self._pending_reads
+        return READS_PER_STREAM_MAX - self._pending_reads
 
     def _start_commands(self, batch: Batch) -> None:
         # Only for transactions does the validation time grow with the size.
         is_large = Kind.TXN in batch.kinds and any(map(is_slow_to_check, batch.requests))
         if not self._node.leads:
             self._redirect_to_leader()
-        elif is_large or self._has_alarm() or self._node.write_stall is not None or not self._fits(batch):
+        elif (
+            is_large or self._has_alarm() or self._node.gates.write_stall is not None or not self._fits(batch)
+        ):
             self._slow_step = partial(self._check_and_submit, batch)
         else:
             self._submit(self._checked(*check_batch(batch, self._service.writes.limits)))
 
     async def _check_and_submit(self, batch: Batch) -> None:
-        if self._node.write_stall is not None:
-            await self._node.write_stall.wait()
+        if self._node.gates.write_stall is not None:
+            await self._node.gates.write_stall.wait()
         bounds = self._service.writes.limits
         group = self._checked(*await off_trio_if_large(batch.requests, check_batch, batch, bounds))
         quota = self._service.quota
@@ -173,7 +177,7 @@ class SessionStream(SessionFrontend):
         return quota.take(sum([WRITE_OVERHEAD_BYTES + len(request) for request in batch.requests]))
 
     def _has_alarm(self) -> bool:
-        return self._node.lacks_space or self._node.is_corrupt
+        return self._node.gates.lacks_space or self._node.gates.is_corrupt
 
     def _checked(self, group: Group, refused: Sequence[Result]) -> Group:
         if refused:
@@ -182,7 +186,7 @@ class SessionStream(SessionFrontend):
 
     async def _allowed(self, group: Group) -> Group:
         """Return the commands that the active alarms permit, and refuse the rest."""
-        select = without_changes if self._node.is_corrupt else without_new_data
+        select = without_changes if self._node.gates.is_corrupt else without_new_data
         return self._checked(*await off_trio_if_large(group.requests, select, group))
 
     def _submit(self, group: Group) -> None:

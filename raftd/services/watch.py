@@ -2,6 +2,7 @@
 
 import random
 from collections.abc import Iterable
+from typing import Final
 
 import trio
 
@@ -30,6 +31,9 @@ from raftd.shared.transport.stream import ServedStream
 from raftd.watch.hub import Watcher, WatchersOutbox
 from raftd.watch.publisher import Publisher
 from raftd.watch.range_index import KeyRange, key_range
+
+RESUME_BELOW_BYTES: Final = config.WATCH_OUTBOX_BYTES // 2
+"""Lagging watchers catch up once the backlog is smaller than this."""
 
 
 class Watch:
@@ -224,7 +228,7 @@ class WatchStream(WatchFrontend):
 
     def _sent(self) -> None:
         _, lagging = self._hub.counts
-        if lagging and self.backlog.size_bytes < config.WATCH_OUTBOX_BYTES // 2:
+        if lagging and self.backlog.size_bytes < RESUME_BELOW_BYTES:
             # Searching more watchers than are lagging would cost more than the catch-up's own search.
             watchers = self._outbox.watchers.values()
             if len(watchers) > lagging or any(watcher.group is None for watcher in watchers):

@@ -65,9 +65,9 @@ class Writes:
 
     async def execute_here(self, command: Group, deadline: float, user: str = "") -> Result | Refusal:
         """Execute a command on this node, without forwarding it. Raises Status with an outcome."""
-        if self._node.is_corrupt:
+        if self._node.gates.is_corrupt:
             raise Status(*errors.CORRUPT, outcome=NOT_DONE_OUTCOME)
-        if self._node.lacks_space:
+        if self._node.gates.lacks_space:
             kinds, requests = command.kinds, command.requests
             if await off_trio_if_large(requests, lambda: any(map(adds_data, kinds, requests))):
                 raise Status(*errors.NO_SPACE, outcome=NOT_DONE_OUTCOME)

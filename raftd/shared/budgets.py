@@ -57,8 +57,8 @@ CACHE_BYTES: Final = BUFFER_BYTES // 8
 STREAMS: Final = scaled(65_536)
 """Open streams and waiting lock calls of all clients. Each has a task, and takes about 20 kB."""
 OPERATIONS: Final = 65_536
-"""Operations of one kind, such as reads or keepalives, that a server keeps pending. One client or stream gets
-a fraction of this."""
+"""Operations of one kind, such as reads or keepalives, that a server can afford to keep pending. Each kind
+has a bound of its own, which derives from this."""
 WATCHES: Final = scaled(1_000_000)
 """Watches of all clients, at about 1 kB each."""
 
@@ -66,6 +66,6 @@ LATENCY_GOAL_S: Final = 0.015
 """The latency that busy clients may add to a modest client's."""
 STALL_S: Final = 60
 """A peer that makes no progress for this long is stalled: it takes none of the output that waits for it,
-sends no more of an HTTP request, or answers no ping. One that is merely slow is never cut off."""
+or sends no more of a request. One that is merely slow is never cut off."""
 SMALL_BYTES: Final = 16 * 1024
 """A request or reply of up to this size is limited by number, and a larger one by its bytes."""

@@ -2,6 +2,7 @@
 compact copy."""
 
 from collections.abc import Awaitable, Callable
+from typing import Final
 
 import trio
 
@@ -25,6 +26,10 @@ log = get_logger()
 
 _BUSY = (errors.UNAVAILABLE, "raftd: this node is already replacing its data")
 _AWAY = (errors.FAILED_PRECONDITION, "raftd: another member is away, and this one would have to restart")
+COMPACTION_WAIT_S: Final = STALL_S / 2
+"""How long a defragmentation waits for a compaction to finish."""
+PEERS_WAIT_S: Final = STALL_S
+"""How long it waits for the other members to be connected."""
 
 
 class Defragmenter:
@@ -90,7 +95,7 @@ class Defragmenter:
         """Wait until a compaction in progress has freed its pages. It works in small steps, and operators
         defragment right after compacting."""
         tables = self._node.tables
-        with trio.move_on_after(STALL_S / 2):
+        with trio.move_on_after(COMPACTION_WAIT_S):
             # This member may be behind the one that acknowledged the compaction.
             await run_read(self._node.read, Read(read_nothing, internal=True))
             # Poll: an event would add a cost to every applied entry, for the sake of a rare call.
@@ -105,7 +110,7 @@ class Defragmenter:
         """Wait until all other members have stayed connected for longer than a restart takes to begin, so
         that defragmenting them one by one never stops two at once. Raises Status."""
         stable_since = trio.current_time()
-        with trio.move_on_after(STALL_S):
+        with trio.move_on_after(PEERS_WAIT_S):
             while self._links.connected() and trio.current_time() < stable_since + config.PEERS_STABLE_S:
                 await trio.sleep(POLL_S)
                 if not all(self._links.connected().values()):

@@ -30,6 +30,8 @@ COPY_TTL_S: Final = 600.0
 keeps the log from being trimmed."""
 SNAPSHOT_BYTES_PER_S: Final = 64 * MIB
 """The rate limit per follower, which leaves bandwidth for other traffic."""
+UNUSED_CHECK_S: Final = 2 * INTERVAL_S
+"""How often the sender checks whether its copy is still needed."""
 
 
 @dataclass(slots=True)
@@ -62,7 +64,7 @@ class CopySender:
         """Delete the copy when it is no longer needed, until cancelled."""
         try:
             while True:
-                await trio.sleep(2 * INTERVAL_S)
+                await trio.sleep(UNUSED_CHECK_S)
                 if self._offered is not None and self._is_unused(self._offered):
                     await self._withdraw(self._offered)
         finally:

@@ -30,7 +30,7 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from raftd.core.messages import Entry
 from raftd.shared.budgets import OPERATIONS
@@ -58,6 +58,8 @@ from raftd.store.tables.transaction import WriteTransaction
 log = get_logger()
 
 T = TypeVar("T")
+QUEUED_APPLY_JOBS_MAX: Final = OPERATIONS
+"""The node's limits on entries and reads keep the queue far shorter."""
 
 
 @dataclass(slots=True)
@@ -138,7 +140,9 @@ class Applier(Generic[T]):
 
     def submit(self, job: TablesJob | None) -> None:
         """Queue a job; None shuts the threads down."""
-        assert job is None or self._jobs.qsize() < OPERATIONS, "the node exceeded its limit of queued jobs"
+        assert job is None or self._jobs.qsize() < QUEUED_APPLY_JOBS_MAX, (
+            "the node exceeded its limit of queued jobs"
+        )
         self._jobs.put(job)
         if job is None or not job.work.deferred:
             self._awaited.set()

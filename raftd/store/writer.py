@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from raftd.core.messages import Entry
 from raftd.shared.budgets import OPERATIONS
@@ -27,6 +27,8 @@ from raftd.store.store import Store
 from raftd.store.tables.transaction import WriteTransaction
 
 T = TypeVar("T")
+QUEUED_LOG_JOBS_MAX: Final = OPERATIONS
+"""Raft's limit on entries in flight keeps the queue far shorter."""
 
 
 class Writer(Generic[T]):
@@ -71,7 +73,7 @@ class Writer(Generic[T]):
     def submit(self, job: WriteJob) -> None:
         """Queue a job without blocking. After an error has been reported, jobs are dropped."""
         if job.is_for_log:
-            assert self._log_jobs.qsize() < OPERATIONS, "the node exceeded its limit of queued jobs"
+            assert self._log_jobs.qsize() < QUEUED_LOG_JOBS_MAX, "the node exceeded its limit of queued jobs"
             self._log_progress.submitted += 1
             self._log_jobs.put(job)
         if job.is_for_tables:

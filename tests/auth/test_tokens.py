@@ -43,7 +43,7 @@ async def until_renewed(member, token):
     with trio.fail_after(BOUND_S):
         while True:
             await member.flush_tables()
-            with member.server._store.read() as reader:
+            with member.server.core.store.read() as reader:
                 if (
                     renewed_until_s(reader, token) * 1000
                     > member.node.tables.cluster_time_ms + TOKEN_S * 1000

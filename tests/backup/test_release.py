@@ -1,4 +1,4 @@
-"""The backup that release 7c876be1 wrote of a cluster with users, a lease and a compaction."""
+"""The backups that earlier releases wrote of a cluster with users, a lease and a compaction."""
 
 import hashlib
 from pathlib import Path
@@ -18,9 +18,9 @@ DIGESTS = {193: (61, "5b2fe47bf7897443"), None: (63, "b76e75ca0e857580")}
 """By revision, the number of keys and their digest, as the cluster gave them."""
 
 
-@pytest.fixture(autouse=True)
-def unpacked(tmp_path):
-    unpack(RELEASES / "7c876be1-backup.tar.xz", tmp_path)
+@pytest.fixture(autouse=True, params=["7c876be1", "c13b7514"])
+def unpacked(tmp_path, request):
+    unpack(RELEASES / f"{request.param}-backup.tar.xz", tmp_path)
 
 
 @pytest.mark.parametrize("revision", DIGESTS)
@@ -45,6 +45,10 @@ async def test_an_uploader_continues_it(backup):
         async with Client(cluster.endpoints, timeout=BOUND_S) as client:
             identity = TimelineId(1, (await current_header(client)).cluster_id)
             (backup.path / old.id.folder).rename(backup.path / identity.folder)
+            for mark in backup.path.glob("uploaders/*"):
+                mark.rename(
+                    mark.with_name(mark.name.replace(f"{old.id.cluster_id:x}", f"{identity.cluster_id:x}"))
+                )
             async with backup.running(client):
                 await write(client, 1)
             await backup.assert_is_current(client)

@@ -42,6 +42,11 @@ ALWAYS = {
 }
 """Small files are quicker, a short journal lets the log's database show its trimming soon, and every
 defragmentation rewrites the tables."""
+DERIVED = {
+    "WATCH_OUTBOX_BYTES": ("RESUME_BELOW_BYTES", 2),
+    "PREALLOCATE_BYTES": ("PREALLOCATE_BELOW_BYTES", 4),
+}
+"""For a bound: another that the product derives from it, and the divisor."""
 
 
 def set_bound(name: str, value: int) -> None:
@@ -49,6 +54,9 @@ def set_bound(name: str, value: int) -> None:
     or an argument of `RaftConfig` or `Writer`."""
     if name == "log_cache_bytes":
         _commit_each_write()
+    if name in DERIVED:
+        derived, divisor = DERIVED[name]
+        set_bound(derived, value // divisor)
     if name.isupper():
         modules = [module for module in product_modules() if name in vars(module)]
         assert modules, f"no module has the bound {name}"

@@ -108,7 +108,7 @@ async def test_calls_are_counted_as_etcds_dashboards_expect(tmp_path: Path) -> N
     put, watch = KV["Put"], rpc_pb2.DESCRIPTOR.services_by_name["Watch"].methods_by_name["Watch"]
     async with serving(tmp_path, 1) as members:
         (member,) = members.all
-        traffic = member.server.metrics.traffic
+        traffic = member.server.services.metrics.traffic
         async with connect(member.address, isolated=True) as channel:
             await channel.unary(put, rpc_pb2.PutRequest(key=b"k", value=bytes(100_000)), timeout=BOUND_S)
             with pytest.raises(Status):

@@ -104,7 +104,7 @@ async def test_a_read_withdrawn_during_another_answer_is_counted_once(mock_clock
 async def test_a_batch_may_mix_all_kinds_of_reads(
     mock_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftd.node.read_scheduler.OPERATIONS", 4)
+    monkeypatch.setattr("raftd.node.read_scheduler.PENDING_READS_MAX", 4)
     async with harness() as it:
         it.reads.add(
             [
@@ -126,7 +126,7 @@ async def test_a_batch_may_mix_all_kinds_of_reads(
 
 
 async def test_too_many_are_refused_at_once(mock_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftd.node.read_scheduler.OPERATIONS", 1)
+    monkeypatch.setattr("raftd.node.read_scheduler.PENDING_READS_MAX", 1)
     async with harness() as it:
         it.ask("one")
         it.ask("two")

@@ -141,7 +141,12 @@ def test_a_rolling_upgrade(mixture: Mixture) -> None:
 
 
 @pytest.mark.parametrize(
-    "mixture", [pytest.param("490e3d1", marks=pytest.mark.on_demand), "7c876be1"], indirect=True
+    "mixture",
+    [
+        *(pytest.param(release, marks=pytest.mark.on_demand) for release in ("490e3d1", "7c876be1")),
+        "c13b7514",
+    ],
+    indirect=True,
 )
 def test_a_rolling_upgrade_with_authentication(mixture: Mixture) -> None:
     """Between restarts it waits as rolling-restart.sh does, without a user."""
@@ -160,7 +165,7 @@ def test_a_rolling_upgrade_with_authentication(mixture: Mixture) -> None:
         assert mixture.command(mixture.earlier, "p1", "--user=root:secret", "get", "key") == f"key\n{name}"
 
 
-@pytest.mark.parametrize("mixture", ["7c876be1"], indirect=True)
+@pytest.mark.parametrize("mixture", ["7c876be1", "c13b7514"], indirect=True)
 @pytest.mark.on_demand
 def test_a_member_can_go_back_to_the_last_release(mixture):
     """It ignores the format level in the membership."""

@@ -48,14 +48,14 @@ class Setting:
 
     async def put(self, key: bytes, timeout_s: float = math.inf, **call: Any) -> PutResponse:
         request = PutRequest(key=key, value=b"v").SerializeToString()
-        reply = await invoke(self.proxy.kv.put, request, self._call(timeout_s, call))
+        reply = await invoke(self.proxy.anonymous.kv.put, request, self._call(timeout_s, call))
         return PutResponse.FromString(reply)
 
     async def get(
         self, key: bytes, timeout_s: float = math.inf, *, serializable: bool = False, **call: Any
     ) -> RangeResponse:
         request = RangeRequest(key=key, serializable=serializable).SerializeToString()
-        reply = await invoke(self.proxy.kv.range, request, self._call(timeout_s, call))
+        reply = await invoke(self.proxy.anonymous.kv.range, request, self._call(timeout_s, call))
         return RangeResponse.FromString(reply)
 
     def handler(self, name: str) -> Handler:

@@ -35,7 +35,7 @@ class FakeClient:
 
     async def _serve(self, server_end: InMemoryStream) -> None:
         try:
-            await self.setting.proxy.relay.stream(server_end)
+            await self.setting.proxy.anonymous.relay.stream(server_end)
         finally:
             server_end.close()
 

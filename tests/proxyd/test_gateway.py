@@ -250,7 +250,7 @@ async def test_a_watch_is_a_line_for_each_response(autojump_clock: MockClock, se
     assert events[1]["kv"] == {"key": b64(b"a"), "mod_revision": str(revision)}
     watch.leave()
     await watch.running.wait()
-    assert setting.proxy.shared_watches.watches == 0
+    assert setting.proxy.anonymous.shared_watches.watches == 0
 
 
 async def test_several_requests_on_one_stream(autojump_clock: MockClock, setting: Setting) -> None:
@@ -320,7 +320,7 @@ async def test_a_call_ends_with_its_clients_permissions(autojump_clock: MockCloc
 async def test_a_stop_leaves_time_to_calls_but_not_to_streams(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(setting.proxy.backend, "write", lambda *arguments: None)
+    monkeypatch.setattr(setting.proxy.anonymous.backend, "write", lambda *arguments: None)
     for path, wait_s in (("/v3/watch", 0), ("/v3/kv/put", 2)):
         exchange = post(setting, path, {})
         await trio.testing.wait_all_tasks_blocked()
@@ -337,7 +337,7 @@ async def test_a_bug_is_logged_and_reported(
     def fail(*arguments):
         raise ZeroDivisionError
 
-    monkeypatch.setattr(setting.proxy.backend, "write", fail)
+    monkeypatch.setattr(setting.proxy.anonymous.backend, "write", fail)
     exchange = post(setting, "/v3/kv/put", {"key": b64(b"k")})
     reply = await exchange.reply()
     assert (exchange.status, reply["code"]) == (500, errors.INTERNAL)

@@ -49,10 +49,10 @@ async def test_what_may_be_large_or_take_long_has_a_call_of_its_own(setting, fie
     asked = []
     answers(setting, lambda request: asked.append(request) or b"")
     if is_whole:
-        await invoke(setting.proxy.kv.range, request.SerializeToString(), caller())
+        await invoke(setting.proxy.anonymous.kv.range, request.SerializeToString(), caller())
         assert asked == [request.SerializeToString()]
     else:
-        await invoke(setting.proxy.kv.range, request.SerializeToString(), caller())
+        await invoke(setting.proxy.anonymous.kv.range, request.SerializeToString(), caller())
         assert asked == []
         assert sum(len(node.reads) for node in setting.cluster.nodes.values()) == 1
 
@@ -62,8 +62,8 @@ async def test_a_reply_passes_as_it_is_and_its_revision_is_noted(setting):
     reply = Chunks([response[:3], response[3:], b"", b"", b"never parsed"])
     answers(setting, lambda _: reply)
     call = caller(peer="ipv4:127.0.0.1:5")
-    assert await invoke(setting.proxy.kv.range, WHOLE.SerializeToString(), call) is reply
-    assert setting.proxy.backend._connections.of(call.peer).revision == 77
+    assert await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), call) is reply
+    assert setting.proxy.anonymous.backend._connections.of(call.peer).revision == 77
     assert setting.proxy.counters()["reads_by_followers"] == 1
 
 
@@ -82,7 +82,7 @@ async def test_followers_take_turns_and_a_node_that_fails_is_skipped(setting):
     for member_id, node in setting.cluster.nodes.items():
         node.unary_replies["Range"] = answer(member_id)
     for _ in range(6):
-        await invoke(setting.proxy.kv.range, WHOLE.SerializeToString(), caller())
+        await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), caller())
     assert asked.count(3) == 6
     assert 0 < asked.count(2) < 6
     assert 1 not in asked, "the leader"
@@ -100,7 +100,7 @@ async def test_a_node_that_is_lost_while_another_is_asked_is_skipped(setting):
     answers(setting, lambda _: b"")
     for node in followers:
         node.unary = lose_both
-    assert await invoke(setting.proxy.kv.range, WHOLE.SerializeToString(), caller()) == b""
+    assert await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), caller()) == b""
     assert setting.proxy.counters()["reads_by_leader"] == 1
 
 
@@ -110,7 +110,7 @@ async def test_a_refusal_is_passed_to_the_client(setting):
 
     answers(setting, refuse)
     with pytest.raises(Status) as refused:
-        await invoke(setting.proxy.kv.range, WHOLE.SerializeToString(), caller())
+        await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), caller())
     assert (refused.value.code, refused.value.text) == errors.COMPACTED
 
 
@@ -121,9 +121,9 @@ async def test_a_serializable_range_does_not_go_back_in_time(setting):
         node.unary_replies["Range"] = lambda _, member_id=member_id: told.append(member_id) or b""
     request = RangeRequest(key=b"a", range_end=b"b", serializable=True).SerializeToString()
     call = caller(peer="ipv4:127.0.0.1:5")
-    setting.proxy.backend._connections.of(call.peer).revision = 88
+    setting.proxy.anonymous.backend._connections.of(call.peer).revision = 88
     for _ in range(5):
-        await invoke(setting.proxy.kv.range, request, call)
+        await invoke(setting.proxy.anonymous.kv.range, request, call)
     assert len(set(told)) == 1
     assert setting.cluster.nodes[told[0]].unary_metadata == {MIN_REVISION: "88", CALLER_METADATA: ANY}
 
@@ -133,7 +133,7 @@ async def test_a_transaction_with_a_large_range_takes_the_same_path(setting):
         node.unary_replies["Txn"] = lambda _: b"reply"
     nested = TxnRequest(success=[RequestOp(request_range=WHOLE)])
     for request in (nested, TxnRequest(failure=[RequestOp(request_txn=nested)])):
-        assert await invoke(setting.proxy.kv.txn, request.SerializeToString(), caller()) == b"reply"
+        assert await invoke(setting.proxy.anonymous.kv.txn, request.SerializeToString(), caller()) == b"reply"
 
 
 @pytest.mark.parametrize("serializable", [False, True])
@@ -145,8 +145,8 @@ async def test_a_reply_that_is_too_large_for_the_stream_comes_by_a_call_of_its_o
         node.unary_replies["Range"] = lambda _: whole
     request = RangeRequest(key=b"a", range_end=b"b", limit=5, serializable=serializable)
     call = caller(peer="ipv4:127.0.0.1:5", deadline=trio.current_time() + 10)
-    assert await invoke(setting.proxy.kv.range, request.SerializeToString(), call) is whole
-    assert setting.proxy.backend._connections.of(call.peer).revision == 99
+    assert await invoke(setting.proxy.anonymous.kv.range, request.SerializeToString(), call) is whole
+    assert setting.proxy.anonymous.backend._connections.of(call.peer).revision == 99
 
 
 def read_in_parts(setting, refusal=None):
@@ -176,7 +176,7 @@ async def test_followers_read_a_very_large_range_together(setting):
     calls = read_in_parts(setting)
     for _ in range(3):
         calls.clear()
-        reply = await invoke(setting.proxy.kv.range, WHOLE.SerializeToString(), caller())
+        reply = await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), caller())
         response = RangeResponse.FromString(bytes(reply))
         assert [kv.key for kv in response.kvs] == [b"a", b"am"]
         assert response.count == 9
@@ -191,7 +191,7 @@ async def test_followers_read_a_very_large_range_together(setting):
 
 async def test_a_part_that_a_node_cannot_read_goes_to_another(setting):
     calls = read_in_parts(setting, (errors.UNAVAILABLE, "lost"))
-    reply = await invoke(setting.proxy.kv.range, WHOLE.SerializeToString(), caller())
+    reply = await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), caller())
     assert [kv.key for kv in RangeResponse.FromString(bytes(reply)).kvs] == [b"a", b"am"]
     assert len(calls) == 4
 
@@ -199,7 +199,7 @@ async def test_a_part_that_a_node_cannot_read_goes_to_another(setting):
 async def test_a_range_is_read_whole_if_its_revision_is_compacted_meanwhile(setting):
     """Its client did not ask for a specific revision."""
     calls = read_in_parts(setting, errors.COMPACTED)
-    reply = await invoke(setting.proxy.kv.range, WHOLE.SerializeToString(), caller())
+    reply = await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), caller())
     assert [kv.key for kv in RangeResponse.FromString(bytes(reply)).kvs] == [b"a"]
     assert calls[-1][1] == WHOLE
 
@@ -207,7 +207,7 @@ async def test_a_range_is_read_whole_if_its_revision_is_compacted_meanwhile(sett
 async def test_a_refused_part_is_reported_to_the_client(setting):
     read_in_parts(setting, errors.REPLY_TOO_LARGE)
     with pytest.raises(Status) as refused:
-        await invoke(setting.proxy.kv.range, WHOLE.SerializeToString(), caller())
+        await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), caller())
     assert (refused.value.code, refused.value.text) == errors.REPLY_TOO_LARGE
 
 
@@ -215,5 +215,5 @@ async def test_parts_together_have_the_limit_of_one_reply(setting, monkeypatch):
     monkeypatch.setattr(split_ranges, "REPLY_BYTES_MAX", 30)
     read_in_parts(setting)
     with pytest.raises(Status) as refused:
-        await invoke(setting.proxy.kv.range, WHOLE.SerializeToString(), caller())
+        await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), caller())
     assert (refused.value.code, refused.value.text) == errors.REPLY_TOO_LARGE

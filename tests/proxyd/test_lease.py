@@ -24,7 +24,7 @@ from tests.support.waiting import until
 
 
 def handler(setting, name):
-    _, found = setting.proxy.lease.service().methods[name]
+    _, found = setting.proxy.anonymous.lease.service().methods[name]
     return handler_of(found)
 
 
@@ -46,7 +46,7 @@ class KeepAliveClient:
         self.received: list[LeaseKeepAliveResponse] = []
         self._setting = setting
         self.stream, theirs = in_memory_pair()
-        self.handler = setting.start(setting.proxy.lease.keep_alive, _Call(theirs))
+        self.handler = setting.start(setting.proxy.anonymous.lease.keep_alive, _Call(theirs))
         setting.nursery.start_soon(self._receive)
 
     async def _receive(self) -> None:
@@ -173,7 +173,7 @@ async def test_the_end_of_requests_ends_the_stream(autojump_clock: MockClock, se
 async def test_too_many_keepalives(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("proxyd.routing.keepalives.OPERATIONS", 2)
+    monkeypatch.setattr("proxyd.routing.keepalives.KEEPALIVES_IN_FLIGHT_MAX", 2)
     setting.cluster.nodes[1].deaf = True
     clients = [KeepAliveClient(setting) for _ in range(3)]
     for lease, client in enumerate(clients):
@@ -190,5 +190,5 @@ async def test_time_to_live_and_leases_come_from_the_leader(
         for node in setting.cluster.nodes.values():
             word = f"{name} of {node.member_id}".encode()
             node.unary_replies[name] = lambda request, word=word: word
-    assert await setting.proxy.backend.time_to_live(b"", call()) == b"LeaseTimeToLive of 1"
-    assert await setting.proxy.backend.leases(b"", call()) == b"LeaseLeases of 1"
+    assert await setting.proxy.anonymous.backend.time_to_live(b"", call()) == b"LeaseTimeToLive of 1"
+    assert await setting.proxy.anonymous.backend.leases(b"", call()) == b"LeaseLeases of 1"

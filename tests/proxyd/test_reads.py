@@ -45,7 +45,9 @@ async def test_an_answered_read_is_not_kept(autojump_clock: MockClock, setting: 
     try:
         kept = []
         for number in range(3):
-            call = AwaitedCall(Method.unary("Range"), setting.proxy.kv.range, (), "ipv4:127.0.0.1:5")
+            call = AwaitedCall(
+                Method.unary("Range"), setting.proxy.anonymous.kv.range, (), "ipv4:127.0.0.1:5"
+            )
             kept.append(weakref.ref(call))
             call.request = RangeRequest(key=b"%d" % number).SerializeToString()
             await call.result()
@@ -242,7 +244,7 @@ async def test_a_write_binds_later_serializable_reads(autojump_clock: MockClock,
 async def test_remembered_connections_are_bounded(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("proxyd.routing.connection_state.OPERATIONS", 4 * 2)
+    monkeypatch.setattr("proxyd.routing.connection_state.CONNECTIONS_MAX", 2)
     connections = ConnectionStates()
     first, second = connections.of("1"), connections.of("2")
     assert connections.of("1") is first
@@ -255,7 +257,7 @@ async def test_read_only_transactions_are_reads(autojump_clock: MockClock, setti
     get = RequestOp(request_range=RangeRequest(key=b"k"))
     request = TxnRequest(success=[get, RequestOp(request_txn=TxnRequest(failure=[get]))])
     call = caller(trio.current_time() + 5)
-    reply = await invoke(setting.proxy.kv.txn, request.SerializeToString(), call)
+    reply = await invoke(setting.proxy.anonymous.kv.txn, request.SerializeToString(), call)
     assert TxnResponse.FromString(reply).header.member_id in (2, 3)
     assert [read.txn for node in setting.cluster.nodes.values() for read in node.reads] == [True]
 
@@ -277,7 +279,7 @@ async def test_too_many_waiting_reads_are_refused(
     autojump_clock: MockClock, bare: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Hazard 95."""
-    monkeypatch.setattr("proxyd.routing.reads.OPERATIONS", 4 * 3)
+    monkeypatch.setattr("proxyd.routing.reads.WAITING_READS_MAX", 3)
     gets = [bare.start(bare.get, b"k") for _ in range(3)]
     await wait_all_tasks_blocked()
     with pytest.raises(Status) as raised:
@@ -292,15 +294,15 @@ async def test_a_reader_that_leaves_is_forgotten(autojump_clock: MockClock, bare
     """Hazard 92."""
     get = bare.start(bare.get, b"k")
     await wait_all_tasks_blocked()
-    assert len(bare.proxy.reads) == 1
+    assert len(bare.proxy.anonymous.reads) == 1
     get.scope.cancel()
     await get.done.wait()
-    assert len(bare.proxy.reads) == 0
+    assert len(bare.proxy.anonymous.reads) == 0
 
 
 async def test_a_malformed_range_is_refused(autojump_clock: MockClock, setting: Setting) -> None:
     with pytest.raises(Status) as raised:
-        await invoke(setting.proxy.kv.range, b"\xff\xff", caller())
+        await invoke(setting.proxy.anonymous.kv.range, b"\xff\xff", caller())
     assert raised.value.code == errors.INTERNAL
 
 

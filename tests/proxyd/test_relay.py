@@ -97,7 +97,7 @@ async def test_results_go_to_the_stream_on_which_the_client_spoke_last(
     await wait_all_tasks_blocked()
     before.stream.close()
     await before.handler.done.wait()
-    assert len(setting.proxy.leader_link.pipeline) == 3
+    assert len(setting.proxy.anonymous.leader_link.pipeline) == 3
     setting.cluster.nodes[1].deaf = False
     setting.cluster.nodes[1].break_sessions()
     await until(lambda: len(after.results) == 3)
@@ -121,7 +121,7 @@ async def test_what_a_client_left_behind_is_dropped(autojump_clock: MockClock, s
     await client.send(session, put(1), put(2))
     await client.stream.send(encode_request(reads=[read]))
     await wait_all_tasks_blocked()
-    pipeline = setting.proxy.leader_link.pipeline
+    pipeline = setting.proxy.anonymous.leader_link.pipeline
     assert len(pipeline) == 2
     client.stream.close()
     await client.handler.done.wait()
@@ -245,7 +245,7 @@ async def test_one_clients_excess_holds_up_that_client_alone(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Back-pressure, hazard 95: a stream with too much in flight is not read until some of it is answered."""
-    monkeypatch.setattr("proxyd.services.relay.OPERATIONS", 8 * 2)
+    monkeypatch.setattr("proxyd.services.relay.IN_FLIGHT_PER_STREAM_MAX", 2)
     greedy, modest = FakeClient(setting), FakeClient(setting)
     session, other_session = await greedy.register(), await modest.register()
     cluster = setting.cluster
@@ -254,10 +254,10 @@ async def test_one_clients_excess_holds_up_that_client_alone(
     for sequence in range(1, 7):
         await greedy.send(session, put(sequence))
     await wait_all_tasks_blocked()
-    assert len(setting.proxy.leader_link.pipeline) == 2
+    assert len(setting.proxy.anonymous.leader_link.pipeline) == 2
     await modest.send(other_session, put(1))
     await wait_all_tasks_blocked()
-    assert len(setting.proxy.leader_link.pipeline) == 3
+    assert len(setting.proxy.anonymous.leader_link.pipeline) == 3
     cluster.nodes[1].deaf = False
     cluster.nodes[1].break_sessions()
     await until(lambda: len(greedy.results) == 6 and len(modest.results) == 1)
@@ -268,7 +268,7 @@ async def test_one_message_of_very_many_commands_is_taken_piece_by_piece(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch, batches_of_one: bool
 ) -> None:
     """Hazard 95: in one batch or in many, it does not take all the capacity, nor hold up the others."""
-    monkeypatch.setattr("proxyd.services.relay.OPERATIONS", 8 * 8)
+    monkeypatch.setattr("proxyd.services.relay.IN_FLIGHT_PER_STREAM_MAX", 8)
     monkeypatch.setattr("raftd.shared.frontend.session_stream.COMMANDS_AT_ONCE", 4)
     client = FakeClient(setting)  # a stream reads the limits when it opens
     session, node = await client.register(), client.setting.cluster.nodes[1]
@@ -277,7 +277,7 @@ async def test_one_message_of_very_many_commands_is_taken_piece_by_piece(
     node.deaf = True
     await client.stream.send(encode_request([Batch.of(session, 1, commands) for commands in together]))
     await wait_all_tasks_blocked()
-    assert len(client.setting.proxy.leader_link.pipeline) == 8
+    assert len(client.setting.proxy.anonymous.leader_link.pipeline) == 8
     node.deaf = False
     node.break_sessions()
     await until(lambda: len(client.results) == 30)
@@ -287,7 +287,7 @@ async def test_a_blocked_stream_resumes_when_its_session_advances_elsewhere(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else the proxy would never read that the old stream has ended."""
-    monkeypatch.setattr("proxyd.services.relay.OPERATIONS", 8 * 2)
+    monkeypatch.setattr("proxyd.services.relay.IN_FLIGHT_PER_STREAM_MAX", 2)
     before = FakeClient(setting)
     session = await before.register()
     setting.cluster.nodes[1].deaf = True
@@ -301,7 +301,7 @@ async def test_a_blocked_stream_resumes_when_its_session_advances_elsewhere(
     await after.send(session, put(1), put(2))
     await before.handler.done.wait()
     # The old stream's remaining requests are ignored, and its end affects nothing else.
-    assert len(setting.proxy.leader_link.pipeline) == 2
+    assert len(setting.proxy.anonymous.leader_link.pipeline) == 2
     setting.cluster.nodes[1].deaf = False
     setting.cluster.nodes[1].break_sessions()
     await until(lambda: len(after.results) == 2)
@@ -313,7 +313,7 @@ async def test_a_full_pipeline_refuses(autojump_clock: MockClock, client: FakeCl
     client.setting.proxy.admission.lanes.large.try_enter = lambda ticket: True
     session = await client.register()
     client.setting.cluster.nodes[1].deaf = True
-    pipeline = client.setting.proxy.leader_link.pipeline
+    pipeline = client.setting.proxy.anonymous.leader_link.pipeline
     count = SERVER_LIMITS.bytes_max // REQUEST_BYTES_MAX
     for sequence in range(1, count + 2):
         big = Command(sequence=sequence, kind=Kind.PUT, request=bytes(REQUEST_BYTES_MAX))
@@ -351,7 +351,7 @@ async def test_draining_answers_what_was_taken_and_ends_the_stream(
     client.setting.cluster.nodes[1].deaf = True
     await client.send(session, put(1))
     await wait_all_tasks_blocked()
-    drained = client.setting.start(client.setting.proxy.relay.drain)
+    drained = client.setting.start(client.setting.proxy.anonymous.relay.drain)
     await wait_all_tasks_blocked()
     assert not drained.done.is_set()
     client.setting.cluster.nodes[1].deaf = False

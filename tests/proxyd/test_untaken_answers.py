@@ -5,7 +5,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from proxyd import config
-from raftd.shared import budgets, errors
+from raftd.shared import errors
 from raftd.shared.admission import unsent
 from raftd.shared.frontend import session_replies as replies
 from raftd.shared.pb.rpc_pb2 import RangeRequest
@@ -16,6 +16,7 @@ from raftd.shared.session.messages import (
 )
 from raftd.shared.transport.options import STREAM_MESSAGES
 from tests.proxyd.relay_client import FakeClient
+from tests.support.streams import limit_unsent
 from tests.support.waiting import until
 
 
@@ -27,7 +28,7 @@ def one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def limit_each(monkeypatch, size_bytes):
-    monkeypatch.setattr(budgets, "CACHE_BYTES", 4 * size_bytes)
+    monkeypatch.setattr("raftd.shared.frontend.session_replies.BACKLOG_BYTES_MAX", size_bytes)
 
 
 async def test_answers_are_not_kept_for_a_client_that_takes_none(
@@ -45,7 +46,7 @@ async def test_answers_are_not_kept_for_a_client_that_takes_none(
     asked = [node.reads for node in setting.cluster.nodes.values()]
     await until(lambda: sum(map(len, asked)) > many)
     await wait_all_tasks_blocked()
-    (stream,) = setting.proxy.relay._streams
+    (stream,) = setting.proxy.anonymous.relay._streams
     assert stream._replies.backlog.size_bytes < 12 * (size + 200)
     assert await setting.get(b"k"), "other clients are served"
     client.receives.set()
@@ -80,7 +81,7 @@ async def test_what_all_clients_leave_untaken_is_bounded(autojump_clock, setting
     """Hazard 93. Clients that do read their results are served meanwhile."""
     size, clients = 1000, 8
     limit_each(monkeypatch, 10 * size)
-    monkeypatch.setattr(unsent, "BUFFER_BYTES", 20 * size)
+    limit_unsent(monkeypatch, 20 * size)
     monkeypatch.setattr(unsent, "SMALL_BYTES", 1)
     setting.cluster.value = bytes(size)
     many = 2 * STREAM_MESSAGES

@@ -114,6 +114,7 @@ async def test_each_client_sees_its_history(
 ) -> None:
     """Hazards 40, 41."""
     monkeypatch.setattr(config, "WATCH_OUTBOX_BYTES", 10_000)
+    monkeypatch.setattr("proxyd.watch.stream.RESUME_BELOW_BYTES", 5_000)
     monkeypatch.setattr(config, "WATCH_CACHE_BATCHES", seed % 4)
     monkeypatch.setattr(config, "WATCH_RECENT_REVISIONS", 5 * (seed % 3))
     story = Story(setting, seed)

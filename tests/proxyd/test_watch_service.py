@@ -384,6 +384,7 @@ async def test_a_slow_client_is_bounded_and_gets_all_later(
 ) -> None:
     """Hazard 93: what waits for it is bounded; the others see events as they happen."""
     monkeypatch.setattr(config, "WATCH_OUTBOX_BYTES", 20_000)
+    monkeypatch.setattr("proxyd.watch.stream.RESUME_BELOW_BYTES", 10_000)
     slow, quick = WatchClient(setting, message_limit=1), WatchClient(setting)
     await slow.create(b"a")
     await quick.create(b"a")

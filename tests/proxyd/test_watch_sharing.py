@@ -63,7 +63,7 @@ async def test_the_last_client_to_leave_ends_the_watch(autojump_clock: MockClock
     await until(lambda: second.canceled)
     await wait_all_tasks_blocked()
     assert [len(stream.watches) for node in serving(setting) for stream in node.watching.streams] == [0]
-    assert setting.proxy.shared_watches.watches == 0
+    assert setting.proxy.anonymous.shared_watches.watches == 0
 
 
 async def test_filters_are_each_clients_own(autojump_clock: MockClock, setting: Setting) -> None:
@@ -104,7 +104,7 @@ async def test_the_past_comes_first_and_then_the_shared_watch(
     await live.create(b"a")
     await past.create(b"a", start_revision=revisions[10])
     await past.until_revision(revisions[-1])
-    await until(lambda: len(setting.proxy.shared_watches._feeds[b"a", b""].members) == 2)
+    await until(lambda: len(setting.proxy.anonymous.shared_watches._feeds[b"a", b""].members) == 2)
     revision = setting.cluster.write(b"a")
     await past.until_revision(revision)
     await live.until_revision(revision)
@@ -145,7 +145,7 @@ async def test_a_start_a_little_back_needs_no_catch_up(autojump_clock: MockClock
     await late.create(b"a", start_revision=revisions[2])
     await late.until_revision(revisions[-1])
     assert late.revisions() == revisions[2:]
-    assert setting.proxy.shared_watches.catch_ups == 0
+    assert setting.proxy.anonymous.shared_watches.catch_ups == 0
 
 
 async def test_what_is_kept_but_compacted_is_not_shown(autojump_clock: MockClock, setting: Setting) -> None:
@@ -380,7 +380,7 @@ def test_a_paused_watch_remembers_how_far_its_feed_had_come() -> None:
 
 async def test_a_node_that_is_lost_after_it_was_chosen(autojump_clock: MockClock, setting: Setting) -> None:
     """The proxy waits a moment before it asks the same node again; by then there may be no link to it."""
-    sources = setting.proxy.shared_watches.upstream._sources
+    sources = setting.proxy.anonymous.shared_watches.upstream._sources
     chosen = sources.choose()
     assert chosen is not None
     for node in setting.cluster.nodes.values():
@@ -395,7 +395,7 @@ async def test_a_node_is_left_when_another_one_has_been_better_for_a_while(
 ) -> None:
     """A node that is collecting a million events looks unhealthy for some seconds, and the next one would
     start over."""
-    sources = setting.proxy.shared_watches.upstream._sources
+    sources = setting.proxy.anonymous.shared_watches.upstream._sources
     chosen = sources.choose()
     assert chosen is not None
     monkeypatch.setattr(sources, "has_better_node", lambda address: True)
@@ -423,7 +423,7 @@ async def test_a_watch_is_not_carried_from_node_to_node_if_each_is_lost(
         node.watching.killed_by = b"poison"
     for _ in range(config.WATCH_RECENT_REVISIONS + 5 if from_the_past else 1):
         setting.cluster.write(b"b")
-    await until(lambda: setting.proxy.shared_watches.known_revision == setting.cluster.revision)
+    await until(lambda: setting.proxy.anonymous.shared_watches.known_revision == setting.cluster.revision)
     await poisonous.create(b"poison", start_revision=1 if from_the_past else 0)
     await until(lambda: poisonous.canceled)
     assert [it.cancel_reason for it in poisonous.canceled] == [LOST_TEXT]
@@ -444,7 +444,7 @@ async def test_no_watch_is_blamed_when_all_nodes_die(
         node.watching.killed_by = b"key"
     for _ in range(config.WATCH_RECENT_REVISIONS + 5 if from_the_past else 1):
         setting.cluster.write(b"b")
-    await until(lambda: setting.proxy.shared_watches.known_revision == setting.cluster.revision)
+    await until(lambda: setting.proxy.anonymous.shared_watches.known_revision == setting.cluster.revision)
     await client.create(b"key", start_revision=1 if from_the_past else 0)
     await until(lambda: sum(node.up for node in nodes) == 1)
     await trio.sleep(last_dies_after_s)

@@ -275,7 +275,7 @@ async def test_too_many_writes_are_refused_at_once(
 ) -> None:
     """Hazard 95: what is pending is bounded, and what is refused is surely not done."""
     monkeypatch.setattr(unary_writes, "_SESSION_LIMITS", SessionLimits(window_operations_max=2))
-    setting.proxy.leader_link.pipeline.limits = replace(SERVER_LIMITS, operations_max=2)
+    setting.proxy.anonymous.leader_link.pipeline.limits = replace(SERVER_LIMITS, operations_max=2)
     await setting.put(b"first")
     setting.cluster.nodes[1].deaf = True
     puts = [setting.start(setting.put, b"k%d" % i, 1.0) for i in range(4)]
@@ -330,7 +330,7 @@ async def test_an_unknown_outcome_never_has_the_code_of_a_rejection(
 
 async def test_closing_ends_the_sessions(autojump_clock: MockClock, setting: Setting) -> None:
     await setting.put(b"first")
-    await setting.proxy.close()
+    await setting.proxy.anonymous.close()
     kinds = [command.kind for batch in setting.cluster.nodes[1].batches for command in batch.commands]
     assert kinds == [Kind.REGISTER, Kind.PUT, Kind.CLOSE]
 

@@ -26,7 +26,9 @@ class WatchClient:
         self.error: Status | None = None
         self._setting = setting
         self._ours, theirs = in_memory_pair(metadata, message_limit=message_limit)
-        self.handler = setting.start(setting.proxy.watch.watch, admit(theirs, setting.proxy.admission))
+        self.handler = setting.start(
+            setting.proxy.anonymous.watch.watch, admit(theirs, setting.proxy.admission)
+        )
         setting.nursery.start_soon(self._receive)
 
     async def _receive(self) -> None:

@@ -97,6 +97,7 @@ def test_space_runs_out_at_every_point(volume, monkeypatch, step: str, resource:
     """The step gets no block or inode, then one, and so on until it succeeds."""
     monkeypatch.setattr(compact_copy, "check_disk_space", lambda _: None)  # the disk fills after the check
     monkeypatch.setattr("raftd.store.files.file_size.PREALLOCATE_BYTES", 8192)
+    monkeypatch.setattr("raftd.store.files.file_size.PREALLOCATE_BELOW_BYTES", 2048)
     for left in count():
         life, refusal = Life(volume.path / "data"), None
         for earlier in Life.STEPS[: Life.STEPS.index(step)]:

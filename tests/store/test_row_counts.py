@@ -13,6 +13,7 @@ from tests.support.kv.directories import open_member
 @pytest.fixture(autouse=True)
 def _small_blocks(monkeypatch):
     monkeypatch.setattr(row_counts, "MAX_ROWS_PER_BLOCK", 6)
+    monkeypatch.setattr(row_counts, "ROWS_PER_SPLIT_BLOCK", 3)
     monkeypatch.setattr(block_cache, "MAX_CACHED_BLOCKS", 50)
 
 

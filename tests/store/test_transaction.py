@@ -219,7 +219,7 @@ def test_the_cache_follows_each_flush(tmp_path: Path) -> None:
 
 def test_only_a_few_small_rows_are_cached(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(memtable, "MAX_CACHED_RECORDS", 2)
-    monkeypatch.setattr(immutable_memtable, "MAX_CACHED_RECORDS", 2)
+    monkeypatch.setattr(immutable_memtable, "CACHED_BATCH_ROWS_MAX", 1)
     with open_store(tmp_path / "data") as store, changing(store) as writing:
         known = writing.memtables["keys"].known
         for key in (b"a", b"b", b"c"):
@@ -290,8 +290,8 @@ def test_lmdb_and_memory_answer_the_same(
 ) -> None:
     memory = MemoryTransaction(TABLES)
     with pytest.MonkeyPatch.context() as patch, changing(store) as ours:
-        for module in (memtable, immutable_memtable):
-            patch.setattr(module, "MAX_CACHED_RECORDS", cached)
+        patch.setattr(memtable, "MAX_CACHED_RECORDS", cached)
+        patch.setattr(immutable_memtable, "CACHED_BATCH_ROWS_MAX", cached // 2)
         patch.setattr(transactions, "ROWS_PER_PART", part)
         patch.setattr(memtable, "MAX_INSERTED_IN_ORDER", 2)
         patch.setattr(memtable, "SORT_CHUNK_KEYS", 4)

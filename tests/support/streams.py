@@ -120,3 +120,9 @@ def admit(stream, admission, peer="ipv4:127.0.0.1:1"):
     admission.open(connection).admit(call)
     stream.ticket = call.ticket
     return stream
+
+
+def limit_unsent(monkeypatch, size_bytes):
+    """Shrink the budget for replies that clients have not read."""
+    monkeypatch.setattr("raftd.shared.admission.unsent.BUFFER_BYTES", size_bytes)
+    monkeypatch.setattr("raftd.shared.admission.unsent.RELIEVED_BYTES", size_bytes // 2)

@@ -49,8 +49,8 @@ async def blocks_after_a_round(members, library, channel):
 @pytest.mark.slow
 async def test_small_writes_leave_no_objects_behind(tmp_path, monkeypatch):
     # The caches have to fill in the first rounds.
-    for module in memtable, immutable_memtable:
-        monkeypatch.setattr(module, "MAX_CACHED_RECORDS", CACHED_RECORDS)
+    monkeypatch.setattr(memtable, "MAX_CACHED_RECORDS", CACHED_RECORDS)
+    monkeypatch.setattr(immutable_memtable, "CACHED_BATCH_ROWS_MAX", CACHED_RECORDS // 2)
     shrink = Log.shrink
     monkeypatch.setattr(Log, "shrink", lambda log, _: shrink(log, LOG_CACHE_BYTES))
     async with (

@@ -41,7 +41,7 @@ class Maintenance:
         store: Store,
         alarms: AlarmCalls,
         defragment: Callable[[], Awaitable[None]],
-        warnings: Callable[[], list[str]] = list,
+        warnings: Callable[[], list[str]] = lambda: [],
     ) -> None:
         self._node = node
         self._writes = writes

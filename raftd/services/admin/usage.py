@@ -22,6 +22,8 @@ from raftd.shared.usage.registry import WINDOW_S
 MAX_PROXIES: Final = 64
 REPORT_BYTES: Final = 256 * 1024
 """A node keeps the reports of this many proxies, of up to this size."""
+REPORT_LASTS_S: Final = 2 * WINDOW_S
+"""A proxy's report is dropped if no new one arrives within this time."""
 
 
 class Usage:
@@ -60,7 +62,7 @@ class Usage:
         return ReportResponse()
 
     def _drop_stale_reports(self) -> None:
-        oldest = trio.current_time() - 2 * WINDOW_S
+        oldest = trio.current_time() - REPORT_LASTS_S
         self._reports = {name: report for name, report in self._reports.items() if report[0] >= oldest}
 
     async def sizes(self, request: bytes, call: Call) -> bytes:

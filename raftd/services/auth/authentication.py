@@ -38,6 +38,7 @@ from raftd.shared.transport.call import Call, Start
 from raftd.shared.transport.method import Method
 
 TOKEN_CACHED_BYTES: Final = 1024
+TOKENS_CACHED: Final = OPERATIONS
 
 
 class Need(Enum):
@@ -197,7 +198,7 @@ class Authenticator:
             call.is_root = not policy.enabled or policy.is_root(call.user)
         if call.method.is_long:
             self._long_calls[call] = rule.need
-            call.at_end = partial(self._long_calls.__delitem__, call)
+            call.at_end(partial(self._long_calls.__delitem__, call))
         rule.start(request, call)
 
     async def latest_policy(self, deadline: float, token: str = "") -> Policy:
@@ -335,11 +336,11 @@ class Authenticator:
         name, expires_s = found
         if not self._lifetime.is_replicated:  # a member with a longer lifetime may have issued it
             expires_s = min(expires_s, self._expiry_s)
-        user = policy.signed_in(name, with_token_key=self._node.knows_token_keys)
+        user = policy.signed_in(name, with_token_key=self._node.formats.knows_token_keys)
         return self._cache(token, _Token(policy.token_key, user, expires_s))
 
     def _cache(self, token: str, known: _Token) -> _Token:
-        if len(self._tokens) >= OPERATIONS:
+        if len(self._tokens) >= TOKENS_CACHED:
             del self._tokens[next(iter(self._tokens))]
         self._tokens[token] = known
         return known

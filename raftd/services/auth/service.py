@@ -87,7 +87,7 @@ class Auth:
         return change
 
     def _check_members(self) -> None:
-        if not self._node.knows_users:
+        if not self._node.formats.knows_users:
             text = (
                 "raftd: a member of an older release does not know users and roles: upgrade all members first"
             )

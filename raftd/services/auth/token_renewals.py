@@ -21,6 +21,8 @@ from raftd.shared.limits import HOUSEKEEPING_S, INTERVAL_S
 
 TOKENS_PER_RENEWAL: Final = 512
 """Tokens that one command renews: about 10 ms of the apply thread."""
+DUE_RENEWALS_MAX: Final = OPERATIONS
+"""Further tokens are renewed at a later use."""
 
 
 class TokenRenewals:
@@ -40,14 +42,14 @@ class TokenRenewals:
     def add(self, token: str) -> None:
         """Renew a valid token in the background, as soon as there is a leader and all members support
         renewals."""
-        if self.lifetime.is_replicated and len(self._due) < OPERATIONS:
+        if self.lifetime.is_replicated and len(self._due) < DUE_RENEWALS_MAX:
             self._due[token] = None
             self._added.set()
 
     async def prepare(self, policy: Policy, deadline: float) -> None:
         """Upgrade the policy's format if it has users, and create a signing key if authentication is enabled.
         Raises Status."""
-        if policy.users and policy.version < POLICY_VERSION and self._node.knows_renewals:
+        if policy.users and policy.version < POLICY_VERSION and self._node.formats.knows_renewals:
             await self._write(Kind.RENEW_TOKENS, b"", deadline)
         if policy.enabled and not policy.token_key:
             await self._write(
@@ -64,7 +66,7 @@ class TokenRenewals:
             await self._added.wait()
             self._added = trio.Event()
             while self._due:
-                if not (self._node.knows_renewals and await self._renew_next()):
+                if not (self._node.formats.knows_renewals and await self._renew_next()):
                     await trio.sleep(INTERVAL_S)
 
     async def _renew_next(self) -> bool:
@@ -90,7 +92,7 @@ class TokenRenewals:
                 with suppress(Status):  # retried below
                     await self.prepare(node.policy, math.inf)
                     is_stale = self.lifetime.expiry_s(node.cluster_time_ms()) > self.expiry_s()
-                    if is_stale and node.policy.enabled and node.knows_renewals:
+                    if is_stale and node.policy.enabled and node.formats.knows_renewals:
                         await self._write(Kind.RENEW_TOKENS, b"", math.inf)
             is_settling = node.leads and not node.is_settled
             pause_s = INTERVAL_S if is_settling else min(HOUSEKEEPING_S, self.lifetime.period_s)

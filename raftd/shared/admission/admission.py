@@ -7,6 +7,7 @@ gRPC and HTTP calls arrive at `ClientAccount.admit`, and the batches of session 
 import math
 import time
 from collections.abc import Callable, Mapping
+from typing import Final, cast
 
 import trio
 
@@ -29,6 +30,9 @@ from raftd.shared.usage.operations import is_read
 from raftd.shared.usage.registry import WINDOW_S, Clients, name_of
 from raftd.shared.usage.slow_log import milliseconds
 from raftd.shared.usage.top import top
+
+UNREAD_PER_CLIENT_BYTES_MAX: Final = 2 * budgets.BUFFER_BYTES
+"""A client with more unread replies is refused."""
 
 
 class FairAdmission(Admission):
@@ -58,7 +62,7 @@ class FairAdmission(Admission):
         client.calls += ticket.count
         client.in_flight += ticket.count
         # Small replies, and those of writes, are sent even if they do not fit.
-        if client.unsent_bytes > 2 * budgets.BUFFER_BYTES and ticket.usual is not None:
+        if client.unsent_bytes > UNREAD_PER_CLIENT_BYTES_MAX and ticket.usual is not None:
             ticket.refuse(too_many_unread())
         else:
             self.lanes.admit(ticket)
@@ -130,9 +134,8 @@ class ClientAccount(Holder):
             call.end(limit_reached(f"{budgets.STREAMS} open streams"))
 
     def release(self, call: Call) -> bool:
-        if call.ticket is None:
+        if (ticket := ticket_of(call)) is None:
             return True
-        ticket: CallTicket = call.ticket
         client, now = ticket.client, time.monotonic()
         if ticket.was_deferred:
             self.unsent.forget(self, ticket)
@@ -247,8 +250,7 @@ class CallTicket(Ticket):
 
 def ticket_of(call: Call | ServedStream) -> CallTicket | None:
     """Return None for a call of the peer port or of this server itself, and for one that has ended."""
-    ticket: CallTicket | None = call.ticket
-    return ticket
+    return cast("CallTicket | None", call.ticket)
 
 
 def account_of(call: Call | ServedStream) -> ClientAccount | None:

@@ -25,6 +25,8 @@ _ABANDONED: Final = Status(
 
 Admitted = Callable[[Batch | None, Sequence[Read], Status | None], None]
 """Called with commands or else reads: to execute them, or to answer them with a refusal. Never raises."""
+ABANDONED_AFTER_S: Final = 2 * REQUEST_TIMEOUT_S
+"""A batch that is unanswered for this long no longer counts as in flight."""
 
 
 class BatchTicket(Ticket):
@@ -163,7 +165,7 @@ class StreamMeter:
         """Release the batches that may never be answered, because their session has moved to another
         stream."""
         for ticket in self._in_flight():
-            if now - ticket.admitted_at > 2 * REQUEST_TIMEOUT_S:
+            if now - ticket.admitted_at > ABANDONED_AFTER_S:
                 self._release(ticket, now)
 
     def drop_commands(self) -> None:

@@ -1,8 +1,7 @@
 """Fair queuing for the requests of busy clients, so that a flood waits here instead of ahead of others.
 
 The queues behind this point (sessions, the log, the peer links) are first in, first out, so they must stay
-short. A lane therefore admits only a window of work, which it sizes as TCP Vegas does: large enough to keep
-the cluster busy, but adding little to the latency that a minimal window has. Modest clients bypass the lanes.
+short. A lane therefore admits only a `Window` of work. Modest clients bypass the lanes.
 """
 
 import heapq
@@ -11,19 +10,28 @@ import time
 from typing import Final
 
 from raftd.shared.admission.shares import has_share, limit_reached
+from raftd.shared.admission.window import Window
 from raftd.shared.budgets import BUFFER_BYTES, LATENCY_GOAL_S, SMALL_BYTES
 from raftd.shared.errors import Status
-from raftd.shared.limits import MIB, REQUEST_TIMEOUT_S, SLOW_INTERVAL_S
+from raftd.shared.limits import MIB, REQUEST_TIMEOUT_S
 from raftd.shared.tasks.polling import Poller
 from raftd.shared.usage.client import Client
 
 BUSY_CALLS: Final = 16
+MODEST_CALLS: Final = BUSY_CALLS // 4
 MODEST_S: Final = 2.0
-"""A client with more calls in flight is busy, and its calls are queued. It is modest if for this long it has
-had at most a quarter of that, none of them large. Busy clients are slowed for this long after a modest
-client's call."""
+"""A client with more than `BUSY_CALLS` in flight is busy, and its calls are queued. It is modest if for this
+long it has had at most `MODEST_CALLS`, none of them large. Busy clients are slowed for this long after a
+modest client's call."""
+WINDOW_MIN: Final = BUSY_CALLS // 2
 WINDOW_MAX: Final = 4_096
-"""The largest window of a method's calls, which is that of a session. Session streams get four times this."""
+"""The largest window of a method's calls, which is that of a session."""
+STREAM_WINDOW_MAX: Final = 4 * WINDOW_MAX
+"""The largest window of the commands, and of the reads, of all session streams."""
+LARGE_WINDOW_BYTES_MIN: Final = BUSY_CALLS * SMALL_BYTES
+LARGE_WINDOW_BYTES_MAX: Final = BUFFER_BYTES // 16
+LARGE_LONE_DELAY_S: Final = 16 * LATENCY_GOAL_S
+"""The latency that large requests may add while no modest client is present."""
 
 _QUEUED_METHODS: Final = ("Range", "Put", "DeleteRange", "Txn", "LeaseGrant", "LeaseRevoke")
 """Keepalives, health checks and administration are never queued."""
@@ -73,10 +81,10 @@ class Lanes:
         self.delayed = 0
         """The total of requests that had to wait."""
         # Large requests are paced even without a modest client here, since other servers may have some.
-        self.large = Lane(self, BUSY_CALLS * SMALL_BYTES, BUFFER_BYTES // 16, 16 * LATENCY_GOAL_S)
-        self.commands = Lane(self, BUSY_CALLS // 2, 4 * WINDOW_MAX)
-        self.reads = Lane(self, BUSY_CALLS // 2, 4 * WINDOW_MAX)
-        self.of_method = {name: Lane(self, BUSY_CALLS // 2, WINDOW_MAX) for name in _QUEUED_METHODS}
+        self.large = Lane(self, LARGE_WINDOW_BYTES_MIN, LARGE_WINDOW_BYTES_MAX, LARGE_LONE_DELAY_S)
+        self.commands = Lane(self, WINDOW_MIN, STREAM_WINDOW_MAX)
+        self.reads = Lane(self, WINDOW_MIN, STREAM_WINDOW_MAX)
+        self.of_method = {name: Lane(self, WINDOW_MIN, WINDOW_MAX) for name in _QUEUED_METHODS}
 
     def admit(self, ticket: Ticket) -> None:
         """Start a ticket that its client's `in_flight` includes, now or in its turn; or refuse it."""
@@ -96,7 +104,7 @@ class Lanes:
         elif ticket.usual is not None and client.demanding_at < now - MODEST_S and not client.is_proxy:
             # Not judged at its start, when a flood looks modest too.
             if now >= self.contended_until:
-                self.large.shrink()  # its window was sized for a much longer delay
+                self.large.window.shrink()  # its window was sized for a much longer delay
             self.contended_until = now + MODEST_S
 
     def expire(self, now: float) -> None:
@@ -114,7 +122,7 @@ class Lanes:
 
     def _choose(self, ticket: Ticket) -> "Lane | None":
         client, is_large = ticket.client, ticket.size_bytes > ticket.count * SMALL_BYTES
-        if ticket.usual is None or client.is_proxy or not (is_large or client.in_flight > BUSY_CALLS // 4):
+        if ticket.usual is None or client.is_proxy or not (is_large or client.in_flight > MODEST_CALLS):
             return None
         client.demanding_at = ticket.began_at
         ticket.cost = ticket.size_bytes if is_large else ticket.count
@@ -135,27 +143,16 @@ class Lane:
         self, lanes: Lanes, window_min: int, window_max: int, lone_delay_s: float = math.inf
     ) -> None:
         self._lanes = lanes
-        self._window_min, self._window_max = window_min, window_max
         self._lone_delay_s = lone_delay_s
         self._is_always_on = lone_delay_s < math.inf
         self.in_flight = 0
-        self.window = window_min
+        self.window = Window(window_min, window_max)
         self._queue: list[tuple[int, int, Ticket]] = []
         """A heap by virtual finish time, then by arrival. It may hold tickets that have left."""
         self._waiting = 0
         self._finish_times: dict[Client, int] = {}
         self._virtual_time = 0
         self._will_start = False
-        self._base_s = 0.0
-        """The latency at the minimal window."""
-        self._probe_at = -math.inf
-        self._window_after_probe = 0
-        """Not 0 during a probe."""
-        self._round_began = -math.inf
-        self._round_cost = 0
-        self._round_count = 0
-        self._round_s = 0.0
-        self._was_full = False
 
     def try_enter(self, ticket: Ticket) -> bool:
         """Let a ticket in if it need not wait."""
@@ -173,7 +170,7 @@ class Lane:
         heapq.heappush(self._queue, (finish_time, self._lanes.delayed, ticket))
         ticket.lane, ticket.admitted_at = self, math.inf
         self._count(ticket, 1)
-        self._was_full = True
+        self.window.was_full = True
 
     def queued_before(self, when: float) -> list[Ticket]:
         return [ticket for _, _, ticket in self._queue if ticket.began_at < when]
@@ -188,43 +185,28 @@ class Lane:
             return
         self.in_flight -= ticket.cost
         entered_at = ticket.admitted_at
-        if entered_at >= self._round_began and (self._is_always_on or now < self._lanes.contended_until):
-            self._round_cost += ticket.cost
-            self._round_count += 1
-            self._round_s += now - entered_at
-            if self._round_cost >= self.window:
+        if entered_at >= self.window.round_began and (
+            self._is_always_on or now < self._lanes.contended_until
+        ):
+            is_round_complete = self.window.record(ticket.cost, now - entered_at)
+            if is_round_complete:
                 self._end_round(now)
         if self._waiting and not self._will_start:
             self._will_start = True
             Poller.get().call_soon(self._start_waiting)
 
-    def shrink(self) -> None:
-        """Restart from the minimal window."""
-        self.window = self._window_min
-        self._window_after_probe = min(self._window_after_probe, self._window_min)
-
     def _has_capacity(self, cost: int, now: float) -> bool:
         is_on = self._is_always_on or now < self._lanes.contended_until
-        return not self.in_flight or self.in_flight + cost <= (self.window if is_on else self._window_max)
+        return not self.in_flight or self.in_flight + cost <= (
+            self.window.size if is_on else self.window.size_max
+        )
 
     def _end_round(self, now: float) -> None:
-        latency_s = self._round_s / self._round_count
-        if self._window_after_probe:
-            self._base_s, self._probe_at = latency_s, now + SLOW_INTERVAL_S
-            self.window, self._window_after_probe = self._window_after_probe, 0
-        elif now >= self._probe_at:
-            self.window, self._window_after_probe = self._window_min, self.window
-        else:
-            self._base_s = min(self._base_s, latency_s)
-            delay_s = LATENCY_GOAL_S if now < self._lanes.contended_until else self._lone_delay_s
-            factor = (self._base_s + delay_s) / max(latency_s, 1e-6)
-            is_coarse = self._is_always_on and now < self._lanes.contended_until  # one more request is a lot
-            if latency_s < self._base_s + delay_s / 2 and not is_coarse:
-                factor = max(factor, 2.0)  # slow start; over a long link the ratio is close to 1
-            factor = max(0.5, min(factor, 4.0 if self._was_full else 1.0))
-            self.window = max(self._window_min, min(math.ceil(self.window * factor), self._window_max))
-        self._round_began, self._round_cost, self._round_count, self._round_s = now, 0, 0, 0.0
-        self._was_full = self._waiting > 0
+        is_contended = now < self._lanes.contended_until
+        delay_s = LATENCY_GOAL_S if is_contended else self._lone_delay_s
+        # Beside a modest client, one more large request is already a lot.
+        self.window.end_round(now, delay_s, may_slow_start=not (self._is_always_on and is_contended))
+        self.window.was_full = self._waiting > 0
 
     def _start_waiting(self) -> None:
         self._will_start = False

@@ -25,6 +25,9 @@ from raftd.shared.usage.client import NOBODY, Client
 
 PRESSED_STALL_S: Final = 1.0
 """Replaces `STALL_S` while the budget is used up and somebody else needs it."""
+STALL_CHECK_S: Final = PRESSED_STALL_S / 4
+RELIEVED_BYTES: Final = BUFFER_BYTES // 2
+"""Under pressure, stalled clients are dropped until no more than this is left."""
 
 
 class Holder(Account):
@@ -150,7 +153,7 @@ class UnsentBytes(Admission):
     async def _run(self) -> None:
         while True:
             await self._has_holders.wait()
-            await trio.sleep(PRESSED_STALL_S / 4)
+            await trio.sleep(STALL_CHECK_S)
             self._drop_stalled()
             if not self._holders:
                 self._has_holders = trio.Event()
@@ -161,7 +164,7 @@ class UnsentBytes(Admission):
         is_pressed = self.total_bytes >= BUFFER_BYTES and parties > 1
         for holder in sorted(self._holders, key=_unsent_bytes, reverse=True):
             # A proxy always reads, however busy it is.
-            if is_pressed and self.total_bytes > BUFFER_BYTES // 2 and not holder.client.is_proxy:
+            if is_pressed and self.total_bytes > RELIEVED_BYTES and not holder.client.is_proxy:
                 stall_s, status = PRESSED_STALL_S, too_many_unread()
             else:
                 stall_s, status = float(STALL_S), _STALLED

@@ -16,7 +16,10 @@ class Health:
     empty name. `leadership.wait_change` must also return when `is_leaving` changes."""
 
     def __init__(
-        self, leadership: Leadership, services: Sequence[Service], is_leaving: Callable[[], bool] = bool
+        self,
+        leadership: Leadership,
+        services: Sequence[Service],
+        is_leaving: Callable[[], bool] = lambda: False,
     ) -> None:
         self._leadership = leadership
         self._names = {"", *[service.name for service in services]}

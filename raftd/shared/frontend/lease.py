@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from typing import Final
 
 import trio
 
@@ -19,6 +20,9 @@ from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call, Start
 from raftd.shared.transport.service import Handler, Service
 from raftd.shared.transport.stream import StreamEnded
+
+KEEPALIVES_AT_ONCE: Final = COMMANDS_AT_ONCE // 4
+"""How many of one stream's leases are renewed together."""
 
 
 class Lease:
@@ -60,6 +64,6 @@ class Lease:
             while True:
                 leases = [request.ID for request in await call.receive_all()]
                 while leases:
-                    replies = await self._backend.renew(leases[: COMMANDS_AT_ONCE // 4], call)
+                    replies = await self._backend.renew(leases[:KEEPALIVES_AT_ONCE], call)
                     await call.send_all(replies)
                     del leases[: len(replies)]

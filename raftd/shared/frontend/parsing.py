@@ -1,7 +1,7 @@
 """Parses client requests, using a worker thread for large ones."""
 
 from collections.abc import Callable, Sequence
-from typing import ParamSpec, TypeVar
+from typing import Final, ParamSpec, TypeVar
 
 import trio
 from google.protobuf.message import DecodeError, Message
@@ -13,12 +13,13 @@ from raftd.shared.errors import Status
 _Request = TypeVar("_Request", bound=Message)
 _Checked = TypeVar("_Checked")
 _P = ParamSpec("_P")
+CHECKED_INLINE_BYTES_MAX: Final = SMALL_BYTES // 2
 
 
 def is_slow_to_check(request: bytes) -> bool:
     """True if a request may have hundreds of operations, at 10 µs each. Validating a transaction of 32,000
     on the event loop would stall a leader's heartbeats."""
-    return len(request) > SMALL_BYTES // 2
+    return len(request) > CHECKED_INLINE_BYTES_MAX
 
 
 async def off_trio_if_large(

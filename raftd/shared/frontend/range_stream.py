@@ -17,6 +17,9 @@ PAGE_KEYS_MAX: Final = 10_000
 PAGE_BYTES: Final = REQUEST_BYTES_MAX
 """As in etcd, the number of keys doubles after a page of less than half this size, and halves after one of
 more than twice this size."""
+GROW_BELOW_BYTES: Final = PAGE_BYTES // 2
+SHRINK_ABOVE_BYTES: Final = 2 * PAGE_BYTES
+"""After a page outside this range, the next has twice or half as many keys."""
 
 
 async def stream_range(read: Start, request: RangeRequest, call: Call) -> None:
@@ -40,9 +43,9 @@ async def stream_range(read: Start, request: RangeRequest, call: Call) -> None:
             return
         await call.send(RangeStreamResponse(range_response=RangeResponse(kvs=page.kvs)))
         request.key = page.kvs[-1].key + b"\0"
-        if len(reply) < PAGE_BYTES // 2:
+        if len(reply) < GROW_BELOW_BYTES:
             page_keys = min(2 * page_keys, PAGE_KEYS_MAX)
-        elif len(reply) > 2 * PAGE_BYTES:
+        elif len(reply) > SHRINK_ABOVE_BYTES:
             page_keys = max(page_keys // 2, 1)
 
 

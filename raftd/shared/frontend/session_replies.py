@@ -23,6 +23,8 @@ RESULT_OVERHEAD_BYTES: Final = 64
 
 _Contents = tuple[list[Result], list[ReadResult], NotLeader | None, list[Written]]
 """Those of one message, as `encode_reply` takes them."""
+BACKLOG_BYTES_MAX: Final = budgets.CACHE_BYTES // 4
+"""The replies that may wait for one session stream."""
 
 
 class Replies:
@@ -40,7 +42,7 @@ class Replies:
         meter: StreamMeter | None,
         sent: Callable[[], None],
     ) -> None:
-        self.backlog = Backlog(holder, budgets.CACHE_BYTES // 4)
+        self.backlog = Backlog(holder, BACKLOG_BYTES_MAX)
         self.meter = meter
         self._stream = stream
         self._sent = sent

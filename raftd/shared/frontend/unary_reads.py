@@ -24,6 +24,10 @@ BatchedRead = tuple[Call, bytes, bool]
 _BATCHES_IN_FLIGHT: Final = 2
 """One for each follower. One more may be in flight for each millisecond that a read spends on the network, up
 to 16 times as many."""
+_BATCHES_ON_THE_WIRE_MAX: Final = 16 * _BATCHES_IN_FLIGHT
+"""A long link may carry one more batch per millisecond, up to this many."""
+_EXPECTED_READS_MAX: Final = 4 * READ_BATCH_MIN
+"""A batch never waits for more reads than this."""
 
 
 class ReadBatches(ABC):
@@ -87,7 +91,7 @@ class ReadBatches(ABC):
         self._unanswered = max(0, self._unanswered - 1)
         self._unanswered_reads = max(0, self._unanswered_reads - reads)
         network_s = self._network_s()
-        self._on_the_wire = min(int(network_s * 1000), 16 * _BATCHES_IN_FLIGHT)
+        self._on_the_wire = min(int(network_s * 1000), _BATCHES_ON_THE_WIRE_MAX)
         now = trio.current_time()
         self._delay.answered(now, now - sent_at - network_s)
         if self._delay.due_at == math.inf:
@@ -100,7 +104,7 @@ class ReadBatches(ABC):
         now = trio.current_time()
         self._unanswered += 1
         self._unanswered_reads += len(batch)
-        self._expected = min(self._unanswered_reads, 4 * READ_BATCH_MIN)
+        self._expected = min(self._unanswered_reads, _EXPECTED_READS_MAX)
         try:
             self._execute(batch, now, partial(self._answered, len(batch), now))
         except Exception as error:

@@ -23,6 +23,8 @@ from raftd.shared.transport.call import Call
 MAX_SESSIONS: Final = 2_048
 """A node keeps one session for each of this many users. Above this, an idle one is left to expire."""
 _SESSION_LIMITS: Final = SessionLimits(window_bytes_max=SERVER_LIMITS.bytes_max)
+CLOSE_SESSIONS_S: Final = SHUTDOWN_STEP_S / 5
+"""How long a stopping server waits for its sessions to be closed."""
 
 
 class UnaryWrites(ABC):
@@ -38,8 +40,8 @@ class UnaryWrites(ABC):
         """Execute a write, and finish its call. Raises Status if too many wait already."""
         pipeline = self._pipeline
         if (
-            pipeline.queued >= pipeline.limits.operations_max
-            or pipeline.queued_bytes > pipeline.limits.bytes_max
+            pipeline.queues.count >= pipeline.limits.operations_max
+            or pipeline.queues.size_bytes > pipeline.limits.bytes_max
         ):
             raise Status(*errors.TOO_MANY_REQUESTS, outcome=NOT_DONE_OUTCOME)
         session = self._sessions.get(call.user) or self._open_session(call.user)
@@ -51,7 +53,7 @@ class UnaryWrites(ABC):
 
     async def close(self) -> None:
         """Close the sessions, so that the cluster can drop them at once. Best effort, with a timeout."""
-        deadline = trio.current_time() + SHUTDOWN_STEP_S / 5
+        deadline = trio.current_time() + CLOSE_SESSIONS_S
         async with trio.open_nursery() as nursery:
             for session in self._sessions.values():
                 nursery.start_soon(session.close, deadline)
@@ -66,7 +68,7 @@ class UnaryWrites(ABC):
         return session
 
     def _finish(self, kind: Kind, request: bytes, call: Call, result: Result) -> None:
-        self._pipeline.returning += 1
+        self._pipeline.batching.caller_answered()
         try:
             if result.outcome == Outcome.DEFINITE and result.code == errors.OK:
                 self.executed += 1

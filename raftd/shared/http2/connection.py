@@ -45,6 +45,10 @@ RESETS_PER_INTERVAL: Final = 5_000
 PONG_HELD_BYTES: Final = 16 * 1024
 """A delayed ping acknowledgement is sent once this much data has been, because window sizes then start to
 matter."""
+CONNECTION_GRANT_BYTES: Final = CONNECTION_WINDOW // 2
+STREAM_GRANT_BYTES: Final = STREAM_WINDOW // 2
+DEFAULT_WINDOW_GRANT_BYTES: Final = frames.INITIAL_WINDOW // 2
+"""Each window is replenished once half of it is used."""
 
 
 class Failure(Exception):
@@ -84,7 +88,7 @@ class Connection(Generic[T]):
         """The stream id, flags and parts of an incomplete header block."""
         self._events: list[Any] = []
         self._ungranted_bytes = 0
-        self._grant_above_bytes = frames.INITIAL_WINDOW // 2
+        self._grant_above_bytes = DEFAULT_WINDOW_GRANT_BYTES
         """A stream's window is replenished once this much of it is used. Until the other side has sent more
         than the default window, it may have ignored the larger one in our settings."""
         self._due_for_grant: dict[int, Stream] = {}
@@ -175,7 +179,7 @@ class Connection(Generic[T]):
     def _take_data(self, number: int, flags: int, payload: bytes) -> None:
         size = len(payload)
         self._ungranted_bytes += size
-        if self._ungranted_bytes > CONNECTION_WINDOW // 2:
+        if self._ungranted_bytes > CONNECTION_GRANT_BYTES:
             self._send_window(0, self._ungranted_bytes)
             self._ungranted_bytes = 0
         stream = self.streams.get(number)
@@ -190,7 +194,7 @@ class Connection(Generic[T]):
         stream.received_bytes += size
         stream.ungranted_bytes += size
         if stream.ungranted_bytes > frames.INITIAL_WINDOW:
-            self._grant_above_bytes = STREAM_WINDOW // 2
+            self._grant_above_bytes = STREAM_GRANT_BYTES
             if stream.ungranted_bytes > STREAM_WINDOW + stream.extra_window:
                 self._reset(stream, ErrorCode.FLOW_CONTROL_ERROR)
                 return
@@ -228,7 +232,7 @@ class Connection(Generic[T]):
                 self._refuse(stream, RESOURCE_EXHAUSTED, "the decompressed messages are too large together")
                 return
             self._events.append(Received(stream, messages, ended))
-        elif stream.ungranted_bytes > STREAM_WINDOW // 2:
+        elif stream.ungranted_bytes > STREAM_GRANT_BYTES:
             self._grant(stream)
         elif stream.ungranted_bytes > self._grant_above_bytes:
             self._due_for_grant[stream.id] = stream

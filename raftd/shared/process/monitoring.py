@@ -71,7 +71,7 @@ class Monitoring:
         live: Mapping[str, Check],
         ready: Mapping[str, Check],
         collect: Callable[[], Iterable[Metric]],
-        collect_in_thread: Callable[[], Iterable[Metric]] = tuple,
+        collect_in_thread: Callable[[], Iterable[Metric]] = lambda: (),
         alarms: Callable[[], Awaitable[Iterable[str]]] | None = None,
         pages: Mapping[str, Page] | None = None,
         hosts: Collection[str] = (),

@@ -1,11 +1,14 @@
 """Decides how long operations are held so that they can share a message."""
 
 import math
+from collections.abc import Callable
 from typing import Final
 
 _PAUSE_MIN_S: Final = 0.001
 BURST: Final = 4
 """The arrivals that make a pause repeat, and the fewest callers that are worth waiting for."""
+_MESSAGES_IN_FLIGHT: Final = 4
+"""With very many callers, their commands are spread over this many messages, to keep every server busy."""
 
 
 class BatchDelay:
@@ -52,3 +55,56 @@ class BatchDelay:
         # A busy cluster, whose cost is mostly per message, gets fewer messages.
         self.due_at = min(now + max(_PAUSE_MIN_S, self._answer_s / 4), self._latest_at)
         self._count = count
+
+
+class CommandBatching:
+    """Decides when unsent commands are worth a message: Nagle's algorithm, counted in commands. A lone
+    command is not delayed, a few callers share few messages, and very many keep every server busy.
+
+    `worth` commands always justify a message. `network_s` returns the network's share of the time for a
+    write.
+    """
+
+    def __init__(self, hold_max_s: float, worth: int, network_s: Callable[[], float] | None) -> None:
+        self.delay = BatchDelay(hold_max_s)
+        self._worth = worth
+        self._network_s = network_s
+        self._returning = 0
+        """The callers in other processes that were answered since the last message, and may call again."""
+        self._timed_at, self._ahead_of_timed = math.inf, 0
+        """When the message was sent that is being timed, and the commands in flight before it."""
+
+    def is_due(self, unsent: int, in_flight: int) -> bool:
+        """True if the unsent commands are as many as all other active callers, or are a full batch."""
+        callers = in_flight + self._returning if self.expects_callers else in_flight
+        full_batch = max(self._worth, in_flight // _MESSAGES_IN_FLIGHT)
+        return unsent > 0 and unsent >= min(callers, full_batch)
+
+    @property
+    def expects_callers(self) -> bool:
+        """Only a burst of answers counts, because independent callers would wait for each other."""
+        return self._returning >= BURST
+
+    def caller_answered(self) -> None:
+        """Record that a caller in another process has its answer, and may call again soon."""
+        self._returning += 1
+
+    def forget_callers_if_idle(self, now: float) -> None:
+        if self.delay.is_idle(now):
+            self._returning = 0
+
+    def sent(self, now: float, ahead: int) -> None:
+        """Record a message with commands, which follows `ahead` commands in flight."""
+        self._returning = 0
+        if self._timed_at == math.inf:
+            self._timed_at, self._ahead_of_timed = now, ahead
+
+    def answered(self, now: float, count: int) -> None:
+        self._ahead_of_timed -= count
+        if self._ahead_of_timed < 0 and self._timed_at != math.inf:
+            network_s = 0.0 if self._network_s is None else self._network_s()
+            self.delay.answered(now, now - self._timed_at - network_s)
+            self._timed_at = math.inf
+
+    def stream_ended(self) -> None:
+        self._timed_at, self._returning = math.inf, 0

@@ -2,12 +2,11 @@
 
 Three Trio tasks serve all operations: one receives, one waits for the nearest deadline, and one sends
 whatever could not be sent immediately. The caller that fills a message sends it directly. This is the one
-place where writes are batched (`Pipeline._is_due`). `raftd.shared.session.driver` opens the streams.
+place where writes are batched (`CommandBatching`). `raftd.shared.session.driver` opens the streams.
 """
 
 import math
 import random
-from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -17,12 +16,13 @@ import trio
 from raftd.shared import errors
 from raftd.shared.errors import Status, never_sent
 from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
-from raftd.shared.session.batching import BURST, BatchDelay
+from raftd.shared.session.batching import CommandBatching
 from raftd.shared.session.commands import Finish, PendingCommand
 from raftd.shared.session.deadlines import due_at
 from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD, READ_BATCH_MIN, PipelineLimits
 from raftd.shared.session.messages import ReadResult, Result
 from raftd.shared.session.pending import PendingOperations
+from raftd.shared.session.queues import CommandQueue, CommandQueues
 from raftd.shared.session.reads import FinishReads, WaitingRead
 from raftd.shared.tasks.future import result_of
 from raftd.shared.transport.stream import MessageStream, StreamEnded
@@ -41,22 +41,6 @@ class DriveResult:
     error: Status | None = None
     unavailable: bool = False
     served: bool = False
-
-
-class CommandQueue(ABC):
-    """Commands that wait for their numbers; see `raftd.shared.session.session.Session`."""
-
-    @abstractmethod
-    def fill(self, now: float) -> bool:
-        """Pass on to `Pipeline.take` all commands that fit. Return True if some remain."""
-
-    @abstractmethod
-    def expire(self, now: float) -> float:
-        """Fail the commands whose deadlines have passed, and return the nearest other deadline."""
-
-    @abstractmethod
-    def end_all(self, code: int, text: str) -> None:
-        """Fail all commands as not done."""
 
 
 class Pipeline:
@@ -82,7 +66,7 @@ class Pipeline:
         *,
         keep_reads: bool = True,
         jitter: Callable[[], float] | None = None,
-        network_s: Callable[[], float] = float,
+        network_s: Callable[[], float] | None = None,
     ) -> None:
         self.limits = limits or PipelineLimits()
         self._pending = PendingOperations(self.limits, jitter or _jitter, keep_reads=keep_reads)
@@ -95,28 +79,18 @@ class Pipeline:
         """The stream that `drive` serves; None between streams."""
         self._is_busy = False
         """True while callbacks run that may add operations. Those are sent afterwards."""
-        self.queued = self.queued_bytes = 0
-        """The commands in all queues, and the size of their requests."""
-        self._gathering: dict[CommandQueue, None] = {}
-        self._gathered = 0
-        """The queues that have got commands for the next message, and the number of those."""
-        self._blocked: dict[CommandQueue, None] = {}
-        """The queues whose commands wait for a registration or for capacity."""
-        self._queues_deadline = math.inf
-        self.returning = 0
-        """The callers in other processes that were answered since the last message, and may call again."""
-        self._delay = BatchDelay(self.limits.hold_max_s)
+        self.queues = CommandQueues()
+        self.batching = CommandBatching(
+            self.limits.hold_max_s, self.limits.message_operations_worth, network_s
+        )
         self._send_timer = trio.CancelScope()
-        self._network_s = network_s
-        self._timed_at, self._ahead_of_timed = math.inf, 0
-        """When the message was sent that is being timed, and the commands in flight before it."""
         self.replies_served = 0
         """How many replies have served an operation."""
         self.has_capacity = self._pending.has_capacity
 
     def __len__(self) -> int:
         """Return the number of pending operations."""
-        return self._pending.totals.operations + self.queued
+        return self._pending.totals.operations + self.queues.count
 
     @property
     def size(self) -> int:
@@ -163,20 +137,10 @@ class Pipeline:
 
     def gather(self, queue: CommandQueue, count: int, size: int, deadline: float) -> None:
         """Record that commands were added to a queue. It is asked for them when the next message is due."""
-        if self.returning >= BURST and not self._gathered and self._delay.is_idle(trio.current_time()):
-            self.returning = 0
-        self._gathering[queue] = None
-        self._gathered += count
-        self.queued += count
-        self.queued_bytes += size
-        if deadline < self._queues_deadline:
-            self._queues_deadline = deadline
+        if self.batching.expects_callers and not self.queues.gathered:
+            self.batching.forget_callers_if_idle(trio.current_time())
+        self.queues.added(queue, count, size, deadline)
         self._on_added()
-
-    def dequeued(self, count: int, size: int) -> None:
-        """Record that commands have left a queue."""
-        self.queued -= count
-        self.queued_bytes -= size
 
     def take(
         self,
@@ -258,13 +222,9 @@ class Pipeline:
 
     def end_all(self, code: int, text: str) -> None:
         """Fail all operations with `code` and `text`, as not done or unknown."""
-        for queue in self._queues():
-            queue.end_all(code, text)
+        self.queues.end_all(code, text)
         self._pending.end_all(code, text)
         self._on_capacity_freed()
-
-    def _queues(self) -> list[CommandQueue]:
-        return list(self._blocked | self._gathering)
 
     def expire_sessions(self, code: int, text: str) -> None:
         """Fail the commands of all sessions: as unknown if they may have run, else as SESSION_EXPIRED."""
@@ -287,15 +247,12 @@ class Pipeline:
         """Fail operations at their deadlines, until cancelled."""
         while True:
             self._earlier_deadline = trio.Event()
-            self._nearest = min(self._pending.totals.nearest, self._queues_deadline)
+            self._nearest = min(self._pending.totals.nearest, self.queues.deadline)
             with trio.CancelScope(deadline=due_at(self._nearest)):
                 await self._earlier_deadline.wait()
             now = trio.current_time()
             self._pending.expire(now)
-            if now >= self._queues_deadline:
-                self._queues_deadline = math.inf
-                nearest = min([math.inf, *[queue.expire(now) for queue in self._queues()]])
-                self._queues_deadline = min(self._queues_deadline, nearest)
+            self.queues.expire(now)
             self._on_capacity_freed()
 
     async def drive(self, stream: MessageStream, *, leave_when_unavailable: bool = False) -> DriveResult:
@@ -314,7 +271,8 @@ class Pipeline:
                 end = await self._receive(stream, leave_when_unavailable)
                 nursery.cancel_scope.cancel()
         finally:
-            self._stream, self._timed_at, self.returning = None, math.inf, 0
+            self._stream = None
+            self.batching.stream_ended()
             self._pending.stream_ended(unprocessed=_was_never_read(end))
             self._on_capacity_freed()
         return end
@@ -325,7 +283,7 @@ class Pipeline:
             while True:
                 self._work = trio.Event()
                 now = trio.current_time()
-                is_due = self._is_due() or self._delay.is_over(now, self._unsent())
+                is_due = self._is_due() or self.batching.delay.is_over(now, self._unsent())
                 if is_due and (request := self._next_request(now)) is not None:
                     await stream.send(request)
                     await trio.lowlevel.checkpoint()
@@ -334,7 +292,7 @@ class Pipeline:
                 self._hold()
                 paused_until = self._pending.paused_until
                 with trio.CancelScope(
-                    deadline=paused_until if paused_until > now else self._delay.due_at
+                    deadline=paused_until if paused_until > now else self.batching.delay.due_at
                 ) as self._send_timer:
                     await self._work.wait()
                 if self._send_timer.cancelled_caught:
@@ -342,31 +300,22 @@ class Pipeline:
                     await trio.lowlevel.checkpoint()
 
     def _unsent(self) -> int:
-        return self._pending.commands.unsent + self._gathered
+        return self._pending.commands.unsent + self.queues.gathered
 
     def _is_due(self) -> bool:
-        """True if a message should be sent now, or as soon as the current backoff ends.
-
-        Reads are sent immediately. Commands are sent when they are as many as the callers that are in flight
-        or returning, or enough to be worth a message: Nagle's algorithm, counted in commands. So a lone
-        command is not delayed, a few callers share few messages, and very many keep every server busy. Only a
-        burst of answers makes callers count as returning: independent ones would wait for each other.
-        """
-        if self._pending.reads.unsent:
-            return True
-        sent = self._pending.commands.sent
-        active = sent + self.returning if self.returning >= BURST else sent
-        return 0 < self._unsent() >= min(active, max(self.limits.message_operations_worth, sent // 4))
+        """True if a message should be sent now, or as soon as the current backoff ends. Reads never wait."""
+        pending = self._pending
+        return bool(pending.reads.unsent) or self.batching.is_due(self._unsent(), pending.commands.sent)
 
     def _hold(self) -> None:
         """Start the timer for unsent commands, if there are any and it is not running."""
-        if self._delay.due_at == math.inf and (unsent := self._unsent()):
-            self._delay.start(trio.current_time(), unsent)
-            self._send_timer.deadline = min(self._send_timer.deadline, self._delay.due_at)
+        if self.batching.delay.due_at == math.inf and (unsent := self._unsent()):
+            self.batching.delay.start(trio.current_time(), unsent)
+            self._send_timer.deadline = min(self._send_timer.deadline, self.batching.delay.due_at)
 
     def _next_request(self, now: float) -> Request | None:
-        if self._delay.due_at != math.inf:
-            self._delay.stop()
+        if self.batching.delay.due_at != math.inf:
+            self.batching.delay.stop()
             if now >= self._pending.paused_until:
                 self._send_timer.deadline = math.inf
         self._fill_gathered(now)
@@ -374,30 +323,21 @@ class Pipeline:
         ahead = commands.sent
         request = self._pending.next_request(now)
         if commands.sent > ahead:
-            self.returning = 0
-            if self._timed_at == math.inf:
-                self._timed_at, self._ahead_of_timed = now, ahead
+            self.batching.sent(now, ahead)
         return request
 
     def _fill_gathered(self, now: float) -> None:
-        if self._gathering:
-            queues, self._gathering, self._gathered = self._gathering, {}, 0
-            self._fill(queues, now)
+        if self.queues.gathering:
+            self._fill(self.queues.take_gathering(), now)
 
     def _fill(self, queues: dict[CommandQueue, None], now: float) -> None:
         was_busy, self._is_busy = self._is_busy, True
         try:
             for queue in queues:
                 if queue.fill(now):
-                    self._blocked[queue] = None
+                    self.queues.blocked[queue] = None
         finally:
             self._is_busy = was_busy
-
-    def _time_answers(self, count: int, now: float) -> None:
-        self._ahead_of_timed -= count
-        if self._ahead_of_timed < 0 and self._timed_at != math.inf:
-            self._delay.answered(now, now - self._timed_at - self._network_s())
-            self._timed_at = math.inf
 
     async def _receive(self, stream: MessageStream, leave_when_unavailable: bool) -> DriveResult:
         served = False
@@ -411,7 +351,7 @@ class Pipeline:
                 summary = self._pending.receive(reply, now)
             finally:
                 self._is_busy = False
-            self._time_answers(sent - self._pending.commands.sent, now)
+            self.batching.answered(now, sent - self._pending.commands.sent)
             served = served or summary.served
             self.replies_served += summary.served
             self._on_capacity_freed()
@@ -450,14 +390,14 @@ class Pipeline:
             self._send_now()
         else:
             self._work.set()
-        if min(self._pending.totals.nearest, self._queues_deadline) < self._nearest:
+        if min(self._pending.totals.nearest, self.queues.deadline) < self._nearest:
             self._earlier_deadline.set()
 
     def _send_now(self) -> None:
         if self._is_busy:
             return
         if self._stream is None:
-            while self._gathering:  # a resumed command must not fail in its queue, as not done
+            while self.queues.gathering:  # a resumed command must not fail in its queue, as not done
                 self._fill_gathered(trio.current_time())
             if len(self):
                 self._work.set()
@@ -474,9 +414,8 @@ class Pipeline:
         self._hold()
 
     def _on_capacity_freed(self) -> None:
-        if self._blocked and not self._is_busy:
-            queues, self._blocked = self._blocked, {}
-            self._fill(queues, trio.current_time())
+        if self.queues.blocked and not self._is_busy:
+            self._fill(self.queues.take_blocked(), trio.current_time())
         self._send_now()
         free = self.limits.operations_max - self._pending.totals.operations
         if self._capacity_waiters and free > 0:

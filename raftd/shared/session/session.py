@@ -44,7 +44,8 @@ from raftd.shared.pb.session_pb2 import Registered
 from raftd.shared.session.commands import Results, each_of
 from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD, SessionLimits
 from raftd.shared.session.messages import Kind, Outcome, Result
-from raftd.shared.session.pipeline import CommandQueue, Pipeline
+from raftd.shared.session.pipeline import Pipeline
+from raftd.shared.session.queues import CommandQueue
 from raftd.shared.tasks.future import result_of
 
 _Waiter = TypeVar("_Waiter")
@@ -203,7 +204,7 @@ class Session(CommandQueue):
         """Start as many commands as need not wait for capacity, in order, and return their number."""
         bytes_max = self._pipeline.limits.request_bytes_max
         sizes = list(takewhile(bytes_max.__ge__, [len(request) for _, request, _, _ in commands]))
-        queued, queued_bytes = len(self._queue), self._pipeline.queued_bytes
+        queued, queued_bytes = len(self._queue), self._pipeline.queues.size_bytes
         count = how_many_fit(sizes, lambda size, count: self._fits(size + queued_bytes, count + queued))
         self._enqueue([_Command(self, *command) for command in commands[:count]])
         return count
@@ -237,7 +238,10 @@ class Session(CommandQueue):
                 self._queue = added | self._queue
             else:
                 self._queue |= added
-            size, deadline = sum([it.size for it in commands]), min([it.deadline for it in commands])
+            size, deadline = (
+                sum([command.size for command in commands]),
+                min([it.deadline for it in commands]),
+            )
             self._pipeline.gather(self, len(commands), size, deadline)
 
     def _dequeue(self, commands: list[_Command]) -> list[_Command]:
@@ -246,7 +250,7 @@ class Session(CommandQueue):
         else:
             for command in commands:
                 del self._queue[command]
-        self._pipeline.dequeued(len(commands), sum([it.size for it in commands]))
+        self._pipeline.queues.removed(len(commands), sum([command.size for command in commands]))
         return commands
 
     def fill(self, now: float) -> bool:

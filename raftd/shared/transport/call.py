@@ -62,7 +62,7 @@ class Call(StreamMessages):
     identity: Identity | None = None
     user: str = ""
     """The authenticated user, if authentication is enabled."""
-    ticket: Any = None
+    ticket: object = None
     """For the use of the admission (`raftd.shared.transport.admission`)."""
     is_root = False
     """True if the caller has all permissions. Set only for handlers that need it."""
@@ -73,8 +73,7 @@ class Call(StreamMessages):
     status: Status | None = None
     withdraw: Callable[[], None] | None = None
     """Set by an implementation that waits for a callback; called if the reply is no longer wanted."""
-    at_end: Callable[[], None] | None = None
-    """Called when the call ends, for whatever reason."""
+    _at_end: tuple[Callable[[], None], ...] = ()
     log_failure: LogFailure | None = None
     is_finished = False
     ended_by: Status | None = None
@@ -131,7 +130,8 @@ class Call(StreamMessages):
         self._conclude()
 
     def discard_reply(self) -> None:
-        """Undo `finish`, so that the call can be executed again."""
+        """Undo `finish`, so that the call can be executed again. Only the admission does this, for a read
+        whose reply does not fit in memory yet."""
         self.is_finished, self.reply = False, None
 
     def end(self, status: Status) -> None:
@@ -159,10 +159,15 @@ class Call(StreamMessages):
         status."""
         return self.ended_by is None and super().takes_now()
 
+    def at_end(self, callback: Callable[[], None]) -> None:
+        """Call `callback` when the call ends, for whatever reason."""
+        self._at_end += (callback,)
+
     def run_at_end(self) -> None:
-        if self.at_end is not None:
-            at_end, self.at_end = self.at_end, None
-            self._call_logging_errors(at_end)
+        if self._at_end:
+            callbacks, self._at_end = self._at_end, ()
+            for callback in callbacks:
+                self._call_logging_errors(callback)
 
     def _call_logging_errors(self, function: Callable[[], None]) -> None:
         try:

@@ -77,7 +77,7 @@ class ServedStream(MessageStream, Protocol):
     """The server's end of a stream. For `user`, `ticket` and `permissions_changed`, see `Call`."""
 
     user: str
-    ticket: Any
+    ticket: object
     permissions_changed: Callable[[], None] | None
 
     def fail(self, error: Exception) -> None:

@@ -37,6 +37,8 @@ _UNCERTAIN: Final = (
     *(errors.CANCELLED, errors.UNKNOWN, errors.DEADLINE_EXCEEDED),
     *(errors.INTERNAL, errors.UNAVAILABLE),
 )
+QUEUED_BYTES_MAX: Final = 2 * budgets.CACHE_BYTES
+"""Beyond this backlog, records are dropped and counted."""
 
 
 class Caller(NamedTuple):
@@ -70,7 +72,7 @@ class AuditLog:
 
     def add(self, caller: Caller, operation: str, request: bytes, answer: bytes | Status) -> None:
         """Record a request with its serialized reply or its error."""
-        if self._queued_bytes > 2 * budgets.CACHE_BYTES:
+        if self._queued_bytes > QUEUED_BYTES_MAX:
             self.dropped += 1
             return
         if isinstance(answer, bytes):

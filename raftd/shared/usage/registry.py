@@ -21,6 +21,8 @@ WINDOW_S: Final = 5.0
 
 _SLOW_BY_DESIGN: Final = frozenset({"Defragment", "Hash", "HashKV", "Sizes"})
 _OTHERS: Final = "other clients"
+CLIENTS_MAX: Final = 4 * budgets.STREAMS
+"""Further clients are counted together."""
 
 
 class Clients:
@@ -35,7 +37,7 @@ class Clients:
         slow_s: float = UNARY_REQUEST_S,
         audit_log: Path | None = None,
         user_of: Callable[[Call], str | None] = lambda call: "",
-        load: Callable[[], dict[str, object]] = dict,
+        load: Callable[[], dict[str, object]] = lambda: {},
     ) -> None:
         self.user_of = user_of
         self._load = load
@@ -67,7 +69,7 @@ class Clients:
         if not name:
             name = PROXY + host_of(address) if PROXY_METADATA in call.metadata else CONNECTION + address
         name = name[:LOGGED_BYTES]
-        if name not in self.by_name and len(self.by_name) >= 4 * budgets.STREAMS:
+        if name not in self.by_name and len(self.by_name) >= CLIENTS_MAX:
             name = _OTHERS
         client = self.by_name.get(name)
         if client is None:

@@ -13,6 +13,8 @@ log = get_logger()
 UNARY_REQUEST_S: Final = 0.3
 APPLY_S: Final = 0.1
 """etcd's defaults."""
+LINES_PER_CLIENT_MAX: Final = LOG_LINES // 6
+"""One client's share of the lines of an interval."""
 
 
 class SlowLog:
@@ -34,7 +36,7 @@ class SlowLog:
         if now - self._window_began >= SLOW_INTERVAL_S:
             self._window_began = now
             self._lines.clear()
-        if self._lines[client] >= LOG_LINES // 6 or self._lines.total() >= LOG_LINES:
+        if self._lines[client] >= LINES_PER_CLIENT_MAX or self._lines.total() >= LOG_LINES:
             self._suppressed += 1
             return False
         self._lines[client] += 1

@@ -22,6 +22,7 @@ _CLIENT_MEASURES: Final = (
     *("in_flight", "streams", "watches", "connections"),
 )
 _PREFIX_MEASURES: Final = ("calls_per_second", "bytes_per_second", "refusals_per_second", "watches")
+TOP_ROWS_MAX: Final = 10 * TOP_ROWS
 
 
 def top(
@@ -29,7 +30,7 @@ def top(
 ) -> TopResponse:
     """Return the `rows` highest in each measure. `owners` has a name for each open connection, and
     `reports` are those of proxies, by their names."""
-    rows = min(rows or TOP_ROWS, 10 * TOP_ROWS)
+    rows = min(rows or TOP_ROWS, TOP_ROWS_MAX)
     seconds = max(time.monotonic() - clients.counted_since, 1.0)
     usage, prefixes = _clients(clients, owners, seconds, rows), _prefixes(clients, seconds, rows)
     if reports:

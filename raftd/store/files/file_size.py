@@ -13,6 +13,7 @@ import os
 from contextlib import suppress
 from io import FileIO
 from pathlib import Path
+from typing import Final
 
 from raftd.store.errors import Damaged
 from raftd.store.files.directory import SIZE_SUFFIX, refused_on_error, sync_data
@@ -20,6 +21,8 @@ from raftd.store.files.disk_usage import NO_SPACE
 from raftd.store.limits import PREALLOCATE_BYTES
 
 _WIDTH = 20
+PREALLOCATE_BELOW_BYTES: Final = PREALLOCATE_BYTES // 4
+"""More space is preallocated when less than this is left."""
 
 
 class FileSize:
@@ -73,7 +76,7 @@ class FileSize:
 
     def needs_preallocation(self, used_bytes: int) -> bool:
         """True if little preallocated space is left beyond `used_bytes`."""
-        return self._known_bytes - used_bytes < PREALLOCATE_BYTES // 4
+        return self._known_bytes - used_bytes < PREALLOCATE_BELOW_BYTES
 
     def preallocate(self, used_bytes: int) -> None:
         """Extend the file if little space is left beyond `used_bytes`. The writing thread calls this between

@@ -25,6 +25,7 @@ _T = TypeVar("_T")
 _key_of: Final[Callable[[tuple[bytes, Any]], bytes]] = itemgetter(0)
 _NOT_READ: Final = -1
 """A placeholder for a CRC that has not been read yet."""
+CACHED_BATCH_ROWS_MAX: Final = MAX_CACHED_RECORDS // 2
 
 
 class ImmutableMemtable:
@@ -83,7 +84,7 @@ class ImmutableMemtable:
     def _caches_crcs(self) -> bool:
         """True if the CRCs of the changed rows are worth caching. Of a very large batch, few rows change
         again soon."""
-        return len(self.changed) <= MAX_CACHED_RECORDS // 2
+        return len(self.changed) <= CACHED_BATCH_ROWS_MAX
 
     def _insert(self, cursor: "lmdb.Cursor", checksum: TableChecksum, blocks: Blocks | None) -> None:
         if not self.inserted:

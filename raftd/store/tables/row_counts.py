@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
 FIRST: Final = b"\0"
 """The first key of the first block; no row has a lower key."""
+ROWS_PER_SPLIT_BLOCK: Final = MAX_ROWS_PER_BLOCK // 2
 
 
 class Blocks:
@@ -84,7 +85,7 @@ class Blocks:
 
     def _split(self, rows: "lmdb.Cursor", start: bytes) -> None:
         """Split an oversized block into blocks of half the maximum size."""
-        size = MAX_ROWS_PER_BLOCK // 2
+        size = ROWS_PER_SPLIT_BLOCK
         while self._counts[start] > MAX_ROWS_PER_BLOCK:
             rows.set_range(start)
             next_start = bytes(next(islice(rows.iternext(values=False), size, None)))

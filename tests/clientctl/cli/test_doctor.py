@@ -14,7 +14,7 @@ from clientctl.tools.members.reconciliation import observe, reconcile
 from clientctl.tools.members.survey import Survey, survey
 from raftd.core.messages import Heartbeat
 from raftd.monitoring.report import growth_per_day
-from raftd.node.node import CONTRADICTION_EVENT
+from raftd.node.contradictions import CONTRADICTION_EVENT
 from raftd.shared.limits import MIB
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.table_pb2 import NodeReport, RevocationList, ServerReport, TableMember, TableUpdate

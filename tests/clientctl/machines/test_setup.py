@@ -204,6 +204,25 @@ def test_a_folder_keeps_the_operators_settings_and_returns_if_deleted(made):
 
 
 @pytest.mark.slow
+def test_a_description_of_an_earlier_release_is_up_to_date(tmp_path):
+    subprocess.run(["tar", "-xf", TESTS / "releases/c13b7514-programs.tar.xz"], cwd=tmp_path, check=True)
+    argv = [
+        sys.executable,
+        "-m",
+        "clientctl",
+        "setup",
+        *NODES,
+        "--client=app=10.0.0.5",
+        "--backup=/srv/backup",
+    ]
+    subprocess.run(argv, cwd=tmp_path, env=os.environ | environment_of(tmp_path), check=True)
+    before = {path: path.read_bytes() for path in (tmp_path / "certs").rglob("*") if path.is_file()}
+    assert setup(tmp_path / "certs") == 0
+    assert tmp_path / "certs/cluster.toml" in before
+    assert {path: path.read_bytes() for path in before} == before
+
+
+@pytest.mark.slow
 def test_a_directory_of_an_earlier_release_is_adopted(tmp_path, capsys):
     subprocess.run(["tar", "-xf", TESTS / "releases/7c876be1-programs.tar.xz"], cwd=tmp_path, check=True)
     certs = tmp_path / "certs"

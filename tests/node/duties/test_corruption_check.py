@@ -136,7 +136,7 @@ async def test_a_member_with_wrong_data_answers_no_reads(
             await until(lambda: member.node.soft_state.leader)
             ids = {member.node.raft.node_id}
             for each in members.all:
-                await until(lambda each=each: each.server._alarms.corrupt())
+                await until(lambda each=each: each.server.duties.alarms.corrupt())
                 assert await alarms(each) == await alarms(each, alarm=rpc_pb2.CORRUPT) == ids
                 assert await alarms(each, alarm=rpc_pb2.NOSPACE) == set()
                 status = await each.call(MAINTENANCE["Status"], rpc_pb2.StatusRequest())
@@ -151,7 +151,7 @@ async def test_a_member_with_wrong_data_answers_no_reads(
         request = {"action": rpc_pb2.AlarmRequest.DEACTIVATE, "alarm": rpc_pb2.CORRUPT}
         leader = await members.leader()
         # The leader passes the request on to the member, and refuses it until they have reconnected.
-        await until(lambda: leader.server._links.connected()[member.node.raft.node_id])
+        await until(lambda: leader.server.core.links.connected()[member.node.raft.node_id])
         assert await alarms(leader, memberID=member.node.raft.node_id, **request) == ids
         assert await alarms(leader) == set()
         assert await member.get(b"key") == b"wrong", "the operator has said so"
@@ -204,7 +204,7 @@ async def test_an_older_release_raises_no_alarm(tmp_path: Path, monkeypatch: pyt
         await member.put(b"key", b"right")
         await change_stopped(members, member, wrong)
         leader = await members.leader()
-        links = leader.server._links
+        links = leader.server.core.links
         ask = links.hash
 
         async def answer(asked: int, request: peer_pb2.HashRequest, deadline: float) -> Any:
@@ -213,7 +213,7 @@ async def test_an_older_release_raises_no_alarm(tmp_path: Path, monkeypatch: pyt
             return await ask(asked, request, deadline)
 
         monkeypatch.setattr(links, "hash", answer)
-        await leader.server._comparison.compare()
+        await leader.server.duties.comparison.compare()
         assert await alarms(leader) == set()
 
 

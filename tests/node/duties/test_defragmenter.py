@@ -58,9 +58,9 @@ async def test_a_restart_frees_the_previous_server(tmp_path: Path, monkeypatch: 
         await members.leader()
         member = (await members.followers())[0]
         await member.put(b"key", b"value")
-        previous = weakref.ref(member.server._store)
+        previous = weakref.ref(member.server.core.store)
         await member.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())
-        await until(lambda: member.server._store is not previous())
+        await until(lambda: member.server.core.store is not previous())
         assert previous() is None
 
 
@@ -77,15 +77,17 @@ async def test_a_node_stays_while_another_one_is_away(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The log may be trimmed meanwhile."""
-    monkeypatch.setattr("raftd.snapshots.defragmenter.STALL_S", 0.1)
+    monkeypatch.setattr("raftd.snapshots.defragmenter.PEERS_WAIT_S", 0.1)
     monkeypatch.setattr(config, "DEFRAGMENT_GAIN_BYTES", -(1 << 40))
     async with serving(tmp_path, 3) as members:
         leader = await members.leader()
-        monkeypatch.setattr(leader.server._links, "connected", lambda: {1: True, 2: False})
+        links = leader.server.core.links
+        first, second = links.connected()
+        monkeypatch.setattr(links, "connected", lambda: {first: True, second: False})
         with pytest.raises(Status) as refused:
             await leader.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())
         assert refused.value.code == errors.FAILED_PRECONDITION
-        assert not leader.server._store.trimming._pins
+        assert not leader.server.core.store.trimming._pins
 
 
 async def test_it_is_refused_while_a_snapshot_is_fetched(
@@ -95,6 +97,6 @@ async def test_it_is_refused_while_a_snapshot_is_fetched(
     monkeypatch.setattr(config, "DEFRAGMENT_GAIN_BYTES", -(1 << 40))
     async with serving(tmp_path, 1) as members:
         (alone,) = members.all
-        async with alone.server._fetcher.writing:
+        async with alone.server.duties.fetcher.writing:
             with pytest.raises(Status, match="is already replacing its data"):
                 await alone.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())

@@ -6,7 +6,7 @@ import pytest
 
 from raftd.kv import StateMachine
 from raftd.kv.limits import Limits
-from raftd.lifecycle import server as node_serving
+from raftd.lifecycle.assembly import core
 from raftd.shared.pb import rpc_pb2
 from raftd.store import Writer
 from tests.support.methods import KV, LEASE, MAINTENANCE
@@ -25,7 +25,7 @@ def may_resume(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
     machine = StateMachine(Limits(eager_delete_keys_max=20, deletion_step_rows=1))
     take_step = machine.background_step
     machine.background_step = lambda transaction: bool(allowed) and take_step(transaction)
-    monkeypatch.setattr(node_serving, "StateMachine", lambda: machine)
+    monkeypatch.setattr(core, "StateMachine", lambda: machine)
     return allowed
 
 
@@ -132,5 +132,5 @@ async def test_a_lease_with_interleaved_keys_is_revoked(
 
 
 def is_deleting(member: Member, left: int = 2) -> bool:
-    with member.server._store.read() as reader:
+    with member.server.core.store.read() as reader:
         return reader.count("keys") > left

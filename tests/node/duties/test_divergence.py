@@ -42,7 +42,7 @@ def skip_entries_with(member, text):
 
 
 def is_diverged(member):
-    return member.server._alarms.own_data.has_diverged
+    return member.server.duties.alarms.own_data.has_diverged
 
 
 async def write_until(member, condition):
@@ -82,7 +82,7 @@ async def test_a_diverged_majority_does_not_outvote_the_member_that_is_right(tmp
         target = rpc_pb2.MoveLeaderRequest(targetID=wrong[0].node.raft.node_id)
         await (await members.leader()).call(MAINTENANCE["MoveLeader"], target)
         await compare(members)
-        assert not right.server._alarms.own_data.is_raised
+        assert not right.server.duties.alarms.own_data.is_raised
         assert await right.get(b"key") == b"skipped"
         assert await refused(right, KV["Put"], PUT) == (*errors.CORRUPT, NOT_DONE_OUTCOME)
         for member in wrong:
@@ -100,7 +100,7 @@ async def test_a_member_with_writes_that_the_leader_lacks_keeps_them_and_stops_a
         await ahead.put(b"key", b"skipped")
         target = rpc_pb2.MoveLeaderRequest(targetID=others[0].node.raft.node_id)
         await ahead.call(MAINTENANCE["MoveLeader"], target)
-        await write_until(others[0], lambda: others[0].node.is_corrupt)
+        await write_until(others[0], lambda: others[0].node.gates.is_corrupt)
         await compare(members)
         assert await alarms(others[0]) == {ahead.node.raft.node_id}
         assert await refused(others[0], KV["Put"], PUT) == (*errors.CORRUPT, NOT_DONE_OUTCOME)
@@ -118,7 +118,7 @@ async def test_if_all_members_lack_a_write_the_operator_decides(tmp_path, size):
         await leader.put(b"key", b"skipped")
         await write_until(leader, lambda: all(map(is_diverged, members.all)))
         await compare(members)
-        await until(lambda: len(leader.server._alarms.corrupt()) == size)
+        await until(lambda: len(leader.server.duties.alarms.corrupt()) == size)
         assert await refused(leader, KV["Put"], PUT) == (*errors.CORRUPT, NOT_DONE_OUTCOME)
         async with Client([leader.address]) as client:
             assert len((await client.alarm_disarm()).alarms) == size

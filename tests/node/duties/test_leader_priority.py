@@ -62,7 +62,7 @@ async def test_a_member_that_lags_is_not_handed_over_to(tmp_path, quick, monkeyp
         leader, (lagging, other) = await members.leader(), await members.followers()
         lagging.kept_back.add(AppendEntriesReply)
         await leader.put(b"k", b"v")
-        duty = leader.server._priority
+        duty = leader.server.duties.priority
         await until(lambda: duty._caught_up() == [other.node.raft.node_id])
         monkeypatch.setattr(
             duty._links, "priorities", lambda: {lagging.node.raft.node_id: 9, other.node.raft.node_id: 1}

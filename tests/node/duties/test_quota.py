@@ -51,7 +51,7 @@ async def test_concurrent_writers_stop_at_the_quota(tmp_path, value_bytes):
 async def test_a_write_that_exceeds_a_members_own_quota_is_refused_there(tmp_path):
     async with serving(tmp_path, 3) as members:
         follower = (await members.followers())[0]
-        follower.server._alarms.own.quota_bytes = 512 * KIB
+        follower.server.duties.alarms.own.quota_bytes = 512 * KIB
         large = rpc_pb2.PutRequest(key=b"k", value=bytes(512 * KIB))
         assert await refused(follower, KV["Put"], large) == NO_SPACE
         assert await refused(follower, KV["Txn"], txn(large)) == NO_SPACE
@@ -89,4 +89,4 @@ async def test_a_tiny_quota_provokes_the_alarm(tmp_path):
         (member,) = members.all
         async with Client([member.address], timeout=BOUND_S) as client:
             await fill(client, ["key"] * 100, 4 * KIB)
-        assert member.node.lacks_space
+        assert member.node.gates.lacks_space

@@ -13,7 +13,7 @@ from raftd.core.ready import Role, SoftState
 from raftd.duties.alarms import Alarms
 from raftd.duties.space_alarm import QUOTA_ALARM_MIN_S, SPACE_CHECK_S, SpaceAlarm
 from raftd.kv.schema.log_entry import Command, Group
-from raftd.node.node import void
+from raftd.node.write_gates import WriteGates
 from raftd.services.request_decoding import adds_data, without_new_data
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -127,7 +127,7 @@ def disks(monkeypatch: pytest.MonkeyPatch) -> dict[str, Space]:
 
 
 async def until_known(members: Members, *, lacks_space: bool) -> None:
-    await until(lambda: {it.node.lacks_space for it in members.all} == {lacks_space})
+    await until(lambda: {it.node.gates.lacks_space for it in members.all} == {lacks_space})
 
 
 @pytest.mark.slow
@@ -175,7 +175,7 @@ async def test_a_new_leader_knows_who_is_full(tmp_path: Path, disks: dict[str, S
 def a_follower():
     raft = SimpleNamespace(node_id=1, voters=(1, 2))
     return SimpleNamespace(
-        leads=False, is_corrupt=False, after_apply=[], reads=SimpleNamespace(), raft=raft, stall_writes=void
+        leads=False, gates=WriteGates(), after_apply=[], reads=SimpleNamespace(), raft=raft
     )
 
 
@@ -204,9 +204,9 @@ async def test_a_member_that_is_gone_holds_up_nobody(
     async with serving(tmp_path, 3) as members:
         leader, full = await members.leader(), (await members.followers())[0]
         disks[full.configuration.name] = FULL
-        await until(lambda: leader.node.lacks_space)
+        await until(lambda: leader.node.gates.lacks_space)
         await full.stop()
-        await until(lambda: not leader.node.lacks_space)
+        await until(lambda: not leader.node.gates.lacks_space)
         await leader.put(b"k", b"v")
 
 
@@ -223,7 +223,7 @@ async def test_an_operator_raises_and_clears_alarms(tmp_path: Path, disks: dict[
             assert await alarms(member, action=Alarm.DEACTIVATE, **of_other) == []
             await leader.put(b"k", b"v")
         disks[one.configuration.name] = FULL
-        await until(lambda: leader.node.lacks_space)
+        await until(lambda: leader.node.gates.lacks_space)
         of_one = {"memberID": one.node.raft.node_id, "alarm": rpc_pb2.NOSPACE}
         assert await alarms(leader, action=Alarm.DEACTIVATE, **of_one) == [], "its disk is still full"
         assert await refused(leader, KV["Put"], PUT) == NO_SPACE
@@ -235,7 +235,7 @@ async def test_an_operator_raises_and_clears_alarms(tmp_path: Path, disks: dict[
         corrupt = Alarm(action=Alarm.ACTIVATE, alarm=rpc_pb2.CORRUPT)
         assert (await refused(leader, MAINTENANCE["Alarm"], corrupt))[0] == errors.UNIMPLEMENTED
         await one.stop()
-        await until(lambda: not all(leader.server._links.connected().values()))
+        await until(lambda: not all(leader.server.core.links.connected().values()))
         raised = Alarm(action=Alarm.ACTIVATE, **of_one)
         text = (await refused(leader, MAINTENANCE["Alarm"], raised))[1]
         assert text == f"raftd: member {one.configuration.name} does not answer: there is no connection to it"
@@ -279,7 +279,7 @@ async def test_a_leader_of_any_release_learns_of_an_alarm_without_a_member(
     alarms = Alarms(node, SimpleNamespace(alarm=alarm), store, SpaceAlarm(QUOTA_BYTES))
     await alarms.raise_cluster_wide()
     assert alarms.raised() == [0 if knows_it else 1]
-    assert node.lacks_space
+    assert node.gates.lacks_space
 
 
 async def test_clearing_an_alarm_without_a_member_reaches_the_leader(tmp_path: Path) -> None:
@@ -334,7 +334,7 @@ async def test_deleting_and_compacting_ends_the_alarm(
             await fill(member)
         full = await member.call(MAINTENANCE["Status"], rpc_pb2.StatusRequest())
         assert full.dbSizeQuota == 4 * MIB
-        assert member.node.lacks_space
+        assert member.node.gates.lacks_space
         deleted = await member.call(KV["DeleteRange"], rpc_pb2.DeleteRangeRequest(key=b"\0", range_end=b"\0"))
         await member.call(KV["Compact"], rpc_pb2.CompactionRequest(revision=deleted.header.revision))
         await member.get(b"k")

@@ -61,7 +61,7 @@ def test_only_a_file_of_mostly_free_pages_is_fragmented() -> None:
 async def test_the_leader_compacts_for_a_follower_with_less_space(tmp_path: Path) -> None:
     async with serving(tmp_path, 3) as members:
         leader, follower = await members.leader(), (await members.followers())[0]
-        alarm = follower.server._alarms.own
+        alarm = follower.server.duties.alarms.own
         alarm.quota_bytes = 4 * MIB
         with capture_logs() as lines:
             for _ in range(30):
@@ -70,7 +70,7 @@ async def test_the_leader_compacts_for_a_follower_with_less_space(tmp_path: Path
             await until(lambda: any("compacted the oldest" in line["event"] for line in lines))
         assert leader.node.tables.compacted_revision == 16
         stale = ReclaimRequest(compact=True, compacted_revision=-1)
-        await leader.server._reclamation.answer(stale)
+        await leader.server.duties.reclamation.answer(stale)
         assert leader.node.tables.compacted_revision == 16
 
 
@@ -114,7 +114,7 @@ async def test_only_an_explicit_retention_lets_history_stop_writes(tmp_path: Pat
             return
         with pytest.raises(Status, match=errors.NO_SPACE.text):
             await member.put(b"key", bytes(MIB))
-        await member.server._reclamation.answer(ReclaimRequest(compact=True, compacted_revision=-1))
+        await member.server.duties.reclamation.answer(ReclaimRequest(compact=True, compacted_revision=-1))
         assert member.node.tables.compacted_revision == -1
         with pytest.raises(Status, match=errors.NO_SPACE.text):
             await member.put(b"key", b"value")
@@ -130,6 +130,7 @@ async def test_members_defragment_one_after_the_other(
         "DEFRAGMENT_TURN_S": 1.0,
     }.items():
         monkeypatch.setattr(config, name, value)
+    monkeypatch.setattr("raftd.duties.space_reclamation.RENEW_TURN_S", 0.25)
     async with serving(tmp_path, 3, auto_defrag_after_s=0.1) as members:
         leader = await members.leader()
         for number in range(40):

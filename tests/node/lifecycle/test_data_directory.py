@@ -41,7 +41,7 @@ async def test_a_node_stops_and_leaves_a_volume_that_was_mounted_late_alone(
             path.rename(tmp_path / "covered")
             volume.rename(path)
             if noticed_by == "defragmentation":
-                await only.server._defragmenter.defragment()
+                await only.server.duties.defragmenter.defragment()
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(mount_late)
@@ -89,8 +89,8 @@ async def test_a_joining_member_is_not_ready_until_it_votes(tmp_path, monkeypatc
             member_id = await add(first, second)
             await start(members, second)
             await second.get(b"key")
-            monitoring = NodeMonitoring(second.server._store)
-            monitoring.show(second.node, second.server.metrics, second.server.membership)
+            monitoring = NodeMonitoring(second.server.core.store)
+            monitoring.show(second.node, second.server.services.metrics, second.server.membership)
             assert await monitoring.pages.health(b"") == (
                 503,
                 '{"health":"false","reason":"joined: the member does not vote yet"}',

@@ -25,7 +25,11 @@ async def test_a_stopped_member_does_not_count_as_old(tmp_path, monkeypatch, fou
         first, second, _ = members.all
         await start(members, first, second)
         await add_root(first)
-        assert first.server._links.payload_format == second.server._links.payload_format == PAYLOAD_FORMAT
+        assert (
+            first.server.core.links.payload_format
+            == second.server.core.links.payload_format
+            == PAYLOAD_FORMAT
+        )
 
 
 async def test_the_level_falls_with_a_member_that_goes_back_to_an_older_release(tmp_path, monkeypatch):

@@ -44,17 +44,17 @@ async def test_members_serve_reads_and_resume_by_themselves(volume, monkeypatch)
             for member in members.all:
                 member.node.await_flush(member.node.tables.applied_revision)
             await until(lambda: sum("stays in memory" in it["event"] for it in logs) == 3)
-        await until(lambda: all(member.node.lacks_space for member in members.all))
+        await until(lambda: all(member.node.gates.lacks_space for member in members.all))
         for member in members.all:
             assert await member.get(b"key") == VALUE
-            monitoring = NodeMonitoring(member.server._store)
-            monitoring.show(member.node, member.server.metrics, member.server.membership)
+            monitoring = NodeMonitoring(member.server.core.store)
+            monitoring.show(member.node, member.server.services.metrics, member.server.membership)
             assert (await monitoring.pages.health(b"exclude=NOSPACE"))[0] == 200
         with pytest.raises(Status) as refused:
             await leader.put(b"more", b"value")
         assert refused.value.text == errors.NO_SPACE.text
         volume.free()
-        await until(lambda: not any(member.node.lacks_space for member in members.all))
+        await until(lambda: not any(member.node.gates.lacks_space for member in members.all))
         await leader.put(b"more", b"value")
         for member in members.all:
             await member.flush_tables()
@@ -77,7 +77,7 @@ async def test_a_copy_that_runs_out_of_space_fails_alone(
         (alone,) = members.all
         await alone.put(b"key", VALUE)
         await alone.flush_tables()
-        store = alone.server._store
+        store = alone.server.core.store
         files = set(store.files.iterdir())
         volume.leave(resource, left)
         with pytest.raises(Status, match="no space in data directory"):
@@ -85,7 +85,7 @@ async def test_a_copy_that_runs_out_of_space_fails_alone(
         with pytest.raises(Status, match="no space in data directory"):
             make_copy(store)
         with pytest.raises(Status, match="no space in data directory"):
-            await trio.to_thread.run_sync(Snapshots(None, alone.server._headers, store, int)._make)
+            await trio.to_thread.run_sync(Snapshots(None, alone.server.core.headers, store, int)._make)
         assert set(store.files.iterdir()) == files
         assert await alone.get(b"key") == VALUE
 

@@ -13,7 +13,7 @@ from tests.support.waiting import BOUND_S, until
 @pytest.fixture
 def patient(monkeypatch):
     """Let a stopping leader outwait the test, so that the machine's speed does not matter."""
-    monkeypatch.setattr("raftd.lifecycle.server.SHUTDOWN_STEP_S", 2 * BOUND_S)
+    monkeypatch.setattr("raftd.lifecycle.server.HANDOVER_S", 2 * BOUND_S)
 
 
 async def stop_until_aborted(leader):

@@ -253,11 +253,11 @@ async def test_a_member_is_not_replaced_while_its_node_runs(tmp_path: Path) -> N
         request = MemberChange(action=MemberChange.REPLACE, name=one.configuration.name)
         request.peer_urls.extend(one.configuration.peer_urls)
         with pytest.raises(Status, match="only one node may have this name"):
-            await leader.server._changes.execute(request, trio.current_time() + BOUND_S)
+            await leader.server.duties.changes.execute(request, trio.current_time() + BOUND_S)
         await one.stop()
         request.id = 5
         with pytest.raises(Status, match="nothing is deleted"):
-            await leader.server._changes.execute(request, trio.current_time() + BOUND_S)
+            await leader.server.duties.changes.execute(request, trio.current_time() + BOUND_S)
         assert len(other.node.raft.voters) == 3
 
 

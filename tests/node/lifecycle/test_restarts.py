@@ -162,12 +162,14 @@ async def test_a_quiet_watch_can_resume_after_its_node_has_restarted(tmp_path, m
         (only,) = members.all
 
         async def stop(revision):
-            await until(lambda: only.server._publisher.hub.complete_revision >= revision)
+            await until(lambda: only.server.duties.publisher.hub.complete_revision >= revision)
             if reason == "defragmentation":
-                await only.server._defragmenter.defragment()
+                await only.server.duties.defragmenter.defragment()
             else:
                 (
-                    only.server._fetcher.is_ready if reason == "snapshot" else only.process.shutdown_requested
+                    only.server.duties.fetcher.is_ready
+                    if reason == "snapshot"
+                    else only.process.shutdown_requested
                 ).set()
 
         resumes_at, compacted = await watch_quietly(only, only.address, stop)

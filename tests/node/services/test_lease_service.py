@@ -184,7 +184,9 @@ async def test_keepalives_that_require_a_leader_end_without_one(tmp_path: Path) 
     async with serving(tmp_path, 2) as members, proxy_of(members) as proxy, connect(proxy) as channel:
         leader, (follower,) = await members.leader(), await members.followers()
         await grant(leader, 600, 1)
-        leader.server._writes._timeout_s = 10 * BOUND_S  # a renewal's own timeout must not be what ends it
+        leader.server.core.writes._timeout_s = (
+            10 * BOUND_S
+        )  # a renewal's own timeout must not be what ends it
         with trio.fail_after(BOUND_S):
             async with trio.open_nursery() as nursery:
                 for server in (leader.channel, channel):

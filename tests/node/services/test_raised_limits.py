@@ -70,5 +70,5 @@ async def test_a_member_of_an_older_release_keeps_the_bounds_low(
     )
     async with serving(tmp_path, 3, **RAISED) as members:
         leader = await members.leader()
-        await until(lambda: leader.server._writes.limits == ADMITTED)
+        await until(lambda: leader.server.core.writes.limits == ADMITTED)
         assert (await refused(leader, KV["Txn"], puts(129)))[:2] == errors.TOO_MANY_OPERATIONS

@@ -105,7 +105,7 @@ async def test_a_large_transaction_is_checked_off_the_trio_thread(tmp_path, monk
 
     monkeypatch.setattr("raftd.services.request_decoding.check_txn", check_txn)
     monkeypatch.setattr("raftd.services.reads.check_txn", check_txn)
-    monkeypatch.setattr("raftd.shared.frontend.parsing.SMALL_BYTES", 1024)
+    monkeypatch.setattr("raftd.shared.frontend.parsing.CHECKED_INLINE_BYTES_MAX", 512)
     reads = rpc_pb2.TxnRequest(
         success=[rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"k")) for _ in range(128)]
     )

@@ -285,7 +285,7 @@ async def test_nothing_is_read_for_a_client_that_takes_no_replies(
     monkeypatch.setattr(config, "MAX_READ_BATCH_BYTES", len(value) // 2)
     monkeypatch.setattr(replies, "SERVER_LIMITS", PipelineLimits(message_bytes_max=len(value) // 2))
     monkeypatch.setattr(config, "GETS_PER_BATCH", 1)
-    monkeypatch.setattr(budgets, "CACHE_BYTES", 4 * 5 * len(value))
+    monkeypatch.setattr("raftd.shared.frontend.session_replies.BACKLOG_BYTES_MAX", 5 * len(value))
     async with running_nodes(tmp_path, 1, threads=True) as nodes:
         leader = await nodes.leader()
         async with stream_to(leader) as client:
@@ -366,7 +366,7 @@ async def test_a_large_transaction_is_checked_off_the_trio_thread(tmp_path, monk
     writes = rpc_pb2.TxnRequest(success=[operation] * 127)
     writes.success.add(request_put=rpc_pb2.PutRequest(key=b"k"))
     writes.compare.add(key=b"a", range_end=b"b")  # or `check_txn` has nothing to check
-    monkeypatch.setattr("raftd.shared.frontend.parsing.SMALL_BYTES", 1024)
+    monkeypatch.setattr("raftd.shared.frontend.parsing.CHECKED_INLINE_BYTES_MAX", 512)
     async with running_nodes(tmp_path, 1, threads=True) as nodes, stream_to(await nodes.leader()) as client:
         session = await client.register()
         await client.send(session, 1, Command(1, Kind.TXN, writes.SerializeToString()))
@@ -385,12 +385,12 @@ async def test_a_write_stall_may_be_announced_repeatedly(tmp_path, autojump_cloc
         session = await client.register()
         index = leader.raft.last_index
         for number in (1, 2):
-            leader.stall_writes(True)
+            leader.gates.stall_writes(True)
             await client.send(session, 1, put(number, b"k", b"v"))
             await trio.sleep(0.1)
         assert leader.raft.last_index == index
         for _ in range(2):
-            leader.stall_writes(False)
+            leader.gates.stall_writes(False)
         assert (await client.result(session, 2)).code == errors.OK
 
 
@@ -427,7 +427,7 @@ async def test_a_client_that_takes_no_replies_waits(
     """Hazard 93: the memory held for it is bounded, however small each result is, and nothing is lost."""
     total, bound_bytes = 2_000, 10_000
     monkeypatch.setattr(replies, "SERVER_LIMITS", PipelineLimits(message_bytes_max=1_000))
-    monkeypatch.setattr(budgets, "CACHE_BYTES", 4 * bound_bytes)
+    monkeypatch.setattr("raftd.shared.frontend.session_replies.BACKLOG_BYTES_MAX", bound_bytes)
     async with running_nodes(tmp_path) as nodes, stream_to(await nodes.leader()) as client:
         async with trio.open_nursery() as nursery:
 
@@ -481,7 +481,7 @@ async def test_reads_of_one_stream_are_bounded_and_forgotten(
     tmp_path: Path, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also those that wait for a leader: the rest stays on the stream. They end with it (hazard 92)."""
-    monkeypatch.setattr("raftd.services.session_stream.OPERATIONS", 4 * 4)
+    monkeypatch.setattr("raftd.services.session_stream.READS_PER_STREAM_MAX", 4)
     async with running_nodes(tmp_path) as nodes:
         await nodes.leader()
         node = nodes.all[0]

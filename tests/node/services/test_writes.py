@@ -15,6 +15,7 @@ from raftd.core.ready import Role, SoftState
 from raftd.kv.schema.log_entry import Result
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, Submission
+from raftd.node.write_gates import WriteGates
 from raftd.peers.links import PeerLinks
 from raftd.services.writes import Writes
 from raftd.shared import errors, limits
@@ -33,8 +34,7 @@ class Process:
     soft_state_changed: trio.Event = field(default_factory=trio.Event)
     answer: Callable[[Submission], None] = lambda submission: None
     is_withdrawn: bool = False
-    lacks_space: bool = False
-    is_corrupt: bool = False
+    gates = WriteGates()
     forwarded: list[peer_pb2.ForwardRequest] = field(default_factory=list)
     replies: list[Reply | Status] = field(default_factory=list)
 

@@ -28,6 +28,7 @@ from tests.shared.admission.watches import watches
 from tests.support import http
 from tests.support.methods import KV, WATCH
 from tests.support.nodes.via import a_server
+from tests.support.streams import limit_unsent
 from tests.support.waiting import BOUND_S, until
 
 LIST = rpc.RangeRequest(key=b"/d/", range_end=b"/d0")
@@ -75,7 +76,7 @@ async def frozen_lister(address, count):
 
 
 async def test_a_frozen_lister_holds_only_its_share(server, monkeypatch):
-    monkeypatch.setattr(unsent, "BUFFER_BYTES", 5_000_000)
+    limit_unsent(monkeypatch, 5_000_000)
     monkeypatch.setattr(unsent, "PRESSED_STALL_S", BOUND_S)
     async with server() as (address, admission, good):
         await fill(good)
@@ -90,7 +91,7 @@ async def test_a_frozen_lister_holds_only_its_share(server, monkeypatch):
 
 async def test_a_reply_beyond_the_budget_leaves_the_reserve_to_others(server, monkeypatch):
     """Its reader may be slow, and is not cut off then."""
-    monkeypatch.setattr(unsent, "BUFFER_BYTES", 250_000)
+    limit_unsent(monkeypatch, 250_000)
     monkeypatch.setattr(unsent, "PRESSED_STALL_S", 2 * BOUND_S)
     async with server() as (address, admission, good):
         await fill(good)
@@ -105,8 +106,9 @@ async def test_a_reply_beyond_the_budget_leaves_the_reserve_to_others(server, mo
 
 
 async def test_many_frozen_listers_are_evicted(server, monkeypatch):
-    monkeypatch.setattr(unsent, "BUFFER_BYTES", 1_000_000)
+    limit_unsent(monkeypatch, 1_000_000)
     monkeypatch.setattr(unsent, "PRESSED_STALL_S", 0.05)
+    monkeypatch.setattr(unsent, "STALL_CHECK_S", 0.01)
     async with server() as (address, admission, good):
         await fill(good)
         frozen = [await frozen_lister(address, 1) for _ in range(8)]
@@ -118,7 +120,7 @@ async def test_many_frozen_listers_are_evicted(server, monkeypatch):
 
 
 async def test_a_client_that_reads_gets_all_replies_however_small_the_budget(server, monkeypatch):
-    monkeypatch.setattr(unsent, "BUFFER_BYTES", 100_000)
+    limit_unsent(monkeypatch, 100_000)
     monkeypatch.setattr(unsent, "PRESSED_STALL_S", BOUND_S)
     counts = []
     async with server() as (_, _, good):

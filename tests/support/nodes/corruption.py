@@ -21,7 +21,7 @@ PUT = rpc_pb2.PutRequest(key=b"k", value=b"v")
 async def compare(members: Members) -> None:
     """Compare all members: one that has just started may not be connected to the leader yet."""
     with trio.fail_after(BOUND_S):
-        while not await (await members.leader()).server._comparison.compare():
+        while not await (await members.leader()).server.duties.comparison.compare():
             pass
 
 

@@ -16,7 +16,7 @@ from tests.support.waiting import BOUND_S
 async def pages(member: Member, *, formed: bool = True) -> AsyncIterator[str]:
     monitoring = NodeMonitoring(member.node._store)
     if formed:
-        monitoring.show(member.node, member.server.metrics, member.server.membership)
+        monitoring.show(member.node, member.server.services.metrics, member.server.membership)
     async with trio.open_nursery() as nursery:
         (address,) = await nursery.start(monitoring.pages.serve, ["127.0.0.1:0"])
         with trio.fail_after(BOUND_S):

@@ -180,7 +180,7 @@ class _Watched(startup.Server):
         super().__init__(configuration, *arguments)
         member = self.members[configuration.name]
         member.server = self
-        member.hear(self._links)
+        member.hear(self.core.links)
         _hasten_first_election(self.node.raft)
 
 
@@ -240,7 +240,8 @@ async def serving(
                     await made.leader()
             yield made
             # All members stop at once, so the leader must not wait for a successor.
-            patch.setattr("raftd.lifecycle.server.SHUTDOWN_STEP_S", 0.0)
+            for name in ("HANDOVER_S", "WATCH_HANDOVER_S"):
+                patch.setattr(f"raftd.lifecycle.server.{name}", 0.0)
             patch.setattr(config, "SHUTDOWN_SETTLE_S", 0.0)
             for member in members[:started]:
                 member.kept_back.clear()

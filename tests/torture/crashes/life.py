@@ -23,6 +23,7 @@ from tests.torture.trace import Kind, Record
 SMALL_BOUNDS = {
     "raftd.store.log.journaled_database.JOURNAL_BYTES": 48 << 10,
     "raftd.store.files.file_size.PREALLOCATE_BYTES": 32 << 10,
+    "raftd.store.files.file_size.PREALLOCATE_BELOW_BYTES": 8 << 10,
     "raftd.store.log.trimming.TRIM_BATCH_ENTRIES": 4,
 }
 """With these a few writes do what otherwise takes thousands."""

@@ -31,7 +31,7 @@ def ping_pause_s(address: str, wanted_s: float) -> float:
 def complained(address: str) -> None:
     """Ping a server less often from its next connection on."""
     pauses = _pauses.get({})
-    longer_s = 2 * pauses.pop(address, PING_PAUSE_S / 2)
+    longer_s = 2 * pauses.pop(address) if address in pauses else PING_PAUSE_S
     while len(pauses) >= CACHE_ENTRIES:
         del pauses[next(iter(pauses))]
     _pauses.set({**pauses, address: min(longer_s, PING_PAUSE_MAX_S)})

@@ -159,7 +159,7 @@ async def check_free(address: str) -> None:
 
 
 async def listen(
-    address: str, priority: Priority = Priority.CLIENTS, evict: Callable[[], bool] = bool
+    address: str, priority: Priority = Priority.CLIENTS, evict: Callable[[], bool] = lambda: False
 ) -> list[Listener]:
     """Listen on a Unix socket's URL, or on "host:port" or "[ipv6]:port": on all the host's addresses with the
     same port, where 0 picks a free one. Raises AddressInUse or CannotListen."""

@@ -1,0 +1,157 @@
+"""Builds what all other parts of a node use: Raft, the links to its peers, and the path of a write."""
+
+import random
+from dataclasses import dataclass
+from functools import partial
+
+from raftd import config
+from raftd.core.config import RaftConfig
+from raftd.kv import StateMachine
+from raftd.kv.fork import read_history
+from raftd.node.membership import Membership, read_members
+from raftd.node.node import Node
+from raftd.node.slow_work import SlowWork
+from raftd.node.writer_link import WriterThread
+from raftd.options import NodeConfiguration
+from raftd.peers.bootstrap import address_of
+from raftd.peers.links import PeerIdentity, PeerLinks
+from raftd.security import Security
+from raftd.services.response_header import Headers
+from raftd.services.writes import Writes
+from raftd.shared.admission.admission import FairAdmission
+from raftd.shared.cluster_history import History
+from raftd.shared.usage.registry import Clients
+from raftd.shared.usage.slow_log import milliseconds
+from raftd.store import ClusterIdentity, Recovered, Removed, Store
+
+REMOVED_TEXT = (
+    "this member was removed from its cluster: to use the machine again, begin with an empty data directory "
+    "and let the cluster add it"
+)
+
+
+@dataclass(frozen=True)
+class Core:
+    configuration: NodeConfiguration
+    store: Store
+    state_machine: StateMachine
+    membership: Membership
+    history: History
+    links: PeerLinks
+    admission: FairAdmission
+    slow_work: SlowWork
+    node: Node
+    writes: Writes
+    headers: Headers
+
+    def quorum_round_trip_s(self) -> float:
+        return self.links.quorum_round_trip_s(self.node.soft_state.leader, self.node.raft.voters)
+
+    def update_peers(self) -> None:
+        """Update the peer links to the current membership. Stops serving if this node is no longer a
+        member."""
+        cluster, node_id = self.membership.cluster, self.node.raft.node_id
+        if cluster.member(node_id) is None:
+            self.links.is_removed.set()
+        others = [member for member in self.membership.reachable_members if member.id != node_id]
+        self.links.set_peers(
+            {member.id: address_of(member.peer_urls[0]) for member in others},
+            {member.id: member.name for member in others},
+            self.membership.changed_at.entry,
+            cluster.removed,
+            cluster.payload_format,
+        )
+
+
+def build_core(
+    configuration: NodeConfiguration, security: Security, store: Store, recovered: Recovered
+) -> Core:
+    """Raises Removed if this node is no longer a member."""
+    node_id, state_machine = store.identity.member_id, StateMachine()
+    membership = _membership(store, recovered)
+    cluster = membership.cluster
+    with store.read() as reader:
+        history = read_history(reader, cluster.cluster_id)
+    # The links and the admission call back into `node`, but not before it runs.
+    address = address_of(configuration.peer_urls[0])
+    links = PeerLinks(
+        PeerIdentity(node_id, cluster.cluster_id, address, configuration.leader_priority),
+        {},
+        receive=lambda sender, messages: node.receive(sender, messages),
+        broken=lambda peer: node.stream_broken(peer),
+        restored=lambda peer: node.stream_restored(peer),
+        dial=security.dial,
+        admit=lambda peer: node.raft.admit(peer),
+        ahead=lambda index: node.raft.note_change(index),
+        configured={name: address_of(url) for name, url in configuration.members.items()},
+    )
+    clients = Clients(configuration.slow_request_s, configuration.audit_log, load=lambda: _load(node, store))
+    admission, slow_work = FairAdmission(clients), SlowWork(configuration.slow_apply_s)
+    node: Node = Node(
+        _raft_config(configuration, node_id, cluster),
+        recovered,
+        store,
+        partial(WriterThread, store, background_step=state_machine.background_step),
+        state_machine,
+        links,
+        random.Random(),
+        slow_work,
+        admission.unsent,
+        membership.name_of,
+    )
+    node.applied.append(membership.applied)
+    writes = Writes(node, links, configuration.election_timeout_ms, configuration.limits)
+    headers = Headers(node, membership.cluster_id, node_id)
+    core = Core(
+        configuration,
+        store,
+        state_machine,
+        membership,
+        history,
+        links,
+        admission,
+        slow_work,
+        node,
+        writes,
+        headers,
+    )
+    core.update_peers()
+    return core
+
+
+def _membership(store: Store, recovered: Recovered) -> Membership:
+    """Load the membership. Raises Removed if this node has been removed."""
+    with store.read() as reader:
+        membership = Membership(recovered.cluster, StateMachine(), reader, recovered.entries)
+    if membership.cluster.member(store.identity.member_id) is None:
+        raise Removed(REMOVED_TEXT)
+    return membership
+
+
+def _raft_config(configuration: NodeConfiguration, node_id: int, cluster: ClusterIdentity) -> RaftConfig:
+    # The retry timers grow with the election timeout, which the operator has fitted to the network.
+    timeout_ticks = configuration.election_timeout_ms // config.TICK_MS
+    default = RaftConfig(node_id, (node_id,))
+    scale = max(1, timeout_ticks // default.election_timeout_ticks)
+    return RaftConfig(
+        node_id,
+        cluster.voters,
+        learners=cluster.learners,
+        read_members=read_members,
+        tick_ms=config.TICK_MS,
+        heartbeat_ticks=configuration.heartbeat_interval_ms // config.TICK_MS,
+        election_timeout_ticks=timeout_ticks,
+        append_retry_ticks=default.append_retry_ticks * scale,
+        read_retry_ticks=default.read_retry_ticks * scale,
+        batch_ticks=config.FOLLOWER_BATCH_TICKS,
+    )
+
+
+def _load(node: Node, store: Store) -> dict[str, object]:
+    """Return what else may explain a slow request."""
+    return {
+        "role": node.soft_state.role.value if node.has_leader else "no leader",
+        "commands_pending": len(node.proposals),
+        "reads_pending": len(node.reads),
+        "last_sync_ms": milliseconds(store.log.commits.last_s),
+    }

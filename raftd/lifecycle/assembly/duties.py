@@ -1,0 +1,86 @@
+"""Builds the parts of a node that work in the background."""
+
+from typing import NamedTuple
+
+from raftd.duties.alarms import Alarms
+from raftd.duties.compactor import Compactor
+from raftd.duties.corruption_check import CorruptionCheck
+from raftd.duties.leader_priority import LeaderPriority
+from raftd.duties.leases import Leases
+from raftd.duties.member_changes import MemberChanges
+from raftd.duties.space_alarm import SpaceAlarm
+from raftd.duties.space_reclamation import SpaceReclamation
+from raftd.duties.timer_advice import TimerAdvice
+from raftd.lifecycle.assembly.core import Core
+from raftd.monitoring.report import Reporter
+from raftd.services.auth.token_renewals import TokenRenewals
+from raftd.services.auth.tokens import Lifetime
+from raftd.services.keepalive_forwarding import KeepAliveForwarder
+from raftd.snapshots.defragmenter import Defragmenter
+from raftd.snapshots.fetcher import SnapshotFetcher
+from raftd.snapshots.sender import CopySender
+from raftd.watch.publisher import Publisher
+
+
+class Duties(NamedTuple):
+    """Each has a method `run`, which the server keeps running."""
+
+    compactor: Compactor
+    leases: Leases
+    renewals: KeepAliveForwarder
+    ttl_queries: KeepAliveForwarder
+    token_renewals: TokenRenewals
+    publisher: Publisher
+    copies: CopySender
+    fetcher: SnapshotFetcher
+    defragmenter: Defragmenter
+    alarms: Alarms
+    changes: MemberChanges
+    comparison: CorruptionCheck
+    reporter: Reporter
+    reclamation: SpaceReclamation
+    priority: LeaderPriority
+    timer_advice: TimerAdvice
+
+
+def build_duties(core: Core) -> Duties:
+    configuration, store, node, links = core.configuration, core.store, core.node, core.links
+    timeout_ms = configuration.election_timeout_ms
+    compacts = configuration.auto_compaction_retention is None
+    compactor = Compactor(node, configuration.retention)
+    leases = Leases(node, timeout_ms)
+    publisher = Publisher(node, store)
+    fetcher = SnapshotFetcher(store, links)
+    node.needs_snapshot = fetcher.need
+    defragmenter = Defragmenter(node, store, links, fetcher)
+    space_alarm = SpaceAlarm(min(configuration.quota_bytes, store.capacity_bytes))
+    alarms = Alarms(node, links, store, space_alarm, compacts=compacts)
+    return Duties(
+        compactor=compactor,
+        leases=leases,
+        renewals=KeepAliveForwarder(node, links, leases, renew=True),
+        ttl_queries=KeepAliveForwarder(node, links, leases, renew=False),
+        token_renewals=TokenRenewals(node, core.writes, Lifetime(configuration.token_ttl_s)),
+        publisher=publisher,
+        copies=CopySender(node, store),
+        fetcher=fetcher,
+        defragmenter=defragmenter,
+        alarms=alarms,
+        changes=MemberChanges(
+            node, core.membership, links, alarms, timeout_ms, configuration.auto_replace_after_s
+        ),
+        comparison=CorruptionCheck(node, links, alarms, fetcher, store, configuration.corrupt_check_s),
+        reporter=Reporter(configuration, node, core.membership, links, store, space_alarm),
+        reclamation=SpaceReclamation(
+            node,
+            links,
+            store,
+            space_alarm,
+            compactor,
+            defragmenter,
+            compacts=compacts,
+            defragment_after_s=configuration.auto_defrag_after_s,
+        ),
+        priority=LeaderPriority(node, links, configuration.leader_priority, timeout_ms),
+        timer_advice=TimerAdvice(links, store.log.commits, timeout_ms),
+    )

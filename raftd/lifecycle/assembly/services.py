@@ -1,0 +1,196 @@
+"""Builds what a node serves: the services of its client port and its peer port, and its metrics."""
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import NamedTuple
+
+import trio
+
+from raftd.backup.restore import restored_from
+from raftd.duties.quota import Quota
+from raftd.lifecycle.assembly.core import Core
+from raftd.lifecycle.assembly.duties import Duties
+from raftd.monitoring.metrics import NodeMetrics
+from raftd.security import Security
+from raftd.services.admin.alarm import AlarmCalls
+from raftd.services.admin.cluster import Cluster
+from raftd.services.admin.maintenance import Maintenance
+from raftd.services.admin.usage import Usage
+from raftd.services.auth.authentication import Authenticator
+from raftd.services.auth.service import Auth
+from raftd.services.backend import NodeBackend
+from raftd.services.leader_table import LeaderTable
+from raftd.services.locks.election import Election
+from raftd.services.locks.lock import Lock
+from raftd.services.locks.wait_queue import KeyQueues
+from raftd.services.peer import MemberParts
+from raftd.services.session_stream import SessionStreams
+from raftd.services.session_writes import SessionWrites
+from raftd.services.unary import Unary
+from raftd.services.unary_gets import UnaryGets
+from raftd.services.watch import Watch
+from raftd.shared import limits
+from raftd.shared.frontend.backup_age import BackupAge
+from raftd.shared.frontend.health import Health
+from raftd.shared.frontend.kv import KV
+from raftd.shared.frontend.lease import Lease
+from raftd.shared.frontend.reflection import with_reflection
+from raftd.shared.frontend.send_pacing import SendPacing
+from raftd.shared.transport.service import Service
+
+
+class Services(NamedTuple):
+    """`tasks` must be running while the services are served."""
+
+    for_clients: list[Service]
+    for_peers: MemberParts
+    metrics: NodeMetrics
+    members: Cluster
+    watch: Watch
+    tasks: list[Callable[[], Awaitable[None]]]
+
+
+class _Calls(NamedTuple):
+    """The paths that reads and writes of clients take, which the services share."""
+
+    streams: SessionStreams
+    session_writes: SessionWrites
+    gets: UnaryGets
+    unary: Unary
+
+
+def build_services(core: Core, duties: Duties, security: Security) -> Services:
+    configuration, node, headers, clients = (
+        core.configuration,
+        core.node,
+        core.headers,
+        core.admission.clients,
+    )
+    calls = _calls(core, duties)
+    authenticator = Authenticator(
+        node, core.state_machine, calls.unary, duties.token_renewals, clients.forget_callers
+    )
+    clients.user_of = authenticator.user_name
+    pacing = SendPacing(limits.WATCH_SENDS_PER_TURN, trio.lowlevel.checkpoint)
+    watch = Watch(
+        node,
+        duties.publisher,
+        pacing,
+        headers,
+        configuration.election_timeout_ms,
+        is_restored=bool(core.history.ancestors or restored_from(core.store)),
+        progress_s=configuration.watch_progress_s,
+    )
+    members = Cluster(node, core.membership, core.links, duties.changes, core.writes, headers)
+    backup_age = BackupAge()
+    unguarded = [
+        *_data_services(core, duties, calls),
+        watch.service(),
+        members.service(),
+        *_operator_services(core, duties, calls.unary, security, backup_age),
+        Auth(node, authenticator, calls.unary, duties.token_renewals, headers, backup_age).service(),
+    ]
+    guarded = [service.wrapped(authenticator.guarded) for service in unguarded]
+    return Services(
+        for_clients=with_reflection([*guarded, Health(node, guarded, lambda: node.leaving).service()]),
+        for_peers=MemberParts(
+            core.links,
+            core.writes,
+            duties.leases,
+            duties.copies,
+            members,
+            duties.alarms,
+            duties.comparison,
+            calls.streams,
+            duties.reclamation,
+        ),
+        metrics=NodeMetrics(
+            node,
+            core.store,
+            core.links,
+            duties.publisher.hub,
+            security,
+            core.membership,
+            duties.fetcher,
+            duties.alarms,
+            core.admission,
+            duties.copies,
+            core.slow_work,
+        ),
+        members=members,
+        watch=watch,
+        tasks=[pacing.run, calls.session_writes.run, calls.gets.run],
+    )
+
+
+def _calls(core: Core, duties: Duties) -> _Calls:
+    node, writes, headers = core.node, core.writes, core.headers
+    quota = Quota(node, core.store, duties.alarms)
+    streams = SessionStreams(
+        node, writes, core.state_machine, headers, core.membership, quota, duties.compactor
+    )
+    session_writes = SessionWrites(node, core.links, writes, streams, headers)
+    gets = UnaryGets(node, writes, headers, core.quorum_round_trip_s, lambda: session_writes.revision)
+    return _Calls(streams, session_writes, gets, Unary(node, writes, session_writes, headers))
+
+
+def _data_services(core: Core, duties: Duties, calls: _Calls) -> list[Service]:
+    backend = NodeBackend(
+        core.node,
+        calls.unary,
+        core.writes,
+        calls.session_writes,
+        calls.gets,
+        duties.renewals,
+        duties.ttl_queries,
+        core.headers,
+    )
+    queues = KeyQueues(calls.unary, core.state_machine, duties.publisher)
+    return [
+        KV(backend).service(),
+        Lease(backend, core.node, lambda: core.configuration.election_timeout_ms / 1000).service(),
+        Lock(queues).service(),
+        Election(queues).service(),
+        calls.streams.service(),
+    ]
+
+
+def _operator_services(
+    core: Core, duties: Duties, unary: Unary, security: Security, backup_age: BackupAge
+) -> list[Service]:
+    node = core.node
+    alarms = AlarmCalls(duties.alarms, core.links, core.membership, core.writes, node.raft.node_id)
+    table = LeaderTable(
+        node,
+        core.membership,
+        core.history,
+        core.configuration.election_timeout_ms,
+        partial(_counters, core, security),
+        alarms.raised,
+        core.quorum_round_trip_s,
+        security,
+        backup_age,
+        duties.reporter.report,
+    )
+    maintenance = Maintenance(
+        node,
+        core.writes,
+        unary,
+        core.state_machine,
+        core.headers,
+        core.store,
+        alarms,
+        duties.defragmenter.defragment,
+        security.warnings,
+    )
+    usage = Usage(core.admission, unary, core.state_machine, backup_age)
+    return [table.service(), usage.service(), maintenance.service()]
+
+
+def _counters(core: Core, security: Security) -> dict[str, int]:
+    return {
+        "reads_served": core.node.reads.served,
+        **{f"raft_{reason}": count for reason, count in core.node.raft.status().ignored_messages.items()},
+        **core.links.counters,
+        **security.counters(),
+    }
