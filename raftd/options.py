@@ -15,7 +15,9 @@ from raftd.kv.auth.token_renewals import TOKEN_S
 from raftd.kv.limits import ADMITTED, LIMITS, Limits
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.settings.configuration import (
+    SWITCHED_OFF,
     ConfigurationError,
+    anything,
     boolean,
     choice,
     client_url,
@@ -361,19 +363,23 @@ class NodeConfiguration(TlsConfiguration):
         default=False,
     )
 
-    enable_grpc_gateway: bool = option(
-        "enable-grpc-gateway", boolean, "Serve the API as JSON too, under /v3/.", default=True
+    enable_grpc_gateway: str = option(
+        "enable-grpc-gateway",
+        anything,
+        "Serve the API as JSON too, under /v3/.",
+        "true|false",
+        default="true",
     )
     auth_token_ttl: str = option(
         "auth-token-ttl",
-        str,
-        "How long an unused token stays valid at this member; a day at most. A bare number is seconds.",
+        anything,
+        "How long an unused token stays valid; a day at most. A bare number is seconds.",
         "DURATION",
         default="",
     )
     auth_token: str = option(
         "auth-token",
-        str,
+        anything,
         "etcd's kind of tokens. Only its option ttl=DURATION counts, in place of --auth-token-ttl.",
         "KIND,…",
         default="",
@@ -394,8 +400,14 @@ class NodeConfiguration(TlsConfiguration):
             return None
         return min(math.ceil(ttl_s), TOKEN_S) if ttl_s > 0 else TOKEN_S
 
+    @property
+    def serves_json(self) -> bool:
+        return self.enable_grpc_gateway.lower() in ("", "true", "t", "1", "on", "yes")
+
     def not_obeyed(self) -> dict[str, str]:
         reasons = super().not_obeyed()
+        if not self.serves_json and self.enable_grpc_gateway.lower() not in ("f", *SWITCHED_OFF):
+            reasons["enable-grpc-gateway"] = "it is neither true nor false, so JSON is not served"
         if self.auth_token.startswith("jwt"):
             reasons["auth-token"] = "tokens are raftd's own, and their time counts from their last use"
         if self._given_token_ttl_s() is None:

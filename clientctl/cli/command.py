@@ -56,9 +56,14 @@ def subgroup(name: str, about: str) -> click.Group:
 
 
 def with_client(
-    settings: Settings, operate: "Callable[[CommandClient], Awaitable[_Value]]", *, writes: bool = False
+    settings: Settings,
+    operate: "Callable[[CommandClient], Awaitable[_Value]]",
+    *,
+    writes: bool = False,
+    waits: bool = False,
 ) -> _Value:
-    """Run `operate` with a client in a new Trio event loop, and return its result.
+    """Run `operate` with a client in a new Trio event loop, and return its result. If it `waits` for the
+    cluster itself, it also runs when no server answers the sign-in; its calls then sign in.
 
     If the application was given the session of an unanswered write, the client resumes it. Raises
     `Interrupted`, or click's UsageError if the settings conflict.
@@ -66,6 +71,7 @@ def with_client(
     import trio
 
     from clientctl.cli.connecting import CommandClient
+    from clientctl.errors import InvalidRequest, NotDone
 
     client = CommandClient(settings)
     if session := click.get_current_context().find_root().obj:
@@ -73,7 +79,11 @@ def with_client(
 
     async def run() -> _Value:
         async with client:
-            await client.sign_in()
+            try:
+                await client.sign_in()
+            except NotDone as error:
+                if not waits or isinstance(error, InvalidRequest):
+                    raise
             return await operate(client)
 
     try:

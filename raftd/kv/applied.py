@@ -45,3 +45,5 @@ class Applied:
     divergence: Divergence | None = None
     """Set if the entry did not fit the tables. It was applied as far as possible, and its results are not to
     be trusted."""
+    renewed_tokens: Sequence[bytes] = ()
+    """The digests of the tokens that were in use (`raftd.kv.auth.token_renewals`)."""

@@ -93,6 +93,7 @@ class EntryApplier:
         """Tracebacks of commands that hit a bug."""
         self.highest_numbers: list[int] = []
         """See `Applied.highest_numbers`."""
+        self.renewed_tokens: list[bytes] = []
         self._executed = 0
         """Number of commands executed so far."""
         self.divergence: Divergence | None = None
@@ -297,7 +298,7 @@ class EntryApplier:
     def _renew_tokens(self, data: bytes) -> bytes:
         if self.policy.version < POLICY_VERSION:
             self._save_policy(replace(self.policy, version=POLICY_VERSION))
-        renew(self._transaction, data, self._state.cluster_time_ms)
+        self.renewed_tokens += renew(self._transaction, data, self._state.cluster_time_ms)
         return header_only(self._store.revision)
 
     def _compact(self, data: bytes) -> bytes:

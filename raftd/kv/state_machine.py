@@ -71,6 +71,7 @@ class StateMachine:
         highest_numbers: Sequence[int] = ()
         new_versions: Sequence[Mapping[bytes, bytes]] | None = ()
         deleted: tuple[bytes, bytes | None] | None = None
+        renewed_tokens: Sequence[bytes] = ()
         policy = None
         divergence = None
         if entry.kind is EntryKind.COMMANDS:
@@ -82,7 +83,7 @@ class StateMachine:
             results = applier.run(payload)
             lease_changes, bugs = applier.lease_changes, applier.bugs
             highest_numbers, new_versions = applier.highest_numbers, applier.new_versions
-            policy, divergence = applier.policy, applier.divergence
+            policy, divergence, renewed_tokens = applier.policy, applier.divergence, applier.renewed_tokens
             deleted = applier.deleted if state.revision == first_revision else None
             state.save(transaction)
         elif entry.kind is EntryKind.MEMBERSHIP:
@@ -102,6 +103,7 @@ class StateMachine:
             state.cluster_time_ms,
             policy,
             divergence,
+            renewed_tokens,
         )
 
     def background_step(self, transaction: Transaction) -> bool:

@@ -71,7 +71,7 @@ class Server:
         """Serve until asked to stop, then shut down gracefully."""
         services = self.services.for_clients
         streams_max = self._config.max_concurrent_streams
-        json_routes = routes(services) if self._config.enable_grpc_gateway else {}
+        json_routes = routes(services) if self._config.serves_json else {}
         gateway = Gateway(json_routes, monitoring.health, self._config.host_whitelist, streams_max)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.node.run)

@@ -116,7 +116,9 @@ class Introductions:
             raise Status(errors.PERMISSION_DENIED, f"the certificate is of {name}, not of {request.name}")
         if reason := self._objection(request):
             event = "a node without data asks" if _EXISTS.match(reason) else "a node of another cluster asks"
-            log.warning(event, peer=request.name, reason=reason)
+            # A node that waits to rejoin cannot tell whether the caller has data: the last member asks too.
+            if self._cluster is not None or not _EXISTS.match(reason):
+                log.warning(event, peer=request.name, reason=reason)
             raise Status(errors.FAILED_PRECONDITION, reason)
         if self._cluster is None and self._cluster_id() is not None:
             raise Status(errors.UNAVAILABLE, f"node {self._me.name} has not loaded its cluster yet")

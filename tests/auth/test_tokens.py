@@ -74,6 +74,24 @@ async def test_a_shorter_lifetime_is_obeyed(tmp_path, via, option):
         await call("root", GET)
 
 
+@pytest.mark.slow
+async def test_a_use_at_one_member_extends_a_short_lifetime_at_all(tmp_path):
+    """A proxy sends a user's reads and writes to different members."""
+    async with with_users(tmp_path, "node", 3, auth_token_ttl="2400") as (call, channel, tokens):
+        members = channel.members
+        renewals = members.all[1].server.duties.token_renewals
+        for _ in range(3):
+            (await members.leader()).node.advance_clock(1_000_000)
+            await call("ann", PUT)
+            await call("ann", GET)  # afterwards this member knows the time
+            await call("ann", GET)
+            await until(lambda: renewals.renewed_until_s(tokens["ann"], 0) >= renewals.expiry_s())
+        for member in members.all:
+            await member.call(KV["Range"], GET, metadata={"token": tokens["ann"]})
+            unused = member.call(KV["Range"], GET, metadata={"token": tokens["root"]})
+            assert await error_of(unused) == errors.INVALID_AUTH_TOKEN
+
+
 async def test_a_short_lifetime_ends_in_an_idle_cluster(tmp_path):
     async with with_users(tmp_path, "node", auth_token_ttl="40") as (call, channel, _):
         await pass_time(channel.members, 45)

@@ -18,11 +18,12 @@ DIGESTS = {193: (61, "5b2fe47bf7897443"), None: (63, "b76e75ca0e857580")}
 """By revision, the number of keys and their digest, as the cluster gave them."""
 
 
-@pytest.fixture(autouse=True, params=["7c876be1", "c13b7514"])
-def unpacked(tmp_path, request):
-    unpack(RELEASES / f"{request.param}-backup.tar.xz", tmp_path)
+@pytest.fixture(autouse=True)
+def unpacked(tmp_path, release):
+    unpack(RELEASES / f"{release}-backup.tar.xz", tmp_path)
 
 
+@pytest.mark.parametrize("release", ["7c876be1", "c13b7514"])
 @pytest.mark.parametrize("revision", DIGESTS)
 def test_it_is_restored(backup, revision):
     path, restored = backup.restore(revision)
@@ -37,6 +38,19 @@ def test_it_is_restored(backup, revision):
     assert (problems(backup), restored.guessed_ttls) == ([], {})
 
 
+@pytest.mark.parametrize("release", ["c13b7514"])
+async def test_the_uploader_of_a_restored_cluster_recognizes_it(backup):
+    (old,) = backup.repository.timelines()
+    backup.time_ms = old.last_ms
+    with cluster_from(backup.restore()[0]) as cluster:
+        async with Client(cluster.endpoints, timeout=BOUND_S) as client:
+            async with backup.running(client):
+                await write(client, 1)
+            await backup.assert_is_current(client)
+    assert [timeline.origin for timeline in backup.repository.timelines()] == [old.id.cluster_id] * 2
+
+
+@pytest.mark.parametrize("release", ["7c876be1"])
 async def test_an_uploader_continues_it(backup):
     """The original cluster has fixed ports, so a copy stands in for it, and gives the folder its id."""
     (old,) = backup.repository.timelines()
@@ -45,10 +59,6 @@ async def test_an_uploader_continues_it(backup):
         async with Client(cluster.endpoints, timeout=BOUND_S) as client:
             identity = TimelineId(1, (await current_header(client)).cluster_id)
             (backup.path / old.id.folder).rename(backup.path / identity.folder)
-            for mark in backup.path.glob("uploaders/*"):
-                mark.rename(
-                    mark.with_name(mark.name.replace(f"{old.id.cluster_id:x}", f"{identity.cluster_id:x}"))
-                )
             async with backup.running(client):
                 await write(client, 1)
             await backup.assert_is_current(client)

@@ -115,7 +115,7 @@ def _quorum(survey: Survey, voters: int, tolerated: int, *, has_leader: bool) ->
             "cluster",
             "has no leader, so it takes no writes",
             f"bring back a majority of the members; if their data is lost, start {_newest(survey)} with "
-            "--force-new-cluster",
+            "--force-new-cluster --bump-revision auto",
         )
     elif tolerated < (voters - 1) // 2:
         problem = f"can tolerate {max(0, tolerated)} more failures, not {(voters - 1) // 2}"

@@ -72,4 +72,4 @@ def _apply(settings: Settings, members: Mapping[str, str], only_remove: bool, wa
             return NEGATIVE if isinstance(blocked, Superseded) else NOT_DONE
         return DONE
 
-    return with_client(settings, change, writes=True)
+    return with_client(settings, change, writes=True, waits=True)

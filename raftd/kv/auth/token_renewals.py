@@ -35,24 +35,26 @@ def expiry_s(now_ms: int) -> int:
 
 def encode_renewals(tokens: Iterable[str]) -> bytes:
     """Return the request of a RENEW_TOKENS command."""
-    return b"".join(map(_digest, tokens))
+    return b"".join(map(digest_of, tokens))
 
 
-def renew(transaction: Transaction, request: bytes, now_ms: int) -> None:
-    """Apply a RENEW_TOKENS command."""
-    for start in range(0, len(request), DIGEST_BYTES):
-        key = _PREFIX + request[start : start + DIGEST_BYTES]
+def renew(transaction: Transaction, request: bytes, now_ms: int) -> list[bytes]:
+    """Apply a RENEW_TOKENS command, and return its digests."""
+    digests = [request[start : start + DIGEST_BYTES] for start in range(0, len(request), DIGEST_BYTES)]
+    for digest in digests:
+        key = _PREFIX + digest
         transaction.put(STATE, key, expiry_s(now_ms))
         following = chain(transaction.scan(STATE, key + b"\0", _END), transaction.scan(STATE, _PREFIX, key))
         for neighbour, expires_s in list(islice(following, SWEPT_ROWS)):
             if expires_s * 1000 <= now_ms:
                 transaction.delete(STATE, neighbour)
+    return digests
 
 
 def renewed_until_s(reader: Reader, token: str) -> int:
     """Return the expiry that a token's last renewal gave it; 0 if there is none."""
-    return reader.get(STATE, _PREFIX + _digest(token)) or 0
+    return reader.get(STATE, _PREFIX + digest_of(token)) or 0
 
 
-def _digest(token: str) -> bytes:
+def digest_of(token: str) -> bytes:
     return hashlib.sha256(token.encode()).digest()[:DIGEST_BYTES]

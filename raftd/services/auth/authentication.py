@@ -216,8 +216,8 @@ class Authenticator:
         if not policy.enabled:
             if 0 < len(token) <= TOKEN_CACHED_BYTES:
                 self._cache(token, _Token(b"", "", 0))
-        elif (known := self._verified(policy, token)) is not None and self._lifetime.is_replicated:
-            known.expires_s = max(known.expires_s, renewed_s)
+        elif (known := self._verified(policy, token)) is not None:
+            known.expires_s = max(known.expires_s, self._renewals.renewed_until_s(token, renewed_s))
         return policy
 
     async def _until_replayed(self, deadline: float) -> None:
@@ -334,7 +334,7 @@ class Authenticator:
         if found is None:
             return None
         name, expires_s = found
-        if not self._lifetime.is_replicated:  # a member with a longer lifetime may have issued it
+        if self._lifetime.is_short:  # a member with a longer lifetime may have issued it
             expires_s = min(expires_s, self._expiry_s)
         user = policy.signed_in(name, with_token_key=self._node.formats.knows_token_keys)
         return self._cache(token, _Token(policy.token_key, user, expires_s))

@@ -8,9 +8,11 @@ from typing import Final
 
 import trio
 
+from raftd.core.messages import Entry
+from raftd.kv.applied import Applied
 from raftd.kv.auth.commands import SET_TOKEN_KEY, encode_change
 from raftd.kv.auth.policy import POLICY_VERSION, ROOT, Policy
-from raftd.kv.auth.token_renewals import encode_renewals
+from raftd.kv.auth.token_renewals import digest_of, encode_renewals
 from raftd.kv.schema.log_entry import Kind
 from raftd.node.node import Node
 from raftd.services.auth.tokens import KEY_BYTES, Lifetime
@@ -21,6 +23,7 @@ from raftd.shared.limits import HOUSEKEEPING_S, INTERVAL_S
 
 TOKENS_PER_RENEWAL: Final = 512
 """Tokens that one command renews: about 10 ms of the apply thread."""
+REMEMBERED_RENEWALS_MAX: Final = OPERATIONS
 DUE_RENEWALS_MAX: Final = OPERATIONS
 """Further tokens are renewed at a later use."""
 
@@ -34,6 +37,20 @@ class TokenRenewals:
         self._writes = writes
         self._due: dict[str, None] = {}
         self._added = trio.Event()
+        self._renewed_until_s: dict[bytes, int] = {}
+        """With a short lifetime: the expiries by digest, earliest first."""
+        node.applied.append(self._applied)
+
+    def renewed_until_s(self, token: str, stored_s: int) -> int:
+        """Return the expiry that a token's last renewal gave it. `stored_s` is the one in the tables."""
+        return self._renewed_until_s.get(digest_of(token), 0) if self.lifetime.is_short else stored_s
+
+    def _applied(self, entry: Entry, applied: Applied) -> None:
+        for digest in applied.renewed_tokens if self.lifetime.is_short else ():
+            self._renewed_until_s.pop(digest, None)
+            self._renewed_until_s[digest] = self.lifetime.expiry_s(applied.cluster_time_ms)
+            if len(self._renewed_until_s) > REMEMBERED_RENEWALS_MAX:
+                del self._renewed_until_s[next(iter(self._renewed_until_s))]
 
     def expiry_s(self) -> int:
         """Return when a token that is issued or used now expires."""
@@ -42,7 +59,7 @@ class TokenRenewals:
     def add(self, token: str) -> None:
         """Renew a valid token in the background, as soon as there is a leader and all members support
         renewals."""
-        if self.lifetime.is_replicated and len(self._due) < DUE_RENEWALS_MAX:
+        if len(self._due) < DUE_RENEWALS_MAX:
             self._due[token] = None
             self._added.set()
 

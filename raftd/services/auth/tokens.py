@@ -21,13 +21,13 @@ EXPIRY_DIGITS_MAX: Final = 16
 class Lifetime:
     """How long a token stays valid after its last use. Expiries are rounded up to a multiple of `period_s`.
 
-    Only the default lifetime is replicated. With a shorter one, as in etcd, a use extends a token only at the
-    member that has seen it.
+    The tables record renewals with the default lifetime. With a shorter one, each member remembers them in
+    memory instead.
     """
 
     def __init__(self, ttl_s: int = TOKEN_S) -> None:
         self._ttl_s = ttl_s
-        self.is_replicated = ttl_s == TOKEN_S
+        self.is_short = ttl_s < TOKEN_S
         self.period_s = max(1, ttl_s * PERIOD_S // TOKEN_S)
 
     def expiry_s(self, now_ms: int) -> int:

@@ -73,10 +73,14 @@ def path(value: str) -> Path:
 
 
 def boolean(value: str) -> bool:
-    """Parse true or false, also in Go's short forms."""
-    if value.lower() not in ("true", "t", "1", "false", "f", "0"):
+    if value.lower() not in ("true", "false"):
         raise ValueError("true or false")
-    return value.lower() in ("true", "t", "1")
+    return value.lower() == "true"
+
+
+def anything(value: str) -> str:
+    """Accept any value, or none. For the options that earlier releases ignored, whatever their values."""
+    return value
 
 
 def integer(low: int, high: int) -> Callable[[str], int]:
@@ -385,6 +389,8 @@ def _from_arguments(
             )
         if not equals and flag in foreign:
             value = rest.pop(0) if rest and not rest[0].startswith("-") else "true"
+        elif not equals and fields[flag].metadata["parse"] is anything:
+            value = rest.pop(0) if rest and not rest[0].startswith("-") else ""
         elif not equals:
             value = _next_value(flag, fields[flag].metadata["parse"] is boolean, rest)
         given[flag] = _Given(value, f"--{flag}")  # as in etcd, the last one counts

@@ -55,9 +55,9 @@ def _address(host: str) -> str | None:
 
 def _names_in(certificate: dict[str, Any]) -> tuple[list[str], list[str]]:
     """Return the IP addresses and the DNS names. As in OpenSSL, the common names count if there is no DNS
-    name."""
+    name, but never as wildcards, which an authority's name constraints would not cover."""
     alternatives = certificate.get("subjectAltName", ())
     subject = [attribute for part in certificate.get("subject", ()) for attribute in part]
     addresses = [value for kind, value in alternatives if kind == "IP Address"]
     names = [value for kind, value in alternatives if kind == "DNS"]
-    return addresses, names or [value for kind, value in subject if kind == "commonName"]
+    return addresses, names or [value for kind, value in subject if kind == "commonName" and "*" not in value]

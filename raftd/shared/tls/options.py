@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
-from raftd.shared.settings.configuration import Configuration, ConfigurationError, option, path
+from raftd.shared.settings.configuration import Configuration, ConfigurationError, anything, option, path
 from raftd.shared.settings.loopback import is_loopback as is_loopback
 from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.tls.protocols import DEFAULT_PROTOCOLS, Protocols, protocols_of
@@ -42,14 +42,14 @@ class TlsConfiguration(Configuration):
     """The options that apply to all TLS connections of a daemon, in both directions."""
 
     tls_min_version: str = option(
-        "tls-min-version", str, "The oldest version of TLS to allow: TLS1.2 or TLS1.3.", default="TLS1.2"
+        "tls-min-version", anything, "The oldest version of TLS to allow: TLS1.2 or TLS1.3.", default="TLS1.2"
     )
     tls_max_version: str = option(
-        "tls-max-version", str, "The newest version of TLS to allow: TLS1.2 or TLS1.3.", default="TLS1.3"
+        "tls-max-version", anything, "The newest version of TLS to allow: TLS1.2 or TLS1.3.", default="TLS1.3"
     )
     cipher_suites: str = option(
         "cipher-suites",
-        str,
+        anything,
         "The cipher suites to allow with TLS 1.2, such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256; Python's "
         "defaults if not given.",
         "SUITE,…",

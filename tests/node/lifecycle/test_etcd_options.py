@@ -129,3 +129,22 @@ def test_what_etcd_takes_for_no_bound_or_by_an_older_name() -> None:
     assert it.quota_bytes == configured().quota_bytes
     assert "log-output" in it.ignored
     assert configured("--quota-backend-bytes", "-1").quota_bytes == it.quota_bytes
+
+
+@pytest.mark.parametrize(
+    "flag",
+    [
+        "tls-min-version",
+        "tls-max-version",
+        "cipher-suites",
+        "enable-grpc-gateway",
+        "auth-token",
+        "auth-token-ttl",
+    ],
+)
+@pytest.mark.parametrize("value", ["", "=", "=nonsense", "=-1", "=0"])
+def test_options_that_were_once_ignored_never_stop_a_node(flag, value):
+    told = configured(f"--{flag}{value}", "--name=n")
+    assert told.name == "n"
+    assert told.token_ttl_s > 0
+    assert told.serves_json == (flag != "enable-grpc-gateway" or value in ("", "="))

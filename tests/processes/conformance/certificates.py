@@ -118,6 +118,7 @@ OF_SERVERS = {
     "for clients": (False, issue("a", ROOT, named("db"), CALLS), "db"),
     "only keyEncipherment": (True, issue("a", ROOT, named("db"), ENCIPHERS, key=rsa_key()), "db"),
     "only a common name": (None, issue("db", ROOT), "db"),
+    "a wildcard as common name": (False, issue("*.db.test", ROOT), "n0.db.test"),
     "a common name beside another name": (False, issue("db", ROOT, named("web")), "db"),
     "an address": (True, issue("a", ROOT, LOOPBACK), "127.0.0.1"),
     "another address": (False, issue("a", ROOT, LOOPBACK), "127.0.0.2"),
