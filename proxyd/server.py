@@ -25,9 +25,7 @@ from raftd.shared.gateway.routes import routes
 from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
 from raftd.shared.process import daemon
 from raftd.shared.process.http_server import serve_http
-from raftd.shared.tasks.containment import (
-    start_supervised,
-)
+from raftd.shared.tasks.containment import start_supervised
 from raftd.shared.tasks.events import any_of
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.usage.registry import Clients

@@ -30,10 +30,7 @@ from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import ATTEMPT_S, HOUSEKEEPING_S, REQUEST_TIMEOUT_S
 from raftd.shared.pb import auth_pb2
 from raftd.shared.pb.table_pb2 import TableUpdate
-from raftd.shared.tasks.containment import (
-    Contained,
-    supervise,
-)
+from raftd.shared.tasks.containment import Contained, supervise
 from raftd.shared.tls.identity import Identity, forwarded
 from raftd.shared.transport.call import Call, Start
 from raftd.shared.transport.local_calls import invoke

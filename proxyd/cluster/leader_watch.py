@@ -23,9 +23,7 @@ from raftd.shared.limits import ATTEMPT_S, LEADERLESS_TIMEOUTS, SLOW_INTERVAL_S
 from raftd.shared.metadata import PROXY_METADATA
 from raftd.shared.pb.table_pb2 import TableUpdate, WatchTableRequest
 from raftd.shared.tasks.awake_clock import Timeout
-from raftd.shared.tasks.containment import (
-    supervise,
-)
+from raftd.shared.tasks.containment import supervise
 from raftd.shared.tls.handshake_errors import is_refusal
 from raftd.shared.transport.client.round_trips import measure_round_trips
 from raftd.shared.transport.stream import MessageStream, StreamEnded

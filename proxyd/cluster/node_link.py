@@ -25,9 +25,7 @@ from raftd.shared.session.driver import SESSION_STREAM, Attempt, keep_driving
 from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD
 from raftd.shared.session.pipeline import DriveResult, Pipeline
 from raftd.shared.session.reads import FinishReads, WaitingRead
-from raftd.shared.tasks.containment import (
-    start_supervised,
-)
+from raftd.shared.tasks.containment import start_supervised
 from raftd.shared.transport.stream import MessageStream
 
 MOVED = (errors.UNAVAILABLE, "proxyd: the node does not answer")

@@ -34,9 +34,7 @@ from raftd.shared.http2.chunks import Serialized, beginning
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.session.messages import ReadResult
 from raftd.shared.session.reads import FinishReads, WaitingRead
-from raftd.shared.tasks.containment import (
-    supervise,
-)
+from raftd.shared.tasks.containment import supervise
 from raftd.shared.tasks.future import Future
 
 SERIALIZABLE_TAG: Final = b"\x38"

@@ -14,9 +14,7 @@ from raftd.shared.frontend.unary_reads import BatchedRead, ReadBatches, end_all
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.session.messages import ReadResult
 from raftd.shared.session.reads import WaitingRead
-from raftd.shared.tasks.containment import (
-    report,
-)
+from raftd.shared.tasks.containment import report
 from raftd.shared.transport.call import Call
 
 

@@ -24,9 +24,7 @@ from raftd.shared.frontend.watch_rules import METHOD, refusal_text
 from raftd.shared.limits import ATTEMPT_S, INTERVAL_S, POLL_S
 from raftd.shared.pb.rpc_pb2 import RangeRequest, RequestOp, TxnRequest
 from raftd.shared.session.fast_codec import revision_of
-from raftd.shared.tasks.containment import (
-    start_supervised,
-)
+from raftd.shared.tasks.containment import start_supervised
 from raftd.shared.transport.local_calls import log_unexpected
 
 _ANY_READ = b""

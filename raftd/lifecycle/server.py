@@ -25,9 +25,7 @@ from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.process.daemon import Daemon
 from raftd.shared.process.monitoring import Monitoring
-from raftd.shared.tasks.containment import (
-    start_supervised,
-)
+from raftd.shared.tasks.containment import start_supervised
 from raftd.shared.tasks.events import any_of
 from raftd.shared.transport.options import RECEIVE_BYTES
 from raftd.shared.transport.server.grpc_server import serve

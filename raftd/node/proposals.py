@@ -35,10 +35,7 @@ from raftd.kv.schema.write_set import one_by_one
 from raftd.shared import errors
 from raftd.shared.limits import COMMANDS_AT_ONCE
 from raftd.shared.session.kinds import Kind
-from raftd.shared.tasks.containment import (
-    name_of,
-    report,
-)
+from raftd.shared.tasks.containment import name_of, report
 from raftd.shared.tasks.future import Future
 
 

@@ -36,10 +36,7 @@ from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import Status
 from raftd.shared.limits import RETRY_S
 from raftd.shared.session.limits import SERVER_LIMITS
-from raftd.shared.tasks.containment import (
-    name_of,
-    report,
-)
+from raftd.shared.tasks.containment import name_of, report
 from raftd.store import CorruptRecord, Store
 
 PENDING_READS_MAX: Final = OPERATIONS

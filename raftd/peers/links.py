@@ -30,9 +30,7 @@ from raftd.shared.limits import CHECK_S, POLL_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.process.histogram import ROUND_TRIP_BOUNDS_S, Histogram
-from raftd.shared.tasks.containment import (
-    supervise,
-)
+from raftd.shared.tasks.containment import supervise
 from raftd.shared.tls.handshake_errors import is_refusal
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.channel import Channel, connect, stream_alone

@@ -17,9 +17,7 @@ from raftd.kv.schema.metadata import State
 from raftd.kv.schema.tables import Reader
 from raftd.shared.frontend.watch_rules import METHOD
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.tasks.containment import (
-    report,
-)
+from raftd.shared.tasks.containment import report
 from raftd.store import FATAL_STORE_ERRORS
 from raftd.watch.hub import EventBatch, Hub
 

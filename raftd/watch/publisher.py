@@ -18,9 +18,7 @@ from raftd.node.apply_progress import ApplyProgress
 from raftd.shared import limits
 from raftd.shared.bulk import no_full_collections
 from raftd.shared.errors import unexpected
-from raftd.shared.tasks.containment import (
-    start_supervised,
-)
+from raftd.shared.tasks.containment import start_supervised
 from raftd.store import FATAL_STORE_ERRORS, Store, WriteTransaction, is_fatal_store_error
 from raftd.watch.event_buffer import EventBuffer, from_revision, log_failure, read_batch
 from raftd.watch.hub import CHANGES_PER_TURN, CatchUp, EventBatch, Hub, Limits

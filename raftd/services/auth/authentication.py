@@ -31,9 +31,7 @@ from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import token_in
 from raftd.shared.frontend.watch_rules import METHOD as WATCH_METHOD
 from raftd.shared.frontend.watch_rules import refuse_watches
-from raftd.shared.tasks.containment import (
-    Contained,
-)
+from raftd.shared.tasks.containment import Contained
 from raftd.shared.transport.call import Call, Start
 from raftd.shared.transport.method import Method
 

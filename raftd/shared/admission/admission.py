@@ -18,9 +18,7 @@ from raftd.shared.admission.shares import has_share, limit_reached
 from raftd.shared.admission.unsent import Holder, UnsentBytes, too_many_unread
 from raftd.shared.errors import Status
 from raftd.shared.pb.usage_pb2 import TopResponse
-from raftd.shared.tasks.containment import (
-    start_supervised,
-)
+from raftd.shared.tasks.containment import start_supervised
 from raftd.shared.tls.refusal_log import RefusalLog
 from raftd.shared.transport.admission import Account, Admission, Connection
 from raftd.shared.transport.call import Call, Metadata

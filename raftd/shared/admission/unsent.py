@@ -15,10 +15,7 @@ from raftd.shared.admission.shares import has_share, limit_reached
 from raftd.shared.budgets import BUFFER_BYTES, SMALL_BYTES, STALL_S
 from raftd.shared.errors import UNAVAILABLE, Status
 from raftd.shared.limits import MIB
-from raftd.shared.tasks.containment import (
-    Contained,
-    supervise,
-)
+from raftd.shared.tasks.containment import Contained, supervise
 from raftd.shared.tasks.polling import Poller
 from raftd.shared.transport.admission import Account, Admission, Connection
 from raftd.shared.usage.client import NOBODY, Client

@@ -14,9 +14,7 @@ from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.pb import table_pb2
 from raftd.shared.pb.table_pb2 import CountersReply, CountersRequest, TableUpdate, WatchTableRequest
 from raftd.shared.settings.installed_version import installed_release
-from raftd.shared.tasks.containment import (
-    failing_tasks,
-)
+from raftd.shared.tasks.containment import failing_tasks
 from raftd.shared.tls.daemon_certificates import DaemonCertificates
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service

@@ -30,12 +30,7 @@ from raftd.shared.settings.configuration import (
 )
 from raftd.shared.settings.installed_version import installed_version
 from raftd.shared.tasks import event_loop
-from raftd.shared.tasks.containment import (
-    Contained,
-    name_of,
-    start_supervised,
-    supervise,
-)
+from raftd.shared.tasks.containment import Contained, name_of, start_supervised, supervise
 from raftd.shared.transport.server.descriptors import raise_soft_limit
 
 EXIT_OK: Final = 0

@@ -5,9 +5,7 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from raftd.shared.budgets import STALL_S
-from raftd.shared.tasks.containment import (
-    supervise,
-)
+from raftd.shared.tasks.containment import supervise
 from raftd.shared.transport.admission import Admission
 from raftd.shared.transport.server.asgi import Application
 from raftd.shared.transport.server.descriptors import Priority

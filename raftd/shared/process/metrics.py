@@ -18,10 +18,7 @@ from raftd.shared.errors import CODE_NAMES, OK
 from raftd.shared.process.histogram import Histogram
 from raftd.shared.process.log_output import LogOutput
 from raftd.shared.process.loop_monitor import loop_monitor
-from raftd.shared.tasks.containment import (
-    Piece,
-    contained_errors,
-)
+from raftd.shared.tasks.containment import Piece, contained_errors
 from raftd.shared.transport.server.call_counters import Traffic
 
 OF_EVERY_PROCESS: Final[tuple[Collector, ...]] = (PROCESS_COLLECTOR, PLATFORM_COLLECTOR, GC_COLLECTOR)

@@ -24,9 +24,7 @@ from raftd.shared.process.histogram import Histogram
 from raftd.shared.process.http_server import serve_http
 from raftd.shared.process.metrics import gauge, histogram, rendered
 from raftd.shared.settings.loopback import is_loopback
-from raftd.shared.tasks.containment import (
-    supervise,
-)
+from raftd.shared.tasks.containment import supervise
 from raftd.shared.transport.server.asgi import Receive, Scope, Send
 from raftd.shared.transport.server.descriptors import Priority
 from raftd.shared.transport.server.grpc_server import serve

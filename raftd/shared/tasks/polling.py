@@ -13,12 +13,7 @@ from typing import Final, Protocol
 import trio
 
 from raftd.shared.limits import POLL_S
-from raftd.shared.tasks.containment import (
-    name_of,
-    report,
-    spawn_detached,
-    spawn_supervised,
-)
+from raftd.shared.tasks.containment import name_of, report, spawn_detached, spawn_supervised
 from raftd.shared.tasks.interrupts import uninterrupted
 from raftd.shared.tasks.steps import NOTED_S, long_steps
 

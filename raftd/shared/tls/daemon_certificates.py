@@ -2,9 +2,7 @@
 
 import trio
 
-from raftd.shared.tasks.containment import (
-    start_supervised,
-)
+from raftd.shared.tasks.containment import start_supervised
 from raftd.shared.tls.loader import ListVersion
 from raftd.shared.tls.refusal_log import RefusalLog
 from raftd.shared.tls.reloader import Certificates

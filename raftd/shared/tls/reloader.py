@@ -13,9 +13,7 @@ import trio
 
 from raftd.shared.limits import REMINDER_S
 from raftd.shared.log import get_logger
-from raftd.shared.tasks.containment import (
-    report,
-)
+from raftd.shared.tasks.containment import report
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.identity import Identity
 from raftd.shared.tls.limits import CERTIFICATES_POLL_S, NOT_RELOADED, RENEWAL_DUE

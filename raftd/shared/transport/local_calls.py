@@ -6,9 +6,7 @@ from typing import Final
 import trio
 
 from raftd.shared.http2.chunks import Serialized
-from raftd.shared.tasks.containment import (
-    report,
-)
+from raftd.shared.tasks.containment import report
 from raftd.shared.transport.admission import Account
 from raftd.shared.transport.call import Call, Metadata, Start, client_left
 from raftd.shared.transport.method import Method

@@ -17,11 +17,7 @@ from typing import Final
 import trio
 
 from raftd.shared.tasks.awake_clock import awake_time
-from raftd.shared.tasks.containment import (
-    name_of,
-    report,
-    spawn_detached,
-)
+from raftd.shared.tasks.containment import name_of, report, spawn_detached
 from raftd.shared.tasks.interrupts import uninterrupted
 from raftd.shared.tasks.polling import Poller
 from raftd.shared.transport.tls import TlsSession

@@ -15,9 +15,7 @@ from raftd.shared.errors import DEADLINE_EXCEEDED, NOT_DONE_OUTCOME, UNAVAILABLE
 from raftd.shared.limits import RETRY_S
 from raftd.shared.settings.unix_urls import server_name, socket_path
 from raftd.shared.tasks.awake_clock import Timeout, awake_time
-from raftd.shared.tasks.containment import (
-    spawn_detached,
-)
+from raftd.shared.tasks.containment import spawn_detached
 from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.handshake_errors import FAILED, explained

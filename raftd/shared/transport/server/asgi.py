@@ -6,9 +6,7 @@ from typing import Any, Final, Protocol
 
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.http2.header_blocks import Headers
-from raftd.shared.tasks.containment import (
-    report,
-)
+from raftd.shared.tasks.containment import report
 
 Scope = Mapping[str, Any]
 Receive = Callable[[], Awaitable[Mapping[str, Any]]]

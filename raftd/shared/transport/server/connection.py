@@ -17,9 +17,7 @@ from raftd.shared.http2.grpc import Request
 from raftd.shared.http2.server import Requested, ServerConnection
 from raftd.shared.limits import CHECK_S, INTERVAL_S
 from raftd.shared.tasks.awake_clock import awake_time
-from raftd.shared.tasks.containment import (
-    Contained,
-)
+from raftd.shared.tasks.containment import Contained
 from raftd.shared.tasks.steps import NOTED_S, long_steps
 from raftd.shared.transport import options
 from raftd.shared.transport.call import NOT_SENT_TEXTS, OUTCOME_TRAILER, Call, Metadata, client_left

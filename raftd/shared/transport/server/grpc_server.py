@@ -17,10 +17,7 @@ from raftd.shared.budgets import STALL_S
 from raftd.shared.http2.frames import PREFACE
 from raftd.shared.limits import SHUTDOWN_STEP_S, SLOW_INTERVAL_S
 from raftd.shared.tasks.awake_clock import Timeout
-from raftd.shared.tasks.containment import (
-    Contained,
-    start_supervised,
-)
+from raftd.shared.tasks.containment import Contained, start_supervised
 from raftd.shared.tls.contexts import server_context
 from raftd.shared.tls.handshake_errors import explained
 from raftd.shared.tls.limits import CERTIFICATES_POLL_S

@@ -15,11 +15,7 @@ from raftd.shared.limits import RETRY_S, SLOW_INTERVAL_S
 from raftd.shared.log import get_logger
 from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.tasks.awake_clock import AwakeClock
-from raftd.shared.tasks.containment import (
-    Contained,
-    name_of,
-    supervise,
-)
+from raftd.shared.tasks.containment import Contained, name_of, supervise
 from raftd.shared.transport.server.descriptors import Priority, first_reserved
 
 ACCEPTS_PER_ROUND: Final = 16
