@@ -4,7 +4,7 @@ from typing import Any, Final
 
 import click
 
-from clientctl.arguments.settings import parse_endpoints
+from clientctl.arguments.flags_and_toml import parse_endpoints
 from clientctl.connection.link import dialling
 from clientctl.tls import Tls, check_transport
 

@@ -1,7 +1,7 @@
-"""Keeps the former import paths of the operator's tools.
+"""Keeps the former import paths of the folders that have moved into `clientctl.tools`.
 
-Units and scripts of earlier releases run modules by these names, and so does a `deliver` that an operator
-with an earlier release sends to this machine.
+The units and scripts in `deploy` use these paths, because after a rollback they run with an earlier release.
+So does the `deliver` of an operator who has another release than the machine.
 """
 
 import sys

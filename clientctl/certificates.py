@@ -1,8 +1,8 @@
-"""`clientctl.tools.certificates.directory`, under the path that programs import."""
+"""`clientctl.tools.certificates.issuing`, under the path that programs import."""
 
 import sys
 
-from clientctl.tools.certificates import directory
-from clientctl.tools.certificates.directory import *  # noqa: F403  # for type checkers
+from clientctl.tools.certificates import issuing
+from clientctl.tools.certificates.issuing import *  # noqa: F403  # for type checkers
 
-sys.modules[__name__] = directory
+sys.modules[__name__] = issuing

@@ -50,7 +50,7 @@ python() { "$(dirname "$(realpath "$clientctl")")/python" -I - "$@"; }
 keeps_revocations() {
     python "$@" <<'END'
 import pathlib, sys
-from clientctl.tools.certificates.revocation_lists import drops_revocations
+from clientctl.machines.receiver import drops_revocations
 
 sys.exit(drops_revocations(*(pathlib.Path(it).read_text(errors="replace") for it in sys.argv[1:])))
 END

@@ -436,7 +436,9 @@ class NodeConfiguration(TlsConfiguration):
         """Return this configuration with the member renamed."""
         if name == self.name:
             return self
-        members = tuple((name if it == self.name else it, address) for it, address in self.initial_cluster)
+        members = tuple(
+            (name if listed == self.name else listed, address) for listed, address in self.initial_cluster
+        )
         return replace(self, name=name, initial_cluster=members)
 
     def unlisted(self, names: Iterable[str]) -> list[str]:

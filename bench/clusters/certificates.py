@@ -5,7 +5,7 @@ from pathlib import Path
 
 from clientctl.tls import Tls
 from clientctl.tools.certificates.authority import CertificatesRefused
-from clientctl.tools.certificates.directory import CERTIFICATE_DAYS, CertificateDirectory, Holder
+from clientctl.tools.certificates.issuing import CERTIFICATE_DAYS, CertificateDirectory, Holder
 from raftd.shared.tls.identity import Role
 
 ADMIN = "bench"

@@ -7,7 +7,13 @@ from typing import Any, Final, TypedDict
 
 from clientctl.arguments.default_timeouts import TIMEOUT_S
 from clientctl.arguments.durations import Duration
-from clientctl.arguments.settings import DEFAULT_ENDPOINTS, FLAGS, merged, read_config_file, variables_of
+from clientctl.arguments.flags_and_toml import (
+    DEFAULT_ENDPOINTS,
+    FLAGS,
+    merged,
+    read_config_file,
+    variables_of,
+)
 from clientctl.tls import Tls
 
 INSTALLED_FILE: Final = "/etc/raftd/clientctl.toml"

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from clientctl.arguments.endpoints import scheme_of
-from clientctl.arguments.settings import FLAGS
+from clientctl.arguments.flags_and_toml import FLAGS
 from clientctl.cli.output.streams import say
 from clientctl.cli.settings import Settings
 from clientctl.client import Client

@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 import click
 from click.core import ParameterSource
 
-from clientctl.arguments.settings import FLAGS, merged, read_config_file, variables_of
+from clientctl.arguments.flags_and_toml import FLAGS, merged, read_config_file, variables_of
 from clientctl.cli.settings import ETCDCTL, Settings, settings_from
 
 _Decorated = TypeVar("_Decorated", bound=Callable[..., Any] | click.Command)

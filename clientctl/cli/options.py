@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 import click
 
-from clientctl.arguments.settings import described, is_text
+from clientctl.arguments.flags_and_toml import described, is_text
 from raftd.shared.settings.units import parse_duration, parse_size
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 import click
 
-from clientctl.arguments.settings import parse_boolean
+from clientctl.arguments.flags_and_toml import parse_boolean
 
 
 class UnknownCommand(click.UsageError):

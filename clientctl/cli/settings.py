@@ -1,5 +1,5 @@
 """The values of the global flags. In order of precedence, they come from the command line, the environment, a
-TOML file, or defaults. `clientctl.arguments.settings` declares the flags.
+TOML file, or defaults. `clientctl.arguments.flags_and_toml` declares the flags.
 
 As in etcdctl, they may appear before or after the command. This module avoids slow imports.
 """
@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from clientctl.arguments.default_timeouts import DIAL_TIMEOUT_S, TIMEOUT_S
-from clientctl.arguments.settings import DEFAULT_ENDPOINTS, WriteOut
+from clientctl.arguments.flags_and_toml import DEFAULT_ENDPOINTS, WriteOut
 from clientctl.cli.output.streams import DONE, ETCDCTL_ERROR, NEGATIVE, NOT_DONE
 
 if TYPE_CHECKING:

@@ -6,8 +6,7 @@ else queries it and waits for changes.
 Invariants:
 - The known leader's term never decreases: the highest term wins, and a stale leader cannot come back.
 - All views belong to one history (`raftd.shared.cluster_history`), the first one seen. For another, the proxy
-  starts
-  over with a new table.
+  starts over with a new table.
 """
 
 from collections import Counter
@@ -102,8 +101,8 @@ class LeaderTable:
         self.lost(address)
         self._found_at = address
         self._foreign = {
-            at: it
-            for at, it in previous._foreign.items()
+            at: report
+            for at, report in previous._foreign.items()
             if at in self.endpoints and previous._ran_beside(at)
         }
         self._abandoned = (previous.cluster_id, *previous._abandoned)[:ANCESTORS_MAX]
@@ -167,7 +166,9 @@ class LeaderTable:
         This cluster is then gone, and not merely away."""
         taken = {address for address, (found, _) in self._foreign.items() if found == cluster_id}
         places = {
-            it.id: {address_of_url(url) for url in it.client_urls} for it in self.members if it.client_urls
+            member.id: {address_of_url(url) for url in member.client_urls}
+            for member in self.members
+            if member.client_urls
         }
         for view in self._views.values():
             if view.member_id in places:

@@ -239,11 +239,11 @@ class Reads:
         """Retry the reads that another node, or a separate call, may answer. Return the other results."""
         large: set[int] = set()
         if self._tasks is not None:
-            large = {it.id for it in results if (it.code, it.text) == errors.REPLY_TOO_LARGE}
+            large = {result.id for result in results if (result.code, result.text) == errors.REPLY_TOO_LARGE}
             for read in batch.reads:
                 if read.id in large:
                     self._tasks.start_soon(self._fetch_large, batch.reader, read, batch.serializable)
-        refused = {it.id for it in results if it.code == errors.UNAVAILABLE}
+        refused = {result.id for result in results if result.code == errors.UNAVAILABLE}
         now = trio.current_time()
         retried = [read for read in batch.reads if read.id in refused and read.deadline > now]
         self._counters.retried += len(retried)

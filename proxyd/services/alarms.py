@@ -36,7 +36,7 @@ class Alarms:
 
     def _reported(self) -> list[tuple[int, int]] | None:
         alarms = self._table.alarms(trio.current_time())
-        return None if alarms is None else [(it.member_id, it.alarm) for it in alarms.raised]
+        return None if alarms is None else [(alarm.member_id, alarm.alarm) for alarm in alarms.raised]
 
     async def _ask_leader(self) -> list[tuple[int, int]] | None:
         call = own_call(trio.current_time() + ASK_LEADER_S)
@@ -44,4 +44,4 @@ class Alarms:
             reply = rpc_pb2.AlarmResponse.FromString(await self._nodes.ask_leader(_ALARM, b"", call))
         except (Status, DecodeError):
             return self._reported()
-        return [(it.memberID, it.alarm) for it in reply.alarms]
+        return [(alarm.memberID, alarm.alarm) for alarm in reply.alarms]

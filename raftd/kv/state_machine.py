@@ -131,7 +131,9 @@ class StateMachine:
 
     def _view_of_range(self, reader: Reader, user: str | None, request: rpc_pb2.RangeRequest) -> View:
         return self._view_for(
-            reader, user, lambda it: it.check_range(Access.READ, request.key, request.range_end)
+            reader,
+            user,
+            lambda authorizer: authorizer.check_range(Access.READ, request.key, request.range_end),
         )
 
     # Reads check the permissions of `user` in the same snapshot that they read.
@@ -176,7 +178,9 @@ class StateMachine:
     def get_all(self, reader: Reader, keys: Sequence[bytes], user: str | None = None) -> list[bytes]:
         """Return the serialized reply to a get of each key; b"" for a key that the user may not read."""
         forbidden: set[bytes] = set()
-        view = self._view_for(reader, user, lambda it: forbidden.update(it.forbidden(Access.READ, keys)))
+        view = self._view_for(
+            reader, user, lambda authorizer: forbidden.update(authorizer.forbidden(Access.READ, keys))
+        )
         replies = execute_gets(view, keys)
         if not forbidden:
             return replies
@@ -195,7 +199,7 @@ class StateMachine:
             raise Status(*REPLY_TOO_LARGE)
         assert is_read_only(request)
         check_txn(request, self.limits)
-        view = self._view_for(reader, user, lambda it: it.check_txn(request))
+        view = self._view_for(reader, user, lambda authorizer: authorizer.check_txn(request))
         if not inline:
             return execute_read_txn(view, request, self.limits.max_reply_bytes, expected_bytes_max)
         return execute_read_txn(view, request, INLINE_REPLY_BYTES, INLINE_REPLY_BYTES)
@@ -205,7 +209,7 @@ class StateMachine:
     ) -> rpc_pb2.LeaseTimeToLiveResponse:
         """Return the reply to LeaseTimeToLive without the remaining time, which only the leader knows. `TTL`
         is -1 if the lease does not exist. The header holds only the revision."""
-        view = self._view_for(reader, user, lambda it: it.check_time_to_live(request))
+        view = self._view_for(reader, user, lambda authorizer: authorizer.check_time_to_live(request))
         return execute_time_to_live(view, request)
 
     def check_keep_alives(self, reader: Reader, leases: Sequence[int], user: str) -> int:
@@ -227,7 +231,7 @@ class StateMachine:
 
     def lease_leases(self, reader: Reader, user: str | None = None) -> rpc_pb2.LeaseLeasesResponse:
         """Return the ids of all leases. The header holds only the revision."""
-        view = self._view_for(reader, user, lambda it: it.check_leases())
+        view = self._view_for(reader, user, lambda authorizer: authorizer.check_leases())
         return execute_leases(view)
 
     def leases(self, reader: Reader) -> Iterator[Lease]:

@@ -53,7 +53,9 @@ class LeaderTable(TableFrontend):
 
     def _view(self, *, with_members: bool) -> table_pb2.TableUpdate:
         state, policy = self._node.soft_state, self._node.policy
-        raised = [table_pb2.TableAlarm(member_id=it.memberID, alarm=it.alarm) for it in self._alarms()]
+        raised = [
+            table_pb2.TableAlarm(member_id=alarm.memberID, alarm=alarm.alarm) for alarm in self._alarms()
+        ]
         return table_pb2.TableUpdate(
             cluster_id=self._membership.cluster_id,
             member_id=self._node.raft.node_id,

@@ -298,7 +298,7 @@ class SessionStream(SessionFrontend):
             return
         self._pending_commands -= 1
         if _COMPACT in group.kinds and not isinstance(answer, (Refusal, Written)):
-            answer = [self._unless_preempted(group, number, it) for number, it in enumerate(answer)]
+            answer = [self._unless_preempted(group, number, result) for number, result in enumerate(answer)]
         if answer is Refusal.OVERLOADED:
             refused = refusal_status(answer)
             self._reply(

@@ -11,7 +11,7 @@ from cryptography import x509
 
 from clientctl.main import run
 from clientctl.tools.certificates.authority import CertificatesRefused
-from clientctl.tools.certificates.directory import CertificateDirectory, Holder
+from clientctl.tools.certificates.issuing import CertificateDirectory, Holder
 from raftd.shared.tls.identity import Identity, Role
 from raftd.shared.tls.loader import Material, Usage, load
 from raftd.shared.tls.options import CertificateFiles

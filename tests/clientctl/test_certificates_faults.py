@@ -12,9 +12,9 @@ import pytest
 from cryptography import x509
 
 from clientctl.main import run
-from clientctl.tools.certificates import directory as certificates
+from clientctl.tools.certificates import issuing as certificates
 from clientctl.tools.certificates.authority import Authority, CertificatesRefused, Period
-from clientctl.tools.certificates.directory import CertificateDirectory, Holder
+from clientctl.tools.certificates.issuing import CertificateDirectory, Holder
 from raftd.shared.tls.identity import Identity, Role
 from raftd.shared.tls.loader import Usage, identity_of, load, serial_of
 from raftd.shared.tls.options import CertificateFiles

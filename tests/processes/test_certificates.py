@@ -9,7 +9,7 @@ import trio
 from bench.clusters.certificates import certificates_of, client_tls, node_flags, proxy_flags
 from clientctl.client import Client
 from clientctl.connection.link import KV
-from clientctl.tools.certificates.directory import CertificateDirectory, Holder
+from clientctl.tools.certificates.issuing import CertificateDirectory, Holder
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.rpc_pb2 import PutRequest

@@ -20,7 +20,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from bench.clusters.certificates import certificates_of
 from clientctl.tools.certificates.authority import Authority
-from clientctl.tools.certificates.directory import CertificateDirectory, Holder
+from clientctl.tools.certificates.issuing import CertificateDirectory, Holder
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import election_pb2, health_pb2, lock_pb2, peer_pb2, rpc_pb2, session_pb2, table_pb2

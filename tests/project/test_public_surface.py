@@ -102,7 +102,7 @@ def test_removals_are_found() -> None:
     [
         ("proto.errors", "raftd.shared.errors"),
         ("proto.bolt.writer", "raftd.shared.bolt.writer"),
-        ("clientctl.certificates", "clientctl.tools.certificates.directory"),
+        ("clientctl.certificates", "clientctl.tools.certificates.issuing"),
         ("clientctl.backup.errors", "clientctl.tools.backup.errors"),
         ("clientctl.members", "clientctl.tools.members"),
     ],
@@ -120,6 +120,12 @@ def test_units_and_scripts_of_earlier_releases_find_their_modules(tmp_path):
         (["-c", "from clientctl.machines.receiver import drops_revocations"], ""),
     ):
         assert subprocess.check_output([sys.executable, *arguments], text=True) == expected
+
+
+def test_units_and_scripts_name_no_module_that_a_rollback_would_lack():
+    deploy = Path(__file__).parents[2] / "deploy"
+    files = [*deploy.rglob("*.sh"), *deploy.glob("*.service")]
+    assert not [file for file in files if "clientctl.tools" in file.read_text()]
 
 
 def help_of(command: str) -> str:

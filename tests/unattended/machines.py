@@ -15,7 +15,7 @@ from bench.clusters.netns import HUB_ADDRESS, Network, run_tool
 from clientctl.client import Client
 from clientctl.main import run
 from clientctl.tls import Tls
-from clientctl.tools.certificates.directory import CertificateDirectory
+from clientctl.tools.certificates.issuing import CertificateDirectory
 from tests.support.programs import environment_of, installed_packages
 from tests.support.waiting import BOUND_S
 

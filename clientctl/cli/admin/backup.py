@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from clientctl.arguments.settings import described, parse_interval
+from clientctl.arguments.flags_and_toml import described, parse_interval
 from clientctl.cli.command import race, subcommand, subgroup, until_signal, with_client
 from clientctl.cli.options import combined
 from clientctl.cli.output.formats import refuse_formats

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from clientctl.arguments.settings import is_text
+from clientctl.arguments.flags_and_toml import is_text
 from clientctl.cli.admin import member_apply
 from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.options import parse_text

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.arguments.settings import is_text, parse_interval
+from clientctl.arguments.flags_and_toml import is_text, parse_interval
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.options import combined
 from clientctl.cli.output.formats import refuse_formats

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.arguments.settings import parse_interval
+from clientctl.arguments.flags_and_toml import parse_interval
 from clientctl.cli.auth.certs import print_changes, run_in_directory
 from clientctl.cli.command import subcommand
 from clientctl.cli.options import DAYS
@@ -13,7 +13,7 @@ from clientctl.cli.output.streams import NOT_DONE, say, say_error, write_line
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
-    from clientctl.tools.certificates.directory import CertificateDirectory, Holder
+    from clientctl.tools.certificates.issuing import CertificateDirectory, Holder
     from clientctl.tools.machines.description import DescriptionFile
 
 _DIRECTORY = click.option(
@@ -67,7 +67,7 @@ def _setup(
     New ones get certificates and configuration, and those that have left are revoked. Machines are dialled at
     their first HOST. This changes no machine: run `deliver` next.
     """
-    from clientctl.tools.certificates.directory import AUTHORITY_DAYS
+    from clientctl.tools.certificates.issuing import AUTHORITY_DAYS
     from clientctl.tools.machines.preparation import MachineFolders, set_up
 
     def write(certificates: "CertificateDirectory") -> None:
@@ -95,7 +95,7 @@ def _setup(
 
 
 def _holders(flags: dict[str, tuple[str, ...]]) -> "list[Holder]":
-    from clientctl.tools.certificates.directory import Holder
+    from clientctl.tools.certificates.issuing import Holder
     from raftd.shared.tls.identity import Role
 
     holders = []
@@ -116,7 +116,7 @@ def _edited(
 ) -> "DescriptionFile":
     """Return the directory's description with the flags' changes. Raises CertificatesRefused."""
     from clientctl.tools.certificates.authority import CertificatesRefused
-    from clientctl.tools.certificates.directory import check_holders
+    from clientctl.tools.certificates.issuing import check_holders
     from clientctl.tools.machines.description import DescriptionFile
     from clientctl.tools.machines.preparation import adopt
 
@@ -157,7 +157,7 @@ def _deliver(settings: Settings, directory: Path, wait: float, new_cluster: bool
     one failed. Run it again to resume. The variable RAFTD_SSH replaces the command ssh.
     """
     from clientctl.tools.certificates.authority import CertificatesRefused
-    from clientctl.tools.certificates.directory import CERTIFICATE_DAYS
+    from clientctl.tools.certificates.issuing import CERTIFICATE_DAYS
     from clientctl.tools.machines.delivery import Delivery
     from clientctl.tools.machines.description import DescriptionFile
     from clientctl.tools.machines.preparation import MachineFolders

@@ -17,7 +17,7 @@ from clientctl.cli.output.streams import DONE, NOT_DONE, say, say_error, write, 
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
-    from clientctl.tools.certificates.directory import CertificateDirectory, Holder
+    from clientctl.tools.certificates.issuing import CertificateDirectory, Holder
     from clientctl.tools.machines.preparation import Change
 
 _Decorated = TypeVar("_Decorated", bound=Callable[..., Any])
@@ -126,7 +126,7 @@ def _issue(
 
     In a directory of `setup`, this also adds them to cluster.toml, and updates all folders.
     """
-    from clientctl.tools.certificates.directory import OPERATOR
+    from clientctl.tools.certificates.issuing import OPERATOR
     from clientctl.tools.machines.description import DescriptionFile
     from clientctl.tools.machines.preparation import MachineFolders, set_up
 
@@ -192,7 +192,7 @@ def _revoke(settings: Settings, directory: Path, name: str) -> int:
 
     NAME also leaves cluster.toml. Unlike `setup --remove`, this revokes a node while it is still a member.
     """
-    from clientctl.tools.certificates.directory import OPERATOR, OPERATOR_FOLDER
+    from clientctl.tools.certificates.issuing import OPERATOR, OPERATOR_FOLDER
     from clientctl.tools.machines.description import DescriptionFile
 
     def revoke(certificates: "CertificateDirectory") -> None:
@@ -276,7 +276,7 @@ def _print_folders(directory: Path, names: Iterable[str]) -> None:
 def _parse_holders(
     nodes: Iterable[str], proxies: Iterable[str], clients: Iterable[str], admins: Iterable[str]
 ) -> "list[Holder]":
-    from clientctl.tools.certificates.directory import Holder
+    from clientctl.tools.certificates.issuing import Holder
     from raftd.shared.tls.identity import Role
 
     holders = []
@@ -301,7 +301,7 @@ def run_in_directory(
     """Call `operate`, with the directory locked if it `changes`. Print any error, and return the exit
     status."""
     from clientctl.tools.certificates.authority import CertificatesRefused
-    from clientctl.tools.certificates.directory import CertificateDirectory
+    from clientctl.tools.certificates.issuing import CertificateDirectory
 
     try:
         certificates = CertificateDirectory(directory)

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.arguments.settings import is_text
+from clientctl.arguments.flags_and_toml import is_text
 from clientctl.cli.auth import user_permissions
 from clientctl.cli.auth.enable import call, change, one_per_line, show
 from clientctl.cli.auth.role import simple_role

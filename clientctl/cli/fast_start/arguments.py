@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from clientctl.arguments.settings import FLAGS, merged
+from clientctl.arguments.flags_and_toml import FLAGS, merged
 from clientctl.cli.settings import Settings, settings_from
 
 _VARIABLES: Final = {

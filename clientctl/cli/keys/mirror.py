@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from clientctl.arguments.endpoints import parse_endpoint
-from clientctl.arguments.settings import parse_endpoints
+from clientctl.arguments.flags_and_toml import parse_endpoints
 from clientctl.cli.command import race, subcommand, until_signal, with_client
 from clientctl.cli.options import INT64, combined, parse_bytes
 from clientctl.cli.output.streams import Interrupted, say, say_error, write

@@ -16,7 +16,7 @@ from clientctl.arguments.output_file import write_output
 from clientctl.connection.administration import Administration
 from clientctl.tls import Tls
 from clientctl.tools.certificates.authority import CertificatesRefused
-from clientctl.tools.certificates.directory import OPERATOR
+from clientctl.tools.certificates.issuing import OPERATOR
 from clientctl.tools.machines import remote
 from clientctl.tools.machines.configuration import operator_settings, peer_url, proxy_url
 from clientctl.tools.machines.description import Machine
@@ -75,18 +75,20 @@ class Delivery:
         lists = (read_text(path) or "" for path in certificates.directory.glob("*/*.crl"))
         certificates.recover_revocations("".join(lists))
         if changes := self._folders.changes():
-            names = ", ".join(dict.fromkeys(it.name for it in changes))
+            names = ", ".join(dict.fromkeys(change.name for change in changes))
             raise CertificatesRefused(f"the folders of {names} are out of date; run `clientctl setup` first")
         for machine in self._folders.in_service().machines:
             self._outcomes[machine.name] = Outcome(
                 [] if machine.ssh else [f"not delivered: copy its folder, and run {_CONFIGURE} FOLDER"]
             )
-        in_use = {it.hosts[0] for it in self._description.machines}
+        in_use = {machine.hosts[0] for machine in self._description.machines}
         revoked = self._folders.revoked()
-        self._stop_revoked(it for it in revoked if it.role is not Role.NODE and it.hosts[0] in in_use)
+        self._stop_revoked(
+            machine for machine in revoked if machine.role is not Role.NODE and machine.hosts[0] in in_use
+        )
         # Early, so that revocations take effect whatever the state of the cluster.
         self._install()
-        self._stop_revoked(it for it in self._folders.revoked() if it.role is not Role.NODE)
+        self._stop_revoked(machine for machine in self._folders.revoked() if machine.role is not Role.NODE)
         try:
             if not self._cluster_exists():
                 self._prepare_founding()
@@ -105,8 +107,8 @@ class Delivery:
         certificates, machines = self._folders.certificates, self._folders.in_service().machines
         self._fail_revoked_holders()
         self._ask_all("install", machines)
-        ahead = [it for it in self._outcomes.values() if it.lists]
-        if certificates.recover_revocations("".join(text for it in ahead for text in it.lists)):
+        ahead = [outcome for outcome in self._outcomes.values() if outcome.lists]
+        if certificates.recover_revocations("".join(text for outcome in ahead for text in outcome.lists)):
             for outcome in ahead:
                 outcome.error = ""
                 outcome.changes.append("recovered its revocations, which this directory lacked")
@@ -115,7 +117,7 @@ class Delivery:
 
     def _fail_revoked_holders(self) -> None:
         """Only the operator knows whether such a holder has left, or has newer keys."""
-        listed = {OPERATOR, *(it.name for it in self._description.holders)}
+        listed = {OPERATOR, *(holder.name for holder in self._description.holders)}
         for name in sorted(listed.intersection(self._folders.certificates.revoked_elsewhere())):
             self._outcomes[name].error = (
                 f"revoked after this directory was copied; run `clientctl setup --remove {name}`, "
@@ -128,10 +130,10 @@ class Delivery:
         found = trio.run(survey, self._client())
         if found.members:
             self._note_founded()
-        listed = {peer_url(it) for it in self._folders.in_service().of(Role.NODE)}
-        running = [it for it in found.members if it.id in found.nodes]
-        has_data = any(it.node == MEMBER for it in self._outcomes.values())
-        if has_data or any(listed.intersection(it.peer_urls) for it in running):
+        listed = {peer_url(machine) for machine in self._folders.in_service().of(Role.NODE)}
+        running = [member for member in found.members if member.id in found.nodes]
+        has_data = any(outcome.node == MEMBER for outcome in self._outcomes.values())
+        if has_data or any(listed.intersection(member.peer_urls) for member in running):
             return True
         if running:
             raise Blocked(
@@ -153,14 +155,17 @@ class Delivery:
         """Leave all nodes with the same list of founders. Raises Blocked."""
         # A node that was not reached may have the data of a cluster.
         if failed := self._failed_nodes():
-            gone = [it.name for it in self._folders.retiring() if it.name in failed]
+            gone = [machine.name for machine in self._folders.retiring() if machine.name in failed]
             hint = f"; if {gone[0]} has no data, run `clientctl certs revoke {gone[0]}`" if gone else ""
             raise Blocked(f"not started, because a new cluster needs {', '.join(failed)}{hint}")
         # So may one that is served by other means.
-        if all(it.ssh for it in self._folders.in_service().of(Role.NODE)):
+        if all(machine.ssh for machine in self._folders.in_service().of(Role.NODE)):
             self._retire_nodes(members=())
-        self._ask_all("stop", [it for it in self._description.of(Role.NODE) if self._outcomes[it.name].stale])
-        if waiting := [name for name, it in self._outcomes.items() if it.node == JOINING]:
+        self._ask_all(
+            "stop",
+            [machine for machine in self._description.of(Role.NODE) if self._outcomes[machine.name].stale],
+        )
+        if waiting := [name for name, outcome in self._outcomes.items() if outcome.node == JOINING]:
             raise Blocked(
                 f"not started, because {waiting[0]} waits to join an earlier cluster; stop it, and empty its "
                 "data directory"
@@ -168,9 +173,12 @@ class Delivery:
 
     def _change_members(self) -> None:
         """Raises Blocked, after it has retired the nodes whose members are gone."""
-        declared = {it.name: peer_url(it) for it in self._description.of(Role.NODE)}
-        former = (*self._folders.retiring(), *(it for it in self._folders.revoked() if it.role is Role.NODE))
-        retired = {it.name: peer_url(it) for it in former}
+        declared = {machine.name: peer_url(machine) for machine in self._description.of(Role.NODE)}
+        former = (
+            *self._folders.retiring(),
+            *(machine for machine in self._folders.revoked() if machine.role is Role.NODE),
+        )
+        retired = {machine.name: peer_url(machine) for machine in former}
 
         async def change() -> None:
             await reconcile(
@@ -187,7 +195,7 @@ class Delivery:
         except Blocked:
             with suppress(Blocked):
                 members = trio.run(observe, self._client()).members
-                self._retire_nodes({it.name_among(retired) for it in members})
+                self._retire_nodes({member.name_among(retired) for member in members})
             raise
         self._note_founded()
         self._retire_nodes(members=())
@@ -195,7 +203,7 @@ class Delivery:
     async def _before_step(self, step: Step) -> None:
         self._progress(f"{step}")
         if step.action in (Action.ADD, Action.MOVE):
-            (node,) = (it for it in self._description.machines if it.name == step.name)
+            (node,) = (machine for machine in self._description.machines if machine.name == step.name)
             await trio.to_thread.run_sync(self._ask, "join" if step.action is Action.ADD else "restart", node)
             if self._outcomes[node.name].error:
                 raise Blocked(f"the members stay as they are until {node.name} runs")
@@ -207,18 +215,20 @@ class Delivery:
     def _retire_nodes(self, members: Iterable[str]) -> None:
         """Revoke and stop the former nodes that are not among `members`, and tell the other machines."""
         remaining = set(members)
-        if gone := [it for it in self._folders.retiring() if it.name not in remaining]:
+        if gone := [machine for machine in self._folders.retiring() if machine.name not in remaining]:
             for node in gone:
                 self._folders.certificates.revoke(node.name)
                 self._outcomes[node.name].changes.append("revoked")
             self._folders.update()
             self._ask_all("install", self._folders.in_service().machines)
         revoked = self._folders.revoked()
-        self._stop_revoked(it for it in revoked if it.role is Role.NODE and it.name not in remaining)
+        self._stop_revoked(
+            machine for machine in revoked if machine.role is Role.NODE and machine.name not in remaining
+        )
 
     def _stop_revoked(self, machines: Iterable[Machine]) -> None:
         """Each is tried once only, because it may be gone for good."""
-        running = [it for it in machines if it.ssh]
+        running = [machine for machine in machines if machine.ssh]
         self._ask_all("retire", running)
         for machine in running:
             self._folders.forget_destination(machine.name)
@@ -228,14 +238,14 @@ class Delivery:
     def _restart_nodes(self) -> None:
         """Restart the nodes with outdated settings, each while all others are healthy. Raises Blocked."""
         nodes = self._description.of(Role.NODE)
-        stale = [it for it in nodes if self._outcomes[it.name].stale]
+        stale = [machine for machine in nodes if self._outcomes[machine.name].stale]
         if failed := self._failed_nodes():
             if stale:
-                names = ", ".join(it.name for it in stale)
+                names = ", ".join(machine.name for machine in stale)
                 raise Blocked(f"{names} must restart, which waits until {', '.join(failed)} can be reached")
             return
         leader = trio.run(until_healthy, self._client(), self._wait_s).leader
-        for node in sorted(stale, key=lambda it: it.name == leader):
+        for node in sorted(stale, key=lambda machine: machine.name == leader):
             self._progress(f"restarting {node.name}")
             self._ask("restart", node)
             trio.run(until_healthy, self._client(), self._wait_s)
@@ -253,11 +263,15 @@ class Delivery:
     def _check_undelivered_lists(self) -> None:
         """Fail the servers without SSH that report another revocation list than the directory's."""
         machines = self._folders.in_service().machines
-        if not (servers := [it for it in machines if not it.ssh and it.role is not Role.CLIENT]):
+        if not (
+            servers := [
+                machine for machine in machines if not machine.ssh and machine.role is not Role.CLIENT
+            ]
+        ):
             return
         found = trio.run(survey, self._client())
-        reports = {found.name_of(member): it for member, it in found.nodes.items()}
-        own = {it.issuer: it for it in self._folders.certificates.list_versions()}
+        reports = {found.name_of(member): report for member, report in found.nodes.items()}
+        own = {version.issuer: version for version in self._folders.certificates.list_versions()}
         for server in servers:
             is_node, outcome = server.role is Role.NODE, self._outcomes[server.name]
             report = reports.get(server.name) if is_node else found.proxies.get(proxy_url(server))
@@ -274,7 +288,11 @@ class Delivery:
                     )
 
     def _failed_nodes(self) -> list[str]:
-        return [it.name for it in self._folders.in_service().of(Role.NODE) if self._outcomes[it.name].error]
+        return [
+            machine.name
+            for machine in self._folders.in_service().of(Role.NODE)
+            if self._outcomes[machine.name].error
+        ]
 
     def _client(self) -> Administration:
         folder = self._folders.certificates.directory / OPERATOR
@@ -296,6 +314,6 @@ class Delivery:
             return
         files = read_folder(self._folders.certificates.directory / machine.name)
         reply = remote.ask(machine.ssh, action, f"{machine.name} of {self._description.cluster}", files)
-        outcome.changes += [it for it in reply.changes if it not in outcome.changes]
+        outcome.changes += [change for change in reply.changes if change not in outcome.changes]
         outcome.error, outcome.node, outcome.stale = reply.error, reply.node, list(reply.stale)
         outcome.lists = list(reply.lists)

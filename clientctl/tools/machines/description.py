@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from clientctl.arguments.output_file import write_output
 from clientctl.tools.certificates.authority import CertificatesRefused
-from clientctl.tools.certificates.directory import DESCRIPTION_FILE, OPERATOR, Holder, check_holders
+from clientctl.tools.certificates.issuing import DESCRIPTION_FILE, OPERATOR, Holder, check_holders
 from clientctl.tools.machines.toml_text import as_toml, with_value
 from raftd.shared.encoding.text_files import decode_text
 from raftd.shared.tls.identity import Role

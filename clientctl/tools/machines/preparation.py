@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 
 from clientctl.arguments.output_file import write_output
 from clientctl.tools.certificates.authority import CertificatesRefused
-from clientctl.tools.certificates.directory import (
+from clientctl.tools.certificates.issuing import (
     HOLDINGS,
     OPERATOR,
     OPERATOR_FOLDER,
@@ -78,13 +78,17 @@ class MachineFolders:
 
     def retiring(self) -> list[Machine]:
         """Return the nodes that have left the description, but may still be members."""
-        listed = {it.name for it in self.description.holders}
+        listed = {holder.name for holder in self.description.holders}
         valid = self.certificates.holders()
-        return [self._machine(it) for it in valid if it.role is Role.NODE and it.name not in listed]
+        return [
+            self._machine(holder)
+            for holder in valid
+            if holder.role is Role.NODE and holder.name not in listed
+        ]
 
     def revoked(self) -> list[Machine]:
         """Return the revoked machines. Those whose services may still run have an `ssh`."""
-        return [self._machine(it) for it in self.certificates.holders(revoked=True) if it.hosts]
+        return [self._machine(holder) for holder in self.certificates.holders(revoked=True) if holder.hosts]
 
     def forget_destination(self, name: str) -> None:
         (self._directory / name / SSH_FILE).unlink(missing_ok=True)
@@ -100,8 +104,8 @@ class MachineFolders:
                         f"`clientctl deliver` before you add {machine.name} there"
                     )
         # Sorted, so that neither a retirement nor the order in the file restarts the nodes.
-        nodes = sorted((*self.description.of(Role.NODE), *retiring), key=lambda it: it.name)
-        others = [it for it in self.description.machines if it.role is not Role.NODE]
+        nodes = sorted((*self.description.of(Role.NODE), *retiring), key=lambda machine: machine.name)
+        others = [machine for machine in self.description.machines if machine.role is not Role.NODE]
         return replace(self.description, machines=[*nodes, *others])
 
     def _machine(self, holder: Holder) -> Machine:
@@ -111,7 +115,7 @@ class MachineFolders:
     def _revocations(self) -> Iterator[Change]:
         if self.certificates.has_incomplete_lists():
             yield Change("authorities", "completed the revocation lists", self.certificates.complete_lists)
-        listed = {OPERATOR, *(it.name for it in self.description.holders)}
+        listed = {OPERATOR, *(holder.name for holder in self.description.holders)}
         for holder in self.certificates.holders():
             if holder.name not in listed and holder.role is not Role.NODE:
                 yield Change(holder.name, "revoked", partial(self.certificates.revoke, holder.name))
@@ -126,8 +130,15 @@ class MachineFolders:
     def _certificates(self) -> Iterator[Change]:
         certificates = self.certificates
         shared = certificates.shared_operator_folders()
-        valid = {it.name: it for it in certificates.holders() if not (shared and it.name == OPERATOR)}
-        roles = {it.name: it.role for it in (*certificates.holders(), *certificates.holders(revoked=True))}
+        valid = {
+            holder.name: holder
+            for holder in certificates.holders()
+            if not (shared and holder.name == OPERATOR)
+        }
+        roles = {
+            holder.name: holder.role
+            for holder in (*certificates.holders(), *certificates.holders(revoked=True))
+        }
         for holder in (Holder(OPERATOR, Role.ADMIN), *self.in_service().holders):
             name, folder = holder.name, self._directory / holder.name
             if roles.get(name, holder.role) is not holder.role:
@@ -153,13 +164,15 @@ class MachineFolders:
         settings = {self._directory / OPERATOR / "clientctl.toml": operator_settings(description, str(own))}
         for machine in description.machines:
             folder = self._directory / machine.name
-            settings |= {folder / name: it for name, it in settings_of(machine, description).items()}
+            settings |= {
+                folder / name: content for name, content in settings_of(machine, description).items()
+            }
             wanted[folder / SSH_FILE] = f"{machine.ssh}\n" if machine.ssh else None
             wanted[folder / BACKUP_FILE] = None
             if description.backup and machine.name == description.backup_on:
                 text = _read(folder / BACKUP_FILE) or ""
                 wanted[folder / BACKUP_FILE] = with_backup_url(text, description.backup)
-        wanted |= {path: _with_settings(path, it) for path, it in settings.items()}
+        wanted |= {path: _with_settings(path, content) for path, content in settings.items()}
         for path, content in wanted.items():
             if content is None and path.exists():
                 yield Change(path.parent.name, f"removed {path.name}", path.unlink)
@@ -213,7 +226,11 @@ def _with_settings(path: Path, settings: Mapping[str, str]) -> str:
     if (text := _read(path)) is None:
         return as_toml(settings)
     # The operator's own settings name this directory, which may have moved.
-    keys = settings if path.parent.name == OPERATOR else [it for it in settings if it in ADDRESS_SETTINGS]
+    keys = (
+        settings
+        if path.parent.name == OPERATOR
+        else [setting for setting in settings if setting in ADDRESS_SETTINGS]
+    )
     try:
         for key in keys:
             text = with_value(text, (key,), settings[key])

@@ -4,7 +4,7 @@
 only the other modules in `remote.SENT`, the standard library and `cryptography`.
 `deploy/machine.sh` runs it too:
 
-    python -m clientctl.tools.machines.receiver ROOT [FOLDER]
+    python -m clientctl.machines.receiver ROOT [FOLDER]
 """
 
 import json

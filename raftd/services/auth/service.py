@@ -167,11 +167,11 @@ class Auth:
             header=self._headers.header(self._node.revision),
             perm=[
                 auth_pb2.Permission(
-                    permType=auth_pb2.Permission.Type.ValueType(it.access),
-                    key=it.key,
-                    range_end=it.range_end,
+                    permType=auth_pb2.Permission.Type.ValueType(permission.access),
+                    key=permission.key,
+                    range_end=permission.range_end,
                 )
-                for it in permissions
+                for permission in permissions
             ],
         )
 

@@ -91,8 +91,12 @@ class FairAdmission(Admission):
 
     def evict_connections(self) -> bool:
         """Close some connections of the client that has the most."""
-        candidates = [Candidate(it.connection, it.owner(), it.used_at) for it in self.accounts]
-        victims = choose_victims([it for it in candidates if not it.owner.startswith(PROXY)])
+        candidates = [
+            Candidate(account.connection, account.owner(), account.used_at) for account in self.accounts
+        ]
+        victims = choose_victims(
+            [candidate for candidate in candidates if not candidate.owner.startswith(PROXY)]
+        )
         for victim in victims:
             victim.connection.evict()
         if victims:

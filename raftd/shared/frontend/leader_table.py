@@ -60,8 +60,10 @@ class TableFrontend(ABC):
         )
         if self._certificates is not None:
             own.warnings.extend(self._certificates.warnings())
-            for it in self._certificates.revocation_lists():
-                own.revocation_lists.add(issuer=it.issuer, issued_s=it.issued_s, entries=it.entries)
+            for version in self._certificates.revocation_lists():
+                own.revocation_lists.add(
+                    issuer=version.issuer, issued_s=version.issued_s, entries=version.entries
+                )
         if (age_s := self.backup_age.seconds()) is not None:
             own.backup_age_ms = int(age_s * 1000)
             own.backup_report_age_ms = int(self.backup_age.report_age_s() * 1000)

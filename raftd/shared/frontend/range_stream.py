@@ -15,11 +15,9 @@ from raftd.shared.transport.local_calls import invoke
 FIRST_PAGE_KEYS: Final = 10
 PAGE_KEYS_MAX: Final = 10_000
 PAGE_BYTES: Final = REQUEST_BYTES_MAX
-"""As in etcd, the number of keys doubles after a page of less than half this size, and halves after one of
-more than twice this size."""
 GROW_BELOW_BYTES: Final = PAGE_BYTES // 2
 SHRINK_ABOVE_BYTES: Final = 2 * PAGE_BYTES
-"""After a page outside this range, the next has twice or half as many keys."""
+"""As in etcd: after a page outside this range, the next has twice or half as many keys."""
 
 
 async def stream_range(read: Start, request: RangeRequest, call: Call) -> None:

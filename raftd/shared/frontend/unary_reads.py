@@ -22,10 +22,9 @@ BatchedRead = tuple[Call, bytes, bool]
 """A call, its request, and whether that is a transaction."""
 
 _BATCHES_IN_FLIGHT: Final = 2
-"""One for each follower. One more may be in flight for each millisecond that a read spends on the network, up
-to 16 times as many."""
+"""One for each follower."""
 _BATCHES_ON_THE_WIRE_MAX: Final = 16 * _BATCHES_IN_FLIGHT
-"""A long link may carry one more batch per millisecond, up to this many."""
+"""One more may be in flight for each millisecond that a read spends on the network, up to this many."""
 _EXPECTED_READS_MAX: Final = 4 * READ_BATCH_MIN
 """A batch never waits for more reads than this."""
 

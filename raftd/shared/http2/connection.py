@@ -439,7 +439,9 @@ class Connection(Generic[T]):
         """Send several messages in as few frames as possible."""
         if stream.id not in self.streams:
             return
-        small = [it for it in messages if isinstance(it, bytes) and len(it) <= JOINED_BYTES_MAX]
+        small = [
+            message for message in messages if isinstance(message, bytes) and len(message) <= JOINED_BYTES_MAX
+        ]
         if len(small) < len(messages):
             for message in messages:
                 self.send(stream, message)

@@ -130,7 +130,11 @@ class Monitoring:
         parameters = parse_qs(query.decode("latin-1"))
         checks = self._checks["readyz"]
         if parameters.get("serializable", [""])[-1] == "true":
-            checks = {it: checks[it] for it in checks if it in (*self._checks["livez"], SERIALIZABLE_READ)}
+            checks = {
+                check_name: checks[check_name]
+                for check_name in checks
+                if check_name in (*self._checks["livez"], SERIALIZABLE_READ)
+            }
 
         async def no_alarm() -> str:
             raised = await self._alarms() if self._alarms else ()
@@ -194,10 +198,17 @@ class Monitoring:
         if not checks:
             return 404, _TEXT, b"Not Found\n"
         excluded = () if name else parse_qs(parameters.decode("latin-1")).get("exclude", ())
-        checks = {it: check for it, check in checks.items() if it not in excluded}
+        checks = {check_name: check for check_name, check in checks.items() if check_name not in excluded}
         failures = await _failures(checks)
-        self._check_results.update((kind, it, "error" if it in failures else "success") for it in checks)
-        lines = [f"[-]{it} failed: {failures[it]}" if it in failures else f"[+]{it} ok" for it in checks]
+        self._check_results.update(
+            (kind, check_name, "error" if check_name in failures else "success") for check_name in checks
+        )
+        lines = [
+            f"[-]{check_name} failed: {failures[check_name]}"
+            if check_name in failures
+            else f"[+]{check_name} ok"
+            for check_name in checks
+        ]
         if failures:
             return 503, _TEXT, "\n".join([*lines, ""]).encode()
         return 200, _TEXT, "\n".join([*(lines if b"verbose" in parameters else []), "ok", ""]).encode()

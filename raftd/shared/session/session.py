@@ -240,7 +240,7 @@ class Session(CommandQueue):
                 self._queue |= added
             size, deadline = (
                 sum([command.size for command in commands]),
-                min([it.deadline for it in commands]),
+                min([command.deadline for command in commands]),
             )
             self._pipeline.gather(self, len(commands), size, deadline)
 

@@ -259,7 +259,7 @@ def load(
 ) -> _C:
     """Load and validate the configuration. Raises `ConfigurationError`, or `Answered` for --help and
     --version."""
-    fields = {it.metadata["flag"]: it for it in _options_of(kind)}
+    fields = {declared.metadata["flag"]: declared for declared in _options_of(kind)}
     foreign = kind.foreign
     given = _from_arguments(program, fields, foreign, arguments)
     if "help" in given:
@@ -279,12 +279,16 @@ def load(
         others = [*foreign.renamed, *foreign.without_effect, *foreign.refused]
         _add_from_environment(given, foreign.prefix, (*fields, *others), foreign, environ)
     _add_from_environment(given, f"{program}_default", fields.keys() - file_option.keys(), foreign, environ)
-    for flag, it in fields.items():
-        if flag not in given and _is_required(it):
+    for flag, declared in fields.items():
+        if flag not in given and _is_required(declared):
             alternatives = f"set {_variable(program, flag)}, or {flag} in the --config-file"
             raise ConfigurationError(f"--{flag} is missing; give it, or {alternatives}")
-    ignored = _ignored(foreign, {flag: it for flag, it in given.items() if flag not in fields})
-    values = {fields[flag].name: _parsed(it, given[flag]) for flag, it in fields.items() if flag in given}
+    ignored = _ignored(foreign, {flag: setting for flag, setting in given.items() if flag not in fields})
+    values = {
+        fields[flag].name: _parsed(declared, given[flag])
+        for flag, declared in fields.items()
+        if flag in given
+    }
     configuration = kind(ignored=ignored | overruled, **values)
     configuration.check()
     return configuration
@@ -312,14 +316,14 @@ def _without_overruled(
     is in its format, and always its variables, which may be leftovers. Return them by source."""
     is_foreign_format = file.suffix.lower() in YAML_ENDINGS
     overruled = {}
-    for flag, it in list(given.items()):
+    for flag, setting in list(given.items()):
         if (
             is_foreign_format
-            and it.where.startswith("--")
+            and setting.where.startswith("--")
             and flag != "config-file"
             and flag not in foreign.lacks
         ):
-            overruled[it.where.removeprefix("--")] = OVERRULED
+            overruled[setting.where.removeprefix("--")] = OVERRULED
             del given[flag]
     for flag in fields:
         variable = _variable(foreign.prefix, flag)
@@ -330,32 +334,36 @@ def _without_overruled(
 
 def changed(configuration: Configuration) -> dict[str, str]:
     """Return the options that differ from their defaults, by flag, for the startup log line."""
-    values = {it: getattr(configuration, it.name) for it in _options_of(configuration)}
-    return {it.metadata["flag"]: _shown(value) for it, value in values.items() if value != it.default}
+    values = {declared: getattr(configuration, declared.name) for declared in _options_of(configuration)}
+    return {
+        declared.metadata["flag"]: _shown(value)
+        for declared, value in values.items()
+        if value != declared.default
+    }
 
 
 def without_effect(configuration: Configuration) -> dict[str, str]:
     """Return the given options that are ignored or deprecated, with the reasons."""
     given = changed(configuration)
-    metadata = {it.metadata["flag"]: it.metadata for it in _options_of(configuration)}
+    metadata = {declared.metadata["flag"]: declared.metadata for declared in _options_of(configuration)}
     retired = {flag: metadata[flag]["retired"] for flag in given if metadata[flag]["retired"]}
     return {**retired, **configuration.ignored}
 
 
 def _options_of(configuration: Configuration | type[Configuration]) -> "list[dataclasses.Field[Any]]":
-    return [it for it in dataclasses.fields(configuration) if "flag" in it.metadata]
+    return [declared for declared in dataclasses.fields(configuration) if "flag" in declared.metadata]
 
 
 def _ignored(foreign: Foreign, given: Mapping[str, _Given]) -> dict[str, str]:
     """Return the other program's options that have no effect, by source. Raises ConfigurationError for a
     refused one."""
     ignored = {}
-    for flag, it in given.items():
-        if it.value.lower() in SWITCHED_OFF:
+    for flag, setting in given.items():
+        if setting.value.lower() in SWITCHED_OFF:
             continue
         if flag in foreign.refused:
-            raise ConfigurationError(f"{it.where} is not available: {foreign.refused[flag]}")
-        ignored[it.where.removeprefix("--")] = foreign.without_effect[flag]
+            raise ConfigurationError(f"{setting.where} is not available: {foreign.refused[flag]}")
+        ignored[setting.where.removeprefix("--")] = foreign.without_effect[flag]
     return ignored
 
 
@@ -363,8 +371,8 @@ def _variable(program: str, flag: str) -> str:
     return f"{program}_{flag}".upper().replace("-", "_")
 
 
-def _is_required(it: "dataclasses.Field[Any]") -> bool:
-    return it.default is dataclasses.MISSING
+def _is_required(declared: "dataclasses.Field[Any]") -> bool:
+    return declared.default is dataclasses.MISSING
 
 
 def _from_arguments(
@@ -420,9 +428,9 @@ def _from_file(file: Path, fields: _Fields, foreign: Foreign) -> dict[str, _Give
     return given
 
 
-def _accepts(it: "dataclasses.Field[Any]", value: str) -> bool:
+def _accepts(declared: "dataclasses.Field[Any]", value: str) -> bool:
     try:
-        it.metadata["parse"](value)
+        declared.metadata["parse"](value)
     except ValueError:
         return False
     return True
@@ -433,7 +441,9 @@ def _flat(keys: Mapping[str, Any], sections: Mapping[str, str]) -> Iterator[tupl
     for key, value in keys.items():
         if key in sections and isinstance(value, dict):
             yield from (
-                (f"{sections[key]}{as_written(inner)}", it) for inner, it in value.items() if it is not None
+                (f"{sections[key]}{as_written(inner)}", nested)
+                for inner, nested in value.items()
+                if nested is not None
             )
         else:
             yield key, value
@@ -450,15 +460,15 @@ def _as_text(value: Any, where: str) -> str:
     raise ConfigurationError(f"{where} must be a string, a whole number, true, false or an array of strings")
 
 
-def _parsed(it: "dataclasses.Field[Any]", given: _Given) -> Any:
+def _parsed(declared: "dataclasses.Field[Any]", given: _Given) -> Any:
     try:
-        return it.metadata["parse"](given.value)
+        return declared.metadata["parse"](given.value)
     except ValueError as error:
         raise ConfigurationError(f"{given.where} must be {error}, not {_short(given.value)}") from None
 
 
 def _without_retired(fields: _Fields) -> _Fields:
-    return {flag: it for flag, it in fields.items() if not it.metadata["retired"]}
+    return {flag: declared for flag, declared in fields.items() if not declared.metadata["retired"]}
 
 
 def _suggestion(name: str, fields: _Fields, dashes: str) -> str:
@@ -481,15 +491,15 @@ def _shown(value: Any) -> str:
 
 def _help(program: str, about: str, fields: _Fields) -> str:
     lines = [f"Usage: {program} [--FLAG VALUE]...", "", *textwrap.wrap(about, HELP_WIDTH), ""]
-    for flag, it in _without_retired(fields).items():
-        is_boolean = it.metadata["parse"] is boolean
-        lines.append(f"  --{flag}" if is_boolean else f"  --{flag} {it.metadata['metavar']}")
-        ending = f"default: {_shown(it.default)}"
-        if _is_required(it):
+    for flag, declared in _without_retired(fields).items():
+        is_boolean = declared.metadata["parse"] is boolean
+        lines.append(f"  --{flag}" if is_boolean else f"  --{flag} {declared.metadata['metavar']}")
+        ending = f"default: {_shown(declared.default)}"
+        if _is_required(declared):
             ending = "required"
-        elif it.default in (None, (), ""):
+        elif declared.default in (None, (), ""):
             ending = "no default"
-        description = f"{it.metadata['help']} [{ending}; {_variable(program, flag)}]"
+        description = f"{declared.metadata['help']} [{ending}; {_variable(program, flag)}]"
         lines += textwrap.wrap(description, HELP_WIDTH, initial_indent=" " * 6, subsequent_indent=" " * 6)
     lines += ["  -h, --help", "      Show this.", "  --version", "      Show the version.", ""]
     alternatives = (

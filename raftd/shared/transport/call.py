@@ -132,7 +132,7 @@ class Call(StreamMessages):
     def discard_reply(self) -> None:
         """Undo `finish`, so that the call can be executed again. Only the admission does this, for a read
         whose reply does not fit in memory yet."""
-        self.is_finished, self.reply = False, None
+        self.is_finished, self.reply, self._at_end = False, None, ()
 
     def end(self, status: Status) -> None:
         """Abandon the call's work and finish it with `status`. Does nothing if it has already ended."""

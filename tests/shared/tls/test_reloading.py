@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
-from clientctl.tools.certificates.directory import Authority
+from clientctl.tools.certificates.issuing import Authority
 from raftd.shared.tls import reloader
 from raftd.shared.tls.loader import CertificateRefused, Usage, load_caller
 from raftd.shared.tls.reloader import Certificates

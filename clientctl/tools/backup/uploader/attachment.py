@@ -92,9 +92,11 @@ class Attachment:
             tip = Tip(base, snapshot.last_row, snapshot.leases)
         self.timeline, self._source, self._accepts_stranger = own.id, source, False
         await in_thread(context.presence.confirm, own.id, origin_of(source.history), tip.entry.revision)
-        twins = twins_of(own.id, [mark for it in timelines for mark in it.marks])
+        twins = twins_of(own.id, [mark for timeline in timelines for mark in timeline.marks])
         now_ms = context.clock.now_ms()
-        verified_ms = max((it.end_ms for it in own.of_kind(VERIFIED) if it.end_ms <= now_ms), default=0)
+        verified_ms = max(
+            (entry.end_ms for entry in own.of_kind(VERIFIED) if entry.end_ms <= now_ms), default=0
+        )
         return Start(tip, Chain(base, segments), own.reached, twins, verified_ms)
 
     async def _find(self, source: Source, timelines: list[Timeline]) -> _Found:
@@ -157,7 +159,7 @@ class Attachment:
                 return is_related(source.history, timeline)
             return descends_from(self._context.repository, timeline, snapshot.path, snapshot.revision)
 
-        restorable = [it for it in reversed(timelines) if it.snapshots]
+        restorable = [timeline for timeline in reversed(timelines) if timeline.snapshots]
         needs_kin = restorable and not (self._accepts_stranger or is_in_doubt)
         if needs_kin and not await run_sync(any, map(is_kin, restorable)):
             raise OtherCluster(
@@ -165,15 +167,17 @@ class Attachment:
                 f"another URL, or --new-timeline if cluster {source.cluster_id:x} is its successor"
             )
         # The mark of a timeline whose folder was removed must not come to describe a new one.
-        taken = [it.timeline for it in await in_thread(self._context.repository.marks) if not it.is_live]
-        taken += [it.id for it in timelines] + ([self.timeline] if self.timeline else [])
+        taken = [
+            mark.timeline for mark in await in_thread(self._context.repository.marks) if not mark.is_live
+        ]
+        taken += [timeline.id for timeline in timelines] + ([self.timeline] if self.timeline else [])
         number = 1 + max(map(attrgetter("number"), taken), default=0)
         return Timeline(TimelineId(number, source.cluster_id), ())
 
 
 def twins_of(timeline: TimelineId, marks: list[Mark]) -> set[TimelineId]:
     """Return the later live timelines with the same cluster id. Two uploaders may each have begun one."""
-    live = {it.timeline for it in marks if it.is_live}
+    live = {mark.timeline for mark in marks if mark.is_live}
     return {it for it in live if it.cluster_id == timeline.cluster_id and it > timeline}
 
 
