@@ -363,7 +363,7 @@ def _flaws(
 ) -> list[str]:
     found = [flaws_of(certificate, authorities, is_client=usage is Usage.CALLING) for usage in usages]
     return [
-        f"{path} is refused by OpenSSL, and so by raftd: {flaw}"
+        f"{path} may be refused by OpenSSL, and so by raftd: {flaw}"
         for flaw in dict.fromkeys(itertools.chain(*found))
     ]
 
