@@ -44,7 +44,7 @@ BUGS = (
         76,
         "the names of files are not synced",
         "raftd/store/files/directory.py",
-        "os.fsync(descriptor)",
+        "sync_file(descriptor)",
         "pass",
         CRASHES,
     ),

@@ -152,11 +152,27 @@ def _remove_all_but(directory: Path, *kept: str) -> None:
         (directory / name).unlink(missing_ok=True)
 
 
-_fdatasync: Final[Callable[[int], None]] = getattr(os, "fdatasync", os.fsync)
+def sync_file(descriptor: int) -> None:
+    """Make the data and metadata of an open file durable. On macOS that takes F_FULLFSYNC, because `fsync`
+    leaves them in the drive's cache."""
+    if hasattr(fcntl, "F_FULLFSYNC"):
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+            return
+        except OSError as error:
+            # Some network file systems have only `fsync`. After any other error, it could hide lost data.
+            if error.errno != errno.ENOTSUP:
+                raise
+    os.fsync(descriptor)
+
+
+_fdatasync: Final[Callable[[int], None]] = (
+    os.fdatasync if hasattr(os, "fdatasync") and not hasattr(fcntl, "F_FULLFSYNC") else sync_file
+)
 
 
 def sync_data(descriptor: int) -> None:
-    """Sync the data of an open file, with `fdatasync` where the system has it."""
+    """Sync the data of an open file, with `fdatasync` where that makes it durable."""
     try:
         _fdatasync(descriptor)
     except OSError as error:
@@ -167,7 +183,7 @@ def sync_directory(directory: Path) -> None:
     """Make a directory's entries durable."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(descriptor)
+        sync_file(descriptor)
     except OSError as error:
         raise _failed_sync(error) from None
     finally:

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from raftd.store.errors import Fenced
-from raftd.store.files.directory import FENCE_FILE, LOG_FILE, sync_directory
+from raftd.store.files.directory import FENCE_FILE, LOG_FILE, sync_directory, sync_file
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _MARK_BYTES_MAX = 4096
@@ -95,7 +95,7 @@ def _write_durably(path: Path, content: bytes) -> None:
         written = os.write(descriptor, content)
         if written != len(content):
             raise OSError(f"{path}: only {written} bytes written")
-        os.fsync(descriptor)
+        sync_file(descriptor)
     finally:
         os.close(descriptor)
     sync_directory(path.parent)
