@@ -20,6 +20,7 @@ from raftd.shared.errors import without_groups
 from raftd.shared.log import embedded_context
 from raftd.shared.process.daemon import Daemon
 from raftd.shared.process.ports import PortGuard
+from raftd.shared.transport.server.descriptors import raise_soft_limit
 
 if TYPE_CHECKING:
     from clientctl.sync import Client
@@ -148,6 +149,7 @@ class Cluster:
             raise RuntimeError(
                 "servers need real threads: gevent or eventlet have replaced those of this process"
             )
+        raise_soft_limit()
         self._ports = PortGuard()
         self._clients: list[Client] = []
         self.thread = TrioThread(embedded_context())

@@ -17,7 +17,10 @@ from typing import Any
 import trio  # noqa: F401
 
 CALLS = {
-    os: ("fdatasync", "memfd_create", "pidfd_open", "posix_fallocate", "sched_getaffinity", "pipe2"),
+    os: (
+        *("eventfd", "fdatasync", "memfd_create", "pidfd_open"),
+        *("pipe2", "posix_fallocate", "sched_getaffinity"),
+    ),
     socket: ("SOCK_CLOEXEC", "SOCK_NONBLOCK", "TCP_KEEPIDLE", "TCP_USER_TIMEOUT"),
     time: ("CLOCK_BOOTTIME",),
 }

@@ -19,6 +19,14 @@ with Cluster(3) as cluster, cluster.client() as client:
         client.put("a", "2")
         assert next(iter(events)).kv.value == b"2"
 """
+FEW_FILES = """
+import resource
+resource.setrlimit(resource.RLIMIT_NOFILE, (256, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+from raftd.testing import Cluster
+with Cluster(3) as cluster:
+    for number in range(20):
+        cluster.client().put("key", str(number))
+"""
 CERTIFICATES = """
 import sys
 from pathlib import Path
@@ -35,7 +43,9 @@ trio.run(main)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("program", [CLUSTER, CERTIFICATES], ids=["cluster", "certificates"])
+@pytest.mark.parametrize(
+    "program", [CLUSTER, FEW_FILES, CERTIFICATES], ids=["cluster", "few files", "certificates"]
+)
 def test_without_what_only_linux_has(program: str, tmp_path: Path) -> None:
     lines = f"import tests.support.other_system\n{program}"
     subprocess.run([sys.executable, "-c", lines, tmp_path], cwd=ROOT, check=True, timeout=BOUND_S)

@@ -32,6 +32,20 @@ def test_the_soft_limit_is_raised_to_the_hard_one(monkeypatch, limits, raised):
     assert calls == raised
 
 
+def test_the_soft_limit_is_raised_below_a_maximum_that_macos_does_not_report(monkeypatch):
+    accepted = []
+
+    def set_limit(_, wanted):
+        if wanted[0] > 10_240:
+            raise ValueError("current limit exceeds maximum limit")
+        accepted.append(wanted)
+
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (256, UNLIMITED))
+    monkeypatch.setattr(resource, "setrlimit", set_limit)
+    raise_soft_limit()
+    assert accepted == [(8192, UNLIMITED)]
+
+
 async def test_connections_in_the_reserve_are_closed_with_one_warning(monkeypatch):
     bounds = iter([0, 0, float("inf")])
     monkeypatch.setattr(listeners, "first_reserved", lambda _: next(bounds))

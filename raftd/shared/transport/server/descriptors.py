@@ -5,7 +5,6 @@ descriptor near the limit leaves the highest ones to the store and to outgoing c
 """
 
 import resource
-from contextlib import suppress
 from enum import Enum
 from typing import Final
 
@@ -35,9 +34,13 @@ def first_reserved(priority: Priority) -> float:
 
 
 def raise_soft_limit() -> None:
-    """Raise the limit of open files to the hard limit, as Go programs do. Most shells start with 1,024."""
+    """Raise the limit of open files to the hard limit, as Go programs do. Most shells start with 1,024, and
+    those of macOS with 256."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = SOFT_LIMIT_MAX if hard == resource.RLIM_INFINITY else min(hard, SOFT_LIMIT_MAX)
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        with suppress(OSError, ValueError):  # macOS has a lower maximum than it reports
+    while soft != resource.RLIM_INFINITY and soft < wanted:
+        try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+            return
+        except (OSError, ValueError):
+            wanted //= 2  # macOS has a lower maximum than it reports
