@@ -2,6 +2,11 @@
 
 import click
 
+from raftd.shared.systems import refuse_on_windows
+
+# ruff: noqa: E402
+refuse_on_windows("bench", SystemExit)  # before the imports that would fail there
+
 from bench.cluster import cluster
 from bench.compare import compare
 from bench.demo import demo

@@ -2,6 +2,11 @@
 
 import sys
 
+from raftd.shared.systems import refuse_on_windows
+
+# ruff: noqa: E402
+refuse_on_windows("proxyd", SystemExit)  # before the imports that would fail there
+
 from proxyd import server
 from proxyd.options import ProxyConfiguration
 from raftd.shared.process import daemon

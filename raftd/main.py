@@ -2,6 +2,11 @@
 
 import sys
 
+from raftd.shared.systems import refuse_on_windows
+
+# ruff: noqa: E402
+refuse_on_windows("raftd", SystemExit)  # before the imports that would fail there
+
 from raftd.kv.schema.log_entry import NewerFormat
 from raftd.lifecycle import startup
 from raftd.options import NodeConfiguration

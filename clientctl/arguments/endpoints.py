@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from raftd.shared.settings.unix_urls import socket_path
+from raftd.shared.systems import refuse_on_windows
 
 if TYPE_CHECKING:
     from clientctl.config import ClientLimits
@@ -68,7 +69,10 @@ def parse_endpoints(endpoints: Sequence[str]) -> list[str]:
         raise TypeError(f"endpoints are a list of str, such as [{endpoints!r}]")
     if not endpoints:
         raise ValueError("a client needs at least one endpoint")
-    return [parse_endpoint(endpoint) for endpoint in endpoints]
+    addresses = [parse_endpoint(endpoint) for endpoint in endpoints]
+    if any(map(socket_path, addresses)):
+        refuse_on_windows("a Unix socket", ValueError)
+    return addresses
 
 
 class EndpointSelector:

@@ -15,7 +15,11 @@ from os import PathLike
 from pathlib import Path
 from typing import Final, Self
 
+from raftd.shared.systems import IS_WINDOWS
+
 _STANDARD_OUTPUT: Final = 1
+_WRITE_FLAGS: Final = os.O_WRONLY | getattr(os, "O_BINARY", 0) | getattr(os, "O_NOCTTY", 0)
+"""Without O_BINARY, Windows would turn each line feed into two bytes."""
 
 
 def names_standard_output(path: str | PathLike[str]) -> bool:
@@ -24,7 +28,9 @@ def names_standard_output(path: str | PathLike[str]) -> bool:
     if os.fspath(path) == "-":
         return True
     try:
-        return os.path.samestat(os.stat(path), os.fstat(_STANDARD_OUTPUT))
+        named = os.stat(path)
+        # Windows gives all devices and pipes the number 0, so they would pass for one another.
+        return named.st_ino != 0 and os.path.samestat(named, os.fstat(_STANDARD_OUTPUT))
     except OSError:
         return False
 
@@ -47,8 +53,8 @@ def write_output(path: str | PathLike[str], content: bytes, mode: int | None = N
 class OutputFile:
     """A context manager for writing a file. An exception in the block leaves the old file in place.
 
-    `mode` applies to a regular file; the default follows the umask. Methods may raise OSError. They may block
-    on a FIFO's reader, so they are safe to call from a thread that gets abandoned.
+    `mode` applies to a regular file, except on Windows; the default follows the umask. Methods may raise
+    OSError. They may block on a FIFO's reader, so they are safe to call from a thread that gets abandoned.
     """
 
     def __init__(self, path: str | PathLike[str], mode: int | None = None) -> None:
@@ -77,15 +83,15 @@ class OutputFile:
                 raise OSError(errno.EBADF, "standard output is closed", str(self._path))
             self._descriptor = os.dup(_STANDARD_OUTPUT)
         elif not _is_regular(self._path):
-            self._descriptor = os.open(self._path, os.O_WRONLY | os.O_NOCTTY | os.O_CLOEXEC)
+            self._descriptor = os.open(self._path, _WRITE_FLAGS)
         else:
             self._target = Path(os.path.realpath(self._path))
             temporary = self._target.with_name(f"{self._target.name}.part")
             temporary.unlink(missing_ok=True)  # left by a process that was killed
-            flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
+            flags = _WRITE_FLAGS | os.O_CREAT | os.O_EXCL  # which never follows a symbolic link
             self._descriptor = os.open(temporary, flags, 0o666 if self._mode is None else self._mode)
             self._temporary = temporary
-            if self._mode is not None:
+            if self._mode is not None and not IS_WINDOWS:
                 os.fchmod(self._descriptor, self._mode)
 
     @property
@@ -116,7 +122,7 @@ class OutputFile:
             return
         try:
             os.fsync(self._descriptor)
-            if not os.path.samestat(os.fstat(self._descriptor), os.stat(self._temporary)):
+            if not self._claim(self._temporary):
                 raise OSError(errno.EBUSY, "another program is writing it as well", str(self._path))
             _move_into_place(self._temporary, self._target)
         finally:
@@ -127,9 +133,17 @@ class OutputFile:
         temporary, self._temporary = self._temporary, None
         if temporary is not None:
             with suppress(FileNotFoundError):  # `finish` has already renamed it
-                if os.path.samestat(os.fstat(self._descriptor), os.stat(temporary)):
+                if self._claim(temporary):
                     temporary.unlink()
         self._close()
+
+    def _claim(self, temporary: Path) -> bool:
+        """Prepare to rename or delete the temporary file. Return False if it is not ours to touch."""
+        if IS_WINDOWS:
+            # Nobody can rename or delete an open file there: not another program, and not this one.
+            self._close()
+            return not self._is_writing
+        return os.path.samestat(os.fstat(self._descriptor), os.stat(temporary))
 
     def _close(self) -> None:
         # An abandoned thread may still be writing, so the descriptor must not be reused for another file.

@@ -8,7 +8,7 @@ import os
 import stat
 import sys
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeVar
 
 import click
 
@@ -16,6 +16,7 @@ from clientctl.cli.global_flags import global_options, settings_of
 from clientctl.cli.output.streams import COMMAND_NOT_RUN, DONE, Interrupted
 from clientctl.cli.parsing import Command, CommandGroup
 from clientctl.cli.settings import Settings
+from raftd.shared.systems import IS_WINDOWS, refuse_on_windows
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
@@ -28,6 +29,9 @@ _Value = TypeVar("_Value")
 _Reply = TypeVar("_Reply", bound="Message")
 _Handler = Callable[..., int]
 
+_NOT_ON_WINDOWS: Final = ("backup", "certs", "deliver", "setup", "snapshot restore")
+"""These commands and groups depend on the permissions, file locks or directory syncs of Unix."""
+
 
 def subcommand(group: click.Group, name: str, **arguments: Any) -> Callable[[_Handler], click.Command]:
     """Return a decorator that registers a function `(settings, **parameters) -> exit status` as a command of
@@ -39,7 +43,10 @@ def subcommand(group: click.Group, name: str, **arguments: Any) -> Callable[[_Ha
     def decorate(function: _Handler) -> click.Command:
         @functools.wraps(function)
         def run(**parameters: Any) -> int:
-            return function(settings_of(click.get_current_context()), **parameters)
+            context = click.get_current_context()
+            if context.command_path.partition(" ")[2].startswith(_NOT_ON_WINDOWS):
+                refuse_on_windows("this command", click.UsageError)
+            return function(settings_of(context), **parameters)
 
         epilog = "The flags of `clientctl --help` are accepted here as well."
         kind = {"cls": Command, **arguments}
@@ -172,9 +179,10 @@ async def until_stdout_closes(operate: "Callable[[], Awaitable[int]]") -> int:
     """Run `operate` and return its exit status, but cancel it if the reader of standard output closes the
     pipe.
 
-    Otherwise `watch k | head -1` would run until the next event.
+    Otherwise `watch k | head -1` would run until the next event, as it does on Windows, which cannot wait
+    for a pipe to close.
     """
-    if sys.stdout is None or not stat.S_ISFIFO(os.fstat(sys.stdout.fileno()).st_mode):
+    if IS_WINDOWS or sys.stdout is None or not stat.S_ISFIFO(os.fstat(sys.stdout.fileno()).st_mode):
         return await operate()
     import trio
 

@@ -9,6 +9,8 @@ Any etcd client in any language can connect.
 
 from typing import TYPE_CHECKING, Any
 
+from raftd.shared.systems import refuse_on_windows
+
 if TYPE_CHECKING:
     from raftd.testing.cluster import Cluster as Cluster
     from raftd.testing.cluster import Member as Member
@@ -19,6 +21,7 @@ __all__ = ["Cluster", "Member"]
 def __getattr__(name: str) -> Any:
     """Import the servers lazily: every pytest run loads the fixtures, and most never use them."""
     if name in ("Cluster", "Member"):
+        refuse_on_windows("raftd.testing", ImportError)
         from raftd.testing import cluster
 
         return getattr(cluster, name)

@@ -2,9 +2,12 @@
 installed."""
 
 from collections.abc import Iterator
+from functools import partial
 from typing import TYPE_CHECKING
 
 import pytest
+
+from raftd.shared.systems import refuse_on_windows
 
 if TYPE_CHECKING:
     from raftd.testing.cluster import Cluster
@@ -23,6 +26,7 @@ def etcd_cluster() -> "Iterator[Cluster]":
 
 
 def _running(size: int) -> "Iterator[Cluster]":
+    refuse_on_windows("raftd.testing", partial(pytest.fail.Exception, pytrace=False))
     from raftd.testing.cluster import Cluster  # most pytest runs never need it
 
     with Cluster(size) as cluster:

@@ -20,6 +20,7 @@ from clientctl.tools.backup import config
 from clientctl.tools.backup.errors import BackupError, Mismatch
 from clientctl.tools.backup.times import format_time, now_ms, parse_time
 from raftd.shared.settings.units import format_duration, format_size, parse_duration
+from raftd.shared.systems import refuse_on_windows
 
 if TYPE_CHECKING:
     from clientctl.client import Client
@@ -131,6 +132,7 @@ def _reported_errors() -> Iterator[None]:
 @contextmanager
 def opened(url: str, s3_endpoint: str | None) -> Iterator["Repository"]:
     """Open a backup for reading, with progress bars on a terminal. Its failures become `NotDone`."""
+    refuse_on_windows("reading a backup", click.UsageError)
     from clientctl.tools.backup.repository import Repository
     from clientctl.tools.backup.storage import open_storage
 

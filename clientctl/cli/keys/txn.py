@@ -53,7 +53,9 @@ def _txn(settings: Settings, interactive: bool) -> int:
             elif interactive:
                 say(title)
             sections.append(list(read_section(lines.read, is_last=title is titles[-1])))
-        if not (interactive or settings.as_etcdctl or sys.stdin.isatty()):
+        # On Windows, Python 3.11 cannot look for more text in a pipe without waiting for it.
+        may_hang = not hasattr(os, "set_blocking") and not sys.stdin.seekable()
+        if not (interactive or settings.as_etcdctl or sys.stdin.isatty() or may_hang):
             with _nonblocking_stdin():
                 check_end(lines.read)
         conditions = [parse_comparison(line) for line in sections[0]]
@@ -71,7 +73,7 @@ def _nonblocking_stdin() -> Iterator[None]:
     """Make standard input non-blocking for the block: the calling program may keep its pipe open until it has
     the reply."""
     with ExitStack() as undo:
-        with suppress(OSError):  # not a file
+        with suppress(OSError, AttributeError):  # not a file, or on Windows not a pipe
             undo.callback(os.set_blocking, sys.stdin.fileno(), os.get_blocking(sys.stdin.fileno()))
             os.set_blocking(sys.stdin.fileno(), False)
         yield

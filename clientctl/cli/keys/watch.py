@@ -95,9 +95,9 @@ def _request(
 
 def _range_from_environment() -> tuple[bytes, bytes | None]:
     """Return key and range end from the environment. Raises click's UsageError if there is no key."""
-    for prefix in (b"CLIENTCTL", b"ETCDCTL"):
-        if (key := os.environb.get(prefix + b"_WATCH_KEY")) is not None:
-            return key, os.environb.get(prefix + b"_WATCH_RANGE_END") or None
+    for prefix in ("CLIENTCTL", "ETCDCTL"):
+        if (key := os.environ.get(f"{prefix}_WATCH_KEY")) is not None:
+            return os.fsencode(key), os.fsencode(os.environ.get(f"{prefix}_WATCH_RANGE_END", "")) or None
     raise click.UsageError("watch needs a key or a prefix")
 
 

@@ -1,9 +1,12 @@
 """Writing to standard output and standard error, and the exit statuses."""
 
+import errno
 import os
 import re
 import sys
 from typing import Final, Self
+
+from raftd.shared.systems import IS_WINDOWS
 
 DONE: Final = 0
 NEGATIVE: Final = 1
@@ -71,7 +74,8 @@ def write(data: bytes) -> None:
     except OSError as error:
         # Otherwise the interpreter would try to flush the rest on exit, and print a traceback.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        broken_pipe = isinstance(error, BrokenPipeError)
+        # Windows reports a pipe that its reader has closed as an invalid argument.
+        broken_pipe = isinstance(error, BrokenPipeError) or (IS_WINDOWS and error.errno == errno.EINVAL)
         raise NotShown("" if broken_pipe else f"standard output: {error.strerror}") from None
 
 

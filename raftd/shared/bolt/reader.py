@@ -104,7 +104,8 @@ class BoltFile:
                     raise NotBolt(f"page {page} is damaged")
                 yield from self._elements(BRANCH_ELEMENT.unpack_from(self._data, at)[2], seen)
             # Otherwise a scan would keep the whole file in this process's memory.
-            self._data.madvise(mmap.MADV_DONTNEED)
+            if hasattr(mmap, "MADV_DONTNEED"):
+                self._data.madvise(mmap.MADV_DONTNEED)
         else:
             raise NotBolt(f"page {page} is of kind {kind}")
 

@@ -1,8 +1,20 @@
-"""Checks the permissions of files that hold keys or passwords."""
+"""Checks the permissions of files that hold keys or passwords.
+
+Every file passes on Windows, where access control lists decide who may read it, and its mode and user id mean
+nothing.
+"""
 
 import os
 import stat
 from pathlib import Path
+
+from raftd.shared.systems import IS_WINDOWS
+
+
+def foreign_owner(file: int) -> int | None:
+    """Return the user id of an open file's owner, or None if that is this user or root."""
+    owner = os.fstat(file).st_uid
+    return None if IS_WINDOWS or owner in (os.geteuid(), 0) else owner
 
 
 def mode_if_exposed(file: int) -> str:
@@ -13,6 +25,8 @@ def mode_if_exposed(file: int) -> str:
     Files on a read-only file system, such as Kubernetes secrets, always pass, because their mode cannot be
     changed here.
     """
+    if IS_WINDOWS:
+        return ""
     status = os.fstat(file)
     mode = stat.S_IMODE(status.st_mode)
     is_open = mode & (0o037 if status.st_uid == 0 else 0o077)

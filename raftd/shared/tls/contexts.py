@@ -6,6 +6,7 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import lru_cache
+from pathlib import Path
 
 from raftd.shared.tls.credentials import TlsCredentials
 
@@ -58,11 +59,14 @@ def _with(context: ssl.SSLContext, credentials: TlsCredentials) -> ssl.SSLContex
 def _as_file(content: bytes) -> Iterator[str]:
     """Yield a temporary path with this content, for a library that accepts only files. The file is in memory
     if possible, and otherwise readable only by its owner."""
-    in_memory = hasattr(os, "memfd_create") and os.path.exists("/proc/self/fd")
-    with (
-        open(os.memfd_create("certificate"), "wb", buffering=0)
-        if in_memory
-        else tempfile.NamedTemporaryFile(buffering=0)
-    ) as file:
-        file.write(content)
-        yield f"/proc/self/fd/{file.fileno()}" if in_memory else file.name
+    if hasattr(os, "memfd_create") and os.path.exists("/proc/self/fd"):
+        with open(os.memfd_create("certificate"), "wb", buffering=0) as file:
+            file.write(content)
+            yield f"/proc/self/fd/{file.fileno()}"
+    else:
+        # Not a NamedTemporaryFile, which Windows would not let the library open.
+        with tempfile.TemporaryDirectory() as directory:
+            path = Path(directory, "certificate.pem")
+            path.touch(0o600)
+            path.write_bytes(content)
+            yield str(path)

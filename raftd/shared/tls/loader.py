@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from raftd.shared.settings.configuration import ConfigurationError
-from raftd.shared.settings.secret_files import is_in_private_directory, mode_if_exposed
+from raftd.shared.settings.secret_files import foreign_owner, is_in_private_directory, mode_if_exposed
 from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.handshake_errors import explained
@@ -271,8 +271,7 @@ def _read_private(path: Path, *, trusts_directory: bool) -> bytes:
     have provided a copy."""
     try:
         with path.open("rb") as file:
-            owner = os.fstat(file.fileno()).st_uid
-            if owner not in (os.geteuid(), 0):
+            if (owner := foreign_owner(file.fileno())) is not None:
                 raise CertificateRefused(f"key file {path} belongs to user {owner}, not to us; chown it")
             mode = mode_if_exposed(file.fileno())
             if mode and not (trusts_directory and is_in_private_directory(path)):

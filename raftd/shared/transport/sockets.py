@@ -258,8 +258,8 @@ def detach_socket(stream: trio.SocketStream, dead_after_s: int) -> socket.socket
     detect a machine that is unresponsive for `dead_after_s`."""
     connected = socket.socket(fileno=stream.socket.detach())
     connected.setblocking(False)
-    if connected.family == socket.AF_UNIX:
-        return connected
+    if connected.family not in (socket.AF_INET, socket.AF_INET6):
+        return connected  # a Unix socket; Windows does not even have the name AF_UNIX
     connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     probes = 3
     for option, value in (

@@ -1,7 +1,6 @@
 """A gRPC client on Trio's own sockets: channels, unary calls and streams."""
 
 import math
-import os
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
@@ -14,6 +13,7 @@ from google.protobuf.descriptor import MethodDescriptor
 from raftd.shared.errors import DEADLINE_EXCEEDED, NOT_DONE_OUTCOME, UNAVAILABLE, Status
 from raftd.shared.limits import RETRY_S
 from raftd.shared.settings.unix_urls import server_name, socket_path
+from raftd.shared.systems import refuse_on_windows, socket_error_text
 from raftd.shared.tasks.awake_clock import Timeout, awake_time
 from raftd.shared.tasks.containment import spawn_detached
 from raftd.shared.tls.contexts import client_context
@@ -115,6 +115,7 @@ class Server:
         server. `hosts` are its IP addresses. `on_progress` is called at each sign of life."""
         credentials = await self._credentials() if callable(self._credentials) else self._credentials
         if path := socket_path(self.address):
+            refuse_on_windows("a Unix socket", OSError)
             authority = host = server_name(path)
             stream = await trio.open_unix_socket(path)
         else:
@@ -344,4 +345,4 @@ def _reason(error: OSError) -> str:
         cause = cause.exceptions[-1]
     if isinstance(cause, OSError):
         error = cause
-    return os.strerror(error.errno) if error.errno else str(error)
+    return socket_error_text(error.errno) if error.errno else str(error)
