@@ -143,6 +143,11 @@ def error_of_unary_write(status: Status) -> KeyValueError:
     return OutcomeUnknown(status.code, status.text)
 
 
+def names_no_leader(status: Status) -> bool:
+    """True if a call failed because its server knows no leader."""
+    return status.text.endswith(errors.NO_LEADER.text)
+
+
 def not_done(code: int, text: str) -> NotDone:
     """Return the exception for an operation that had no effect."""
     return InvalidRequest(code, text) if code in _INVALID else NotDone(code, text)

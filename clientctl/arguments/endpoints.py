@@ -63,13 +63,18 @@ def host_of(text: str) -> str:
     return "localhost" if socket_path(address) else address.rpartition(":")[0].strip("[]")
 
 
+def listed(endpoints: Sequence[str]) -> tuple[str, ...]:
+    """Return the endpoints one by one. A single string may hold several, separated by commas."""
+    if isinstance(endpoints, str):
+        return tuple(endpoint.strip() for endpoint in endpoints.split(","))
+    return tuple(endpoints)
+
+
 def parse_endpoints(endpoints: Sequence[str]) -> list[str]:
     """Return the addresses to dial, at least one. Raises ValueError or TypeError."""
-    if isinstance(endpoints, str):
-        raise TypeError(f"endpoints are a list of str, such as [{endpoints!r}]")
     if not endpoints:
         raise ValueError("a client needs at least one endpoint")
-    addresses = [parse_endpoint(endpoint) for endpoint in endpoints]
+    addresses = [parse_endpoint(endpoint) for endpoint in listed(endpoints)]
     if any(map(socket_path, addresses)):
         refuse_on_windows("a Unix socket", ValueError)
     return addresses
@@ -93,6 +98,11 @@ class EndpointSelector:
         self._hints = 0
         self._backoff_s = 0.0
         self.current = self._addresses[0]
+
+    @property
+    def has_tried_all(self) -> bool:
+        """True if all other endpoints have failed since a call was last served."""
+        return self._failures >= len(self._addresses) - 1
 
     def on_served(self) -> None:
         """Reset the backoff, because the current connection has served a call."""

@@ -9,6 +9,9 @@ import click
 
 from clientctl.arguments.flags_and_toml import parse_boolean
 
+_SYNONYMS = {"delete": "del", "set": "put"}
+"""The verbs of other stores. By spelling alone, they would lead to `undelete` and `setup`."""
+
 
 class UnknownCommand(click.UsageError):
     """There is no command `name`. `nearest` is the closest match, or None."""
@@ -100,6 +103,8 @@ class CommandGroup(Command, click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         if not ctx.resilient_parsing and self.get_command(ctx, args[0]) is None:
             known = self.list_commands(ctx)
+            if (meant := _SYNONYMS.get(args[0])) in known:
+                raise UnknownCommand(args[0], meant, ctx)
             matches = [name for name in known if args[0] and name.startswith(args[0])]
             if len(matches) != 1:
                 raise UnknownCommand(args[0], nearest(args[0], known), ctx)

@@ -13,15 +13,15 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 
 from clientctl.arguments.durations import Duration, seconds_of, timeout_of
-from clientctl.arguments.endpoints import parse_endpoint
+from clientctl.arguments.endpoints import listed, parse_endpoint
 from clientctl.arguments.key_ranges import to_bytes
 from clientctl.arguments.output_file import OutputFile
-from clientctl.config import ROUND_PAUSE_S, TIMEOUT_S
+from clientctl.config import LEADER_SEARCH_S, ROUND_PAUSE_S, TIMEOUT_S
 from clientctl.connection import link as links
 from clientctl.connection.fork_detection import first_table
-from clientctl.connection.leader_check import with_leader_check
-from clientctl.connection.unary import call_on
-from clientctl.errors import KeyValueError, error_of_unary_write, never_sent, not_done
+from clientctl.connection.leader_check import find_leader, leader_known_at, needs_leader, with_leader_check
+from clientctl.connection.unary import call_on, was_turned_away
+from clientctl.errors import KeyValueError, error_of_unary_write, names_no_leader, not_done
 from clientctl.requests import Consistency
 from clientctl.tls import Tls, check_transport
 from raftd.shared import errors
@@ -84,9 +84,9 @@ class Administration:
         dial_timeout: Duration = math.inf,
         user: "User | None" = None,
     ) -> None:
+        self.endpoints = listed(endpoints)
         if dial is None:
-            check_transport(endpoints, tls)
-        self.endpoints = tuple(endpoints)
+            check_transport(self.endpoints, tls)
         self._timeout = seconds_of(timeout)
         self._dial_timeout = seconds_of(dial_timeout, "dial_timeout")
         self._dial = dial or links.dialling(tls)
@@ -138,10 +138,11 @@ class Administration:
         """
         request = usage_pb2.SizesRequest(prefix=to_bytes(prefix), separator=to_bytes(separator), depth=depth)
         sums: dict[bytes, tuple[int, int, int]] = {}
+        endpoints = await self._led_endpoint_first()
         while True:
             try:
                 page = await self._try_endpoints(
-                    self.endpoints, partial(call_on, _USAGE["Sizes"], request), timeout, _is_unavailable
+                    endpoints, partial(call_on, _USAGE["Sizes"], request), timeout, _is_unavailable
                 )
             except Status as status:
                 raise not_done(status.code, status.text) from None
@@ -336,21 +337,20 @@ class Administration:
         endpoint: str | None = None,
         timeout: Duration | None = None,
     ) -> Any:
-        """Call any unary method at most once, and return its reply. Without `endpoint`, the first reachable
-        endpoint is used.
+        """Call any unary method at most once, and return its reply. Without `endpoint`, the first endpoint
+        that can serve it is used.
 
         Raises `OutcomeUnknown` if the connection is lost, and `NotDone` if the call is rejected.
         """
         candidates = self.endpoints if endpoint is None else (endpoint,)
         try:
-            return await self._try_endpoints(
-                candidates, partial(_checked_call, method, request), timeout, never_sent
-            )
+            call = partial(_checked_call, method, request, has_choice=len(candidates) > 1)
+            return await self._try_endpoints(candidates, call, timeout, was_turned_away)
         except Status as status:
             raise error_of_unary_write(status) from None
 
     async def save_snapshot(self, path: str | PathLike[str], *, endpoint: str | None = None) -> int | None:
-        """Save a snapshot in etcd's format, from the server at `endpoint` or the first reachable one.
+        """Save a snapshot in etcd's format, from the server at `endpoint` or else one that has a leader.
 
         A regular file appears only once it is complete. `-` means standard output. Raises OSError if writing
         fails.
@@ -367,7 +367,7 @@ class Administration:
         def is_retryable(status: Status) -> bool:
             return _is_unavailable(status) and file.may_start_over
 
-        candidates = self.endpoints if endpoint is None else (endpoint,)
+        candidates = await self._led_endpoint_first() if endpoint is None else (endpoint,)
         await _in_thread(file.open)
         try:
             unapplied = await self._try_endpoints(candidates, receive, None, is_retryable)
@@ -379,14 +379,22 @@ class Administration:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(file.discard)
 
+    async def _led_endpoint_first(self) -> Sequence[str]:
+        """Return the endpoints for a call that a member without a leader would answer from old data."""
+        if len(self.endpoints) == 1:
+            return self.endpoints
+        first, *others = map(parse_endpoint, self.endpoints)
+        if await find_leader(self._dial, [first]) or not (better := await find_leader(self._dial, others)):
+            return self.endpoints
+        return (*better.client_urls, *self.endpoints)
+
     async def _call_any(
         self, endpoints: Sequence[str], method: MethodDescriptor, request: Any, timeout: Duration | None
     ) -> Any:
         """Make a unary call that is safe to retry, failing over between endpoints."""
         try:
-            return await self._try_endpoints(
-                endpoints, partial(_checked_call, method, request), timeout, _is_unavailable
-            )
+            call = partial(_checked_call, method, request, has_choice=len(endpoints) > 1, is_repeatable=True)
+            return await self._try_endpoints(endpoints, call, timeout, _is_unavailable)
         except Status as status:
             raise not_done(status.code, status.text) from None
 
@@ -415,9 +423,10 @@ class Administration:
                     if not is_retryable(status):
                         raise
                     failure = status
-                    if status.text.endswith(errors.NO_LEADER.text):
+                    if names_no_leader(status):
                         leaderless = status
-            if trio.current_time() + ROUND_PAUSE_S >= min(deadline, started + self._dial_timeout):
+            ends_at = deadline if leaderless else min(deadline, started + self._dial_timeout)
+            if trio.current_time() + ROUND_PAUSE_S >= ends_at:
                 raise leaderless or failure
             await trio.sleep(ROUND_PAUSE_S)
 
@@ -433,9 +442,25 @@ class Administration:
             raise not_done(status.code, status.text) from None
 
 
-async def _checked_call(method: MethodDescriptor, request: Any, link: links.Link, remaining_s: float) -> Any:
-    """Like `call_on`, but a timeout says if the server knows no leader."""
-    return await with_leader_check(link, partial(call_on, method, request, link, remaining_s))
+async def _checked_call(
+    method: MethodDescriptor,
+    request: Any,
+    link: links.Link,
+    remaining_s: float,
+    *,
+    has_choice: bool = False,
+    is_repeatable: bool = False,
+) -> Any:
+    """Like `call_on`, but a timeout says if the server knows no leader. If the caller `has_choice` of other
+    endpoints, a call that needs a leader does not wait for one."""
+    deadline, wants_leader = trio.current_time() + remaining_s, has_choice and needs_leader(request)
+    if wants_leader:  # unlike etcd, a node holds an administrative call even then
+        with trio.move_on_after(min(LEADER_SEARCH_S, remaining_s / 2)):
+            if await leader_known_at(link) == 0:
+                raise Status(*errors.NO_LEADER, errors.NOT_DONE_OUTCOME)
+        remaining_s = max(0.0, deadline - trio.current_time())
+    call = partial(call_on, method, request, link, remaining_s, wants_leader=wants_leader)
+    return await with_leader_check(link, call, gives_up=wants_leader and is_repeatable)
 
 
 def _is_unavailable(status: Status) -> bool:

@@ -1,25 +1,34 @@
-"""Finds out whether operations are stalled because the cluster has no leader, so that their timeouts say so.
+"""Finds out whether operations are stalled because their server has no leader. They then move to another
+endpoint, or their timeouts name the cause.
 
 A server names that cause only just before the deadline, and its reply may come too late.
 """
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import TypeVar
 
 import trio
+from google.protobuf.message import Message
 
-from clientctl.config import LEADER_CHECK_S
-from clientctl.connection.link import LEADER_TABLE, Link
+from clientctl.config import LEADER_CHECK_S, LEADER_SEARCH_S
+from clientctl.connection.link import LEADER_TABLE, Dial, Link
 from clientctl.connection.shared_link import SharedLink
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.etcd.transactions import is_serializable
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.pb.session_pb2 import NotLeader
 from raftd.shared.pb.table_pb2 import WatchTableRequest
 from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.transport.stream import StreamEnded
 
 _Value = TypeVar("_Value")
+_LOCAL_REQUESTS = frozenset(
+    {"AuthenticateRequest", "DefragmentRequest", "HashKVRequest", "HashRequest", "StatusRequest"}
+)
+"""A server answers these by itself."""
 
 
 class LeaderCheck:
@@ -49,29 +58,78 @@ class LeaderCheck:
             served = self._pipeline.replies_served
             await trio.sleep(LEADER_CHECK_S)
             if len(self._pipeline) and self._pipeline.connected and served == self._pipeline.replies_served:
-                with trio.move_on_after(LEADER_CHECK_S), suppress(Status, StreamEnded):
-                    await self._ask()
+                await self._check()
 
-    async def _ask(self) -> None:
-        link = await self._link.get()
+    async def _check(self) -> None:
+        leader = None
+        with trio.move_on_after(LEADER_CHECK_S):
+            link = await self._link.get()
+            leader = await leader_known_at(link)
+        if leader is None:
+            return
+        self._link.reached()
+        self._leaderless_until = -math.inf if leader else math.inf
+        if not leader:
+            # Leaving without a better server would restart serializable reads, which this one can answer.
+            others = [address for address in self._link.addresses if address != self._link.address]
+            if better := await find_leader(self._link.dial, others):
+                self._link.not_leader(link, better)
+            # The answer counts until the next one is overdue.
+            self._leaderless_until = -math.inf if better else trio.current_time() + 2 * LEADER_CHECK_S
+
+
+async def leader_known_at(link: Link) -> int | None:
+    """Return the id of the leader that a server knows, or 0. None if it does not say, like etcd."""
+    with suppress(Status, StreamEnded):
         async with link.stream(LEADER_TABLE["Watch"], WatchTableRequest()) as stream:
-            has_leader = (await stream.receive_all())[-1].leader
-        # The answer counts until the next one is overdue.
-        self._leaderless_until = -math.inf if has_leader else trio.current_time() + 2 * LEADER_CHECK_S
+            return int((await stream.receive_all())[-1].leader)
+    return None
 
 
-async def with_leader_check(link: Link, call: Callable[[], Awaitable[_Value]]) -> _Value:
+async def find_leader(dial: Dial, addresses: Iterable[str]) -> NotLeader | None:
+    """Return a redirect to the first of these servers to say that it has a leader, if any does so in time."""
+    found: list[NotLeader] = []
+
+    async def ask(address: str) -> None:
+        with suppress(Status):
+            async with dial(address) as link:
+                if leader := await leader_known_at(link):
+                    found.append(NotLeader(leader=leader, client_urls=[address]))
+                    search.cancel()
+
+    with trio.move_on_after(LEADER_SEARCH_S) as search:
+        async with trio.open_nursery() as tasks:
+            for address in addresses:
+                tasks.start_soon(ask, address)
+    return found[0] if found else None
+
+
+def needs_leader(request: Message) -> bool:
+    """False for the requests that a server can answer while it is cut off."""
+    if isinstance(request, rpc_pb2.RangeRequest | rpc_pb2.TxnRequest):
+        return not is_serializable(request)
+    if isinstance(request, rpc_pb2.MemberListRequest):
+        return request.linearizable
+    return request.DESCRIPTOR.name not in _LOCAL_REQUESTS
+
+
+async def with_leader_check(
+    link: Link, call: Callable[[], Awaitable[_Value]], *, gives_up: bool = False
+) -> _Value:
     """Make a call on `link`, outside the pipeline. If it times out while that server knows no leader, the
-    `Status` says so."""
+    `Status` says so. With `gives_up` it fails as soon as that is known, so that it can be retried elsewhere.
+    """
     is_leaderless = False
+    failure: BaseException = Status(*errors.NO_LEADER)
 
     async def follow() -> None:
         nonlocal is_leaderless
         await trio.sleep(LEADER_CHECK_S)
         with suppress(Status, StreamEnded):
             async with link.stream(LEADER_TABLE["Watch"], WatchTableRequest()) as stream:
-                while True:
+                while not (is_leaderless and gives_up):
                     is_leaderless = not (await stream.receive_all())[-1].leader
+                tasks.cancel_scope.cancel()
 
     async with trio.open_nursery() as tasks:
         tasks.start_soon(follow)

@@ -32,12 +32,15 @@ class PipelineDriver:
         self._seen = seen
         self._wanted = trio.Event()
         self._current: Link | None = None
+        self._replies_before = 0
+        """The pipeline's `replies_served` when the current stream was opened."""
 
     def timeout_reason(self) -> str:
         """Return a reason for an operation that timed out."""
         if self.leader_check.is_leaderless:
             return errors.NO_LEADER.text
-        if self._pipeline.connected:
+        has_served = self._pipeline.replies_served > self._replies_before
+        if self._pipeline.connected and (has_served or not self.link.has_met_no_leader):
             return self._pipeline.unavailable_reason or f"no answer from {self.link.address}"
         return self.link.last_error or f"no connection to {self.link.address} yet"
 
@@ -55,6 +58,7 @@ class PipelineDriver:
             await self._wanted.wait()
         self._wanted = trio.Event()
         self._current = link = await self.link.get()
+        self._replies_before = self._pipeline.replies_served
         stream = link.stream(SESSION_STREAM, metadata=await self._adopt_history(link))
         return Attempt(stream, leave_when_unavailable=self.link.has_several_addresses)
 
@@ -90,8 +94,10 @@ class PipelineDriver:
             self.lacks_sessions = True
             self._pipeline.shut(errors.UNIMPLEMENTED, end.error.text)
         else:
+            # A certificate that one server denies may be good at another, such as a proxy.
+            is_denied = end.error.code == errors.PERMISSION_DENIED and self.link.has_tried_all
             self.link.failed(link, end.error)
-            if end.error.code == errors.INVALID_ARGUMENT:  # wrong user name or password
+            if is_denied or end.error.code == errors.INVALID_ARGUMENT:  # or a wrong user name or password
                 self._pipeline.end_all(end.error.code, end.error.text)
             elif self.link.dial_timed_out:
                 self._pipeline.end_all(errors.UNAVAILABLE, f"no connection: {self.link.last_error}")

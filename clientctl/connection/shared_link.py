@@ -13,6 +13,7 @@ import trio
 from clientctl.arguments.endpoints import EndpointSelector
 from clientctl.config import ClientLimits
 from clientctl.connection.link import Dial, Link
+from clientctl.errors import names_no_leader, never_sent
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.session_pb2 import NotLeader
@@ -25,8 +26,11 @@ class SharedLink:
     def __init__(
         self, addresses: Sequence[str], dial: Dial, limits: ClientLimits, dial_timeout_s: float = math.inf
     ) -> None:
+        self.addresses = addresses
         self.has_several_addresses = len(addresses) > 1
-        self._dial = dial
+        self.has_reached_server = False
+        """True once any server has answered, even if it could not serve."""
+        self.dial = dial
         self._selector = EndpointSelector(addresses, limits, lambda: random.uniform(0.5, 1.0))
         self._dial_timeout_s = dial_timeout_s
         self._wanted = trio.Event()
@@ -36,8 +40,25 @@ class SharedLink:
         self._failing_since = math.inf
         # The last redirect, kept until it is used to choose the next server.
         self._hint: NotLeader | None = None
-        # Why the last connection ended, for callers that time out.
-        self.last_error: str | None = None
+        self._last_error: str | None = None
+        # The address of a server that has said that it knows no leader, until there is news of one.
+        self._leaderless: str | None = None
+
+    @property
+    def last_error(self) -> str | None:
+        """Why no server serves, for callers that time out. The lack of a leader explains more than another
+        endpoint that is down."""
+        return f"{self._leaderless}: {errors.NO_LEADER.text}" if self._leaderless else self._last_error
+
+    @property
+    def has_met_no_leader(self) -> bool:
+        """True if a server has turned this link away for lack of a leader, and none has served it since."""
+        return self._leaderless is not None
+
+    @property
+    def has_tried_all(self) -> bool:
+        """True if all other endpoints have failed since a call was last served."""
+        return self._selector.has_tried_all
 
     @property
     def address(self) -> str:
@@ -54,7 +75,7 @@ class SharedLink:
         while True:
             await self._wanted.wait()
             try:
-                async with self._dial(self._selector.current) as link:
+                async with self.dial(self._selector.current) as link:
                     self._set(link)
                     while self._link is link:
                         await self._changed.wait()
@@ -90,21 +111,31 @@ class SharedLink:
     def not_leader(self, link: Link, reply: NotLeader) -> None:
         """Drop `link`, and dial the leader next if the server named one."""
         if self._link is link:
-            self._failing_since = math.inf
-            self.last_error = f"{self.address} is not the leader" + (
-                "" if reply.leader else ", and knows of none"
-            )
+            self.reached()
+            self._last_error = f"{self.address} is not the leader"
+            self._leaderless = None if reply.leader else self.address
             self._hint = reply
             self._set(None)
 
     def served(self) -> None:
         """Record that a call was answered, which resets the backoff."""
         self._selector.on_served()
+        self._leaderless = None
+        self.reached()
+
+    def reached(self) -> None:
+        """Record that a server has answered, even if it could not serve."""
+        self.has_reached_server = True
         self._failing_since = math.inf
 
     def _record_failure(self, error: Status) -> None:
-        self.last_error = f"{self.address}: {error.text}"
-        if error.outcome == errors.NOT_DONE_OUTCOME:
+        self._last_error = f"{self.address}: {error.text}"
+        self.has_reached_server |= not never_sent(error)
+        if names_no_leader(error):
+            self._leaderless = self.address
+        elif self._leaderless == self.address:
+            self._leaderless = None
+        if error.outcome == errors.NOT_DONE_OUTCOME and not names_no_leader(error):
             self._failing_since = min(self._failing_since, trio.current_time())
         else:
             self._failing_since = math.inf

@@ -8,10 +8,10 @@ import trio
 from google.protobuf.descriptor import MethodDescriptor
 
 from clientctl.config import DEADLINE_GRAIN_S, ClientLimits
-from clientctl.connection.leader_check import with_leader_check
-from clientctl.connection.link import Link
+from clientctl.connection.leader_check import needs_leader, with_leader_check
+from clientctl.connection.link import REQUIRE_LEADER, Link
 from clientctl.connection.shared_link import SharedLink
-from clientctl.errors import KeyValueError, error_of_unary_write, never_sent, not_done
+from clientctl.errors import KeyValueError, error_of_unary_write, names_no_leader, never_sent, not_done
 from raftd.shared import errors
 from raftd.shared.errors import Status
 
@@ -31,16 +31,25 @@ async def call(
     """Call a method with a `deadline` on Trio's clock, and return its reply.
 
     If the server is unavailable, the call is retried on the next connection, provided that it is a read or
-    was never sent. Raises `NotDone`; a write may also raise `OutcomeUnknown`. With `checks_leader`, a
+    `was_turned_away`. Raises `NotDone`; a write may also raise `OutcomeUnknown`. With `checks_leader`, a
     timeout says if the server knows no leader, which etcd cannot be asked.
     """
-    operate = partial(call_on, method, request)
+    wants_leader = shared_link.has_several_addresses and needs_leader(request)
+    operate = partial(call_on, method, request, wants_leader=wants_leader)
     return await attempt(shared_link, limits, operate, deadline, is_read=is_read, checks_leader=checks_leader)
 
 
-def call_on(method: MethodDescriptor, request: Any, link: Link, remaining_s: float) -> Awaitable[Any]:
-    """Make the call on one connection."""
-    return link.unary(method, request, timeout=remaining_s)
+def call_on(
+    method: MethodDescriptor, request: Any, link: Link, remaining_s: float, *, wants_leader: bool = False
+) -> Awaitable[Any]:
+    """Make the call on one connection. With `wants_leader`, a server without a leader refuses it at once."""
+    return link.unary(method, request, timeout=remaining_s, metadata=REQUIRE_LEADER if wants_leader else None)
+
+
+def was_turned_away(status: Status) -> bool:
+    """True if a call found no connection or no leader, and had no effect. Another server may take it."""
+    is_refused = (status.code, status.text) == errors.NO_LEADER and status.outcome != errors.UNKNOWN_OUTCOME
+    return is_refused or never_sent(status)
 
 
 async def attempt(
@@ -55,6 +64,7 @@ async def attempt(
     """Like `call`, for any function that takes a connection and the remaining seconds."""
     pause_s = limits.redial_pause_min_s
     leaderless: str | None = None
+    gives_up = is_read and shared_link.has_several_addresses
     while True:
         link = await shared_link.get_by(deadline)
         if link is None or trio.current_time() >= deadline:
@@ -62,14 +72,16 @@ async def attempt(
         address, once = shared_link.address, partial(_until, deadline, operate, link)
         try:
             return await _reported(
-                shared_link, link, with_leader_check(link, once) if checks_leader else once()
+                shared_link,
+                link,
+                with_leader_check(link, once, gives_up=gives_up) if checks_leader else once(),
             )
         except Status as status:
-            if _names_no_leader(status):
+            if names_no_leader(status):
                 leaderless = f"{address}: {errors.NO_LEADER.text}"
             if (
                 status.code == errors.UNAVAILABLE
-                and (is_read or never_sent(status))
+                and (is_read or was_turned_away(status))
                 and not shared_link.dial_timed_out
             ):
                 await trio.sleep(min(pause_s, max(0.0, deadline - trio.current_time())))
@@ -82,13 +94,9 @@ def _not_served(last: Status, leaderless: str | None) -> KeyValueError:
     """Return the error for a call whose last attempt ended with `last`. `leaderless` is an earlier refusal
     for lack of a leader, which explains more than an endpoint that is down or had no time left."""
     is_outage = last.code in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED)
-    if leaderless and is_outage and not _names_no_leader(last):
+    if leaderless and is_outage and not names_no_leader(last):
         return not_done(last.code, f"{errors.TIMEOUT.text}: {leaderless}")
     return not_done(last.code, last.text)
-
-
-def _names_no_leader(status: Status) -> bool:
-    return status.text.endswith(errors.NO_LEADER.text)
 
 
 async def _until(deadline: float, operate: Callable[[Link, float], Awaitable[_Value]], link: Link) -> _Value:

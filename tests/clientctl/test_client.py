@@ -477,8 +477,8 @@ async def test_closing_ends_what_waits_in_other_tasks(autojump_clock: MockClock)
 async def test_arguments_that_make_no_sense(autojump_clock: MockClock) -> None:
     with pytest.raises(ValueError, match="at least one endpoint"):
         Client([])
-    with pytest.raises(TypeError, match="list of str"):
-        Client("127.0.0.1:2379")
+    with pytest.raises(ValueError, match="the port is missing"):
+        Client("localhost")
     deep = TxnRequest()
     innermost = deep
     for _ in range(50):

@@ -260,7 +260,13 @@ def test_arguments_that_are_not_text_are_named(clientctl: CommandLine, line: str
 
 @pytest.mark.parametrize(
     ("line", "hint"),
-    [("gte k", "did you mean get?"), ("endpoint stauts", "status?"), ("get k --prefx", "mean --prefix?")],
+    [
+        ("gte k", "did you mean get?"),
+        ("endpoint stauts", "status?"),
+        ("get k --prefx", "mean --prefix?"),
+        ("delete k", "mean del?"),
+        ("set k v", "mean put?"),
+    ],
 )
 def test_a_wrong_word_gets_the_nearest_right_one(clientctl: CommandLine, line: str, hint: str) -> None:
     assert clientctl(*line.split())[0] == 2

@@ -13,7 +13,7 @@ import pytest
 from clientctl.connection.administration import Administration
 from clientctl.errors import NotDone
 from clientctl.main import run
-from raftd.shared.errors import UNAVAILABLE, Status
+from raftd.shared.errors import UNAVAILABLE, UNIMPLEMENTED, Status
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.transport.stream import StreamEnded
 from raftd.testing import Cluster
@@ -98,6 +98,8 @@ class Servers:
 
         @asynccontextmanager
         async def stream(method: object, request: object) -> AsyncIterator[SimpleNamespace]:
+            if not isinstance(request, rpc.SnapshotRequest):
+                raise Status(UNIMPLEMENTED, "unknown method")
             yield SimpleNamespace(receive_all=receive_all)
 
         yield SimpleNamespace(stream=stream)
