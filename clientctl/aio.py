@@ -21,29 +21,54 @@ from contextlib import AbstractAsyncContextManager, AsyncContextDecorator, async
 from functools import partial
 from os import PathLike
 from types import TracebackType
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar, overload
 
 import trio
 
-from clientctl import cache, election
+from clientctl import cache, job_queue
 from clientctl import client as trio_client
 from clientctl.arguments.configured_client import arguments_of
 from clientctl.arguments.durations import Duration
-from clientctl.config import ELECTION_TTL_S, LOCK_TTL_S, STALE_AFTER_S, TIMEOUT_S
-from clientctl.connection.lifetime import NOT_ENTERED
+from clientctl.arguments.endpoints import listed
+from clientctl.config import ELECTION_TTL_S, LEAD_TTL_S, LOCK_TTL_S, STALE_AFTER_S, TIMEOUT_S, LeaseLimits
 from clientctl.errors import ClientClosed, KeyValueError, WaitTimeout
-from clientctl.requests import Data
+from clientctl.job_queue import Job
+from clientctl.recipes.leading import Term
+from clientctl.recipes.update import Update
+from clientctl.requests import Consistency, Data, to_bytes
+from clientctl.semaphore import BaseSemaphore
 from clientctl.threads.background_client import Background, documented_as, with_arguments
 from clientctl.threads.promise import Promise
-from clientctl.threads.thread_safe_handles import Lease, Lock, OpenCache, OpenElection, OpenMutex, usable
+from clientctl.threads.thread_safe_handles import (
+    Lease,
+    Lock,
+    OpenCache,
+    OpenElection,
+    OpenLeadership,
+    OpenMutex,
+    OpenQueue,
+    usable,
+)
 from clientctl.threads.thread_safe_iterators import OpenIterator, OpenWatch
 from clientctl.threads.trio_thread import FORKED_TEXT, Entered, TrioThread
 from clientctl.tls import Tls
 from clientctl.watch import Watch as WatchOnTrio
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
-from raftd.shared.pb.rpc_pb2 import Compare, TxnResponse, WatchResponse
+from raftd.shared.pb.rpc_pb2 import TxnResponse, WatchResponse
 
-__all__ = ["Cache", "Client", "Election", "Leadership", "Lease", "Lock", "Mutex", "Watch"]
+__all__ = [
+    "Cache",
+    "Client",
+    "Election",
+    "Job",
+    "Leadership",
+    "Lease",
+    "Lock",
+    "Mutex",
+    "Queue",
+    "Semaphore",
+    "Watch",
+]
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
@@ -84,7 +109,9 @@ def _wrap_watch(
 ) -> Callable[Concatenate["Client", _P], "Watch"]:
     @documented_as(method, returns="Watch")
     def watch(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> "Watch":
-        return Watch(client.thread, partial(method, client.on_trio, *args, **kwargs))
+        opened = Watch(client.thread, partial(method, client.on_trio, *args, **kwargs), client)
+        opened._tell(WatchOnTrio.start)  # the thread gets to this before any later operation
+        return opened
 
     return watch
 
@@ -102,6 +129,12 @@ class _Iterator(OpenIterator[_R], AsyncGenerator[_R, None]):
     async def athrow(self, error: Any, *_: Any) -> _R:
         self._close()
         raise error
+
+
+def _current_task() -> object:
+    with suppress(RuntimeError):  # another thread is asking
+        return asyncio.current_task()
+    return None
 
 
 def _when_set(promise: Promise[_T], callback: Callable[[], object]) -> None:
@@ -176,9 +209,9 @@ async def _block_of(entered: Entered[_T], lease: Lease | None = None) -> AsyncIt
 
 
 class Client:
-    """An asyncio client for proxyd, raftd nodes or etcd. Use it as an async context manager, from any number
-    of tasks. A forked child reconnects automatically, but does not inherit the parent's leases, locks and
-    watches."""
+    """An asyncio client for proxyd, raftd nodes or etcd. Use it in an `async with` block, or `close` it. Any
+    number of tasks may share it. A forked child reconnects automatically, but does not inherit the parent's
+    leases, locks and watches."""
 
     def __init__(
         self,
@@ -190,7 +223,7 @@ class Client:
         user: str = "",
         password: str = "",
     ) -> None:
-        self.endpoints = tuple(endpoints)
+        self.endpoints = listed(endpoints)
         self._make = partial(
             trio_client.Client,
             endpoints,
@@ -201,11 +234,17 @@ class Client:
             password=password,
         )
         self._background: Background | None = None
+        self._is_closed = False
 
     def _require_background(self) -> Background:
         if self._background is None:
-            raise RuntimeError(NOT_ENTERED)
+            if self._is_closed:
+                raise ClientClosed("this client is closed")
+            self._background = Background(self, self._make)
         return self._background
+
+    def __repr__(self) -> str:
+        return f"clientctl.aio.Client({list(self.endpoints)})"
 
     @classmethod
     def from_config(
@@ -241,20 +280,27 @@ class Client:
         return self._require_background().client
 
     async def __aenter__(self) -> Self:
-        background = self._background = Background(self, self._make)
+        if self._is_closed:
+            self._background, self._is_closed = None, False
+        background = self._require_background()
         try:
             await _result(background.opened)
         except BaseException:
-            await asyncio.to_thread(background.close)
+            await self.close()
             raise
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await asyncio.shield(asyncio.to_thread(self._require_background().close))
+        await self.close()
+
+    async def close(self) -> None:
+        """Close the client, failing any operations that other tasks are waiting for. Idempotent."""
+        self._is_closed = True
+        if self._background is not None:
+            await asyncio.shield(asyncio.to_thread(self._background.close))
 
     put = _wrap_call(trio_client.Client.put)
     get = _wrap_call(trio_client.Client.get)
-    get_value = _wrap_call(trio_client.Client.get_value)
     get_dict = _wrap_call(trio_client.Client.get_dict)
     delete = _wrap_call(trio_client.Client.delete)
     get_pages = _wrap_iterator(trio_client.Client.get_pages)
@@ -262,6 +308,30 @@ class Client:
     txn = _wrap_call(trio_client.Client.txn)
     watch = _wrap_watch(trio_client.Client.watch)
     compact = _wrap_call(trio_client.Client.compact)
+
+    @overload
+    async def get_value(
+        self, key: Data, *, consistency: Consistency = ..., timeout: Duration | None = ...
+    ) -> bytes | None: ...
+
+    @overload
+    async def get_value(
+        self, key: Data, default: _T, *, consistency: Consistency = ..., timeout: Duration | None = ...
+    ) -> bytes | _T: ...
+
+    @documented_as(trio_client.Client.get_value)
+    async def get_value(self, key: Data, default: object = None, **options: Any) -> object:
+        return await _wait(self.thread, partial(self.on_trio.get_value, key, default, **options))
+
+    @documented_as(trio_client.Client.update)
+    async def update(
+        self, key: Data, function: Callable[[bytes | None], Data], *, timeout: Duration | None = None
+    ) -> bytes:
+        update = Update(self.on_trio, key, timeout)
+        while True:
+            value = function(await _wait(self.thread, update.read))
+            if await _wait(self.thread, partial(update.write, value)):
+                return update.value
 
     lease_grant = _wrap_call(trio_client.Client.lease_grant)
     lease_revoke = _wrap_call(trio_client.Client.lease_revoke)
@@ -287,6 +357,33 @@ class Client:
         timeout: Duration | None = None,
     ) -> "Mutex":
         return Mutex(self, name, ttl, lease, timeout)
+
+    @documented_as(trio_client.Client.semaphore, returns="Semaphore")
+    def semaphore(
+        self, name: Data, limit: int, *, ttl: Duration = LOCK_TTL_S, timeout: Duration | None = None
+    ) -> "Semaphore":
+        new_permit = partial(Mutex, self, name, ttl, None, timeout, limit)
+        return Semaphore(to_bytes(name), limit, new_permit, _current_task)
+
+    @documented_as(trio_client.Client.queue, returns="Queue")
+    def queue(self, name: Data, *, ttl: Duration = LOCK_TTL_S) -> "Queue":
+        return Queue(self, name, ttl)
+
+    @documented_as(trio_client.Client.lead)
+    async def lead(
+        self,
+        name: Data,
+        function: Callable[["Leadership"], Awaitable[_T]],
+        *,
+        value: Data = b"",
+        ttl: Duration = LEAD_TTL_S,
+    ) -> _T:
+        election = self.election(name, ttl=ttl)
+        while True:
+            with Term(name):
+                async with election.campaign(value) as leadership:
+                    return await function(leadership)
+            await asyncio.sleep(LeaseLimits().renewal_pause_min_s)
 
     @asynccontextmanager
     async def cache(self, prefix: Data, *, stale_after: Duration = STALE_AFTER_S) -> AsyncIterator["Cache"]:
@@ -367,6 +464,51 @@ class Mutex(OpenMutex, AsyncContextDecorator):
         """Release the lock. Raises `LeaseLost` if it was lost meanwhile, and RuntimeError if it is not
         acquired."""
         await _result(self._to_release().leave())
+
+
+class Semaphore(BaseSemaphore[Lease, Mutex], AsyncContextDecorator):
+    """Returned by `Client.semaphore`. Use it in `async with`, or call `acquire` and `release`. Tasks may
+    share it: each takes a permit of its own, which `lost`, `held` and the other attributes then describe."""
+
+    async def __aenter__(self) -> Lock:
+        permit = self.new_permit()
+        lock = await permit.__aenter__()
+        self._note(permit, has_block=True)
+        return lock
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        await self._to_release(has_block=True).__aexit__(kind, error, traceback)
+
+    async def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> bool:
+        """Wait for a permit. The arguments and the result are those of `Mutex.acquire`."""
+        permit = self.new_permit()
+        if is_acquired := await permit.acquire(blocking, timeout):
+            self._note(permit, has_block=False)
+        return is_acquired
+
+    async def release(self) -> None:
+        """Release a permit. Raises `LeaseLost` if it was lost meanwhile, and RuntimeError if `acquire`
+        has taken none."""
+        await self._to_release(has_block=False).release()
+
+
+class Queue(OpenQueue):
+    """Returned by `Client.queue`. Any number of tasks may share it."""
+
+    @documented_as(job_queue.Queue.put)
+    async def put(self, value: Data, *, timeout: Duration | None = None) -> str:
+        return await _wait(self._client.thread, partial(self._queue.put, value, timeout=timeout))
+
+    @documented_as(job_queue.Queue.take)
+    @asynccontextmanager
+    async def take(self, *, timeout: Duration | None = None) -> AsyncIterator[Job]:
+        entered = Entered(self._client.thread, partial(self._queue.claim, timeout), lingers=True)
+        job = await _enter(entered)
+        async with _block_of(entered, Lease(job.lease, entered)):
+            yield job
+            job.is_done = True
 
 
 class Watch(OpenWatch):
@@ -461,22 +603,9 @@ class Election(OpenElection):
         return _Iterator(self._thread, self._election.observe(), self)
 
 
-class Leadership:
+class Leadership(OpenLeadership):
     """Leadership of an election. `revision` is a fencing token. `held` is a condition for `Client.txn` that
     is true only while this client leads."""
-
-    def __init__(self, thread: TrioThread, leadership: election.Leadership, lease: Lease) -> None:
-        self.key = leadership.key
-        self.revision = leadership.revision
-        self.held: Compare = leadership.held
-        self.lease = lease
-        self._thread = thread
-        self._leadership = leadership
-
-    @property
-    def lost(self) -> bool:
-        """True if this client has resigned or its lease is lost. It turns true before the next one leads."""
-        return self.lease.lost or self._leadership.lost
 
     async def proclaim(self, value: Data) -> TxnResponse:
         """Publish a new value to observers."""

@@ -7,7 +7,7 @@ idle watch is silent, so the cache also checks periodically that it has missed n
 import math
 from abc import abstractmethod
 from collections.abc import ItemsView, Iterator, Mapping, Sequence, ValuesView
-from typing import Self
+from typing import Self, TypeVar, overload
 
 import trio
 
@@ -18,12 +18,36 @@ from clientctl.errors import ClientClosed, Compacted, InvalidRequest, KeyValueEr
 from clientctl.recipes.client_interface import RecipeClient
 from clientctl.requests import Data, to_bytes
 from raftd.shared.cluster_history import differ
+from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.rpc_pb2 import WatchResponse
 
 __all__ = ["Cache", "Snapshot"]
 
 
-class Snapshot(Mapping[bytes, bytes]):
+_Default = TypeVar("_Default")
+
+
+class _ByKey(Mapping[bytes, bytes]):
+    """A mapping whose keys may be looked up as bytes or str."""
+
+    @abstractmethod
+    def __getitem__(self, key: Data) -> bytes: ...
+
+    @overload
+    def get(self, key: Data, /) -> bytes | None: ...
+
+    @overload
+    def get(self, key: Data, /, default: bytes | _Default) -> bytes | _Default: ...
+
+    def get(self, key: Data, default: object = None) -> object:
+        """Return the value of `key`, or `default` if there is no such key."""
+        try:
+            return self[key]
+        except KeyError:
+            return default
+
+
+class Snapshot(_ByKey):
     """An immutable view of the keys and values at one `revision` of the history `cluster_id`. Keys may be
     looked up as bytes or str."""
 
@@ -68,7 +92,7 @@ class Snapshot(Mapping[bytes, bytes]):
         return Snapshot(self._values, revision, self.cluster_id)
 
 
-class CacheView(Mapping[bytes, bytes]):
+class CacheView(_ByKey):
     """A read-only mapping of the keys under a prefix. Each lookup or iteration sees one revision and never
     waits for a server. Keys include the prefix, and may be looked up as bytes or str. `dict(cache)` looks up
     each key separately, so copy a snapshot instead: `dict(cache.snapshot())`."""
@@ -133,13 +157,20 @@ class Cache(CacheView):
         self._running = trio.CancelScope()
         self._watching = trio.CancelScope()
 
+    def __repr__(self) -> str:
+        if (snapshot := self._snapshot) is None:
+            return f"<Cache {quoted(self._prefix)}, not entered>"
+        contents = f"{len(snapshot)} keys at revision {snapshot.revision}"
+        return f"<Cache {quoted(self._prefix)}, {contents}{', stale' if self.is_stale else ''}>"
+
     async def __aenter__(self) -> Self:
-        try:
-            await self._load()
-        except NotDone as error:
-            if self.fallback is None:
-                raise
-            self._snapshot, self.error = self.fallback, error
+        if self.fallback is None:
+            await self._client.outages.outlast(self._load)
+        else:
+            try:
+                await self._load()
+            except NotDone as error:
+                self._snapshot, self.error = self.fallback, error
         self._nursery.start_soon(self._run)
         return self
 

@@ -5,13 +5,13 @@ protobuf messages (`raftd.shared.pb.rpc_pb2`: PutResponse, RangeResponse, …), 
 """
 
 import math
-from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from datetime import UTC, tzinfo
 from functools import partial
 from os import PathLike
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Self, TypeVar, overload
 
 import trio
 from google.protobuf.message import Message
@@ -23,6 +23,7 @@ from clientctl.arguments.endpoints import parse_endpoints
 from clientctl.cache import Cache
 from clientctl.config import (
     ELECTION_TTL_S,
+    LEAD_TTL_S,
     LOCK_TTL_S,
     STALE_AFTER_S,
     TIMEOUT_S,
@@ -40,10 +41,15 @@ from clientctl.connection.operations import CallbackRequest, Operations
 from clientctl.connection.pipeline_driver import PipelineDriver
 from clientctl.connection.shared_link import SharedLink
 from clientctl.connection.watch_stream import WatchStreams
-from clientctl.election import Election
-from clientctl.errors import KeyValueError
+from clientctl.election import Election, Leadership
+from clientctl.errors import NotDone
+from clientctl.job_queue import Queue
 from clientctl.keys import Keys
 from clientctl.leases import Lease, LeaseKeeper, renew_once
+from clientctl.recipes.leading import Term
+from clientctl.recipes.outages import Outages
+from clientctl.recipes.revocations import Revocations
+from clientctl.recipes.update import Update
 from clientctl.recipes.wait_queue import QueueEntries
 from clientctl.requests import (
     Consistency,
@@ -64,6 +70,7 @@ from clientctl.requests import (
     watch_request,
 )
 from clientctl.schedule import Schedule, Times
+from clientctl.semaphore import Semaphore
 from clientctl.tls import Tls
 from clientctl.watch import Watch
 from raftd.shared import errors
@@ -97,19 +104,25 @@ from raftd.shared.session.session import Session
 __all__ = ["Client"]
 
 _Reply = TypeVar("_Reply", bound=Message)
+_Value = TypeVar("_Value")
 
 
 class Client(Administration, Keys):
     """A Trio client for proxyd, raftd nodes or etcd. Use it as an async context manager, from any number of
     tasks.
 
-    `endpoints` are "host:port", "http://host:port" or "https://host:port". The client uses the first one that
-    works, and fails over to the next. Among raftd nodes it follows the leader automatically.
+    `endpoints` are "host:port", "http://host:port" or "https://host:port", in a list or in one string with
+    commas. The client uses the first one that works and has a leader, and fails over to the next. Among raftd
+    nodes it follows the leader automatically.
     `tls` is required except for loopback addresses. Its files are read here, and reloaded when they change.
     `user` and `password` are used to sign in if authentication is enabled; tokens are renewed as needed.
     `timeout` is the default timeout of each operation. Like every duration, it is seconds or a `timedelta`.
     `dial_timeout` fails pending operations after that many seconds without any connection. By default they
     wait for their own timeouts.
+
+    Whatever waits without a timeout, such as a lock or a watch, keeps waiting through an outage. It raises
+    `NotDone` only after `dial_timeout`, or if the client has never reached any server; `lead` does not even
+    then.
 
     Invalid arguments, here and in every operation, raise ValueError or TypeError.
 
@@ -165,6 +178,11 @@ class Client(Administration, Keys):
         self._stack = AsyncExitStack()
         self._lifetime = Lifetime()
         self.queue_entries = QueueEntries(self._open_nursery)
+        self.outages = Outages(self._is_worth_waiting, self._lease_limits)
+        self.revocations = Revocations(self.lease_revoke, self._open_nursery, self._lease_limits)
+
+    def __repr__(self) -> str:
+        return f"clientctl.Client({list(self.endpoints)})"
 
     @classmethod
     def from_config(
@@ -223,6 +241,19 @@ class Client(Administration, Keys):
     def _open_nursery(self) -> trio.Nursery:
         self._lifetime.check()
         return self._nursery
+
+    def _is_worth_waiting(self) -> bool:
+        """False if the endpoints may be wrong, or have been unreachable for the dial timeout."""
+        links = (self._session_link, self._watch_link, self._side_link)
+        has_reached = self._pipeline.replies_served > 0 or any(link.has_reached_server for link in links)
+        return has_reached and not self._session_link.dial_timed_out
+
+    def has_sessions(self) -> bool:
+        """False once the server has turned out to be etcd, which does not recognize a retried write.
+
+        :meta private:
+        """
+        return not self._driver.lacks_sessions
 
     def continue_session(self, session: int) -> None:
         """Resume a session whose first command has an unknown outcome. This client's first write must be that
@@ -308,12 +339,27 @@ class Client(Administration, Keys):
         )
         return await self.execute_range(request, min_revision=min_revision, timeout=timeout)
 
+    @overload
     async def get_value(
-        self, key: Data, *, consistency: Consistency = "linearizable", timeout: Duration | None = None
-    ) -> bytes | None:
-        """Return the value of `key`, or None if there is no such key. `consistency` is as in `get`."""
+        self, key: Data, *, consistency: Consistency = ..., timeout: Duration | None = ...
+    ) -> bytes | None: ...
+
+    @overload
+    async def get_value(
+        self, key: Data, default: _Value, *, consistency: Consistency = ..., timeout: Duration | None = ...
+    ) -> bytes | _Value: ...
+
+    async def get_value(
+        self,
+        key: Data,
+        default: object = None,
+        *,
+        consistency: Consistency = "linearizable",
+        timeout: Duration | None = None,
+    ) -> object:
+        """Return the value of `key`, or `default` if there is no such key. `consistency` is as in `get`."""
         found = (await self.get(key, consistency=consistency, timeout=timeout)).kvs
-        return found[0].value if found else None
+        return found[0].value if found else default
 
     async def get_dict(
         self, prefix: Data, *, consistency: Consistency = "linearizable", timeout: Duration | None = None
@@ -356,6 +402,22 @@ class Client(Administration, Keys):
         """
         return await self.execute_txn(txn_request(compare, success, failure), timeout=timeout)
 
+    async def update(
+        self, key: Data, function: Callable[[bytes | None], Data], *, timeout: Duration | None = None
+    ) -> bytes:
+        """Atomically replace the value of `key` by `function(value)`, and return the new value. The function
+        gets None if there is no such key. The key keeps its lease.
+
+        If another writer comes in between, the function is called again, so it should have no side effects.
+        An exception from it changes nothing. The update is applied exactly once, or at most once if it raises
+        `OutcomeUnknown`. `timeout` bounds all attempts together; by default, each call to a server has the
+        client's timeout, and `NotDone` is raised after about two minutes of conflicts.
+        """
+        update = Update(self, key, timeout)
+        while not await update.write(function(await update.read())):
+            pass
+        return update.value
+
     # History
 
     def watch(
@@ -375,10 +437,14 @@ class Client(Administration, Keys):
         """Watch one key or a range, specified as in `get`. The result is both an iterator of events
         (`proto.kv_pb2.Event`) and a context manager.
 
-        The watch starts now, or at `start_revision`. Events arrive in order and without gaps, even if servers
-        or connections fail. The watch raises `clientctl.errors.Compacted` if its next events were compacted,
-        its subclass `HistoryForked` if a restore has dropped revisions that it has passed, and `NotDone` if
-        no server creates it within `timeout` seconds (by default the client's timeout).
+        The watch starts at this call, or at `start_revision`. The blocking client returns once a server has
+        created it. An asynchronous client returns at once, and holds back its own later writes until then;
+        entering the watch's block waits for that moment, after which it sees the writes of all clients.
+
+        Events arrive in order and without gaps, even if servers or connections fail. The watch raises
+        `clientctl.errors.Compacted` if its next events were compacted, its subclass `HistoryForked` if a
+        restore has dropped revisions that it has passed, and `NotDone` if a `timeout` is given and no server
+        creates the watch within it.
 
         `prev_kv` adds the previous key and value. `filters` omits puts or deletes. `progress_notify` requests
         empty responses while the watch is idle; `Watch.receive` returns them. `fragment` lets the server
@@ -396,10 +462,14 @@ class Client(Administration, Keys):
             fragment=fragment,
         )
         self._lifetime.check()
-        return self._watches.make(request, timeout_of(timeout, self._timeout))
+        watch = self._watches.make(request, timeout_of(timeout, self._timeout))
+        if timeout is None:
+            watch.keeps_waiting = self._is_worth_waiting
+        self._watches.start(watch)
+        return watch
 
     def watch_request(self, request: WatchCreateRequest) -> Watch:
-        """Like `watch`, but takes a request message and waits for a server without a timeout."""
+        """Like `watch`, but takes a request message, starts on first use, and has no timeout."""
         self._lifetime.check()
         return self._watches.make(request)
 
@@ -465,8 +535,13 @@ class Client(Administration, Keys):
     async def lease(self, ttl: Duration, *, lease_id: int = 0) -> AsyncIterator[Lease]:
         """Grant a lease, keep it alive while the block runs, and revoke it afterwards.
 
-        If the lease is lost, the block is cancelled, and leaving it raises `LeaseLost`.
+        If the lease is lost, the block is cancelled, and leaving it raises `LeaseLost`. If the cluster is
+        down when the block ends, the lease is revoked as soon as it is back.
         """
+        with trio.move_on_at(self._deadline(None)) as waiting:
+            await self.revocations.settled(lease_id)  # it would hit the new lease
+        if waiting.cancelled_caught:
+            raise NotDone(*errors.TIMEOUT)
         requested_at = trio.current_time()
         grant = await self.lease_grant(ttl_of(ttl), lease_id=lease_id)
         try:
@@ -474,10 +549,7 @@ class Client(Administration, Keys):
                 lease.confirm(grant.header)
                 yield lease
         finally:
-            timeout_s = self._lease_limits.release_timeout_s
-            # If the revocation does not reach a server in time, the lease simply expires.
-            with trio.CancelScope(shield=True), suppress(KeyValueError):
-                await self.lease_revoke(grant.ID, timeout=timeout_s)
+            await self.revocations.give_up(grant.ID)
 
     def keep_lease(
         self, lease_id: int, ttl: Duration, *, granted_at: float | None = None
@@ -491,7 +563,7 @@ class Client(Administration, Keys):
         at = trio.current_time() if granted_at is None else granted_at
         return self._keeper.kept(lease_id, ttl_of(ttl), at)
 
-    # Locks and elections
+    # Coordination
 
     def lock(
         self,
@@ -514,10 +586,50 @@ class Client(Administration, Keys):
         """
         return locks.Mutex(self, to_bytes(name), ttl_of(ttl), lease, self._lease_limits, timeout)
 
+    def semaphore(
+        self, name: Data, limit: int, *, ttl: Duration = LOCK_TTL_S, timeout: Duration | None = None
+    ) -> Semaphore:
+        """Return the semaphore `name`: a lock that up to `limit` callers hold at once, in order of arrival.
+
+        All its users should give the same `limit`. `ttl`, `timeout` and the keys below `name/` are as in
+        `lock`.
+        """
+        key, ttl_s, limits = to_bytes(name), ttl_of(ttl), self._lease_limits
+        return Semaphore(key, limit, partial(locks.Mutex, self, key, ttl_s, None, limits, timeout, limit))
+
+    def queue(self, name: Data, *, ttl: Duration = LOCK_TTL_S) -> Queue:
+        """Return the durable job queue `name`, whose keys are below `name/`. Jobs are taken in the order in
+        which they were put. If a worker crashes, its job returns to the queue after `ttl`."""
+        return Queue(self, to_bytes(name), ttl_of(ttl), self._lease_limits)
+
+    async def lead(
+        self,
+        name: Data,
+        function: Callable[[Leadership], Awaitable[_Value]],
+        *,
+        value: Data = b"",
+        ttl: Duration = LEAD_TTL_S,
+    ) -> _Value:
+        """Run `function(leadership)` whenever this client leads the election `name`, with `value` for its
+        observers. If the leader crashes, the next candidate leads after `ttl`.
+
+        If the leadership is lost, an asynchronous function is cancelled; a blocking one must return once
+        `leadership.lost` is true. The client then campaigns again, as it does if the function fails for lack
+        of a server. If the function returns while it leads, or raises anything else, the client resigns and
+        passes that on.
+        """
+        election = self.election(name, ttl=ttl)
+        while True:
+            with Term(name):
+                async with election.campaign(value) as leadership:
+                    return await function(leadership)
+            await trio.sleep(self._lease_limits.renewal_pause_min_s)
+
     def election(self, name: Data, *, ttl: Duration = ELECTION_TTL_S) -> Election:
         """Return the election `name`: `async with client.election("name").campaign("me"):`.
 
-        Candidates lead one at a time, in order of arrival. `ttl` is as in `lock`.
+        Candidates lead one at a time, in order of arrival. `ttl` is as in `lock`. A campaign is for one
+        term; `lead` campaigns again after a loss.
         """
         return Election(self, to_bytes(name), ttl_of(ttl), self._lease_limits)
 
@@ -535,10 +647,9 @@ class Client(Administration, Keys):
 
         Ticks are due at multiples of `seconds` since 1970, or according to a `cron` expression in `timezone`.
         Missed ticks are delivered immediately, oldest first; with `skip_missed`, only the latest is. A tick
-        is not redelivered if its worker dies. Each is a `clientctl.schedule.Tick` with a fencing token. The
-        first iteration raises `NotDone` if no server answers; later ones wait out an outage. A wait may be
-        cancelled or interrupted: a tick that it has claimed comes at the next one. After a change of the
-        times, the schedule starts from the present.
+        is not redelivered if its worker dies. Each is a `clientctl.schedule.Tick` with a fencing token. A
+        wait may be cancelled or interrupted: a tick that it has claimed comes at the next one. After a change
+        of the times, the schedule starts from the present.
         """
         times = Times(seconds, cron, timezone)
         return Schedule(self, to_bytes(name), times, self._lease_limits, skip_missed=skip_missed)
@@ -578,8 +689,11 @@ class Client(Administration, Keys):
         Starts as many as there is capacity for, in order, and returns their number. Each one's callback
         receives the serialized reply, or the exception that the awaitable method would raise. Callbacks must
         not block, but may start more operations. The callbacks of the remaining writes are never called.
-        Nothing is started before the client's first write has registered a session, or against etcd.
+        Nothing is started before the client's first write has registered a session, while a watch is
+        starting, or against etcd.
         """
+        if self._watches.starting:
+            return 0
         return self._operations.begin_writes(kind, writes, self._deadline(timeout))
 
     def begin_reads(self, reads: Sequence[CallbackRequest], *, timeout: Duration | None = None) -> int:
@@ -591,7 +705,10 @@ class Client(Administration, Keys):
         return trio.current_time() + timeout_of(timeout, self._timeout)
 
     async def _write(self, kind: Kind, request: Message, reply: _Reply, timeout: Duration | None) -> _Reply:
-        return await self._operations.write(kind, request, reply, self._deadline(timeout))
+        deadline = self._deadline(timeout)
+        if self._watches.starting:
+            await self._watches.until_started(deadline)
+        return await self._operations.write(kind, request, reply, deadline)
 
     async def _read(
         self,

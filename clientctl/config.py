@@ -54,7 +54,8 @@ class LeaseLimits:
     renewal_pause_min_s: float = 0.5
     # A renewal that is unanswered for this long is retried on another server.
     answer_timeout_s: float = 5.0
-    # Timeout for releasing a lock, an election or a lease. After that, the lease is left to expire.
+    # How long each step of releasing a lock, an election or a lease is awaited. After that, the release
+    # continues in the background.
     release_timeout_s: float = 2.0
 
 
@@ -191,6 +192,23 @@ LOCK_TTL_S: Final = 10
 
 ELECTION_TTL_S: Final = 60
 """Seconds until a crashed leader loses its leadership; etcdctl's default."""
+
+LEAD_TTL_S: Final = 5
+"""Seconds until a crashed leader of `Client.lead` is replaced. It outlasts an election among the nodes."""
+
+UPDATE_PAUSE_MIN_S: Final = 0.004
+UPDATE_PAUSE_MAX_S: Final = 0.25
+"""After a conflict, an update pauses for a random time below a bound that doubles between these two."""
+
+UPDATE_CONFLICTS_MAX: Final = 1000
+"""An update gives up after this many conflicts, which take about two minutes."""
+
+JOBS_READ_AHEAD: Final = 8
+"""A worker reads this many more jobs than it expects to need."""
+
+JOBS_WINDOW_REVISIONS: Final = 256
+"""In a long queue, a worker reads only the jobs that were put up to this many revisions after the first
+ones."""
 
 WATCH_LINE_BYTES_MAX: Final = 1 << 20
 """The longest input line of an interactive watch."""

@@ -10,10 +10,13 @@ from clientctl.arguments.durations import Duration
 from clientctl.config import LeaseLimits
 from clientctl.errors import Compacted, LeaseLost
 from clientctl.leases import Lease
-from clientctl.recipes.wait_queue import KeyQueue, QueueClient, QueueEntry, retry
+from clientctl.lock import describe_holder
+from clientctl.recipes.outages import retry
+from clientctl.recipes.wait_queue import KeyQueue, QueueClient, QueueEntry
 from clientctl.requests import Data, put_request, to_bytes, txn_request, watch_request
 from clientctl.watch import Watch
 from raftd.shared import errors
+from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import RangeResponse, TxnResponse
 
@@ -32,6 +35,9 @@ class Leadership:
         self._client = client
         self._entry = place
         self._limits = limits
+
+    def __repr__(self) -> str:
+        return describe_holder("Leadership", self.key, self.revision, self.lost)
 
     @property
     def lost(self) -> bool:
@@ -61,6 +67,9 @@ class Election:
         self._queue = KeyQueue(client, name, limits)
         self.ttl = ttl
         self._limits = limits
+
+    def __repr__(self) -> str:
+        return f"<Election {quoted(self.name)}, ttl {self.ttl} s>"
 
     @asynccontextmanager
     async def campaign(
@@ -105,6 +114,9 @@ class Observation:
         # True while there is no leader. The watch then covers the whole queue instead of the leader's key.
         self._is_vacant = False
         self._replies: deque[RangeResponse] = deque()
+
+    def __repr__(self) -> str:
+        return f"<Observation of the election {quoted(self._election.name)}>"
 
     def __enter__(self) -> Self:
         return self

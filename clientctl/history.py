@@ -151,7 +151,7 @@ async def _replay(
     `quiet_s` without events. Raises `Compacted`."""
     if since > until:
         return
-    async with client.watch(*keys, start_revision=since, filters=filters) as watch:
+    async with client.watch(*keys, start_revision=since, filters=filters, timeout=timeout) as watch:
         received_at = event_at = trio.current_time()
         while trio.current_time() < received_at + timeout:
             await trio.sleep(quiet_s)

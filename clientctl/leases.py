@@ -45,6 +45,9 @@ class Lease:
         self.sent: deque[float] = deque()
         self.due_at = 0.0
 
+    def __repr__(self) -> str:
+        return f"<Lease {self.id:016x}, ttl {self.ttl} s{', lost' if self.lost else ''}>"
+
     @property
     def lost(self) -> bool:
         """True if the lease has ended, or may have. It turns true before a server can expire the lease, and

@@ -3,6 +3,7 @@
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, AsyncContextDecorator, asynccontextmanager
+from functools import partial
 from types import TracebackType
 from typing import Final, Generic, Protocol, TypeVar
 
@@ -23,8 +24,13 @@ NOT_ACQUIRED: Final = "the lock is not acquired"
 _Lease_co = TypeVar("_Lease_co", covariant=True)
 
 
+def describe_holder(kind: str, key: bytes, revision: int, is_lost: bool) -> str:
+    """Return the `repr` of a held lock or a leadership."""
+    return f"<{kind} {quoted(key)}, revision {revision}, {'lost' if is_lost else 'held'}>"
+
+
 class Lock:
-    """A held lock. `key` is the holder's key.
+    """A held lock, or a permit of a semaphore. `key` is the holder's key.
 
     `revision` is a fencing token: it increases with each new holder, so a resource guarded by the lock can
     reject requests from earlier holders.
@@ -36,6 +42,9 @@ class Lock:
         self.lease = lease
         self._entry = place
         self._held = place.held
+
+    def __repr__(self) -> str:
+        return describe_holder("Lock", self.key, self.revision, self.lost)
 
     @property
     def held(self) -> Compare:
@@ -56,13 +65,16 @@ async def hold(
     lease: Lease | None,
     limits: LeaseLimits,
     timeout: float | None = None,
+    holders: int = 1,
 ) -> AsyncIterator[Lock]:
     """Hold a lock while the block runs. See `Client.lock`."""
-    async with KeyQueue(client, name, limits).acquire(b"", ttl, lease, timeout) as (place, held_by):
+    async with KeyQueue(client, name, limits, holders).acquire(b"", ttl, lease, timeout) as (place, held_by):
         yield Lock(place, held_by)
 
 
-class _Held(Protocol[_Lease_co]):
+class Held(Protocol[_Lease_co]):
+    """A held lock of any of the three clients."""
+
     @property
     def key(self) -> bytes: ...
 
@@ -83,11 +95,16 @@ class BaseMutex(ABC, Generic[_Lease_co]):
     """What the locks of all three clients have in common. Attributes that describe the held lock raise
     RuntimeError while it is not acquired."""
 
-    def __init__(self, timeout: Duration | None) -> None:
+    def __init__(self, timeout: Duration | None, name: bytes = b"") -> None:
+        self.name = name
         self._timeout_s = timeout_of(timeout)
 
+    def __repr__(self) -> str:
+        state = "not acquired" if not self.locked() else "lost" if self.lost else "held"
+        return f"<Mutex {quoted(self.name)}, {state}>"
+
     @abstractmethod
-    def _current(self) -> _Held[_Lease_co] | None:
+    def _current(self) -> Held[_Lease_co] | None:
         """Return the lock that this object has acquired and not yet released."""
 
     def locked(self) -> bool:
@@ -120,7 +137,7 @@ class BaseMutex(ABC, Generic[_Lease_co]):
         """The lease of the holder's key."""
         return self._acquired().lease
 
-    def _acquired(self) -> _Held[_Lease_co]:
+    def _acquired(self) -> Held[_Lease_co]:
         if (lock := self._current()) is None:
             raise RuntimeError(NOT_ACQUIRED)
         return lock
@@ -150,9 +167,11 @@ class Mutex(BaseMutex[Lease], AsyncContextDecorator):
         lease: Lease | None,
         limits: LeaseLimits,
         timeout: Duration | None,
+        holders: int = 1,
     ) -> None:
-        super().__init__(timeout)
-        self._client, self._name, self._ttl, self._lease, self._limits = client, name, ttl, lease, limits
+        super().__init__(timeout, name)
+        self._hold = partial(hold, client, name, ttl, lease, limits, holders=holders)
+        self._client = client
         # Keeps this object's next user out until the last one has released it, even after a loss.
         self._turn = trio.Semaphore(1)
         self._lock: Lock | None = None
@@ -219,9 +238,9 @@ class Mutex(BaseMutex[Lease], AsyncContextDecorator):
             with trio.move_on_at(trio.current_time() + timeout_s) as waiting:
                 await self._turn.acquire()
             if waiting.cancelled_caught:
-                raise WaitTimeout.of(quoted(self._name), timeout_s) from None
+                raise WaitTimeout.of(quoted(self.name), timeout_s) from None
             timeout_s = waiting.deadline - trio.current_time()
-        return hold(self._client, self._name, self._ttl, self._lease, self._limits, timeout_s)
+        return self._hold(timeout_s)
 
     def _end_turn(self) -> None:
         self._lock = None

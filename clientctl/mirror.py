@@ -68,6 +68,9 @@ class Mirror:
         # The destination's revision after the last transaction.
         self._written_revision = 0
 
+    def __repr__(self) -> str:
+        return f"<Mirror from {self._source!r} to {self._destination!r}, {self.count} changes applied>"
+
     async def run(self) -> Never:
         """Mirror until cancelled, retrying through connection and server failures.
 

@@ -5,14 +5,13 @@ by which a worker recognizes its own claim, and a description of the schedule. A
 key is unchanged since the worker read it.
 """
 
-import logging
 import secrets
 import weakref
 from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Self
 
@@ -20,9 +19,10 @@ import trio
 
 from clientctl.config import SCHEDULE_CHECK_S, LeaseLimits
 from clientctl.errors import Compacted, OutcomeUnknown
+from clientctl.recipes import skipped_time
 from clientctl.recipes.client_interface import RecipeClient
 from clientctl.recipes.due_times import Times as Times
-from clientctl.recipes.wait_queue import retry
+from clientctl.recipes.outages import log, retry
 from clientctl.requests import compare, put_request
 from raftd.shared.cluster_history import differ
 from raftd.shared.etcd.lock_recipe import quoted
@@ -30,8 +30,6 @@ from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import Compare
 
 __all__ = ["Tick"]
-
-log = logging.getLogger("clientctl")
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,14 +78,18 @@ class Schedule:
         self._claimed: datetime | None = None
         self._cluster_id = 0
         self._interrupted: deque[_Claim] = deque()
+        self._skipped_at_start = skipped_time.by_cluster.copy()
         weakref.finalize(self, _warn_of, key, self._interrupted)
+
+    def __repr__(self) -> str:
+        return f"<Schedule {quoted(self._key)}, {self._times}>"
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Tick:
-        if not self._has_connected:  # an outage is waited out, but a wrong endpoint must not go unnoticed
-            await self._client.get(self._key)
+        if not self._has_connected:  # a wrong endpoint must not go unnoticed
+            await self._client.outages.outlast(partial(self._client.get, self._key))
             self._has_connected = True
         while True:
             claim = self._interrupted.popleft() if self._interrupted else await self._next_claim()
@@ -110,19 +112,26 @@ class Schedule:
         while True:
             last = await retry(self._last_claim, self._limits)
             due = self._times.after(self._time_of(last))
-            if (wait_s := (due - now()).total_seconds()) > 0:
-                await trio.sleep(min(wait_s, SCHEDULE_CHECK_S))
-            if now() < due:
+            with skipped_time.until_a_skip():
+                if (wait_s := (due - self._now()).total_seconds()) > 0:
+                    await trio.sleep(min(wait_s, SCHEDULE_CHECK_S))
+            if self._now() < due:
                 continue
             if self._skip_missed:
-                due = max(due, self._times.latest(now()))
+                due = max(due, self._times.latest(self._now()))
             return _Claim(last, self._cluster_id, due, self._value_of(due))
+
+    def _now(self) -> datetime:
+        return now() + skipped_time.of(self._cluster_id)
 
     async def _last_claim(self) -> KeyValue:
         """Read the schedule's key. The first worker of a new or changed schedule sets it to the current time,
         so past ticks never run. After a restore, a worker sets it to the last tick that it knows of."""
         while True:
-            reply, since = await self._client.get(self._key), now()
+            reply = await self._client.get(self._key)
+            # A test may skip time between creating a schedule and its first step.
+            skipped = self._skipped_at_start if self._claimed is None else skipped_time.by_cluster
+            since = now() + skipped.get(reply.header.cluster_id, timedelta())
             if found := reply.kvs:
                 stored, cluster_id = self._time_of(found[0]), reply.header.cluster_id
                 # Only at a worker's start, or the workers of two schedules would keep resetting each other.

@@ -16,31 +16,58 @@ leaving the block raises `LeaseLost`, and `lost` can be polled before that.
 """
 
 import math
+import threading
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, ContextDecorator, contextmanager, suppress
 from functools import partial
 from os import PathLike
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar, overload
 
 import trio
 
-from clientctl import cache, election
+from clientctl import cache, job_queue
 from clientctl import client as trio_client
 from clientctl.arguments.configured_client import arguments_of
 from clientctl.arguments.durations import Duration
-from clientctl.config import ELECTION_TTL_S, LOCK_TTL_S, STALE_AFTER_S, TIMEOUT_S
+from clientctl.config import ELECTION_TTL_S, LEAD_TTL_S, LOCK_TTL_S, STALE_AFTER_S, TIMEOUT_S, LeaseLimits
 from clientctl.errors import ClientClosed, KeyValueError, WaitTimeout
-from clientctl.requests import Data
+from clientctl.job_queue import Job
+from clientctl.recipes.leading import Term
+from clientctl.recipes.update import Update
+from clientctl.requests import Consistency, Data, to_bytes
+from clientctl.semaphore import BaseSemaphore
 from clientctl.threads.background_client import Background, PerProcess, documented_as, with_arguments
-from clientctl.threads.thread_safe_handles import Lease, Lock, OpenCache, OpenElection, OpenMutex, usable
+from clientctl.threads.thread_safe_handles import (
+    Lease,
+    Lock,
+    OpenCache,
+    OpenElection,
+    OpenLeadership,
+    OpenMutex,
+    OpenQueue,
+    usable,
+)
 from clientctl.threads.thread_safe_iterators import OpenIterator, OpenWatch
 from clientctl.threads.trio_thread import Entered, TrioThread
 from clientctl.tls import Tls
 from clientctl.watch import Watch as WatchOnTrio
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
-from raftd.shared.pb.rpc_pb2 import Compare, TxnResponse, WatchResponse
+from raftd.shared.pb.rpc_pb2 import TxnResponse, WatchResponse
 
-__all__ = ["Cache", "Client", "Election", "Leadership", "Lease", "Lock", "Mutex", "Watch"]
+__all__ = [
+    "Cache",
+    "Client",
+    "Election",
+    "Job",
+    "Leadership",
+    "Lease",
+    "Lock",
+    "Mutex",
+    "Queue",
+    "Semaphore",
+    "Watch",
+]
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
@@ -112,7 +139,7 @@ def _as_async(make: Callable[[], _T]) -> Callable[[], Awaitable[_T]]:
 def _enter_on_thread(
     thread: TrioThread, manager: Callable[[], AbstractAsyncContextManager[_T]]
 ) -> Iterator[tuple[_T, Entered[_T]]]:
-    """Hold a lease or a leadership of the Trio client for the block."""
+    """Hold a lease, a leadership or a job of the Trio client for the block."""
     entered = Entered(thread, manager, lingers=True)
     try:
         value = entered.enter().result()
@@ -170,6 +197,9 @@ class Client:
             self.close()
             raise
 
+    def __repr__(self) -> str:
+        return f"clientctl.sync.Client({list(self.endpoints)})"
+
     @classmethod
     def from_config(
         cls,
@@ -215,7 +245,6 @@ class Client:
 
     put = _wrap_call(trio_client.Client.put)
     get = _wrap_call(trio_client.Client.get)
-    get_value = _wrap_call(trio_client.Client.get_value)
     get_dict = _wrap_call(trio_client.Client.get_dict)
     delete = _wrap_call(trio_client.Client.delete)
     get_pages = _wrap_iterator(trio_client.Client.get_pages)
@@ -223,6 +252,30 @@ class Client:
     txn = _wrap_call(trio_client.Client.txn)
     watch = _wrap_watch(trio_client.Client.watch)
     compact = _wrap_call(trio_client.Client.compact)
+
+    @overload
+    def get_value(
+        self, key: Data, *, consistency: Consistency = ..., timeout: Duration | None = ...
+    ) -> bytes | None: ...
+
+    @overload
+    def get_value(
+        self, key: Data, default: _T, *, consistency: Consistency = ..., timeout: Duration | None = ...
+    ) -> bytes | _T: ...
+
+    @documented_as(trio_client.Client.get_value)
+    def get_value(self, key: Data, default: object = None, **options: Any) -> object:
+        return self.thread.wait(partial(self.on_trio.get_value, key, default, **options))
+
+    @documented_as(trio_client.Client.update)
+    def update(
+        self, key: Data, function: Callable[[bytes | None], Data], *, timeout: Duration | None = None
+    ) -> bytes:
+        update = Update(self.on_trio, key, timeout)
+        while True:
+            value = function(self.thread.wait(update.read))
+            if self.thread.wait(partial(update.write, value)):
+                return update.value
 
     lease_grant = _wrap_call(trio_client.Client.lease_grant)
     lease_revoke = _wrap_call(trio_client.Client.lease_revoke)
@@ -247,6 +300,33 @@ class Client:
         timeout: Duration | None = None,
     ) -> "Mutex":
         return Mutex(self, name, ttl, lease, timeout)
+
+    @documented_as(trio_client.Client.semaphore, returns="Semaphore")
+    def semaphore(
+        self, name: Data, limit: int, *, ttl: Duration = LOCK_TTL_S, timeout: Duration | None = None
+    ) -> "Semaphore":
+        new_permit = partial(Mutex, self, name, ttl, None, timeout, limit)
+        return Semaphore(to_bytes(name), limit, new_permit, threading.get_ident)
+
+    @documented_as(trio_client.Client.queue, returns="Queue")
+    def queue(self, name: Data, *, ttl: Duration = LOCK_TTL_S) -> "Queue":
+        return Queue(self, name, ttl)
+
+    @documented_as(trio_client.Client.lead)
+    def lead(
+        self,
+        name: Data,
+        function: Callable[["Leadership"], _T],
+        *,
+        value: Data = b"",
+        ttl: Duration = LEAD_TTL_S,
+    ) -> _T:
+        election = self.election(name, ttl=ttl)
+        while True:
+            with Term(name):
+                with election.campaign(value) as leadership:
+                    return function(leadership)
+            time.sleep(LeaseLimits().renewal_pause_min_s)
 
     def cache(self, prefix: Data, *, stale_after: Duration = STALE_AFTER_S) -> "Cache":
         """Return a read-only mapping of the keys under `prefix`, kept current until it is closed or its
@@ -327,8 +407,49 @@ class Mutex(OpenMutex, ContextDecorator):
         _leave(self._to_release())
 
 
+class Semaphore(BaseSemaphore[Lease, Mutex], ContextDecorator):
+    """Returned by `Client.semaphore`. Use it in `with`, or call `acquire` and `release`. Threads may share
+    it: each takes a permit of its own, which `lost`, `held` and the other attributes then describe."""
+
+    def __enter__(self) -> Lock:
+        permit = self.new_permit()
+        lock = permit.__enter__()
+        self._note(permit, has_block=True)
+        return lock
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self._to_release(has_block=True).__exit__(kind)
+
+    def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> bool:
+        """Wait for a permit. The arguments and the result are those of `Mutex.acquire`."""
+        permit = self.new_permit()
+        if is_acquired := permit.acquire(blocking, timeout):
+            self._note(permit, has_block=False)
+        return is_acquired
+
+    def release(self) -> None:
+        """Release a permit. Raises `LeaseLost` if it was lost meanwhile, and RuntimeError if `acquire`
+        has taken none."""
+        self._to_release(has_block=False).release()
+
+
+class Queue(OpenQueue):
+    """Returned by `Client.queue`. Any number of threads may share it."""
+
+    @documented_as(job_queue.Queue.put)
+    def put(self, value: Data, *, timeout: Duration | None = None) -> str:
+        return self._client.thread.wait(partial(self._queue.put, value, timeout=timeout))
+
+    @documented_as(job_queue.Queue.take)
+    @contextmanager
+    def take(self, *, timeout: Duration | None = None) -> Iterator[Job]:
+        with _enter_on_thread(self._client.thread, partial(self._queue.claim, timeout)) as (job, _):
+            yield job
+            job.is_done = True
+
+
 class Watch(OpenWatch):
-    """An iterator over events. As a context manager, it waits until a server has created the watch.
+    """An iterator over events. It runs until it is closed, or its `with` block ends.
 
     Reading raises `Compacted`, `WatchCanceled` or `NotDone` once all earlier events are delivered. Iteration
     stops when another thread closes the watch.
@@ -338,7 +459,16 @@ class Watch(OpenWatch):
         self, thread: TrioThread, make: Callable[[], WatchOnTrio], client: Client | None = None
     ) -> None:
         super().__init__(thread, make, client)
-        thread.wait(_as_async(self._on_trio))  # bad arguments raise here
+        try:
+            thread.wait(self._start)
+        except BaseException:
+            self.close()
+            raise
+
+    async def _start(self) -> None:
+        watch = self._on_trio()  # bad arguments raise here
+        with suppress(KeyValueError):  # entering or reading raises it again
+            await watch.__aenter__()
 
     def __enter__(self) -> Self:
         try:
@@ -457,22 +587,9 @@ class Election(OpenElection):
         return _Iterator(self._thread, self._election.observe(), self)
 
 
-class Leadership:
+class Leadership(OpenLeadership):
     """Leadership of an election. `revision` is a fencing token. `held` is a condition for `Client.txn` that
     is true only while this client leads."""
-
-    def __init__(self, thread: TrioThread, leadership: election.Leadership, lease: Lease) -> None:
-        self.key = leadership.key
-        self.revision = leadership.revision
-        self.held: Compare = leadership.held
-        self.lease = lease
-        self._thread = thread
-        self._leadership = leadership
-
-    @property
-    def lost(self) -> bool:
-        """True if this client has resigned or its lease is lost. It turns true before the next one leads."""
-        return self.lease.lost or self._leadership.lost
 
     def proclaim(self, value: Data) -> TxnResponse:
         """Publish a new value to observers."""

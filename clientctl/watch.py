@@ -5,6 +5,7 @@ It buffers a bounded number of unread responses, which `clientctl.connection.wat
 
 import math
 from collections import deque
+from collections.abc import Callable
 from enum import Enum, auto
 from types import TracebackType
 from typing import Protocol, Self
@@ -15,6 +16,7 @@ from clientctl.arguments.durations import Duration, timeout_of
 from clientctl.config import WatchLimits
 from clientctl.connection.watch_position import WatchPosition
 from clientctl.errors import WaitTimeout
+from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.kv_pb2 import Event
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchResponse
 
@@ -58,7 +60,7 @@ class Watch:
     responses.
 
     `async with` waits until a server has created the watch, and cancels it on exit. Without `async with`, the
-    first read starts the watch, and it runs until it or the client is closed.
+    watch runs until it or the client is closed.
 
     Reading raises `Compacted`, `WatchCanceled` or `NotDone` once all earlier events are delivered.
     """
@@ -67,6 +69,8 @@ class Watch:
         self, stream: WatchStream, request: WatchCreateRequest, limits: WatchLimits, timeout: float = math.inf
     ) -> None:
         self._timeout = timeout
+        self.keeps_waiting: Callable[[], bool] = lambda: False
+        """Asked once the timeout has passed, if no server has created the watch."""
         self._creation_deadline = math.inf
         # The watch id on the current stream. It changes each time the watch is recreated.
         self.id = 0
@@ -87,8 +91,15 @@ class Watch:
         self._error: Exception | None = None
         self._arrival = trio.Event()
 
+    def __repr__(self) -> str:
+        request = self.position.request
+        keys = quoted(request.key) + (f" up to {quoted(request.range_end)}" if request.range_end else "")
+        if self.stage is Stage.OVER or not self.created_revision:
+            return f"<Watch {keys}, {'ended' if self.stage is Stage.OVER else 'starting'}>"
+        return f"<Watch {keys}, next revision {self.position.next_revision}>"
+
     async def __aenter__(self) -> Self:
-        self._start()
+        self.start()
         try:
             while not self.created_revision and self._error is None:
                 await self._wait()
@@ -121,7 +132,7 @@ class Watch:
 
         Raises `WaitTimeout` if none arrives within `timeout` seconds; the watch stays open.
         """
-        self._start()
+        self.start()
         await trio.lowlevel.checkpoint()
         deadline = trio.current_time() + timeout_of(timeout)
         while not self._responses:
@@ -146,7 +157,7 @@ class Watch:
 
         `receive` returns it on every watch of this client. It never arrives if the connection is lost first.
         """
-        self._start()
+        self.start()
         self._stream.ask_progress()
 
     def close(self) -> None:
@@ -158,6 +169,12 @@ class Watch:
         self.end(trio.ClosedResourceError())
 
     # Called by `WatchStreams`
+
+    def start(self) -> None:
+        """Ask for the watch to be created, unless that has been done."""
+        if self.stage is Stage.NEW:
+            self._creation_deadline = trio.current_time() + self._timeout
+            self._stream.add(self)
 
     def take(self, response: WatchResponse) -> bool:
         """Buffer a response from the server. Returns False if the buffer now exceeds its limits."""
@@ -194,11 +211,6 @@ class Watch:
         self._waiting_bytes -= response.ByteSize()
         return response
 
-    def _start(self) -> None:
-        if self.stage is Stage.NEW:
-            self._creation_deadline = trio.current_time() + self._timeout
-            self._stream.add(self)
-
     async def _wait(self, deadline: float = math.inf) -> None:
         with trio.CancelScope(
             deadline=deadline if self.created_revision else min(deadline, self._creation_deadline)
@@ -210,4 +222,7 @@ class Watch:
             and self._error is None
             and trio.current_time() >= self._creation_deadline
         ):
-            self._stream.give_up(self)
+            if self.keeps_waiting():
+                self._creation_deadline = math.inf
+            else:
+                self._stream.give_up(self)

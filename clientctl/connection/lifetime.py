@@ -18,7 +18,12 @@ class Lifetime:
         self._entered = self._closed = False
 
     def begin(self) -> None:
-        """Mark the client as entered. Raises RuntimeError on a second call."""
+        """Mark the client as entered. Raises RuntimeError on a second call, and outside of Trio."""
+        if not trio.lowlevel.in_trio_task():
+            raise RuntimeError(
+                "clientctl.Client runs on Trio. With asyncio, write `from clientctl.aio import Client`; in "
+                "blocking code, `from clientctl.sync import Client`"
+            )
         if self._entered:
             raise RuntimeError("a client can be entered only once: create a new one")
         self._entered = True

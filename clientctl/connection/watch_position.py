@@ -17,7 +17,7 @@ class WatchPosition:
     to; 0 if that is not known."""
 
     def __init__(self, request: WatchCreateRequest) -> None:
-        self._request = request
+        self.request = request
         self.next_revision = request.start_revision
         self.cluster_id = 0
         self._fragments: list[Event] = []
@@ -25,7 +25,7 @@ class WatchPosition:
     def create_request(self, watch_id: int) -> WatchCreateRequest:
         """Return the request that resumes the watch on the next server."""
         request = WatchCreateRequest()
-        request.CopyFrom(self._request)
+        request.CopyFrom(self.request)
         request.start_revision = self.next_revision
         request.watch_id = watch_id
         return request

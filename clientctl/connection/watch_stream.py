@@ -46,6 +46,8 @@ class WatchStreams:
         # recognized. Servers answer create requests in order.
         self._creating: dict[int, Watch] = {}
         self._live: dict[int, Watch] = {}
+        self.starting: dict[Watch, trio.Event] = {}
+        """The watches that start at a server's current revision, until a server has created them."""
         self._last_id = 0
         self._progress_wanted = False
         self._closed = False
@@ -60,6 +62,20 @@ class WatchStreams:
         if request.start_revision:  # it most likely comes from one of the client's replies
             watch.position.cluster_id = self._seen.cluster_id
         return watch
+
+    def start(self, watch: Watch) -> None:
+        """Start a watch, so that it sees every write that waits for `until_started` from now on."""
+        watch.start()
+        if watch in self._watches and not watch.position.next_revision:
+            self.starting[watch] = trio.Event()
+
+    async def until_started(self, deadline: float) -> None:
+        """Wait until the watches that are starting have been created or have ended. Raises `NotDone`."""
+        with trio.move_on_at(deadline):
+            for is_settled in list(self.starting.values()):
+                await is_settled.wait()
+            return
+        raise not_done(errors.UNAVAILABLE, f"{errors.TIMEOUT.text}: {self._why_not_created()}")
 
     async def run(self) -> None:
         """Serve the watches, until cancelled."""
@@ -104,14 +120,13 @@ class WatchStreams:
         self._queue_creation(watch)
 
     def drop(self, watch: Watch) -> None:
-        self._watches.pop(watch, None)
-        self._to_create.pop(watch, None)
+        self._forget(watch)
         if watch.stage is Stage.LIVE:
             self._send_cancel(watch)
 
     def give_up(self, watch: Watch) -> None:
-        reason = self._link.last_error or f"no answer from {self._link.address}"
-        self._end(watch, not_done(errors.UNAVAILABLE, f"the watch could not be opened in time: {reason}"))
+        text = f"the watch could not be opened in time: {self._why_not_created()}"
+        self._end(watch, not_done(errors.UNAVAILABLE, text))
 
     def ask_progress(self) -> None:
         self._progress_wanted = True
@@ -208,6 +223,7 @@ class WatchStreams:
         if not response.canceled:
             watch.id = response.watch_id
             self._live[watch.id] = watch
+            self._link.reached()
             cluster_id = response.header.cluster_id
             self._seen.history(cluster_id)
             if watch not in self._watches:  # it was closed before the server had created it
@@ -215,6 +231,7 @@ class WatchStreams:
             elif self._may_resume(watch.position, cluster_id):
                 watch.position.cluster_id = cluster_id or watch.position.cluster_id
                 watch.created(response.header.revision)
+                self._settle(watch)
             else:
                 self._send_cancel(watch)
                 self._end(watch, HistoryForked(response.header.revision))
@@ -285,9 +302,20 @@ class WatchStreams:
                 self._queue_creation(watch)
 
     def _end(self, watch: Watch, error: Exception) -> None:
+        self._forget(watch)
+        watch.end(error)
+
+    def _forget(self, watch: Watch) -> None:
         self._watches.pop(watch, None)
         self._to_create.pop(watch, None)
-        watch.end(error)
+        self._settle(watch)
+
+    def _settle(self, watch: Watch) -> None:
+        if (is_settled := self.starting.pop(watch, None)) is not None:
+            is_settled.set()
+
+    def _why_not_created(self) -> str:
+        return self._link.last_error or f"no answer from {self._link.address}"
 
     def _end_all(self, error: Exception) -> None:
         for watch in list(self._watches):

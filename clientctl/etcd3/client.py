@@ -60,6 +60,9 @@ class KVMetadata:
         self.lease_id = keyvalue.lease
         self.response_header = header
 
+    def __repr__(self) -> str:
+        return f"<KVMetadata {self.key!r}, version {self.version} at revision {self.mod_revision}>"
+
 
 class Status(NamedTuple):
     version: str
@@ -104,6 +107,9 @@ class Etcd3Client:
                 password=password or "",
             )
         self.watcher = Watcher(self._client, timeout)
+
+    def __repr__(self) -> str:
+        return f"<Etcd3Client {self._client.endpoints[0]}>"
 
     def close(self) -> None:
         """Close the client and its watches."""

@@ -18,6 +18,9 @@ class Event:
             return getattr(self._event.prev_kv, name.removeprefix("prev_"))
         return getattr(self._event.kv, name)
 
+    def __repr__(self) -> str:
+        return f"<{self}>"
+
     def __str__(self) -> str:
         return f"{type(self).__name__} key={self.key!r} value={self.value!r}"
 

@@ -22,6 +22,9 @@ class Lease:
         self.ttl = ttl
         self.etcd_client = etcd_client
 
+    def __repr__(self) -> str:
+        return f"<Lease {self.id:016x}, ttl {self.ttl} s>"
+
     def _info(self) -> LeaseTimeToLiveResponse:
         return self.etcd_client.get_lease_info(self.id)
 

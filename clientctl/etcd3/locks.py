@@ -39,6 +39,9 @@ class Lock:
         self.lease: Lease | None = None
         self.uuid = uuid.uuid1().bytes
 
+    def __repr__(self) -> str:
+        return f"<Lock {self.name!r}>"
+
     def acquire(self, timeout: Duration | None = 10) -> bool:
         """Return True once the lock is held, or False after `timeout` seconds; None waits for ever."""
         client, parts = self.etcd_client, self.etcd_client.transactions

@@ -36,6 +36,9 @@ class Member:
         self.client_urls = client_urls
         self._etcd_client = etcd_client
 
+    def __repr__(self) -> str:
+        return f"<Member {self.name!r}, id {self.id:x}>"
+
     def __str__(self) -> str:
         return f"Member {self.id}: peer urls: {self.peer_urls}, client urls: {self.client_urls}"
 

@@ -5,13 +5,20 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
+from clientctl.arguments.durations import Duration
 from clientctl.leases import Lease
+from clientctl.recipes.outages import Outages
+from clientctl.recipes.revocations import Revocations
 from clientctl.requests import Operation
 from clientctl.watch import Watch
 from raftd.shared.pb.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,
     DeleteRangeResponse,
+    LeaseGrantResponse,
+    LeaseTimeToLiveResponse,
+    PutRequest,
+    PutResponse,
     RangeRequest,
     RangeResponse,
     TxnRequest,
@@ -21,6 +28,11 @@ from raftd.shared.pb.rpc_pb2 import (
 
 
 class RecipeClient(Protocol):
+    outages: Outages
+    revocations: Revocations
+
+    def has_sessions(self) -> bool: ...
+
     async def get(
         self,
         key: bytes,
@@ -39,10 +51,22 @@ class RecipeClient(Protocol):
 
     def lease(self, ttl: int) -> AbstractAsyncContextManager[Lease]: ...
 
-    async def execute_range(self, request: RangeRequest) -> RangeResponse: ...
+    async def lease_grant(self, ttl: int) -> LeaseGrantResponse: ...
+
+    async def lease_time_to_live(self, lease_id: int) -> LeaseTimeToLiveResponse: ...
+
+    def keep_lease(
+        self, lease_id: int, ttl: int, *, granted_at: float
+    ) -> AbstractAsyncContextManager[Lease]: ...
+
+    async def execute_put(self, request: PutRequest, *, timeout: Duration | None = ...) -> PutResponse: ...
+
+    async def execute_range(
+        self, request: RangeRequest, *, timeout: Duration | None = ...
+    ) -> RangeResponse: ...
 
     async def execute_delete(self, request: DeleteRangeRequest) -> DeleteRangeResponse: ...
 
-    async def execute_txn(self, request: TxnRequest) -> TxnResponse: ...
+    async def execute_txn(self, request: TxnRequest, *, timeout: Duration | None = ...) -> TxnResponse: ...
 
     def watch_request(self, request: WatchCreateRequest) -> Watch: ...

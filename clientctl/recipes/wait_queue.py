@@ -1,12 +1,13 @@
-"""The client's side of the wait queue of a lock or an election; see `raftd.shared.etcd.lock_recipe`.
+"""The client's side of the wait queue of a lock, a semaphore or an election; see
+`raftd.shared.etcd.lock_recipe`.
 
 Every step is idempotent, so it is retried when its outcome is unknown, until the lease is lost.
 """
 
-import logging
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from typing import Protocol, TypeVar
+from functools import partial
+from typing import Final, Protocol
 
 import trio
 
@@ -15,6 +16,7 @@ from clientctl.config import TIMEOUT_S, LeaseLimits
 from clientctl.errors import Compacted, InvalidRequest, KeyValueError, LeaseLost, WaitTimeout
 from clientctl.leases import Lease
 from clientctl.recipes.client_interface import RecipeClient
+from clientctl.recipes.outages import log, retry
 from clientctl.requests import (
     delete_request,
     watch_request,
@@ -26,14 +28,12 @@ from raftd.shared.pb.rpc_pb2 import (
     Compare,
     RangeRequest,
     RangeResponse,
+    ResponseHeader,
     TxnRequest,
     TxnResponse,
 )
 
-_Value = TypeVar("_Value")
-_ENDED_WHILE_WAITING = "the lease ended while waiting"
-
-log = logging.getLogger("clientctl")
+ENDED_WHILE_WAITING: Final = "the lease ended while waiting"
 
 
 class QueueClient(RecipeClient, Protocol):
@@ -71,7 +71,7 @@ class QueueEntry:
         """Delete the key, even if the caller is being cancelled.
 
         If no server is reached in time, the deletion continues in the background. Otherwise a lease that is
-        still renewed would keep the lock from everybody.
+        still renewed, or that a new leader has extended, would keep the lock from everybody.
         """
         if not self.has_left:
             self.has_left = True
@@ -90,20 +90,16 @@ class QueueEntry:
 
     async def _delete(self) -> None:
         async def attempt() -> None:
-            try:
-                if self.revision:  # a delayed attempt must not delete the lease's next entry
-                    await self._client.execute_txn(lock_recipe.release(self.key, self.revision))
-                else:
-                    await self._client.execute_delete(delete_request(self.key))
-            except KeyValueError:
-                if not self.lease.lost:
-                    raise
+            if self.revision:  # a delayed attempt must not delete the lease's next entry
+                await self._client.execute_txn(lock_recipe.release(self.key, self.revision))
+            else:
+                await self._client.execute_delete(delete_request(self.key))
 
         try:
             with suppress(trio.ClosedResourceError):
                 await retry(attempt, self._limits)
         except InvalidRequest as error:
-            self._refusal = error
+            self._refusal = None if self.lease.lost else error
         finally:
             self.forget()
 
@@ -116,24 +112,23 @@ class QueueEntries:
         self.by_key: dict[bytes, QueueEntry] = {}
 
 
-async def retry(operate: Callable[[], Awaitable[_Value]], limits: LeaseLimits) -> _Value:
-    """Retry an operation until it succeeds. Raises `InvalidRequest` if the server rejects it.
-
-    The caller must bound the retries. A lock, for example, is cancelled when its lease is lost.
-    """
-    while True:
-        try:
-            return await operate()
-        except InvalidRequest:
-            raise
-        except KeyValueError:
-            await trio.sleep(limits.renewal_pause_min_s)
+async def until_deleted(client: RecipeClient, keys: Sequence[bytes], start_revision: int) -> None:
+    """Wait until one of the keys is deleted, or may have been while the connection was lost."""
+    end = max(keys) + b"\0" if len(keys) > 1 else None
+    deletions = watch_request(min(keys), end, start_revision=start_revision, filters=["noput"])
+    with suppress(Compacted):
+        async with client.watch_request(deletions) as watch:
+            async for event in watch:
+                if event.type == Event.DELETE and event.kv.key in keys:
+                    return
 
 
 class KeyQueue:
-    """One client's view of the queue of a lock or an election."""
+    """One client's view of the queue of a lock, a semaphore or an election. Its first `holders` keys have
+    their turn."""
 
-    def __init__(self, client: QueueClient, name: bytes, limits: LeaseLimits) -> None:
+    def __init__(self, client: QueueClient, name: bytes, limits: LeaseLimits, holders: int = 1) -> None:
+        self._holders = holders
         self._name = name
         self.prefix, _ = lock_recipe.keys_of(name)
         self._client = client
@@ -146,16 +141,27 @@ class KeyQueue:
         """Join the queue, run the block on reaching its head, and then leave the queue.
 
         The key holds `value`, and is attached to `lease`, or to a new lease of `ttl` seconds. A loss of the
-        lease cancels the block. Raises `WaitTimeout` if others are still ahead after `timeout`.
+        lease cancels the block. A waiter that loses a new lease joins again with another. Raises
+        `WaitTimeout` if others are still ahead after `timeout`.
         """
         if not isinstance(lease, Lease | None):
             raise TypeError(f"lease must be that of a `client.lease(…)` block, not {type(lease).__name__}")
         timeout_s = timeout_of(timeout)
         deadline = trio.current_time() + timeout_s
+        attempt = partial(self._acquire_under_one_lease, value, ttl, lease, deadline, timeout_s)
+        async with attempt() if lease else self._client.outages.rejoining(attempt, deadline) as entry:
+            yield entry, entry.lease
+
+    @asynccontextmanager
+    async def _acquire_under_one_lease(
+        self, value: bytes, ttl: int, lease: Lease | None, deadline: float, timeout_s: float
+    ) -> AsyncIterator[QueueEntry]:
         async with AsyncExitStack() as stack:
             owns_lease = lease is None
             if lease is None:
-                lease = await stack.enter_async_context(self._client.lease(ttl))
+                lease = await self._client.outages.outlast(
+                    lambda: stack.enter_async_context(self._client.lease(ttl)), deadline
+                )
             else:
                 stack.enter_context(lease.guard())
             # The deadline only limits the wait for other holders, so a timeout of 0 still takes a free lock.
@@ -168,8 +174,21 @@ class KeyQueue:
             if waiting.cancelled_caught:
                 raise WaitTimeout.of(lock_recipe.quoted(self._name), timeout_s)
             if entry.is_lost:
-                raise LeaseLost(errors.NOT_FOUND, _ENDED_WHILE_WAITING)
-            yield entry, lease
+                raise LeaseLost(errors.NOT_FOUND, ENDED_WHILE_WAITING)
+            yield entry
+            await self._check_held(entry)
+
+    async def _check_held(self, entry: QueueEntry) -> None:
+        """Raise `LeaseLost` if the key has been deleted, which no keepalive may have noticed yet. If no
+        server answers, the lease's own clock decides."""
+        is_held = True
+        if not entry.has_left:
+            with trio.move_on_after(self._limits.release_timeout_s), suppress(KeyValueError):
+                reply = await self._client.execute_txn(TxnRequest(compare=[entry.held]))
+                entry.lease.confirm(reply.header)
+                is_held = reply.succeeded
+        if not is_held and not entry.has_left:
+            raise LeaseLost(errors.NOT_FOUND, f"{lock_recipe.quoted(self._name)} was lost before its release")
 
     async def _entry_of(self, lease: Lease) -> QueueEntry:
         """Return the entry that other users of the lease have, or a new one once its last one is deleted."""
@@ -207,7 +226,7 @@ class KeyQueue:
         return False
 
     async def _wait_for_turn(self, entry: QueueEntry, deadline: float, waiting: trio.CancelScope) -> None:
-        """Wait until every older key is deleted, or cancel `waiting` if one remains at the deadline. Raises
+        """Wait until the entry is among the holders, or cancel `waiting` if it is not at the deadline. Raises
         `LeaseLost` if the entry itself was deleted meanwhile."""
 
         async def read(request: RangeRequest) -> RangeResponse:
@@ -215,18 +234,50 @@ class KeyQueue:
             entry.lease.confirm(reply.header)
             return reply
 
-        async def until_deleted(key: bytes, start_revision: int) -> None:
+        async def wait(keys: Sequence[bytes], start_revision: int) -> None:
             waiting.deadline = deadline
-            await self._until_deleted(key, start_revision)
+            await until_deleted(self._client, keys, start_revision)
 
         try:
-            turn = await lock_recipe.wait_for_turn(
-                self._name, entry.key, entry.revision, read, until_deleted, self._warn
-            )
+            if self._holders > 1:
+                turn = await self._wait_for_permit(entry, read, wait)
+            else:
+                turn = await lock_recipe.wait_for_turn(
+                    self._name,
+                    entry.key,
+                    entry.revision,
+                    read,
+                    lambda key, start: wait([key], start),
+                    self._warn,
+                )
         except lock_recipe.Obstructed as error:
             raise InvalidRequest(errors.FAILED_PRECONDITION, str(error)) from None
         if turn is None:
-            raise LeaseLost(errors.NOT_FOUND, _ENDED_WHILE_WAITING)
+            raise LeaseLost(errors.NOT_FOUND, ENDED_WHILE_WAITING)
+
+    async def _wait_for_permit(
+        self,
+        entry: QueueEntry,
+        read: Callable[[RangeRequest], Awaitable[RangeResponse]],
+        wait: Callable[[Sequence[bytes], int], Awaitable[None]],
+    ) -> ResponseHeader | None:
+        """Like `lock_recipe.wait_for_turn`, until fewer than `holders` keys are older. That cannot be so
+        while the nearest `holders` of them remain, so only the deletion of one of those wakes a waiter."""
+        nearest = lock_recipe.first(self._name)
+        nearest.max_create_revision, nearest.sort_order = entry.revision, RangeRequest.DESCEND
+        nearest.limit = self._holders + 1
+        while True:
+            reply = await read(nearest)
+            if not reply.kvs or (reply.kvs[0].key, reply.kvs[0].create_revision) != (
+                entry.key,
+                entry.revision,
+            ):
+                return None
+            if len(ahead := reply.kvs[1:]) < self._holders:
+                return reply.header
+            if strangers := [found.key for found in ahead if not found.lease]:
+                raise lock_recipe.Obstructed(self._name, strangers[0])
+            await wait([found.key for found in ahead], reply.header.revision + 1)
 
     def _warn(self, key: bytes) -> None:
         log.warning(
@@ -234,12 +285,3 @@ class KeyQueue:
             lock_recipe.quoted(self._name),
             lock_recipe.quoted(key),
         )
-
-    async def _until_deleted(self, key: bytes, start_revision: int) -> None:
-        """Wait until the key is deleted, or may have been while the connection was lost."""
-        deletion = watch_request(key, start_revision=start_revision, filters=["noput"])
-        with suppress(Compacted):
-            async with self._client.watch_request(deletion) as watch:
-                async for event in watch:
-                    if event.type == Event.DELETE:
-                        return

@@ -1,5 +1,5 @@
-"""Thread-safe handles to the Trio client's leases, locks, elections and caches, for `clientctl.sync` and
-`clientctl.aio`."""
+"""Thread-safe handles to the Trio client's leases, locks, elections, queues and caches, for
+`clientctl.sync` and `clientctl.aio`."""
 
 from abc import abstractmethod
 from dataclasses import dataclass
@@ -10,11 +10,13 @@ from clientctl import leases
 from clientctl.arguments.durations import Duration
 from clientctl.cache import Cache, CacheView, Snapshot
 from clientctl.client import Client
-from clientctl.election import Election
+from clientctl.election import Election, Leadership
 from clientctl.errors import KeyValueError
-from clientctl.lock import NOT_ACQUIRED, BaseMutex, Mutex
+from clientctl.job_queue import Queue
+from clientctl.lock import NOT_ACQUIRED, BaseMutex, Mutex, describe_holder
 from clientctl.lock import Lock as LockOnTrio
-from clientctl.requests import Data
+from clientctl.requests import Data, to_bytes
+from clientctl.threads.background_client import PerProcess
 from clientctl.threads.trio_thread import Entered, TrioThread
 from raftd.shared.pb.rpc_pb2 import Compare
 
@@ -26,6 +28,9 @@ class Lease:
         self.on_trio = lease
         self.id = lease.id
         self._entered = entered
+
+    def __repr__(self) -> str:
+        return repr(self.on_trio)
 
     @property
     def ttl(self) -> int:
@@ -55,15 +60,18 @@ def usable(lease: Lease | None) -> leases.Lease | None:
     return lease.on_trio
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, repr=False)
 class Lock:
-    """A held lock. It is the value of a `with client.lock(…)` block. `key`, `revision`, `held` and `lease`
-    are as in `Mutex`."""
+    """A held lock. It is the value of a `with client.lock(…)` or `with client.semaphore(…)` block. `key`,
+    `revision`, `held` and `lease` are as in `Mutex`."""
 
     key: bytes
     revision: int
     held: Compare
     lease: Lease
+
+    def __repr__(self) -> str:
+        return describe_holder("Lock", self.key, self.revision, self.lost)
 
     @property
     def lost(self) -> bool:
@@ -88,14 +96,21 @@ class _Client(Protocol):
 
 
 class OpenMutex(BaseMutex[Lease]):
-    """A handle to a lock. A forked child finds it released, and acquires it on its own connection."""
+    """A handle to a lock, or to one permit of a semaphore with several `holders`. A forked child finds it
+    released, and acquires it on its own connection."""
 
     def __init__(
-        self, client: _Client, name: Data, ttl: Duration, lease: Lease | None, timeout: Duration | None
+        self,
+        client: _Client,
+        name: Data,
+        ttl: Duration,
+        lease: Lease | None,
+        timeout: Duration | None,
+        holders: int = 1,
     ) -> None:
         self._hold: tuple[Entered[LockOnTrio], Lock] | None = None
-        super().__init__(timeout)
-        self._client, self._name, self._ttl, self._lease = client, name, ttl, lease
+        super().__init__(timeout, to_bytes(name))
+        self._client, self._ttl, self._lease, self._holders = client, ttl, lease, holders
         self._mutexes: dict[TrioThread, Mutex] = {}
 
     def _current(self) -> Lock | None:
@@ -104,8 +119,11 @@ class OpenMutex(BaseMutex[Lease]):
 
     def _attempt(self, timeout_s: float) -> Entered[LockOnTrio]:
         """Return the block that will hold the lock. It has not begun."""
-        thread = self._client.thread
-        fresh = self._client.on_trio.lock(self._name, ttl=self._ttl, lease=usable(self._lease))
+        thread, client = self._client.thread, self._client.on_trio
+        if self._holders == 1:
+            fresh = client.lock(self.name, ttl=self._ttl, lease=usable(self._lease))
+        else:
+            fresh = client.semaphore(self.name, self._holders, ttl=self._ttl).new_permit()
         mutex = self._mutexes.setdefault(thread, fresh)
         return Entered(thread, partial(mutex.holding, timeout_s), lingers=True)
 
@@ -129,6 +147,9 @@ class OpenElection:
         self._first_election = election_on_trio
         self._client = client
 
+    def __repr__(self) -> str:
+        return repr(self._first_election)
+
     @property
     def _thread(self) -> TrioThread:
         return self._first_thread if self._client is None else self._client.thread
@@ -137,6 +158,42 @@ class OpenElection:
     def _election(self) -> Election:
         first = self._first_election
         return first if self._client is None else self._client.on_trio.election(first.name, ttl=first.ttl)
+
+
+class OpenLeadership:
+    """A handle to a leadership."""
+
+    def __init__(self, thread: TrioThread, leadership: Leadership, lease: Lease) -> None:
+        self.key = leadership.key
+        self.revision = leadership.revision
+        self.held: Compare = leadership.held
+        self.lease = lease
+        self._thread = thread
+        self._leadership = leadership
+
+    def __repr__(self) -> str:
+        return describe_holder("Leadership", self.key, self.revision, self.lost)
+
+    @property
+    def lost(self) -> bool:
+        """True if this client has resigned or its lease is lost. It turns true before the next one leads."""
+        return self.lease.lost or self._leadership.lost
+
+
+class OpenQueue:
+    """A handle to a job queue. In a forked child, it uses the child's own connection of `client`."""
+
+    def __init__(self, client: _Client, name: Data, ttl: Duration) -> None:
+        self.name = to_bytes(name)
+        self._client = client
+        self._on_trio = PerProcess(lambda: client.on_trio.queue(name, ttl=ttl))
+
+    def __repr__(self) -> str:
+        return repr(self._queue)
+
+    @property
+    def _queue(self) -> Queue:
+        return self._on_trio.get()
 
 
 class OpenCache(CacheView):
@@ -149,6 +206,9 @@ class OpenCache(CacheView):
 
         :meta private:
         """
+
+    def __repr__(self) -> str:
+        return repr(self.on_trio)
 
     def snapshot(self) -> Snapshot:
         return self.on_trio.snapshot()

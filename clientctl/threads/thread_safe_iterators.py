@@ -35,6 +35,9 @@ class OpenIterator(Generic[_T]):
         self._is_closed = False
         self._finalize = weakref.finalize(self, _clean_up, thread, iterator, self._items)
 
+    def __repr__(self) -> str:
+        return repr(self._iterator)
+
     async def _fill(self) -> None:
         async with self._filling:
             if not self._items:
@@ -64,6 +67,9 @@ class OpenWatch:
         self._events: deque[Event] = deque()
         self._filling = trio.Lock()  # a cancelled read may still be running
         self._is_closed = False
+
+    def __repr__(self) -> str:
+        return "<Watch, starting>" if self._watch is None else repr(self._watch)
 
     def close(self) -> None:
         """Cancel the watch and discard unread events."""

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 import trio
 
+from clientctl.recipes import skipped_time
 from clientctl.threads.greenlets import are_threads_replaced
 from clientctl.threads.trio_thread import TrioThread
 from raftd import config
@@ -55,6 +56,10 @@ class Member:
         self._configuration = configuration
         self._daemon: _Daemon | None = None
         self._ended: Future[int] | None = None
+
+    def __repr__(self) -> str:
+        state = "leader" if self.leads else "running" if self.is_running else "stopped"
+        return f"<Member {self.name} at {self.endpoint}, {state}>"
 
     @property
     def is_running(self) -> bool:
@@ -113,6 +118,16 @@ class Member:
             raise TimeoutError(f"node {self.name} does not serve after {START_S:g} s")
 
     @property
+    def cluster_id(self) -> int:
+        """The id in the replies of this node, which must be serving.
+
+        :meta private:
+        """
+        assert self._daemon is not None
+        program: Any = self._daemon.program
+        return int(program.membership.cluster_id)
+
+    @property
     def _node(self) -> Any:
         return None if self._daemon is None or self._daemon.program is None else self._daemon.program.node
 
@@ -152,6 +167,7 @@ class Cluster:
         raise_soft_limit()
         self._ports = PortGuard()
         self._clients: list[Client] = []
+        self._id = 0
         self.thread = TrioThread(embedded_context())
         names = [f"n{number}" for number in range(1, size + 1)]
         peers = tuple((name, f"http://127.0.0.1:{self._ports.take_free()}") for name in names)
@@ -175,9 +191,13 @@ class Cluster:
                 member.begin()
             for member in self.members:
                 member.wait_until_serving(self.members)
+            self._id = self.members[0].cluster_id
         except BaseException:
             self.close()
             raise
+
+    def __repr__(self) -> str:
+        return f"<Cluster at {', '.join(self.endpoints)}>"
 
     @property
     def endpoints(self) -> list[str]:
@@ -227,15 +247,18 @@ class Cluster:
         return self._clients[-1]
 
     def advance_clock(self, seconds: float) -> None:
-        """Advance the cluster's time. Leases that would expire within that time expire at once."""
+        """Advance the cluster's time. Leases that would expire within that time expire at once, and the
+        ticks of `Client.every` that fall within it become due for all clients in this process."""
         for member in self.members:
             member.advance_clock(seconds)
+        skipped_time.skip(self._id, seconds)
 
     def close(self) -> None:
         """Stop all nodes and delete their data, unless `directory` was given. Idempotent."""
         for client in self._clients:
             client.close()
         self._clients.clear()
+        skipped_time.by_cluster.pop(self._id, None)
         try:
             for member in self.members:
                 member.kill()

@@ -3,14 +3,17 @@
 import os
 import sys
 from collections.abc import Iterator
+from types import SimpleNamespace
 
 import pytest
 import trio
 
+from clientctl.sync import Client
 from raftd.testing import Cluster
 from tests.clientctl.command_line import CommandLine
 from tests.clientctl.servers import Network, Node, Store, connect_only_to
 from tests.support.processes.real_etcd import NEEDS_ETCD, Clientctl, Etcd, start_etcd, until_it_serves
+from tests.support.waiting import BOUND_S
 
 
 @pytest.fixture(params=["sessions", "etcd"])
@@ -65,3 +68,11 @@ def endpoint_of_either(request, tmp_path_factory):
     finally:
         process.kill()
         process.wait()
+
+
+@pytest.fixture
+def either(endpoint_of_either):
+    """That server, like a `Cluster`, with a blocking client as `other`. Its keys are deleted afterwards."""
+    with Client(endpoint_of_either, timeout=BOUND_S) as other:
+        yield SimpleNamespace(endpoints=[endpoint_of_either], other=other)
+        other.delete("", from_key=True)

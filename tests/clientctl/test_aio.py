@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
+import clientctl
 from clientctl.aio import Client
-from clientctl.errors import InvalidRequest, LeaseLost
+from clientctl.errors import ClientClosed, InvalidRequest, LeaseLost
 from raftd.testing import Cluster
 
 
@@ -115,19 +116,21 @@ def test_an_election(cluster: Cluster) -> None:
     run(main())
 
 
-def test_a_client_that_is_not_entered_says_so() -> None:
-    client = Client()
+def test_a_client_needs_no_block_and_can_be_closed() -> None:
+    async def main(endpoint: str) -> None:
+        client, unused = Client(endpoint), Client(endpoint)
+        await client.put("k", "v")
+        for closed in (client, client, unused):
+            await closed.close()
+            with pytest.raises(ClientClosed):
+                await closed.get("k")
+        async with client:
+            assert await client.get_value("k") == b"v"
 
-    async def main() -> None:
-        for use in (
-            lambda: client.get("k"),
-            lambda: client.lock("k").__aenter__(),
-            lambda: client.lease(5).__aenter__(),
-            lambda: client.watch("k").__aenter__(),
-            lambda: client.election("k").leader(),
-            lambda: anext(client.get_pages("k")),
-        ):
-            with pytest.raises(RuntimeError, match="not entered: use it within `async with"):
-                await use()
+    with Cluster() as cluster:
+        asyncio.run(main(cluster.endpoint))
 
-    run(main())
+
+def test_the_trio_client_names_the_one_for_asyncio() -> None:
+    with pytest.raises(RuntimeError, match=r"from clientctl\.aio import Client"):
+        asyncio.run(clientctl.Client().__aenter__())

@@ -139,6 +139,25 @@ async def test_a_revocation_by_the_same_client_is_known_at_once(client, cluster)
         await done(lock.release())
 
 
+@pytest.mark.sample(first=1)
+@takes
+@pytest.mark.parametrize("is_given", [False, True])
+@pytest.mark.parametrize("fate", ["revoked", "deleted"])
+@each_client
+async def test_a_loss_that_no_keepalive_has_noticed_is_raised_at_the_end(
+    client, cluster, rival, take, is_given, fate
+):
+    async def hold():
+        async with (
+            block(client.lease(600)) as given,
+            block(take(client, lease=given if is_given else None)) as held,
+        ):
+            rival.lease_revoke(held.lease.id) if fate == "revoked" else rival.delete(held.key)
+
+    with pytest.raises(LeaseLost, match="was lost before its release"):
+        await hold()
+
+
 @each_client
 async def test_a_leader_that_resigns_has_lost(client, cluster, rival):
     async with block(client.election("name").campaign()) as leadership:
@@ -173,6 +192,26 @@ async def test_a_release_outlasts_an_outage_while_its_lease_lives(cluster, rival
         async with client.lock("name", lease=lease) as second:
             assert second.revision > first.revision
             assert (await client.txn([second.held])).succeeded
+
+
+async def test_a_release_outlasts_an_outage_in_which_its_lease_is_lost(cluster, rival, monkeypatch):
+    """The server still has the lease, and nobody revokes it."""
+
+    async def fail_once(_):
+        monkeypatch.undo()
+        raise NotDone(*errors.TIMEOUT)
+
+    async def hold():
+        async with client.keep_lease(granted.ID, 600) as lease, client.lock("name", lease=lease):
+            monkeypatch.setattr(client, "execute_txn", fail_once)
+            lease.refused()
+            await forever()
+
+    granted, limits = rival.lease_grant(600), LeaseLimits(release_timeout_s=BOUND_S, renewal_pause_min_s=0)
+    async with Client(cluster.endpoints, lease_limits=limits) as client:
+        with pytest.raises(LeaseLost):
+            await hold()
+    assert is_free(rival)
 
 
 @takes
@@ -316,7 +355,7 @@ async def test_a_reply_of_another_cluster_loses_the_lock(cluster, rival, monkeyp
         return reply
 
     async def hold():
-        async with client.lock("name", ttl=600) as lock:
+        async with client.lease(600) as lease, client.lock("name", lease=lease) as lock:
             assert told_by == "renewal"
             lock.lease.sent.append(trio.current_time())
             lock.lease.renewed(LeaseKeepAliveResponse(TTL=600, header={"cluster_id": 1}), 0)

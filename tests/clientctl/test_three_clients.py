@@ -11,6 +11,9 @@ import trio
 from clientctl import aio, election, lock, sync, watch
 from clientctl.arguments import configured_client as machine_settings
 from clientctl.errors import WaitTimeout
+from clientctl.job_queue import Queue
+from clientctl.requests import put_request
+from clientctl.semaphore import Semaphore
 from clientctl.tls import Tls
 from raftd.testing import Cluster
 from tests.clientctl.three_clients import CLIENTS, block, done, each_client, following
@@ -20,7 +23,7 @@ from tests.support.waiting import BOUND_S
 ONLY_ON_TRIO = {
     # For this project's own programs: they take callbacks, or times on Trio's clock.
     *("begin_reads", "begin_writes", "continue_session", "keep_lease", "report_backup_age", "watch_request"),
-    *("first", "holding", "receive_all", "take", "created", "end"),
+    *("has_sessions", "first", "holding", "claim", "receive_all", "start", "created", "end"),
 }
 ONLY_WITH_A_THREAD = {"thread", "on_trio"}
 MINUTE = timedelta(minutes=1)
@@ -49,10 +52,12 @@ def methods(kind):
 
 @pytest.mark.parametrize("module", [sync, aio])
 @pytest.mark.parametrize(
-    "on_trio", [CLIENTS["trio"], lock.Mutex, election.Election, election.Leadership, watch.Watch]
+    "on_trio",
+    [CLIENTS["trio"], lock.Mutex, Semaphore, Queue, election.Election, election.Leadership, watch.Watch],
 )
 def test_the_same_methods_with_the_same_arguments(module, on_trio):
-    expected = {name: it for name, it in methods(on_trio).items() if name not in ONLY_ON_TRIO}
+    internal = ONLY_ON_TRIO | ({"take"} if on_trio is watch.Watch else set())
+    expected = {name: it for name, it in methods(on_trio).items() if name not in internal}
     found = methods(getattr(module, on_trio.__name__))
     extra = ONLY_WITH_A_THREAD | ({"close"} - expected.keys())
     assert {name: it for name, it in found.items() if name not in extra} == expected
@@ -123,6 +128,79 @@ async def test_timeouts_as_timedeltas(client, cluster):
         async with block(client.watch("k", timeout=MINUTE)) as events:
             with pytest.raises(WaitTimeout, match=r"after 0\.001 s"):
                 await done(events.receive(timeout=timedelta(milliseconds=1)))
+
+
+@each_client
+async def test_endpoints_in_one_string(client, cluster):
+    async with block(type(client)(f"{cluster.endpoint}, {cluster.url}")) as client:
+        assert client.endpoints == (cluster.endpoint, cluster.url)
+        assert (await done(client.member_list())).members
+
+
+@each_client
+async def test_a_default_is_for_a_missing_key_only(client, cluster, other):
+    other.put("empty", "")
+    assert [await done(client.get_value(key, 7)) for key in ("empty", "absent")] == [b"", 7]
+
+
+@pytest.mark.sample(first=1)
+@pytest.mark.parametrize(
+    "write",
+    [
+        lambda client: client.put("k", "new"),
+        lambda client: client.delete("k"),
+        lambda client: client.txn([], [put_request("k", "new")]),
+        lambda client: client.update("k", bytes.upper),
+    ],
+    ids=["put", "delete", "txn", "update"],
+)
+@each_client
+async def test_a_watch_sees_what_its_client_does_next(client, cluster, other, write):
+    """The client has a session already, while the watch still needs its connection."""
+    await done(client.put("k", "old"))
+    events = client.watch("k")
+    await done(write(client))
+    revision = other.get("k").header.revision
+    other.put("k", "later")
+    assert (await following(events)).kv.mod_revision == revision
+
+
+def test_a_blocking_watch_sees_what_any_client_does_next(cluster, other):
+    events = cluster.client().watch("k")
+    other.put("k", "first")
+    assert events.receive(timeout=BOUND_S).events[0].kv.value == b"first"
+
+
+@each_client
+async def test_every_object_says_what_it_is(client, cluster):
+    lock, semaphore, queue = client.lock("my lock"), client.semaphore("my pool", 2), client.queue("my jobs")
+    election = client.election("my election")
+    job_id = await done(queue.put("x"))
+    async with (
+        block(lock) as held,
+        block(queue.take()) as job,
+        block(election.campaign()) as leadership,
+        block(client.cache("my cache")) as cache,
+        block(client.watch("my key")) as events,
+    ):
+        for thing, sign in (
+            (client, cluster.endpoint),
+            (cluster, cluster.endpoint),
+            (cluster.members[0], "leader"),
+            (lock, "'my lock', held"),
+            (held, "my lock/"),
+            (held.lease, f"{held.lease.id:x}"),
+            (semaphore, "my pool"),
+            (queue, "my jobs"),
+            (job, job_id),
+            (election, "my election"),
+            (election.observe(), "my election"),
+            (leadership, "my election/"),
+            (cache, "'my cache', 0 keys"),
+            (events, "my key"),
+            (client.every("my schedule", seconds=60), "'my schedule', every 60"),
+        ):
+            assert sign in repr(thing)
 
 
 @each_client

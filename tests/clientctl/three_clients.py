@@ -3,6 +3,7 @@
 
 import asyncio
 import inspect
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from functools import wraps
 
@@ -21,6 +22,19 @@ async def done(result):
 
 async def following(iterator):
     return await anext(iterator) if hasattr(iterator, "__anext__") else next(iterator)
+
+
+async def together(client, *functions):
+    """Run coroutine functions at the same time: in tasks, or with the blocking client in threads."""
+    if trio.lowlevel.in_trio_task():
+        async with trio.open_nursery() as tasks:
+            for function in functions:
+                tasks.start_soon(function)
+    elif isinstance(client, aio.Client):
+        await asyncio.gather(*(function() for function in functions))
+    else:
+        with ThreadPoolExecutor(len(functions)) as threads:
+            list(threads.map(lambda function: asyncio.run(function()), functions))
 
 
 @asynccontextmanager

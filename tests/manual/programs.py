@@ -14,3 +14,5 @@ def programs():
 
 
 PROGRAMS = dict(programs())
+SERVICE = "recipes_10"
+"""The FastAPI service, which has a test of its own."""

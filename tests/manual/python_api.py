@@ -32,6 +32,9 @@ ON_TRIO = {
     "Lease": "clientctl.leases",
     "Mutex": "clientctl.lock",
     "Lock": "clientctl.lock",
+    "Semaphore": "clientctl.semaphore",
+    "Queue": "clientctl.job_queue",
+    "Job": "clientctl.job_queue",
     "Election": "clientctl.election",
     "Leadership": "clientctl.election",
     "Cache": "clientctl.cache",
@@ -131,7 +134,7 @@ def python_page():
     )
     yield (
         "The blocking client is described below. The clients for asyncio and Trio have the same classes,\n"
-        "with coroutines, and `async with` in place of `close`. Replies are etcd's protobuf messages, from\n"
+        "with coroutines and `async with`. Replies are etcd's protobuf messages, from\n"
         "`proto.rpc_pb2` and `proto.kv_pb2`."
     )
     yield table(

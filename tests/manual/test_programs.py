@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from raftd.testing import Cluster
-from tests.manual.programs import PROGRAMS, ROOT
+from tests.manual.programs import PROGRAMS, ROOT, SERVICE
 from tests.support.tls.client_ports import MASTERS, serving
 from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
 from tests.support.waiting import BOUND_S
@@ -27,19 +27,20 @@ PRINTS = {
     "python_5": [r"b'hello'\nleader \d+\n"] * 2,
     "recipes_1": [""] * 2,
     "recipes_2": ["fencing token 2\n", "fencing token 4\n"],
-    "recipes_3": ["None\n"] * 2,
-    "recipes_4": ["stored: True\n"] * 2,
-    "recipes_5": ["log level info\n"] * 2,
-    "recipes_6": ["b'services/web/host-1' b'10.0.0.1:80'\n"] * 2,
-    "recipes_7": ["1\n", "2\n"],
-    "recipes_8": ["b'first'\n", "b'second'\n"],
+    "recipes_3": ["one of at most three: True\n"] * 2,
+    "recipes_4": ["None\n"] * 2,
+    "recipes_5": ["stored: True\n"] * 2,
+    "recipes_6": ["log level info\n"] * 2,
+    "recipes_7": ["b'services/web/host-1' b'10.0.0.1:80'\n"] * 2,
+    "recipes_8": ["1\n", "2\n"],
+    "recipes_9": ["sending b'to ann'\n"] * 2,
 }
 """Patterns for the output of the first and the second run."""
 WITH_TLS = "python_3"
 
 
 def test_every_program_is_run():
-    assert {*PRINTS, WITH_TLS} == set(PROGRAMS)
+    assert {*PRINTS, WITH_TLS, SERVICE} == set(PROGRAMS)
 
 
 @pytest.mark.parametrize("name", PRINTS)
@@ -81,7 +82,8 @@ async def test_the_program_with_tls_runs_twice(monkeypatch, tmp_path):
 @pytest.mark.slow
 def test_no_program_has_an_any(tmp_path: Path):
     for name, program in PROGRAMS.items():
-        (tmp_path / f"{name}.py").write_text(f"ENDPOINTS: list[str] = []\n{program}")
+        settings = "# mypy: allow-any-expr\n" * (name == SERVICE)  # FastAPI's own types have `Any`
+        (tmp_path / f"{name}.py").write_text(f"{settings}ENDPOINTS: list[str] = []\n{program}")
     (tmp_path / "typo.py").write_text("from clientctl import Cleint\n")
     flags = ["--strict", "--disallow-any-expr", "--follow-imports=silent", "--config-file="]
     done = subprocess.run(

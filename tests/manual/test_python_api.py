@@ -44,6 +44,14 @@ def test_every_public_name_and_member_has_a_docstring(module_name):
             assert not [member for member, (_, docstring) in members(thing).items() if not docstring], name
 
 
+@pytest.mark.parametrize("module_name", DECLARING)
+def test_every_public_class_has_a_repr(module_name):
+    module = importlib.import_module(module_name)
+    for name in set(module.__all__) - {"Transactions"}:  # a namespace without state
+        thing = getattr(module, name)
+        assert not inspect.isclass(thing) or thing.__repr__ is not object.__repr__, name
+
+
 def test_the_reference_shows_no_internals():
     assert not re.findall(
         r"on_trio|TrioThread|\bthread,|:meta|raftd\.shared|clientctl\.(arguments|connection|recipes|threads)|_MAX",

@@ -58,7 +58,7 @@ CLIENTCTL_LAYERS = (
     ("connection", "user", "watch"),
     (
         *("client", "keys", "leases", "history", "folders", "mirror"),
-        *("recipes", "lock", "election", "cache", "schedule"),
+        *("recipes", "lock", "semaphore", "election", "job_queue", "cache", "schedule"),
         *("threads", "sync", "aio", "etcd3"),
     ),
     ("tools", "certificates"),

@@ -4,16 +4,21 @@ import itertools
 import socket
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 from pathlib import Path
 
 import grpc
 import pytest
 import structlog
 
+from clientctl import schedule
+from clientctl.recipes import skipped_time
+from clientctl.sync import Client
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.process.ports import PortGuard
 from raftd.testing import Cluster
-from tests.support.waiting import BOUND_S
+from tests.support.waiting import BOUND_S, block_until
 
 pytest_plugins = ["pytester"]
 
@@ -133,3 +138,25 @@ def test_a_taken_port_is_an_error(monkeypatch, position):
         )
         with pytest.raises(Exception, match=f"{port}"):
             Cluster(3)
+
+
+@pytest.mark.parametrize("is_waiting", [False, True])
+def test_advancing_the_clock_fires_the_ticks_in_between(monkeypatch, is_waiting):
+    """Also for a client that the cluster does not know, but not for that of another cluster."""
+    noon = datetime(2030, 1, 1, 12, tzinfo=UTC)
+    monkeypatch.setattr(schedule, "now", lambda: noon)
+    monkeypatch.setattr(schedule, "SCHEDULE_CHECK_S", 10 * BOUND_S)
+    with (
+        ThreadPoolExecutor() as threads,
+        Cluster() as etcd,
+        Cluster() as other,
+        Client(etcd.endpoint) as client,
+    ):
+        other.advance_clock(24 * 3600)
+        ticks = client.every("report", cron="@hourly")
+        if is_waiting:
+            first = threads.submit(next, ticks)
+            block_until(lambda: skipped_time._sleepers)
+        etcd.advance_clock(2 * 3600)
+        dues = [(first.result(BOUND_S) if is_waiting else next(ticks)).due, next(ticks).due]
+    assert dues == [noon.replace(hour=13), noon.replace(hour=14)]

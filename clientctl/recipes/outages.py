@@ -1,0 +1,86 @@
+"""Keeps a client's waits going while the cluster has no quorum."""
+
+import logging
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from typing import TypeVar
+
+import trio
+
+from clientctl.config import TIMEOUT_S, LeaseLimits
+from clientctl.errors import InvalidRequest, KeyValueError, LeaseLost, OutcomeUnknown, WaitTimeout
+from raftd.shared import errors
+
+_Value = TypeVar("_Value")
+
+log = logging.getLogger("clientctl")
+
+
+def is_outage(error: KeyValueError) -> bool:
+    """True if an operation failed only because no server could serve it in time."""
+    if isinstance(error, OutcomeUnknown) or (error.code, error.text) == errors.TOO_MANY_REQUESTS:
+        return True
+    return error.code in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED) and not isinstance(error, WaitTimeout)
+
+
+def is_loss(error: KeyValueError) -> bool:
+    """True if an operation failed because its lease has ended."""
+    return isinstance(error, LeaseLost) or (error.code, error.text) == errors.LEASE_NOT_FOUND
+
+
+async def retry(operate: Callable[[], Awaitable[_Value]], limits: LeaseLimits) -> _Value:
+    """Retry an operation until it succeeds. Raises `InvalidRequest` if the server rejects it.
+
+    The caller must bound the retries. A lock, for example, is cancelled when its lease is lost.
+    """
+    while True:
+        try:
+            return await operate()
+        except InvalidRequest:
+            raise
+        except KeyValueError:
+            await trio.sleep(limits.renewal_pause_min_s)
+
+
+class Outages:
+    """Repeats the first step of a wait through an outage, for as long as `is_worth_waiting` returns True."""
+
+    def __init__(self, is_worth_waiting: Callable[[], bool], limits: LeaseLimits) -> None:
+        self._is_worth_waiting = is_worth_waiting
+        self._pause_s = limits.renewal_pause_min_s
+
+    async def outlast(self, operate: Callable[[], Awaitable[_Value]], deadline: float = math.inf) -> _Value:
+        """Repeat an operation until it is served. After `deadline`, its last error is raised."""
+        has_warned = False
+        while True:
+            try:
+                return await operate()
+            except KeyValueError as error:
+                is_in_time = trio.current_time() + self._pause_s < deadline
+                if not (is_outage(error) and is_in_time and self._is_worth_waiting()):
+                    raise
+                if not has_warned:
+                    has_warned = True
+                    log.warning("waiting for the cluster: %s", error.text)
+            await trio.sleep(self._pause_s)
+
+    @asynccontextmanager
+    async def rejoining(
+        self, attempt: Callable[[], AbstractAsyncContextManager[_Value]], deadline: float
+    ) -> AsyncIterator[_Value]:
+        """Enter a block that waits in line under a lease of its own, and start over whenever that lease is
+        lost before the block begins. An attempt with a `deadline` has one more operation's time for that."""
+        pause_s = 0.0
+        while True:
+            has_begun = False
+            try:
+                async with attempt() as value:
+                    has_begun = True
+                    yield value
+                return
+            except KeyValueError as error:
+                if has_begun or not is_loss(error) or trio.current_time() >= deadline + TIMEOUT_S:
+                    raise
+            await trio.sleep(pause_s)
+            pause_s = self._pause_s

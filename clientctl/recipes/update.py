@@ -1,0 +1,93 @@
+"""The steps of `Client.update`. Each client calls the caller's function between them, on the caller's own
+thread:
+
+    while not await update.write(function(await update.read())):
+        pass
+"""
+
+import random
+
+import trio
+
+from clientctl.arguments.durations import Duration, seconds_of
+from clientctl.config import UPDATE_CONFLICTS_MAX, UPDATE_PAUSE_MAX_S, UPDATE_PAUSE_MIN_S
+from clientctl.errors import KeyValueError, NotDone, OutcomeUnknown
+from clientctl.recipes.client_interface import RecipeClient
+from clientctl.requests import Data, compare, put_request, range_request, to_bytes, txn_request
+from raftd.shared import errors
+from raftd.shared.etcd.lock_recipe import quoted
+from raftd.shared.pb.kv_pb2 import KeyValue
+from raftd.shared.pb.rpc_pb2 import TxnRequest
+
+
+class Update:
+    """One read-modify-write of a key. `value` is what the last `write` has tried to store."""
+
+    def __init__(self, client: RecipeClient, key: Data, timeout: Duration | None) -> None:
+        self.value = b""
+        self._client = client
+        self._key = to_bytes(key)
+        self._timeout_s = None if timeout is None else seconds_of(timeout)
+        self._deadline: float | None = None
+        self._found = KeyValue()
+        self._conflicts = 0
+        self._pause_s = UPDATE_PAUSE_MIN_S
+
+    async def read(self) -> bytes | None:
+        """Return the key's value, or None if there is no such key."""
+        reply = await self._client.execute_range(range_request(self._key), timeout=self._remaining_s())
+        self._found = reply.kvs[0] if reply.kvs else KeyValue()
+        return self._found.value if reply.kvs else None
+
+    async def write(self, value: Data) -> bool:
+        """Store `value` and return True, unless the key has changed since `read`. Then pause, and return
+        False."""
+        if not isinstance(value, bytes | str):
+            raise TypeError(f"the function of an update must return bytes or str, not {type(value).__name__}")
+        self.value = to_bytes(value)
+        unchanged = compare(self._key, "mod", "=", self._found.mod_revision)
+        put = put_request(self._key, self.value, ignore_lease=bool(self._found.lease))
+        if await self._transact(txn_request([unchanged], [put])):
+            return True
+        await self._back_off()
+        return False
+
+    async def _transact(self, request: TxnRequest) -> bool:
+        try:
+            return (await self._client.execute_txn(request, timeout=self._remaining_s())).succeeded
+        except OutcomeUnknown as error:
+            # A key that did not exist may have been created by this write, and deleted again.
+            if self._client.has_sessions() or not self._found.mod_revision:
+                raise
+            unknown = error
+        # etcd does not recognize a retry, but the condition lets at most one of the two copies through.
+        request.failure.add(request_range=range_request(self._key))
+        try:
+            reply = await self._client.execute_txn(request, timeout=self._remaining_s())
+        except KeyValueError:
+            raise unknown from None
+        if reply.succeeded or any(map(self._is_rivals_write, reply.responses[0].response_range.kvs)):
+            return reply.succeeded
+        raise unknown
+
+    def _is_rivals_write(self, found: KeyValue) -> bool:
+        """True if `found` is the version that directly follows the one read, and is not this update's."""
+        read = self._found
+        is_next = found.create_revision == read.create_revision and found.version == read.version + 1
+        return is_next and found.value != self.value
+
+    async def _back_off(self) -> None:
+        self._conflicts += 1
+        pause_s, remaining_s = random.uniform(0, self._pause_s), self._remaining_s()
+        if self._conflicts >= UPDATE_CONFLICTS_MAX or (remaining_s is not None and pause_s >= remaining_s):
+            text = f"the update of {quoted(self._key)} met {self._conflicts} conflicts with other writers"
+            raise NotDone(errors.ABORTED, text)
+        self._pause_s = min(2 * self._pause_s, UPDATE_PAUSE_MAX_S)
+        await trio.sleep(pause_s)
+
+    def _remaining_s(self) -> float | None:
+        """Return the timeout of the next call; None for the client's default."""
+        if self._timeout_s is None:
+            return None
+        self._deadline = self._deadline or trio.current_time() + self._timeout_s
+        return max(0.0, self._deadline - trio.current_time())

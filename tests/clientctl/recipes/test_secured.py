@@ -1,0 +1,61 @@
+"""The recipes with users and with TLS, at a node and through a proxy."""
+
+import pytest
+
+from clientctl import Client
+from clientctl.errors import InvalidRequest
+from clientctl.requests import put_request
+from clientctl.user import AUTH
+from raftd.shared.pb import auth_pb2 as auth
+from tests.support.tls.client_ports import programs, serving
+from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.waiting import BOUND_S
+
+PERMISSION = auth.Permission(permType=auth.Permission.READWRITE, key=b"a/", range_end=b"a0")
+SET_UP = [
+    ("UserAdd", auth.AuthUserAddRequest(name="root", options={"no_password": True})),
+    ("UserAdd", auth.AuthUserAddRequest(name="ann", options={"no_password": True})),
+    ("RoleAdd", auth.AuthRoleAddRequest(name="a")),
+    ("RoleGrantPermission", auth.AuthRoleGrantPermissionRequest(name="a", perm=PERMISSION)),
+    ("UserGrantRole", auth.AuthUserGrantRoleRequest(user="ann", role="a")),
+    ("UserGrantRole", auth.AuthUserGrantRoleRequest(user="root", role="root")),
+    ("AuthEnable", auth.AuthEnableRequest()),
+]
+
+
+async def take(client, name):
+    async with client.queue(name).take() as job:
+        job.on_success(put_request("a/result", job.value))
+
+
+USES = [
+    lambda client, name: client.get(name),
+    lambda client, name: client.update(name, lambda _: "new"),
+    lambda client, name: client.semaphore(f"{name}-pool", 2).acquire(),
+    lambda client, name: client.queue(name).put("job"),
+    take,
+    lambda client, name: client.lead(f"{name}-election", lambda leadership: leadership.proclaim("me")),
+]
+
+
+@programs
+@pytest.mark.slow
+async def test_a_prefix_is_permission_enough_and_a_refusal_is_not_waited_out(tmp_path, program):
+    """A refusal that waited for the timeout would be no `InvalidRequest`."""
+    made = EtcdAuthority(tmp_path, TOOLS["openssl"])
+    for name in ("root", "ann", "ghost"):
+        made.issue(name, {"CN": name})
+    async with serving(program, made, ["--client-cert-auth"]) as port:
+
+        def client_of(name):
+            return Client([f"https://{port.address}"] * 2, tls=port.tls(name), timeout=BOUND_S)
+
+        async with client_of("root") as root, client_of("ann") as ann, client_of("ghost") as ghost:
+            for method, request in SET_UP:
+                await root.call_once(AUTH[method], request)
+            for use in USES:
+                await use(ann, "a/name")
+                for client, name in ((ann, "b/name"), (ghost, "a/name")):
+                    with pytest.raises(InvalidRequest, match="permission denied"):
+                        await use(client, name)
+            assert await ann.get_value("a/result") == b"job"

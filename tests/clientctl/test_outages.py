@@ -1,0 +1,192 @@
+"""Whatever waits without a limit outlasts an outage, and `lead` campaigns again."""
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import partial
+
+import pytest
+
+from clientctl.config import LeaseLimits
+from clientctl.errors import InvalidRequest, KeyValueError, NotDone, OutcomeUnknown
+from raftd.testing import Cluster
+from tests.clientctl.three_clients import block, done, each_async_client, each_client, following
+from tests.support.waiting import BOUND_S, block_until
+
+SHORT_S = 0.2
+
+
+def enter(manager):
+    with manager:
+        return True
+
+
+WAITS = {
+    "lock": lambda client: enter(client.lock("lock")),
+    "acquire": lambda client: client.lock("acquired").acquire(),
+    "semaphore": lambda client: enter(client.semaphore("semaphore", 2)),
+    "campaign": lambda client: enter(client.election("election").campaign()),
+    "take": lambda client: enter(client.queue("queue").take()),
+    "cache": lambda client: enter(client.cache("cache")),
+    "schedule": lambda client: next(client.every("schedule", seconds=0.01)),
+    "watch": lambda client: enter(client.watch("watch")),
+}
+
+
+@pytest.fixture
+def cluster():
+    with Cluster() as cluster:
+        yield cluster
+
+
+@contextmanager
+def without_quorum(cluster):
+    for member in cluster.members[1:]:
+        member.kill()
+    block_until(lambda: not cluster.members[0].leads)
+    yield
+    for member in cluster.members[1:]:
+        member.begin()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("count", [1, 3], ids=["the survivor", "all nodes"])
+def test_a_wait_that_begins_without_a_quorum_goes_on(count, caplog):
+    with ThreadPoolExecutor(len(WAITS)) as threads, Cluster(3) as cluster:
+        other = cluster.client(timeout=BOUND_S)
+        other.queue("queue").put("job")
+        with type(other)(cluster.endpoints[:count], timeout=1) as client:
+            with without_quorum(cluster):
+                waits = {name: threads.submit(wait, client) for name, wait in WAITS.items()}
+                # Each warns once its first attempt has failed, except for the watch.
+                block_until(
+                    lambda: (
+                        caplog.text.count("waiting for the cluster") == len(WAITS) - 1
+                        or any(wait.done() for wait in waits.values())
+                    )
+                )
+                with pytest.raises(KeyValueError, match="no leader"):
+                    client.lock("with a limit").acquire(timeout=SHORT_S)
+                assert [name for name, wait in waits.items() if wait.done()] == []
+            assert all(wait.result(BOUND_S) for wait in waits.values())
+
+
+@pytest.mark.sample(first=1)
+@pytest.mark.parametrize("name", WAITS)
+def test_an_endpoint_that_was_never_reached_is_noticed(cluster, name):
+    cluster.members[0].kill()
+    with pytest.raises(NotDone, match=r"failed to connect|no connection|no answer"):
+        WAITS[name](cluster.client(timeout=0.05))
+
+
+@pytest.mark.sample(first=1)
+@pytest.mark.parametrize("name", ["lock", "semaphore", "campaign"])
+def test_a_waiter_whose_lease_ends_joins_again(name):
+    with ThreadPoolExecutor() as threads, Cluster() as cluster:
+        other, prefix = cluster.client(), name.replace("campaign", "election") + "/"
+        holders = other.lease_grant(600)
+        for number in range(2):
+            other.put(f"{prefix}{number}", lease=holders)
+        with other.watch(prefix, prefix=True) as arrivals:
+            waiting = threads.submit(WAITS[name], cluster.client())
+            other.lease_revoke(next(arrivals).kv.lease)
+        other.lease_revoke(holders)
+        assert waiting.result(BOUND_S)
+
+
+@pytest.mark.slow
+def test_what_is_given_up_during_an_outage_is_deleted_afterwards(monkeypatch):
+    """The TTL is beyond the test's patience."""
+    monkeypatch.setattr("clientctl.client.LeaseLimits", partial(LeaseLimits, release_timeout_s=0))
+    with Cluster(3) as cluster:
+        client, ttl = cluster.client(timeout=BOUND_S), 10 * BOUND_S
+        client.queue("queue").put("job")
+        outage = without_quorum(cluster)
+
+        def fail_in_all_blocks():
+            with (
+                client.lease(ttl) as lease,
+                client.lock("lock", ttl=ttl),
+                client.semaphore("semaphore", 2, ttl=ttl),
+                client.election("election", ttl=ttl).campaign(),
+                client.queue("queue", ttl=ttl).take(),
+            ):
+                client.put("registration", "", lease=lease)
+                outage.__enter__()
+                raise ZeroDivisionError
+
+        with pytest.raises(ZeroDivisionError):
+            fail_in_all_blocks()
+        outage.__exit__(None, None, None)
+        block_until(lambda: list(client.get_dict("").values()) == [b"job"])
+
+
+@pytest.mark.slow
+@each_client
+async def test_lead_campaigns_again_after_a_loss_or_an_outage(client, cluster):
+    other, revisions = cluster.client(), []
+    troubles = [
+        lambda leadership: other.lease_revoke(leadership.lease.id),
+        lambda _: OutcomeUnknown(14, "connection lost"),
+        lambda _: ExceptionGroup("", [NotDone(14, "no leader")]),
+    ]
+
+    def work(leadership):
+        assert other.election("e").leader().value == b"me"
+        revisions.append(leadership.revision)
+        if troubles and isinstance(trouble := troubles.pop()(leadership), Exception):
+            raise trouble
+        return len(revisions)
+
+    assert await done(client.lead("e", for_client(client, work), value="me")) == 4
+    assert revisions == sorted(set(revisions))
+    assert other.election("e").leader() is None
+
+
+def for_client(client, function):
+    async def on_a_loop(leadership):
+        return function(leadership)
+
+    return on_a_loop if hasattr(client, "__aenter__") else function
+
+
+@pytest.mark.parametrize("error", [ZeroDivisionError(), InvalidRequest(7, "permission denied")], ids=repr)
+@each_client
+async def test_lead_resigns_and_passes_on_any_other_error(client, cluster, error):
+    def work(leadership):
+        assert leadership.lease.ttl < 10
+        raise error
+
+    with pytest.raises(type(error)):
+        await done(client.lead("e", for_client(client, work)))
+    assert cluster.client().election("e").leader() is None
+
+
+@pytest.mark.slow
+@each_async_client
+async def test_lead_cancels_a_function_that_has_lost(client, cluster):
+    terms = []
+
+    async def work(leadership):
+        terms.append(leadership)
+        if len(terms) == 1:
+            async with block(client.watch("never")) as events:
+                cluster.advance_clock(60)
+                await following(events)
+
+    await client.lead("e", work, ttl=2)
+    assert len(terms) == 2
+
+
+def test_closing_the_client_ends_lead(cluster):
+    client, leads = cluster.client(), threading.Event()
+
+    def work(leadership):
+        leads.set()
+        block_until(lambda: leadership.lost)
+
+    with ThreadPoolExecutor() as threads:
+        leading = threads.submit(client.lead, "e", work)
+        leads.wait(BOUND_S)
+        client.close()
+        assert "closed" in str(leading.exception(BOUND_S))
