@@ -8,7 +8,8 @@ _FIRST_SERVERS = (*PROXIES, "n1", "n2")
 GRPC_CLIENTS = tuple(f"{kind}-at-{first}" for kind in ("clientctl", "plain") for first in _FIRST_SERVERS)
 JSON_CLIENTS = tuple(f"json-at-{first}" for first in _FIRST_SERVERS)
 ROOT_CLIENT = "root-at-p1"
-CLIENTS = (*GRPC_CLIENTS, *JSON_CLIENTS, ROOT_CLIENT)
+ROOT_WORKER = "worker-at-n1"
+CLIENTS = (*GRPC_CLIENTS, *JSON_CLIENTS, ROOT_CLIENT, ROOT_WORKER)
 """A client begins at the server in its name, and moves on to the others of that kind."""
 ADMINISTRATOR, USER_ADMIN, OPERATOR = "administrator", "user-admin", "operator"
 UPLOADER, STAGING = "uploader", "staging"
@@ -23,6 +24,7 @@ MACHINES = (
     OPERATOR,
     UPLOADER,
     STAGING,
+    ROOT_WORKER,
 )
 """Append new ones: a machine's random numbers depend on its address, and saved stories depend on those."""
 _NETWORK = "127.0.1."

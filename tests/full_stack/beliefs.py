@@ -1,4 +1,5 @@
-"""No two clients ever believe that they hold one lock, or lead one election.
+"""No two clients ever believe that they hold one lock, lead one election or have one job, and no more than
+its limit believe that they hold a semaphore.
 
 A client believes that while its block runs, or, without a block, until `lost` is true. A belief that has
 ended never returns, so it is enough to ask the earlier holders whenever a new one begins.
@@ -36,14 +37,24 @@ class Beliefs:
         self._beliefs: list[Belief] = []
 
     @contextmanager
-    def held(self, cluster: Cluster, client: str, name: bytes, lasts: Callable[[], bool]) -> Iterator[None]:
+    def held(
+        self,
+        cluster: Cluster,
+        client: str,
+        name: bytes,
+        lasts: Callable[[], bool] = lambda: True,
+        limit: int = 1,
+    ) -> Iterator[None]:
         """The client believes that it holds `name` while the block runs and `lasts` returns True."""
         story, belief = cluster.story, Belief(client, name, cluster.story.now, lasts)
         # A jump of cluster time or a restore ends leases early, which no holder can know.
         if lasts() and not (cluster.history.jumps or cluster.is_recovering):
-            for other in (it for it in self._beliefs if it.name == name and it.lasts()):
+            others = [other for other in self._beliefs if other.name == name and other.lasts()]
+            for other in others[limit - 1 :]:
                 story.fail(
-                    "two clients believe that they hold one lock",
+                    "two clients believe that they hold one lock"
+                    if limit == 1
+                    else "a semaphore has too many holders",
                     f"{name.decode()}: {other.client} since {other.since:.3f}, and now {client}",
                 )
         self._beliefs.append(belief)

@@ -145,6 +145,14 @@ BUGS = {
         "clientctl", "(1 - CLOCK_DRIFT_MAX) - LEASE_MARGIN_S", "(1 + CLOCK_DRIFT_MAX) + LEASE_MARGIN_S"
     ),
     "first-user-of-a-shared-lock-releases-it": Bug("clientctl", "elif not entry.users:", "else:"),
+    "update-ignores-a-conflict": Bug(
+        "clientctl", "txn_request([unchanged], [put])", "txn_request([], [put])"
+    ),
+    "semaphore-admits-one-too-many": Bug(
+        "clientctl", "reply.kvs[1:]) < self._holders:", "reply.kvs[2:]) < self._holders:"
+    ),
+    "claimed-job-counts-as-free": Bug("clientctl", "if self.claim_of(job.key) not in claimed", ""),
+    "finished-job-drops-its-writes": Bug("clientctl", "[*removal, *operations]", "removal"),
     "two-members-replace-themselves-at-once": Bug(
         "raftd.duties", "if joining and old.role is MemberRole.VOTER:", "if False:"
     ),

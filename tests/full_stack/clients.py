@@ -17,11 +17,12 @@ from raftd.shared.pb.auth_pb2 import AuthenticateRequest
 from raftd.shared.transport.client.channel import connect
 from tests.full_stack.accounts import Account
 from tests.full_stack.actor import RETRY_S, Actor
-from tests.full_stack.addresses import ROOT_CLIENT, endpoint_of
+from tests.full_stack.addresses import ROOT_CLIENT, ROOT_WORKER, endpoint_of
 from tests.full_stack.beliefs import Beliefs
 from tests.full_stack.cluster import Cluster
 from tests.full_stack.connections import Library, Plain
 from tests.full_stack.json_link import connect_json
+from tests.full_stack.ledger import Ledger
 from tests.full_stack.story import PADDING
 from tests.full_stack.vocabulary import KEYS, PROXIES, USERS, means
 from tests.histories.access import REFUSALS, ROOT, needs_for
@@ -38,6 +39,7 @@ class Knowledge:
     """What all clients share."""
 
     history: History
+    ledger: Ledger
     revision: int = 1
     """The highest in any answer."""
     compacted: int = 0
@@ -68,11 +70,15 @@ class Client(Actor):
         servers = cluster.proxies if first in PROXIES else cluster.possible_nodes
         endpoints = [endpoint_of(server) for server in sorted(servers, key=first.__ne__)]
         user = (
-            ROOT if name == ROOT_CLIENT else cluster.world.random(f"user {name}").choice((*USERS * 2, ROOT))
+            ROOT
+            if name in (ROOT_CLIENT, ROOT_WORKER)
+            else cluster.world.random(f"user {name}").choice((*USERS * 2, ROOT))
         )
         self.account = Account(cluster, user)
         opening = (
-            Library if kind == "clientctl" else partial(Plain.to, connect_json if kind == "json" else connect)
+            Library
+            if kind in ("clientctl", "worker")
+            else partial(Plain.to, connect_json if kind == "json" else connect)
         )
         super().__init__(name, cluster, partial(opening, endpoints, self.account))
         if cluster.has_users:

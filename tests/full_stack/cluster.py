@@ -20,7 +20,7 @@ from tests.full_stack.system.disks import Disks, hand_on
 from tests.full_stack.system.network import Network
 from tests.full_stack.system.process import Process
 from tests.full_stack.system.world import World
-from tests.full_stack.vocabulary import PROXIES, QUEUES, SCHEDULE
+from tests.full_stack.vocabulary import COORDINATED, PROXIES, QUEUES, SCHEDULE
 from tests.histories.records import History
 
 SPARE_NODES = 2
@@ -53,7 +53,7 @@ class Cluster:
         self.busy_ms = busy_ms
         self.has_users = bool(users)
         self.proxies = PROXIES[:proxies]
-        self.history = History(queues=tuple(map(str.encode, (*QUEUES, SCHEDULE))))
+        self.history = History(queues=tuple(map(str.encode, (*QUEUES, SCHEDULE, *COORDINATED))))
         self.is_recovering = False
         """True in the epilogue, where watches and leases may end because their history has."""
         self.world, self.story, self.folder = world, story, folder

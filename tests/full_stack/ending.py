@@ -5,7 +5,7 @@ import math
 from functools import partial
 from pathlib import Path
 
-from tests.full_stack.addresses import ROOT_CLIENT, UPLOADER
+from tests.full_stack.addresses import ROOT_CLIENT, ROOT_WORKER, UPLOADER
 from tests.full_stack.clients import Client
 from tests.full_stack.recoveries import Recoveries
 from tests.full_stack.stage import Stage
@@ -35,6 +35,9 @@ def end(stage: Stage) -> None:
     if stage.known.observed:
         stage.client(ROOT_CLIENT).begin(stage.client(ROOT_CLIENT).lead_until_observed)
         stage.finish_steps("an observer is silent")
+    if stage.known.ledger.outcomes:
+        stage.client(ROOT_WORKER).begin(stage.client(ROOT_WORKER).drain_queue)
+        stage.finish_steps("a job is never finished")
     if stage.cluster.world.random("ending").random() > LEASES_WAITED_SHARE:
         stage.time.jump(hours=0.01)
     stage.administrator.begin(stage.administrator.await_no_leases)
@@ -155,6 +158,8 @@ def _judge(stage: Stage) -> Verdict:
     verdict = check(stage.known.history, events)
     stage.story.count("writes done without an answer", verdict.unanswered_writes)
     stage.note(verdict.problems)
+    if stage.known.ledger.outcomes:
+        stage.note(stage.known.ledger.problems())
     for key, lease in {event.kv.key: event.kv.lease for event in events}.items():
         if lease:
             stage.story.fail("a key outlives all leases", f"{key!r} of lease {lease}")

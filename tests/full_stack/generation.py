@@ -13,6 +13,7 @@ from tests.full_stack.addresses import (
     USER_ADMIN,
 )
 from tests.full_stack.faults import Faults
+from tests.full_stack.ledger import CONTENTION
 from tests.full_stack.plots import PLOTS, SCALING_ONTO_A_HUNG_DISK
 from tests.full_stack.script import Script, Setting, Step
 from tests.full_stack.stage import SUBJECTS, TIME
@@ -37,6 +38,7 @@ FEATURES = {
     "lost disks": 0.25,
     "recoveries": 0.25,
     "declared members": 0.15,
+    "coordination": 0.25,
 }
 """The share of the seeds that draws each, independently of the others."""
 EVENTS = {
@@ -72,6 +74,7 @@ PLOT_SHARE, PROLOGUE_SHARE = 0.3, 0.4
 """Of the plots the latter share comes before all other steps, which could spoil it."""
 CUT_OFF_HOLDER_SHARE = 0.3
 """Of the histories with locks."""
+CONTENTION_LEAD_S = 0.08
 HUNG_DISK_SHARE = 0.2
 """Of the histories with declared members."""
 RECOVERIES = (1, 2, 2, 3)
@@ -124,6 +127,10 @@ def script_of(seed: int) -> Script:
             steps += _later(plot, random.uniform(0, length_s / 2))
     if "locks" in features and random.random() < CUT_OFF_HOLDER_SHARE:
         steps += _later(_plot(random, (beliefs.CUT_OFF_HOLDER,)), random.uniform(0, length_s / 2))
+    if "coordination" in features:  # its first calls are in flight when a fault strikes
+        steps += _later(
+            _plot(random, (CONTENTION,)), max(0, random.choice(faults) - random.uniform(0, CONTENTION_LEAD_S))
+        )
     if "declared members" in features and random.random() < HUNG_DISK_SHARE:
         steps = _plot(random, (SCALING_ONTO_A_HUNG_DISK,)) + _later(steps, 1.2)
     steps = _compatible(steps)

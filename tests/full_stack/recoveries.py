@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from raftd.shared.limits import BUMP_REVISION_AUTO
-from tests.full_stack.addresses import ROOT_CLIENT, UPLOADER, peer_url_of
+from tests.full_stack.addresses import ROOT_CLIENT, ROOT_WORKER, UPLOADER, peer_url_of
 from tests.full_stack.cluster import Server
 from tests.full_stack.lost_disks import LostDisks
 from tests.full_stack.maintenance import Backup
@@ -89,10 +89,12 @@ class Recoveries:
         for name in LIBRARY_CLIENTS:
             stage.client(name)
         for name, client in stage.clients.items():
-            is_told = name.startswith("clientctl") or self._bumps
+            is_told = name.startswith(("clientctl", "worker")) or self._bumps
             client.begin(partial(client.keep_watching, "a..z") if is_told else client.close_watches)
             client.begin(partial(client.keep_cache, self._random.choice(KEYS)))
-            if name != ROOT_CLIENT:
+            if name == ROOT_WORKER:
+                client.begin(client.outlast_recoveries)
+            elif name != ROOT_CLIENT:
                 client.begin(client.keep_busy)
 
     def _recover(self, kind: str) -> None:

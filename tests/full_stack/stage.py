@@ -19,12 +19,13 @@ from tests.full_stack.addresses import (
 from tests.full_stack.bounds import ALWAYS, OTHERS, SHORT_LOG
 from tests.full_stack.clients import Knowledge
 from tests.full_stack.cluster import SHAPE, Cluster
+from tests.full_stack.coordination import CoordinatingClient
 from tests.full_stack.declarations import Declarer
 from tests.full_stack.faults import GROUPS, Faults, Time
 from tests.full_stack.lags import Lags
+from tests.full_stack.ledger import Ledger
 from tests.full_stack.maintenance import Operator
 from tests.full_stack.member_checks import MemberChecks
-from tests.full_stack.recipes import RecipeClient
 from tests.full_stack.replicas import Replicas
 from tests.full_stack.script import Script, Step
 from tests.full_stack.uploader import BackupService
@@ -42,7 +43,7 @@ SUBJECTS = {
     UPLOADER: BackupService,
     TIME: Time,
 }
-SUBJECTS |= dict.fromkeys(CLIENTS, RecipeClient)
+SUBJECTS |= dict.fromkeys(CLIENTS, CoordinatingClient)
 """The class with the sentences of each subject. The steps of all others are `Faults`."""
 
 
@@ -72,15 +73,15 @@ def check(script: Script) -> None:
 class Stage:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster, self.story = cluster, cluster.story
-        self.known = Knowledge(cluster.history)
         self.faults = Faults(cluster)
         self.time = Time(cluster)
         self.replicas = Replicas(cluster)
+        self.known = Knowledge(cluster.history, Ledger(self.story, self.replicas.events))
         self.lags = Lags(cluster)
         self.user_admin, self.operator = UserAdmin(cluster), Operator(cluster)
         self.administrator = Declarer(cluster)
         self.member_checks = MemberChecks(cluster)
-        self.clients: dict[str, RecipeClient] = {}
+        self.clients: dict[str, CoordinatingClient] = {}
         self.uploader: BackupService | None = None
         self.image: tuple[int, Path] | None = None
         """If the cluster begins with one member: its id, and its directory at that time."""
@@ -104,9 +105,9 @@ class Stage:
         self.story.began = cluster.world.now
         self.story.tell(f"{cluster.leader} leads")
 
-    def client(self, name: str) -> RecipeClient:
+    def client(self, name: str) -> CoordinatingClient:
         if name not in self.clients:
-            self.clients[name] = RecipeClient(name, self.cluster, self.known)
+            self.clients[name] = CoordinatingClient(name, self.cluster, self.known)
         return self.clients[name]
 
     def take(self, step: Step) -> None:

@@ -187,6 +187,34 @@ def test_two_holders_of_a_lock_are_noticed(bug: str) -> None:
     assert "FAILED: two clients believe that they hold one lock" in story
 
 
+@pytest.mark.slow
+def test_the_recipes_outlast_a_failover_and_a_partition() -> None:
+    story = simulate("--replay", STORIES / "coordination.txt")
+    assert [story.count(f"among the {kind}") for kind in ("updates", "jobs finished")] == [10, 5]
+    assert story.count("holds a permit") == 10
+    assert len(re.findall(r"attempt [23]", story)) == 2  # after the failure, and after the partition
+
+
+@pytest.mark.slow
+def test_the_recipes_outlast_recoveries() -> None:
+    story = simulate("--replay", STORIES / "coordination_over_recoveries.txt")
+    assert "worker-at-n1 gets a job after the recoveries" in story.rpartition("all nodes are lost")[2]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("bug", "failure"),
+    [
+        ("update-ignores-a-conflict", "an update overwrites another"),
+        ("semaphore-admits-one-too-many", "a permit is granted out of turn"),
+        ("claimed-job-counts-as-free", "two clients believe"),
+        ("finished-job-drops-its-writes", "a job and its result do not go together"),
+    ],
+)
+def test_a_broken_recipe_is_noticed(bug: str, failure: str) -> None:
+    assert f"FAILED: {failure}" in simulate("--replay", STORIES / "coordination.txt", "--bug", bug, status=1)
+
+
 @pytest.mark.processes
 @pytest.mark.parametrize(
     "name",

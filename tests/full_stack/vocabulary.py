@@ -16,6 +16,7 @@ PROXIES = ("p1", "p2")
 USERS = ("ann", "bob")
 QUEUES = ("LOCK", "ELECTION")
 SCHEDULE = "SCHEDULE"
+COORDINATED = ("LIST", "SEMAPHORE", "QUEUE", "RESULT")
 BLANKS = {
     "key": KEYS,
     "other_key": KEYS,
