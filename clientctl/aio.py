@@ -378,11 +378,15 @@ class Client:
         value: Data = b"",
         ttl: Duration = LEAD_TTL_S,
     ) -> _T:
-        election = self.election(name, ttl=ttl)
+        election, task = self.election(name, ttl=ttl), asyncio.current_task()
+        assert task is not None
+        cancellations = task.cancelling()
         while True:
             with Term(name):
                 async with election.campaign(value) as leadership:
                     return await function(leadership)
+            if task.cancelling() > cancellations:  # an error in the function's cleanup has replaced it
+                raise asyncio.CancelledError
             await asyncio.sleep(LeaseLimits().renewal_pause_min_s)
 
     @asynccontextmanager

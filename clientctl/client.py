@@ -160,6 +160,7 @@ class Client(Administration, Keys):
 
             signed_in = User(user, password)
         super().__init__(endpoints, timeout, dial, tls, dial_timeout, signed_in)
+        self._signed_in = signed_in
         self._limits = limits or ClientLimits()
         self._lease_limits = lease_limits or LeaseLimits()
         self._pipeline = Pipeline(pipeline_limits)
@@ -246,6 +247,7 @@ class Client(Administration, Keys):
         """False if the endpoints may be wrong, or have been unreachable for the dial timeout."""
         links = (self._session_link, self._watch_link, self._side_link)
         has_reached = self._pipeline.replies_served > 0 or any(link.has_reached_server for link in links)
+        has_reached |= self._signed_in is not None and self._signed_in.has_reached_server
         return has_reached and not self._session_link.dial_timed_out
 
     def has_sessions(self) -> bool:

@@ -135,6 +135,8 @@ def error_of_unary_write(status: Status) -> KeyValueError:
 
     raftd and proxyd report the outcome explicitly. For etcd it is inferred from the code and text.
     """
+    if status.code == errors.RESOURCE_EXHAUSTED and "received message larger than max" in status.text:
+        return InvalidRequest(status.code, status.text)  # the server's gRPC layer has refused to read it
     is_not_done = status.outcome == errors.NOT_DONE_OUTCOME or (
         status.outcome is None and (status.code in _INVALID or _rejected_before_execution(status))
     )

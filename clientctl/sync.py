@@ -15,6 +15,7 @@ Threads may share a client. Ctrl-C cancels the current operation. A lost lease c
 leaving the block raises `LeaseLost`, and `lost` can be polled before that.
 """
 
+import inspect
 import math
 import threading
 import time
@@ -321,6 +322,8 @@ class Client:
         value: Data = b"",
         ttl: Duration = LEAD_TTL_S,
     ) -> _T:
+        if inspect.iscoroutinefunction(function):
+            raise TypeError("the blocking client cannot run an async function: use clientctl.aio")
         election = self.election(name, ttl=ttl)
         while True:
             with Term(name):

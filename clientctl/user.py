@@ -12,6 +12,7 @@ from clientctl.errors import InvalidRequest, KeyValueError, NotDone
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.auth_pb2 import DESCRIPTOR, AuthenticateRequest
+from raftd.shared.transport.client.channel import Channel
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 __all__ = ["SignInFailed"]
@@ -49,6 +50,8 @@ class User:
         self.placeholder: Mapping[str, str] = _PLACEHOLDER
         """The metadata to send while authentication is disabled."""
         self._is_placeholder_refused = False
+        self.has_reached_server = False
+        """True once a sign-in has had a connection. Without a quorum it may then wait for a long time."""
 
     def dialling(self, dial: Dial) -> Dial:
         """Wrap `dial` so that calls on its connections are authenticated as this user."""
@@ -209,9 +212,13 @@ class _UserLink:
             self._user.forget(token)
 
     async def _token(self) -> Mapping[str, str]:
-        return await self._user.metadata(
-            lambda request: self._link.unary(AUTH["Authenticate"], request, timeout=SIGN_IN_S)
-        )
+        return await self._user.metadata(self._authenticate)
+
+    async def _authenticate(self, request: AuthenticateRequest) -> Any:
+        if isinstance(self._link, Channel):
+            await self._link.connect()
+            self._user.has_reached_server = True
+        return await self._link.unary(AUTH["Authenticate"], request, timeout=SIGN_IN_S)
 
 
 def explained(error: KeyValueError) -> str:

@@ -4,10 +4,12 @@ A job's key stays in place until the job is finished. A claim is a second key un
 job of a dead worker is free again without anybody's help.
 """
 
+import re
 import secrets
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
+from clientctl.errors import InvalidRequest
 from clientctl.requests import (
     Operation,
     compare,
@@ -18,8 +20,12 @@ from clientctl.requests import (
     txn_request,
     watch_request,
 )
+from raftd.shared import errors
+from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import Compare, TxnRequest, TxnResponse, WatchCreateRequest, WatchResponse
+
+_ID: Final = re.compile(rb"\d{20}-[0-9a-f]{16}")
 
 
 class Survey(NamedTuple):
@@ -51,6 +57,14 @@ class JobKeys:
 
     def id_of(self, job: bytes) -> str:
         return job.removeprefix(self.jobs).decode(errors="backslashreplace")
+
+    def check(self, job: bytes) -> None:
+        """Raise `InvalidRequest` unless `new_job` has made this key. Taking it would delete it."""
+        if not _ID.fullmatch(job, len(self.jobs)):
+            text = (
+                f"{quoted(job)} is no job of the queue {quoted(self.name)}: move the key, or rename the queue"
+            )
+            raise InvalidRequest(errors.FAILED_PRECONDITION, text)
 
     def claim_of(self, job: bytes) -> bytes:
         return self.claims + job.removeprefix(self.jobs)
@@ -87,6 +101,7 @@ class JobKeys:
 
         The job gets a new version, which counts the attempt, and fails every rival's transaction.
         """
+        self.check(job.key)
         claim = self.claim_of(job.key)
         is_free = compare(job.key, "mod", "=", job.mod_revision)
         is_in_line = compare(worker.key, "create", "=", worker.create_revision)

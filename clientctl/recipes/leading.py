@@ -17,9 +17,20 @@ class Term:
         return None
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+        if (interrupt := _interrupt_before(error)) is not None:
+            raise interrupt
         if is_explained := _is_explained(error):
             log.warning("election %s: campaigning again after: %s", quoted(self._name), error)
         return is_explained
+
+
+def _interrupt_before(error: BaseException | None) -> BaseException | None:
+    """Return the Ctrl-C or exit that an error has replaced, as one in a `finally` block does."""
+    while isinstance(error, Exception):
+        error = error.__context__
+        if isinstance(error, KeyboardInterrupt | SystemExit):
+            return error
+    return None
 
 
 def _is_explained(error: BaseException | None) -> bool:

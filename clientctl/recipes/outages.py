@@ -9,7 +9,7 @@ from typing import TypeVar
 import trio
 
 from clientctl.config import TIMEOUT_S, LeaseLimits
-from clientctl.errors import InvalidRequest, KeyValueError, LeaseLost, OutcomeUnknown, WaitTimeout
+from clientctl.errors import InvalidRequest, KeyValueError, LeaseLost, NotDone, OutcomeUnknown, WaitTimeout
 from raftd.shared import errors
 
 _Value = TypeVar("_Value")
@@ -51,7 +51,7 @@ class Outages:
         self._pause_s = limits.renewal_pause_min_s
 
     async def outlast(self, operate: Callable[[], Awaitable[_Value]], deadline: float = math.inf) -> _Value:
-        """Repeat an operation until it is served. After `deadline`, its last error is raised."""
+        """Repeat a read or the grant of a lease until it is served. Raises `NotDone` after `deadline`."""
         has_warned = False
         while True:
             try:
@@ -59,6 +59,8 @@ class Outages:
             except KeyValueError as error:
                 is_in_time = trio.current_time() + self._pause_s < deadline
                 if not (is_outage(error) and is_in_time and self._is_worth_waiting()):
+                    if isinstance(error, OutcomeUnknown):  # at worst an empty lease is left, and expires
+                        raise NotDone(error.code, error.text) from error
                     raise
                 if not has_warned:
                     has_warned = True

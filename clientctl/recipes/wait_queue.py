@@ -4,6 +4,7 @@
 Every step is idempotent, so it is retried when its outcome is unknown, until the lease is lost.
 """
 
+import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
@@ -265,7 +266,7 @@ class KeyQueue:
         while the nearest `holders` of them remain, so only the deletion of one of those wakes a waiter."""
         nearest = lock_recipe.first(self._name)
         nearest.max_create_revision, nearest.sort_order = entry.revision, RangeRequest.DESCEND
-        nearest.limit = self._holders + 1
+        nearest.limit = min(self._holders + 1, sys.maxsize)
         while True:
             reply = await read(nearest)
             if not reply.kvs or (reply.kvs[0].key, reply.kvs[0].create_revision) != (

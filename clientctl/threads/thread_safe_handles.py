@@ -16,7 +16,6 @@ from clientctl.job_queue import Queue
 from clientctl.lock import NOT_ACQUIRED, BaseMutex, Mutex, describe_holder
 from clientctl.lock import Lock as LockOnTrio
 from clientctl.requests import Data, to_bytes
-from clientctl.threads.background_client import PerProcess
 from clientctl.threads.trio_thread import Entered, TrioThread
 from raftd.shared.pb.rpc_pb2 import Compare
 
@@ -186,14 +185,19 @@ class OpenQueue:
     def __init__(self, client: _Client, name: Data, ttl: Duration) -> None:
         self.name = to_bytes(name)
         self._client = client
-        self._on_trio = PerProcess(lambda: client.on_trio.queue(name, ttl=ttl))
+        self._ttl = ttl
+        self._bound = client.on_trio, client.on_trio.queue(name, ttl=ttl)
 
     def __repr__(self) -> str:
         return repr(self._queue)
 
     @property
     def _queue(self) -> Queue:
-        return self._on_trio.get()
+        # The Trio client is another one after a fork, and when an asyncio client is entered again.
+        bound, current = self._bound, self._client.on_trio
+        if bound[0] is not current:
+            bound = self._bound = current, current.queue(self.name, ttl=self._ttl)
+        return bound[1]
 
 
 class OpenCache(CacheView):

@@ -1,14 +1,19 @@
 """Whatever waits without a limit outlasts an outage, and `lead` campaigns again."""
 
+import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
 
 import pytest
+import trio
 
+from clientctl import aio, sync
 from clientctl.config import LeaseLimits
 from clientctl.errors import InvalidRequest, KeyValueError, NotDone, OutcomeUnknown
+from raftd.services.auth.service import Auth
+from raftd.shared import errors
 from raftd.testing import Cluster
 from tests.clientctl.three_clients import block, done, each_async_client, each_client, following
 from tests.support.waiting import BOUND_S, block_until
@@ -190,3 +195,49 @@ def test_closing_the_client_ends_lead(cluster):
         leads.wait(BOUND_S)
         client.close()
         assert "closed" in str(leading.exception(BOUND_S))
+
+
+@pytest.mark.parametrize("interrupt", [KeyboardInterrupt, SystemExit])
+def test_a_failing_cleanup_hides_no_interrupt_from_lead(cluster, interrupt):
+    terms = []
+
+    def work(leadership):
+        assert not terms
+        terms.append(leadership)
+        try:
+            raise interrupt
+        finally:
+            raise NotDone(*errors.NO_LEADER)
+
+    with pytest.raises(interrupt):
+        cluster.client().lead("election", work)
+
+
+def test_a_failing_cleanup_hides_no_cancellation_from_lead(cluster):
+    async def work(leadership):
+        assert not asyncio.current_task().cancelling()
+        asyncio.current_task().cancel()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            raise NotDone(*errors.NO_LEADER)
+
+    async def main():
+        async with aio.Client(cluster.endpoints, timeout=BOUND_S) as client:
+            with pytest.raises(asyncio.CancelledError):
+                await asyncio.create_task(client.lead("election", work))
+
+    asyncio.run(main())
+
+
+@pytest.mark.slow
+def test_a_wait_goes_on_while_the_sign_in_waits_for_a_quorum(caplog, monkeypatch):
+    async def hang(*_):
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(Auth, "authenticate", hang)
+    with ThreadPoolExecutor() as threads, Cluster() as cluster:
+        with sync.Client(cluster.endpoints, timeout=1, user="ann", password="secret") as client:
+            acquired = threads.submit(client.lock("lock").acquire)
+            block_until(lambda: "waiting for the cluster" in caplog.text or acquired.done())
+            assert not acquired.done()

@@ -1,17 +1,19 @@
 """A queue loses no job, finishes each once, and does a bounded amount of work for each."""
 
+import asyncio
 from collections import Counter
 from contextlib import suppress
 
 import pytest
 import trio
 
+from clientctl import aio
 from clientctl.config import JOBS_WINDOW_REVISIONS
 from clientctl.errors import InvalidRequest, LeaseLost, OutcomeUnknown, WaitTimeout
 from clientctl.recipes import job_line
 from clientctl.requests import is_read_only, put_request
 from tests.clientctl.three_clients import block, done, each_client, together
-from tests.support.waiting import until
+from tests.support.waiting import BOUND_S, until
 
 
 async def drain(queue):
@@ -247,3 +249,33 @@ async def test_the_size_of_a_read_hides_no_job(on_trio, monkeypatch):
     async with queue.take(), queue.take(), on_trio.queue("q").take() as third:
         assert third.value == b"2"
         assert [int(value) for value, _ in await drain(queue)] == [3, 4, 5, 6, 7]
+
+
+@pytest.mark.parametrize("key", ["q/jobs/42", "q/jobs/jobs/" + "0" * 20 + "-" + "a" * 16])
+async def test_other_keys_below_the_name_are_never_taken(on_trio, key):
+    await on_trio.put(key, "record")
+    with pytest.raises(InvalidRequest, match=key):
+        await drain(on_trio.queue("q"))
+    assert await on_trio.get_dict("") == {key.encode(): b"record"}
+
+
+async def test_an_oversized_write_is_no_outage(on_trio):
+    queue = on_trio.queue("q")
+    await queue.put("job")
+    with pytest.raises(InvalidRequest):
+        async with queue.take() as job:
+            job.on_success(put_request("result", bytes(12 << 20)))
+    assert await drain(queue) == [(b"job", 2)]
+
+
+def test_a_queue_outlives_the_block_of_its_asyncio_client(cluster):
+    async def twice():
+        client = aio.Client(cluster.endpoints, timeout=BOUND_S)
+        queue = client.queue("q")
+        for value in (b"first", b"second"):
+            async with client:
+                await queue.put(value)
+                async with queue.take() as job:
+                    assert job.value == value
+
+    asyncio.run(twice())

@@ -238,6 +238,10 @@ class Channel:
         """Wait until the channel is connected."""
         await self._server.connection(wait_for_ready=True)
 
+    async def connect(self) -> None:
+        """Connect now, instead of at the first call. Raises Status."""
+        await self._server.connection(wait_for_ready=False)
+
     async def ping(self) -> None:
         """Wait for one round trip to the server. Raises Status."""
         connection = await self._server.connection(wait_for_ready=False)
