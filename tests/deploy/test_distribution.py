@@ -102,7 +102,7 @@ def test_commands_and_files_are_installed(environment, tmp_path):
         assert command in run(environment / command, "--help", cwd=tmp_path)
     run(environment / "python", "-c", INSTALLED, cwd=tmp_path)
     share = environment.parent / "share" / "raftd"
-    others = ("node.toml", "proxyd.toml", "raftd-renewal.timer", "renew-certificates.sh")
+    others = ("cluster.toml", "node.toml", "proxyd.toml", "raftd-renewal.timer", "renew-certificates.sh")
     units = {f"{it}.service" for it in ("raftd@", "raftd-backup", "raftd-renewal", "proxyd", "proxyd@")}
     assert {file.name for file in share.iterdir()} == {*units, *others}
 

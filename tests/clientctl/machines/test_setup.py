@@ -20,6 +20,18 @@ from tests.clientctl.machines.conftest import NODES, certificate
 from tests.support.programs import TESTS, environment_of
 
 
+def test_setup_accepts_the_example(tmp_path):
+    directory = tmp_path / "certs"
+    directory.mkdir(mode=0o700)
+    shutil.copy(Path(__file__).parents[3] / "deploy/examples/cluster.toml", directory)
+    assert run(["setup", "--dir", str(directory)]) == 0
+    holders = {path.parent.name for path in directory.glob("*/server-ca.crt")}
+    assert holders >= {"p1", "app", "batch", "alice", "bob"}
+    assert (directory / "n3/ssh-destination").read_text() == "root@n3.mgmt.example.org\n"
+    assert not (directory / "batch/ssh-destination").exists()
+    assert (directory / "p1/backup.env").exists()
+
+
 @pytest.mark.parametrize("days", ["7", "9999"])
 def test_setup_states_the_lifetime_that_the_authorities_allow(tmp_path, capfd, days):
     assert run(["setup", "--dir", str(tmp_path / "certs"), "--days", days, *NODES]) == 0
