@@ -48,7 +48,7 @@ class _ByKey(Mapping[bytes, bytes]):
 
 
 class Snapshot(_ByKey):
-    """An immutable view of the keys and values at one `revision` of the history `cluster_id`. Keys may be
+    """An immutable view of the keys and values at one `revision` of the lineage `cluster_id`. Keys may be
     looked up as bytes or str."""
 
     def __init__(self, values: dict[bytes, bytes], revision: int, cluster_id: int = 0) -> None:

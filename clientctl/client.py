@@ -651,7 +651,7 @@ class Client(Administration, Keys):
         Missed ticks are delivered immediately, oldest first; with `skip_missed`, only the latest is. A tick
         is not redelivered if its worker dies. Each is a `clientctl.schedule.Tick` with a fencing token. A
         wait may be cancelled or interrupted: a tick that it has claimed comes at the next one. After a change
-        of the times, the schedule starts from the present.
+        of `seconds`, `cron` or `timezone`, the schedule starts from the present.
         """
         times = Times(seconds, cron, timezone)
         return Schedule(self, to_bytes(name), times, self._lease_limits, skip_missed=skip_missed)

@@ -77,7 +77,8 @@ class Compacted(InvalidRequest):
 
 
 class HistoryForked(Compacted):
-    """The cluster was restored or replaced, and may lack revisions that the watch or read has seen.
+    """The cluster was restored or replaced, and may lack revisions that the watch or read has seen. "History"
+    in this name means the cluster's lineage.
 
     Recover as from `Compacted`: read all keys again. `compact_revision` is the cluster's current revision.
     """

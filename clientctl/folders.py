@@ -1,5 +1,5 @@
-"""Lists keys as a folder hierarchy. Finding a folder reads only a few of its keys, however many it holds.
-`folders` takes the Trio client.
+"""Lists keys as a hierarchy. In this module, a folder is a key prefix that ends with the separator. Finding
+one reads only a few of its keys, however many it holds. `folders` takes the Trio client.
 
 page = await folders(client, "config/")
 while page.next is not None:

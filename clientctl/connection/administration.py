@@ -131,10 +131,11 @@ class Administration:
         progress: Callable[[float], None] | None = None,
         timeout: Duration | None = None,
     ) -> list[FolderSize]:
-        """Return the sizes of the folders under `prefix`, `depth` levels deep, largest first.
+        """Return the sizes of the key prefixes under `prefix`, `depth` levels deep, largest first.
 
-        An entry named `prefix` has the keys that are in no folder. The store is read in pages, each within
-        `timeout`, so concurrent writes may be counted in part. `progress` is called with values from 0 to 1.
+        An entry named `prefix` counts the keys that are directly under it. The store is read in pages, each
+        within `timeout`, so concurrent writes may be counted in part. `progress` is called with values from 0
+        to 1.
         """
         request = usage_pb2.SizesRequest(prefix=to_bytes(prefix), separator=to_bytes(separator), depth=depth)
         sums: dict[bytes, tuple[int, int, int]] = {}
@@ -200,9 +201,12 @@ class Administration:
     async def history(
         self, endpoint: str | None = None, *, timeout: Duration | None = None
     ) -> History | None:
-        """Return the identity of the cluster's history: its id, which every reply has as `header.cluster_id`,
-        and the histories that it was restored or forced from. Needs no quorum. None for a server that
-        does not name its history, such as etcd."""
+        """Return the cluster's lineage: its id, which every reply has as `header.cluster_id`, and the
+        lineages that it was restored or forced from. Needs no quorum. Returns None for a server that does not
+        report a lineage, such as etcd.
+
+        Despite its name, this does not return the past versions of a key; `clientctl.history` does.
+        """
         candidates = self.endpoints if endpoint is None else (endpoint,)
         try:
             with trio.move_on_after(timeout_of(timeout, self._timeout)):

@@ -53,7 +53,7 @@ def _parse_metrics_url(url: str) -> str:
 
 S3_ENDPOINT = click.option("--s3-endpoint", metavar="URL", help="An S3 server other than Amazon's.")
 TIMELINE = click.option(
-    "--timeline", type=click.IntRange(1), metavar="N", help="Use this timeline of `backup list`."
+    "--timeline", type=click.IntRange(1), metavar="N", help="Use this lineage, a TIMELINE of `backup list`."
 )
 TO = click.option(
     "--to",
@@ -264,7 +264,7 @@ def _restore(
     """Write the newest state in URL, or that of --to or --rev, as a snapshot to the new FILE.
 
     This needs no cluster. FILE is in etcd's format, for `raftd --restore` and `etcdutl snapshot restore`. The
-    default timeline is the one that was written last; if several are live, you must choose.
+    default lineage is the one that was written last; if several are live, you must choose.
     """
     from clientctl.tools.backup.choice import choose_timeline, outlived
 

@@ -198,14 +198,14 @@ def _json_value(value: Any) -> Any:
 
 
 @click.argument("prefix", default="")
-@click.option("--depth", type=click.IntRange(1, 64), default=1, show_default=True, help="Levels of folders.")
-@click.option("--separator", default="/", show_default=True, help="What ends a folder's name.")
+@click.option("--depth", type=click.IntRange(1, 64), default=1, show_default=True, help="Levels of prefixes.")
+@click.option("--separator", default="/", show_default=True, help="What ends each level of a key.")
 @click.option("--limit", type=click.IntRange(0), default=50, show_default=True, help="Rows to show; 0: all.")
 def _du(settings: Settings, prefix: str, depth: int, separator: str, limit: int) -> int:
-    """Show keys, live bytes and history bytes by folder, largest first.
+    """Show keys, live bytes and history bytes by key prefix (the column FOLDER), largest first.
 
     History is what a compaction would free: old versions, and deleted keys. The row named PREFIX has the keys
-    that are in no folder below it. Needs permission to read all keys with PREFIX.
+    that are directly under it. Needs permission to read all keys with PREFIX.
     """
     from clientctl.cli.output.replies import json_line
 
