@@ -12,6 +12,7 @@ theme:
     - navigation.top
     - search.highlight
     - toc.follow
+    - toc.integrate  # a second sidebar would leave too little width for commands
   palette:
     - media: "(prefers-color-scheme)"
       toggle: {icon: material/brightness-auto, name: Switch to light mode}
@@ -29,7 +30,7 @@ hooks: [tests/manual/site_hooks.py]
 markdown_extensions:
   - pymdownx.highlight: {default_lang: bash}  # for indented blocks
   - pymdownx.superfences
-  - toc: {permalink: true, toc_depth: 3}
+  - toc: {permalink: true, toc_depth: 4}  # level 4 has the methods of the Python API
 validation:
   nav: {omitted_files: warn}
   links: {anchors: warn}
@@ -46,9 +47,10 @@ nav:
       - nginx: guides/nginx.md
   - Run:
       - Operation: guides/operate.md
-      - Misbehaving clients: guides/usage.md
+      - Misbehaving clients: guides/misbehaving-clients.md
       - Security: guides/security.md
       - Backup: guides/backup.md
+      - Development versions: guides/development-versions.md
   - Replace an etcd:
       - Migration: guides/migrate.md
       - Kubernetes: guides/kubernetes.md
