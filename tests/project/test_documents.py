@@ -1,6 +1,7 @@
 """The pages under docs/ name what the project has: folders, files, tests, other pages."""
 
 import re
+import textwrap
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,8 @@ from raftd.shared.tls.method_roles import ALLOWED_ROLES
 ROOT = Path(__file__).parents[2]
 PAGES = sorted([ROOT / "README.md", ROOT / "CHANGELOG.md", *(ROOT / "docs").rglob("*.md")])
 PROGRAMS = ("proto", "clientctl", "proxyd", "raftd", "bench")
+CODE_COLUMNS = 124
+"""A longer line of code wraps on a screen of 1280 px (docs/theme/extra.css)."""
 
 
 def page(name):
@@ -28,6 +31,15 @@ def test_links_lead_somewhere(path):
         linked = (path.parent / target).resolve() if target else path
         assert linked.exists(), target
         assert not anchor or anchor in anchors(linked)
+
+
+@pytest.mark.parametrize("path", PAGES, ids=lambda path: str(path.relative_to(ROOT)))
+def test_lines_of_code_fit_the_site(path):
+    text = path.read_text()
+    fenced = re.findall(r"^ *```\w+\n(.+?)^ *```$", text, re.MULTILINE | re.DOTALL)
+    indented = re.findall(r"\n\n((?:    .+\n)+)", text)
+    lines = "".join(map(textwrap.dedent, [*fenced, *indented])).splitlines()
+    assert not [line for line in lines if len(line) > CODE_COLUMNS]
 
 
 def test_every_alert_links_to_a_section_of_the_runbook():
