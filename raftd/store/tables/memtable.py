@@ -8,16 +8,17 @@ soon deleted never reaches LMDB.
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator, Sequence
-from itertools import islice, repeat
+from itertools import chain, islice, repeat
 from typing import Any, Final
 
+from raftd.shared.bulk import in_batches
 from raftd.store.limits import (
     MAX_CACHED_RECORDS,
     MAX_INSERTED_IN_ORDER,
     MAX_UNSORTED_SCANS,
     SORT_CHUNK_KEYS,
 )
-from raftd.store.tables.immutable_memtable import ImmutableMemtable
+from raftd.store.tables.immutable_memtable import ImmutableMemtable, sorted_keys
 from raftd.store.tables.sorted_overlay import ImmutableRows, Overlays
 
 NOT_KNOWN: Final = object()
@@ -140,11 +141,14 @@ class Memtable:
         order = self._in_order()
         return order[bisect_left(order, start) : len(order) if end is None else bisect_left(order, end)]
 
-    def unflushed_keys(self, start: bytes, end: bytes | None) -> set[bytes]:
+    def unflushed_keys(self, start: bytes, end: bytes | None) -> dict[bytes, None]:
         """Return the keys of all rows in a range that may have been created, changed or deleted since the
         last flush."""
         tables = [self.inserted, *(frozen.inserted for frozen in self.frozen), *self.changes()]
-        return {key for rows in tables for key in rows if start <= key and (end is None or key < end)}
+        found: dict[bytes, None] = {}
+        for keys in in_batches(chain.from_iterable(tables), SORT_CHUNK_KEYS):
+            found.update({key: None for key in keys if start <= key and (end is None or key < end)})
+        return found
 
     def freeze(self, forget: bool = False) -> ImmutableMemtable:
         """Return all changes since the last call as an immutable memtable. With `forget`, also clear the
@@ -188,8 +192,12 @@ class Memtable:
 
     def _in_order(self) -> list[bytes]:
         if self._order is None:
-            live = {key for it in self.frozen for key, value in it.changed.items() if value is not None}
-            self._order = sorted(live.union(*(it.inserted for it in self.frozen)))
+            live: dict[bytes, Any] = {}
+            for frozen in self.frozen:
+                changed_rows = chain(frozen.inserted.items(), frozen.changed.items())
+                for rows in in_batches(changed_rows, SORT_CHUNK_KEYS):
+                    live.update({key: None for key, value in rows if value is not None})
+            self._order = sorted_keys(live)
             self._ordered = (0, 0)
             self._left_out = set()
         # Dictionaries keep insertion order, so the new keys are the last ones.
@@ -201,7 +209,7 @@ class Memtable:
             else:
                 new.append(key)
         self._ordered = len(self.inserted), len(self.changed)
-        new.sort()
+        new = sorted_keys(new)
         if not self._order or not new or self._order[-1] < new[0]:
             self._order += new  # the table grows at its end
         elif len(new) > MAX_INSERTED_IN_ORDER:

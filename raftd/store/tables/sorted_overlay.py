@@ -11,6 +11,8 @@ from copy import copy
 from itertools import filterfalse
 from typing import Any
 
+from raftd.shared.bulk import in_batches
+from raftd.store.limits import SORT_CHUNK_KEYS
 from raftd.store.tables.immutable_memtable import in_order
 
 ImmutableRows = tuple[dict[bytes, Any], dict[bytes, Any]]
@@ -46,16 +48,16 @@ class Overlay:
         for inserted, changed in frozen:
             changes.update(inserted)
             changes.update(changed)
-        changes = dict(in_order(changes.items()))
-        new = list(filterfalse(self.rows.__contains__, changes))
+        new: list[bytes] = []
+        deleted: list[bytes] = []
+        for rows in in_batches(in_order(changes.items()), SORT_CHUNK_KEYS):
+            new += [key for key, _ in rows if key not in self.rows]
+            deleted += [key for key, value in rows if value is None]
+            self.rows.update(rows)
         self.parts += len(frozen)
-        self.rows.update(changes)
         self._keys = _merged(self._keys, new)
         self._missing_in_lmdb = _merged(self._missing_in_lmdb, missing_in_lmdb(new))
-        self._deleted = _merged(
-            list(filterfalse(changes.__contains__, self._deleted)),
-            [key for key, value in changes.items() if value is None],
-        )
+        self._deleted = _merged(list(filterfalse(changes.__contains__, self._deleted)), deleted)
 
     def keys_between(self, start: bytes, end: bytes | None) -> list[bytes]:
         """Return the keys of `rows` with start ≤ key < end, in order."""

@@ -15,7 +15,8 @@ from typing import Any, Self
 
 import lmdb
 
-from raftd.kv.schema.tables import COUNTED, MAX_KEY_BYTES, in_columns, next_rows
+from raftd.kv.schema.tables import COUNTED, MAX_KEY_BYTES, ROWS_IN_COLUMNS, in_columns, next_rows
+from raftd.shared.bulk import in_batches
 from raftd.store.files.environment import META, Environment
 from raftd.store.limits import (
     FIRST_DECODE_ROWS,
@@ -349,11 +350,12 @@ class WriteTransaction(_Tables):
     def _count_many(self, table: str, start: bytes, end: bytes | None) -> int:
         """Count the flushed rows, then adjust for the rows created and deleted since."""
         memtable = self.memtables[table]
-        flushed = self._count_flushed(table, start, end)
+        count = self._count_flushed(table, start, end)
         with self.lmdb.cursor(self._handles[table]) as rows:
-            changed = sorted(memtable.unflushed_keys(start, end))
-            before = sum(1 for _ in rows.getmulti(changed))
-        return flushed - before + sum(memtable.value(key) is not None for key in changed)
+            for changed in in_batches(memtable.unflushed_keys(start, end), ROWS_IN_COLUMNS):
+                count += sum(value is not None for value in memtable.values(changed))
+                count -= len(rows.getmulti(changed))
+        return count
 
     def get_all(self, table: str, keys: Sequence[bytes]) -> list[Any]:
         memtable = self.memtables[table]
