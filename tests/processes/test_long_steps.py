@@ -1,10 +1,12 @@
-"""With a million keys, no request blocks a compiled server's event loop beyond the bound."""
+"""With up to a million keys, no request blocks a compiled server's event loop beyond the bound."""
 
 import pytest
 
+from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.process.loop_monitor import STEP_MAX_S
 from tests.support import http
-from tests.support.large_requests import READS, fill, watch_deletion, watch_in_json
+from tests.support.large_requests import ALL, READS, fill, in_grpc, watch_deletion, watch_in_json
+from tests.support.methods import KV
 from tests.support.processes.cluster import running_cluster
 
 pytestmark = [pytest.mark.processes, pytest.mark.on_demand]
@@ -38,3 +40,22 @@ async def test_no_request_blocks_a_node_or_a_proxy(tmp_path):
             await check("watches of a deletion")
             await watch_in_json(channel, request)
             await check("JSON watch of a deletion")
+
+
+@pytest.mark.needs("gcc")
+@pytest.mark.parametrize(
+    ("method", "request_"),
+    [
+        ("Range", rpc.RangeRequest(**ALL)),
+        ("DeleteRange", rpc.DeleteRangeRequest(key=b"k/", range_end=b"k/005", prev_kv=True)),
+    ],
+    ids=["range", "delete with the old values"],
+)
+async def test_reading_unflushed_rows_does_not_block_a_node(tmp_path, method, request_):
+    """These rows are read without any LMDB call, which would release the GIL."""
+    async with running_cluster(tmp_path, nodes=1) as cluster:
+        address = cluster.address(cluster.record.nodes[0].name)
+        async with cluster.dial(address) as channel:
+            await fill(channel, 100_000)
+            await in_grpc(KV[method], request_)(channel)
+        assert 0 < await longest_step_s(address) <= STEP_MAX_S

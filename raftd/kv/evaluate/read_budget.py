@@ -17,6 +17,7 @@ from raftd.kv.mvcc.store import MvccStore, interval
 from raftd.kv.requests.ranges import values_read
 from raftd.kv.schema.tables import Reader, in_columns
 from raftd.kv.schema.version_rows import REVISIONS, size_bytes
+from raftd.shared.bulk import give_way
 from raftd.shared.errors import TOO_MUCH_TO_READ, Status
 from raftd.shared.etcd.key_ranges import KeyRange
 from raftd.shared.pb import rpc_pb2
@@ -83,6 +84,7 @@ class ReadBudget:
         metered.look(key, range_end, revision, values)
 
     def _charge_row(self, row_bytes: int, table: str, row: Any) -> None:
+        give_way()
         if table != REVISIONS:
             self._spend(row_bytes)
         elif row is not None:
