@@ -91,7 +91,8 @@ class UserProxy:
             self._links,
             self.leader_link,
             self.reads,
-            self.backend.unary_reads,
+            self.backend.linearizable_reads,
+            self.backend.serializable_reads,
             self.shared_watches,
             self.keep_alives,
         )

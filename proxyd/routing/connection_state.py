@@ -22,7 +22,7 @@ class ConnectionState:
     node: int = 0
     revision: int = 0
     reads: int = 0
-    """Linearizable reads in flight."""
+    """Unary reads in flight."""
     number: int = field(default_factory=partial(next, itertools.count(1)))
 
     def saw(self, replies: Iterable[bytes]) -> None:

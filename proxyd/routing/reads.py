@@ -72,6 +72,16 @@ class Reader:
         """Record the revisions of results that go to the client."""
         self.connection.saw([result.body for result in results])
 
+    def stick_to(self, member_id: int, reads: Iterable[WaitingRead]) -> None:
+        """Record where serializable reads are being sent, and keep them from going back in time."""
+        for read in reads:
+            connection = self._connection_of(read)
+            connection.node = member_id
+            read.min_revision = max(read.min_revision, connection.revision)
+
+    def _connection_of(self, read: WaitingRead) -> ConnectionState:
+        return self.connection
+
 
 @dataclass(slots=True, eq=False)
 class _Batch:
@@ -198,10 +208,7 @@ class Reads:
     def _send(self, batch: _Batch, view: NodeView) -> bool:
         reads = batch.reads
         if batch.serializable:
-            connection = batch.reader.connection
-            connection.node = view.member_id
-            for read in reads:
-                read.min_revision = max(read.min_revision, connection.revision)
+            batch.reader.stick_to(view.member_id, reads)
         view.reads_in_flight[batch] = trio.current_time()
         is_sent = self._links[view.address].offer_reads(reads, partial(self._answered, batch, view))
         if is_sent:

@@ -1,4 +1,5 @@
-"""A proxy's side of `raftd.shared.frontend.unary_reads`: each batch becomes one message to a node."""
+"""A proxy's side of `raftd.shared.frontend.unary_reads`: each batch becomes one message to a node, or,
+if it is serializable, one to each node that its connections stick to."""
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -18,25 +19,6 @@ from raftd.shared.tasks.containment import report
 from raftd.shared.transport.call import Call
 
 
-class _Caller(Reader):
-    """The caller of a read that is sent on its own."""
-
-    __slots__ = ("_call",)
-
-    def __init__(self, call: Call, connection: ConnectionState) -> None:
-        super().__init__(connection, partial(_finish_call, call), call.fail)
-        self._call = call
-
-    def finish_large(self, read_id: int, reply: Serialized) -> None:
-        """Pass the reply on in its chunks, without a copy."""
-        self._call.finish(reply)
-
-
-def _finish_call(call: Call, results: Sequence[ReadResult]) -> None:
-    (result,) = results
-    call.finish(result.body if result.code == errors.OK else Status(result.code, result.text))
-
-
 class _Callers(Reader):
     """The callers of the reads in one message. A read's id is the index of its call."""
 
@@ -45,7 +27,7 @@ class _Callers(Reader):
     def __init__(
         self, calls: list[Call], connections: list[ConnectionState], answered: Callable[[], None]
     ) -> None:
-        super().__init__(ConnectionState(), self._finish, self._fail)
+        super().__init__(ConnectionState(node=connections[0].node), self._finish, self._fail)
         self._calls = calls
         self._connections = connections
         self._answered = answered
@@ -53,6 +35,9 @@ class _Callers(Reader):
         self._is_answered = False
         self._missing = len(calls)
         self._gone = 0
+
+    def _connection_of(self, read: WaitingRead) -> ConnectionState:
+        return self._connections[read.id]
 
     def saw(self, results: Iterable[ReadResult]) -> None:
         for result in results:
@@ -107,32 +92,39 @@ def _already_finished(results: Sequence[ReadResult]) -> None:
 
 
 class UnaryReads(ReadBatches):
-    """The reads of one user's unary calls."""
+    """The reads of one user's unary calls, either the serializable or the linearizable ones."""
 
-    def __init__(self, table: LeaderTable, reads: Reads, connections: ConnectionStates) -> None:
+    def __init__(
+        self, table: LeaderTable, reads: Reads, connections: ConnectionStates, *, serializable: bool
+    ) -> None:
         super().__init__()
         self._table = table
         self._reads = reads
         self._connections = connections
-
-    def start(self, request: bytes, call: Call, *, txn: bool, serializable: bool) -> None:
-        """Execute a read, and finish its call."""
-        if serializable:  # it must go to its connection's node
-            self._send_serializable(request, call, txn)
-        else:
-            self.add(request, call, txn)
-
-    def _send_serializable(self, request: bytes, call: Call, txn: bool) -> None:
-        reader = _Caller(call, self._connections.of(call.peer))
-        call.withdraw = partial(self._reads.withdraw, reader)
-        deadline = waiting_deadline(self._table, call.deadline)
-        read = WaitingRead(0, request, txn, 0, deadline, reader.connection.number)
-        self._reads.start(reader, [read], serializable=True)
+        self._serializable = serializable
 
     def _network_s(self) -> float:
         return self._table.read_network_s
 
     def _execute(self, batch: Sequence[BatchedRead], now: float, answered: Callable[[], None]) -> None:
+        if not self._serializable:
+            self._start(batch, now, answered)
+            return
+        by_node: dict[int, list[BatchedRead]] = {}
+        for read in batch:
+            connection = self._connections.of(read[0].peer)
+            # New connections go one by one, so that they are spread over the nodes.
+            by_node.setdefault(connection.node or -connection.number, []).append(read)
+        waiting = [answered]
+
+        def answered_once() -> None:
+            if waiting:
+                waiting.pop()()
+
+        for reads in by_node.values():
+            self._start(reads, now, answered_once)
+
+    def _start(self, batch: Sequence[BatchedRead], now: float, answered: Callable[[], None]) -> None:
         calls = [call for call, _, _ in batch]
         connections = [self._connections.of(call.peer) for call in calls]
         for connection in connections:
@@ -147,7 +139,7 @@ class UnaryReads(ReadBatches):
         withdraw = partial(self._withdraw, callers)
         for call in calls:
             call.withdraw = withdraw
-        self._reads.start(callers, reads, serializable=False)
+        self._reads.start(callers, reads, serializable=self._serializable)
 
     def _withdraw(self, callers: _Callers) -> None:
         """Drop the reads that wait for a node, once all callers of their batch have left."""

@@ -50,7 +50,8 @@ class ClusterBackend(Backend):
         self._large_ranges = large_ranges
         self._nodes = nodes
         self._keep_alives = keep_alives
-        self.unary_reads = UnaryReads(table, reads, connections)
+        self.linearizable_reads = UnaryReads(table, reads, connections, serializable=False)
+        self.serializable_reads = UnaryReads(table, reads, connections, serializable=True)
         self._read_durations = read_durations
         self._write_durations = write_durations
 
@@ -74,7 +75,7 @@ class ClusterBackend(Backend):
     def get(self, request: bytes, key: bytes, serializable: bool, call: Call) -> None:
         check_leader_wanted(self._table, call)
         self._read_durations.begins(call)
-        self.unary_reads.start(request, call, txn=False, serializable=serializable)
+        (self.serializable_reads if serializable else self.linearizable_reads).add(request, call, False)
 
     def read(self, request: bytes, parsed: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, call: Call) -> None:
         check_leader_wanted(self._table, call)
@@ -86,7 +87,7 @@ class ClusterBackend(Backend):
                 partial(self._large_ranges.fetch, request, connection, txn, serializable, call.deadline)
             )
         else:
-            self.unary_reads.start(request, call, txn=txn, serializable=serializable)
+            (self.serializable_reads if serializable else self.linearizable_reads).add(request, call, txn)
 
     async def renew(self, leases: list[int], call: Call) -> Sequence[rpc_pb2.LeaseKeepAliveResponse]:
         check_leader_wanted(self._table, call)

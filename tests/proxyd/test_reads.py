@@ -320,3 +320,25 @@ def test_what_a_connection_saw_is_the_highest_revision_of_all_replies() -> None:
     alone = ConnectionState()
     alone.saw([RangeResponse(header=ResponseHeader(revision=4)).SerializeToString(), b""])
     assert alone.revision == 4
+
+
+async def test_batched_serializable_reads_keep_their_own_node_and_revision(autojump_clock, setting):
+    async def get(number):
+        reply = await setting.get(b"k", serializable=True, peer=f"ipv4:127.0.0.1:{number}")
+        return reply.header.member_id
+
+    async def get_together():
+        return [await started.wait() for started in [setting.start(get, number) for number in revisions]]
+
+    revisions = range(10, 10 + 2 * READ_BATCH_MIN)
+    members = await get_together()
+    assert members.count(members[0]) == len(members) // 2, "new connections are spread over the followers"
+    for number in revisions:
+        setting.cluster.revision = number
+        await get(number)
+    for node in setting.cluster.nodes.values():
+        node.reads.clear()
+    assert await get_together() == members
+    for member_id, node in setting.cluster.nodes.items():
+        expected = [number for number, member in zip(revisions, members, strict=True) if member == member_id]
+        assert sorted(read.min_revision for read in node.reads) == expected

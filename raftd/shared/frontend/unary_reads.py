@@ -1,4 +1,4 @@
-"""Batches the linearizable reads of unary calls.
+"""Batches the reads of unary calls.
 
 A batch costs the cluster ten times as much as one more read in it. So reads that arrive together share a
 batch, a busy server waits briefly to fill one, and while enough batches are in flight, new reads accumulate
