@@ -111,6 +111,7 @@ COLD = (
     "raftd/shared/tasks/containment.py",
     "raftd/shared/tasks/future.py",
     "raftd/shared/tasks/steps.py",
+    "raftd/shared/tasks/priority.py",
     "raftd/shared/tasks/interrupts.py",
     "raftd/shared/errors.py",
     "raftd/shared/encoding/msgpack_packer.py",

@@ -45,7 +45,9 @@ class WriterThread:
         background_step: Callable[[WriteTransaction], bool] = lambda _: False,
     ) -> None:
         """The arguments are those of `Writer`."""
-        self._writer = Writer(store, apply, done, background_step=background_step)
+        self._writer = Writer(
+            store, apply, done, background_step=background_step, priority=event_loop.priority()
+        )
         self.submit = self._writer.submit
 
     async def close(self) -> bool:

@@ -11,9 +11,10 @@ sync. As in an LSM tree, the two are decoupled:
 
 Results are reported before the flush. A majority already has the entries in its logs, so a put waits for one
 sync, not two. (The core ensures that a single node does not commit before its own log is synced.) A flush
-starts when a reader needs it, when the memtables are full, or after a delay. Flushing rarely means that a
-page touched by many puts is copied and written once. Between entries, the apply thread also runs steps of
-background work, such as lazy deletion.
+starts when a reader needs it, when the memtables are full, or after a delay. Under heavy load, flushing
+rarely means that a page touched by many puts is copied and written once. Under light load, small flushes keep
+the tail latency low. Between entries, the apply thread also runs steps of background work, such as lazy
+deletion. While nobody waits for them, both threads yield to the event loop.
 
 Invariants:
 - Entries are applied in log order, without gaps.
@@ -35,16 +36,22 @@ from typing import Final, Generic, TypeVar
 from raftd.core.messages import Entry
 from raftd.shared.budgets import OPERATIONS
 from raftd.shared.log import get_logger
+from raftd.shared.tasks.priority import LoopPriority
 from raftd.store.errors import DiskFull
 from raftd.store.jobs import AppliedEntries, Flushed, Report, WriteJob, take
 from raftd.store.limits import (
     APPLY_PAUSE_MS,
+    APPLY_YIELD_S,
     BACKGROUND_FLUSH_ROWS,
     BACKGROUND_FLUSH_ROWS_WITHOUT_READERS,
     BACKGROUND_STEP_INTERVAL_S,
     EARLY_WRITE_ROWS,
     FLUSH_MIN_DELAY_FRACTION,
+    FLUSH_YIELD_S,
     FULL_DISK_RETRY_S,
+    LIGHT_FLUSH_AFTER_S,
+    LIGHT_FLUSH_BYTES,
+    LIGHT_FLUSH_ROWS,
     MAX_JOBS_PER_BATCH,
     MAX_UNFLUSHED_ROWS,
     MIN_UNFLUSHED_BYTES,
@@ -96,6 +103,7 @@ class Applier(Generic[T]):
         log_progress: LogProgress,
         flush_delay_s: float,
         background_step: Callable[[WriteTransaction], bool],
+        priority: LoopPriority,
     ) -> None:
         """`background_step` runs one step of the work that `apply` has deferred, and returns True if more
         remains."""
@@ -106,6 +114,9 @@ class Applier(Generic[T]):
         self._apply = apply
         self._flush_delay_s = flush_delay_s
         self._background_step = background_step
+        self._priority = priority
+        self._apply_yields_until = self._flush_yields_until = 0.0
+        """Until when each thread yields to the event loop (monotonic clock); 0 if somebody waits for it."""
         self._has_background_work = True
         """Starts as True, because the previous process may have left work unfinished."""
         self._step_rows = 0
@@ -134,6 +145,7 @@ class Applier(Generic[T]):
         self._max_unflushed_bytes = min(disk_share, store.max_unflushed_bytes)
         self._flush_due: float | None = None
         """When the next flush is due (monotonic clock); None if there is nothing to flush."""
+        self._unflushed_since = 0.0
         self._is_flush_requested = False
         self._has_readers = False
         """True if the last flush was requested by a reader."""
@@ -171,12 +183,15 @@ class Applier(Generic[T]):
         """Dequeue jobs, like `take`. If all of them are deferred, pause briefly to build a larger batch,
         which also leaves the CPU to the thread that answers clients."""
         is_running = take(self._jobs, jobs, self._wakes_at())
-        may_wait = jobs and len(jobs) < MAX_JOBS_PER_BATCH and all(job.work.deferred for job in jobs)
+        may_wait = 0 < len(jobs) < MAX_JOBS_PER_BATCH and all(job.work.deferred for job in jobs)
         if is_running and may_wait:
             self._awaited.wait(APPLY_PAUSE_MS / 1000)
             self._awaited.clear()
-            return take(self._jobs, jobs, 0.0)
-        self._awaited.clear()
+            is_running = take(self._jobs, jobs, 0.0)
+            may_wait = all(job.work.deferred for job in jobs)
+        else:
+            self._awaited.clear()
+        self._apply_yields_until = time.monotonic() + APPLY_YIELD_S if may_wait else 0.0
         return is_running
 
     def _execute(self, jobs: Sequence[TablesJob]) -> None:
@@ -231,10 +246,13 @@ class Applier(Generic[T]):
     def _schedule_flush(self) -> None:
         if self._flush_due is None:
             delay_s = self._flush_delay_s * random.uniform(FLUSH_MIN_DELAY_FRACTION, 1)
-            self._flush_due = time.monotonic() + delay_s
+            self._unflushed_since = time.monotonic()
+            self._flush_due = self._unflushed_since + delay_s
 
     def _execute_entry(self, entry: Entry) -> tuple[Entry, T]:
         assert entry.index == self._applied_index + 1, (entry.index, self._applied_index)
+        if not self._awaited.is_set():
+            self._priority.yield_until(self._apply_yields_until)
         self._transaction.begin_entry()
         result = self._apply(self._transaction, entry)
         self._hand_over_parts()
@@ -261,6 +279,8 @@ class Applier(Generic[T]):
         self._flush_queue.put(changes)
 
     def _maybe_flush(self) -> None:
+        if self._is_flush_urgent():
+            self._flush_yields_until = 0.0
         if self._flush is not None and (self._are_memtables_full() or self._flush.ended.is_set()):
             self._await_flush(self._flush)
         if self._flush is None and self._is_flush_due():
@@ -286,13 +306,21 @@ class Applier(Generic[T]):
 
     def _is_flush_due(self) -> bool:
         return self._flush_due is not None and (
-            self._is_flush_requested
-            or self._are_memtables_full()
-            or self._steps_need_flush
-            or time.monotonic() >= self._flush_due
+            self._is_flush_urgent() or self._is_light_flush_due() or time.monotonic() >= self._flush_due
         )
 
+    def _is_flush_urgent(self) -> bool:
+        """True if a reader or the apply thread is waiting for a flush."""
+        return self._is_flush_requested or self._are_memtables_full() or self._steps_need_flush
+
+    def _is_light_flush_due(self) -> bool:
+        """True if the load is light, and enough for a small flush has accumulated."""
+        rows = self._unflushed_rows + self._transaction.changes
+        small_flushes = max(self._unflushed_bytes // LIGHT_FLUSH_BYTES, rows // LIGHT_FLUSH_ROWS)
+        return small_flushes == 1 and time.monotonic() - self._unflushed_since >= LIGHT_FLUSH_AFTER_S
+
     def _begin_flush(self) -> None:
+        self._flush_yields_until = 0.0 if self._is_flush_urgent() else time.monotonic() + FLUSH_YIELD_S
         self._hand_over(self._transaction.freeze())
         self._flush = _Flush(self._handed_over, self._applied_index, self._log_jobs_before)
         if self._unflushed_rows >= EARLY_WRITE_ROWS:
@@ -328,7 +356,7 @@ class Applier(Generic[T]):
                     self._finish(work)
                 elif not self._reports.has_failed:
                     with self._store.storage_errors:
-                        self._store.write(work)
+                        self._store.write(work, self._yield_in_flush)
             except Exception as error:
                 self._reports.fail(error)
             if isinstance(work, _Flush):
@@ -337,6 +365,9 @@ class Applier(Generic[T]):
                     self.submit(_WAKE_UP)
             del work  # free its rows before blocking on the queue
         self._store.abort()
+
+    def _yield_in_flush(self) -> None:
+        self._priority.yield_until(self._flush_yields_until)
 
     def _finish(self, flush: _Flush) -> None:
         if not self._log_progress.wait(flush.log_jobs_before):

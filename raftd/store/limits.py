@@ -58,6 +58,18 @@ FLUSH_MIN_DELAY_FRACTION: Final = 0.6
 so delays the log's syncs. The members have the same load and must not flush in step: writes proceed as long
 as a majority is not flushing."""
 
+LIGHT_FLUSH_BYTES: Final = 512 << 10
+LIGHT_FLUSH_ROWS: Final = 2048
+LIGHT_FLUSH_AFTER_S: Final = 0.5
+"""Under light load, a flush starts once this many bytes or rows are unflushed, because ten seconds' worth
+would delay the log's syncs for tens of milliseconds. The load is light if less than twice as much has
+accumulated after this time."""
+
+FLUSH_YIELD_S: Final = 0.5
+APPLY_YIELD_S: Final = 0.02
+"""A flush or a batch of entries that nobody waits for yields to the event loop for this long. After that it
+competes for the GIL, so that a busy loop cannot starve it."""
+
 APPLY_PAUSE_MS: Final = 20
 """How long deferred entries are batched before they are applied; in a batch they cost a third as much. This
 also bounds the backlog of a new leader."""
@@ -97,8 +109,9 @@ MAX_CACHED_RECORDS: Final = scaled(65_536)
 MAX_CACHED_RECORD_BYTES: Final = 128
 """The size of the apply thread's row cache, per table, which avoids rereading frequently written rows."""
 
-ROWS_PER_CALL: Final = 256
-"""Rows that are encoded and passed to LMDB in one call: about 0.3 ms."""
+ROWS_PER_CALL: Final = 64
+"""Rows that are encoded and passed to LMDB in one call, which a request may have to wait for: about 0.1
+ms."""
 
 MAX_ROWS_PER_BLOCK: Final = 512
 """The maximum size of a block in a counted table. Counting a range walks up to this many rows at each end:

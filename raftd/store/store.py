@@ -9,7 +9,7 @@ Every call blocks, so use a worker thread.
 
 import os
 import secrets
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -19,6 +19,7 @@ from typing import Self
 import lmdb
 
 from raftd.core.messages import Entry, EntryKind, HardState
+from raftd.shared.bulk import give_way
 from raftd.shared.log import get_logger
 from raftd.store.errors import CorruptRecord, DiskFull, StoreRefused
 from raftd.store.files.directory import (
@@ -414,12 +415,13 @@ class Store:
         """Return the write transaction for the apply thread, which must close it."""
         return WriteTransaction(self.data)
 
-    def write(self, changes: TableChanges) -> None:
-        """Write table changes to LMDB; the next `flush` makes them durable. Call both on the same thread."""
+    def write(self, changes: TableChanges, pause: Callable[[], None] = give_way) -> None:
+        """Write table changes to LMDB; the next `flush` makes them durable. Call both on the same thread.
+        `pause` is called between short steps."""
         transaction = self.data.write_transaction()
         for table, rows in changes.items():
             with transaction.cursor(self.data.handles[table]) as cursor:
-                rows.write(cursor, self.state.checksums[table], self._blocks.get(table))
+                rows.write(cursor, self.state.checksums[table], self._blocks.get(table), pause)
 
     def flush(self, applied_index: int) -> None:
         """Make the written changes durable, together with the applied index. The log must already have all

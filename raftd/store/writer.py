@@ -19,6 +19,7 @@ from typing import Final, Generic, TypeVar
 
 from raftd.core.messages import Entry
 from raftd.shared.budgets import OPERATIONS
+from raftd.shared.tasks.priority import LoopPriority
 from raftd.store.applier import Applier, TablesJob
 from raftd.store.jobs import Logged, Report, WriteJob, take
 from raftd.store.limits import FLUSH_DELAY_MS
@@ -43,17 +44,25 @@ class Writer(Generic[T]):
         *,
         background_step: Callable[[WriteTransaction], bool] = lambda _: False,
         flush_delay_ms: float = FLUSH_DELAY_MS,
+        priority: LoopPriority | None = None,
     ) -> None:
         """Start the threads. `apply` is called on the apply thread, and `done` on any of them, but never
         concurrently; neither may block. `background_step` is called on the apply thread between entries: it
-        runs one step of deferred work, and returns True if more remains."""
+        runs one step of deferred work, and returns True if more remains. Work that nobody waits for yields to
+        the event loop of `priority`."""
         self._store = store
         self._reports = Reports(done)
         self._log_jobs: queue.SimpleQueue[WriteJob | None] = queue.SimpleQueue()
         self._reports.end_threads.append(partial(self._log_jobs.put, None))
         self._log_progress = LogProgress(self._reports)
         self._applier = Applier(
-            store, apply, self._reports, self._log_progress, flush_delay_ms / 1000, background_step
+            store,
+            apply,
+            self._reports,
+            self._log_progress,
+            flush_delay_ms / 1000,
+            background_step,
+            priority or LoopPriority(),
         )
         # Daemon threads, so that a hung sync cannot keep the process from exiting.
         self._threads = [

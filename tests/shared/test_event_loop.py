@@ -16,6 +16,7 @@ import trio
 
 from raftd.shared.tasks import event_loop
 from raftd.shared.tasks.polling import Poller
+from raftd.shared.tasks.priority import LoopPriority
 from tests.support.waiting import BOUND_S
 
 
@@ -166,3 +167,28 @@ def test_a_thread_without_descriptors_raises_instead_of_hanging():
     output = subprocess.check_output([sys.executable, "-c", FEW_DESCRIPTORS], text=True, timeout=BOUND_S)
     *refusals, last = output.splitlines()
     assert (set(refusals), last) == ({"Too many open files"}, "started")
+
+
+@on_event_loop
+async def test_a_background_thread_waits_until_the_loop_sleeps(has_fast_path, monkeypatch):
+    monkeypatch.setattr("raftd.shared.tasks.priority.WAIT_MAX_S", BOUND_S)
+    event_loop.priority().loop_woke()
+    priority, call_on_trio, resumed = event_loop.priority(), event_loop.call_from_thread(), trio.Event()
+    thread = threading.Thread(target=lambda: (priority.yield_until(math.inf), call_on_trio(resumed.set)))
+    thread.start()
+    while thread.is_alive() and not priority._is_awaited:
+        pass  # the loop is busy
+    assert thread.is_alive() == has_fast_path
+    await resumed.wait()
+    thread.join()
+
+
+def test_a_loop_that_never_sleeps_cannot_starve_a_background_thread():
+    priority = LoopPriority()
+    priority.loop_woke()
+    priority.yield_until(math.inf)
+    assert priority._is_awaited
+    priority.loop_sleeps()
+    priority.loop_woke()
+    priority.yield_until(0.0)
+    assert not priority._is_awaited, "after its deadline, the thread does not wait at all"

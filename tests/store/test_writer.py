@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftd.core.messages import Entry, HardState
+from raftd.shared.tasks.priority import LoopPriority
 from raftd.store import AppliedEntries, Fenced, Flushed, Logged, Store, WriteTransaction, applier
 from raftd.store.tables import memtable, transaction
 from tests.support.kv.directories import WriterUnderTest, entry, open_member, write, writing
@@ -428,7 +429,7 @@ def test_an_entry_that_changes_very_much_does_so_whole_or_not_at_all(
         write(store, entry(2), applied=False)
         parts = []
         write_part = store.write
-        monkeypatch.setattr(store, "write", lambda part: (parts.append(part), write_part(part)))
+        monkeypatch.setattr(store, "write", lambda part, pause: (parts.append(part), write_part(part, pause)))
         with writing(store, apply=insert) as under_test:
             under_test.submit(committed=[entry(2)], flush_now=True)
             if is_applied:
@@ -455,3 +456,47 @@ def test_jobs_that_break_the_log_are_assertions(tmp_path: Path, job: dict[str, o
         under_test.submit(**job)
         (error,) = under_test.next_reports()
         assert isinstance(error, AssertionError), why
+
+
+class RecordingPriority(LoopPriority):
+    """Records the threads that were willing to wait for the event loop."""
+
+    def __init__(self):
+        super().__init__()
+        self.threads = set()
+
+    def yield_until(self, deadline):
+        if deadline:
+            self.threads.add(threading.current_thread().name)
+
+
+@pytest.mark.parametrize("is_awaited", [True, False])
+def test_only_work_that_nobody_waits_for_yields_to_the_event_loop(tmp_path, is_awaited):
+    priority = RecordingPriority()
+    with open_member(tmp_path / "data") as store:
+        write(store, entry(2, b"a=1"), applied=False)
+        with writing(store, flush_delay_ms=0, priority=priority) as under_test:
+            under_test.submit(committed=[entry(2, b"a=1")], deferred=not is_awaited, flush_now=is_awaited)
+            assert under_test.next_completion() == applied(entry(2, b"a=1"))
+            assert under_test.next_visible() == 2
+    assert priority.threads == (set() if is_awaited else {"store-apply", "store-flush"})
+
+
+@pytest.mark.parametrize(("limit", "size"), [("LIGHT_FLUSH_BYTES", 3), ("LIGHT_FLUSH_ROWS", 1)])
+@pytest.mark.parametrize(
+    ("count", "after_s", "is_light"),
+    [(2, 0, True), (1, 0, False), (4, 0, False), (2, 3600, False)],
+    ids=["light", "too little", "too much", "too fast"],
+)
+def test_a_light_load_is_flushed_early(tmp_path, monkeypatch, limit, size, count, after_s, is_light):
+    monkeypatch.setattr(applier, limit, 2 * size)
+    monkeypatch.setattr(applier, "LIGHT_FLUSH_AFTER_S", after_s)
+    entries = [entry(index, b"%d=1" % index) for index in range(2, 2 + count)]
+    with open_member(tmp_path / "data") as store:
+        write(store, *entries, applied=False)
+        with writing(store) as under_test:
+            under_test.submit(committed=entries)
+            assert under_test.next_completion() == applied(*entries)
+            unfrozen_rows = queue.SimpleQueue()
+            under_test.submit(read=lambda applied: unfrozen_rows.put(applied.changes))
+            assert unfrozen_rows.get(timeout=BOUND_S) == (0 if is_light else count)

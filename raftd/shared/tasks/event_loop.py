@@ -19,6 +19,7 @@ from typing import Final, TypeVar
 import trio
 
 from raftd.shared.tasks.polling import Poller
+from raftd.shared.tasks.priority import LoopPriority
 
 _T = TypeVar("_T")
 CallFromThread = Callable[[Callable[[], object]], None]
@@ -84,6 +85,7 @@ class _PollingClock(trio.abc.Clock):
 
     def __init__(self) -> None:
         self.mailbox: _Mailbox | None = None
+        self.priority = LoopPriority()
         self._poller: Poller | None = None
 
     def start_clock(self) -> None:
@@ -108,6 +110,7 @@ class _PollingClock(trio.abc.Clock):
             return await main(*arguments)
         finally:
             self._poller = None
+            self.priority.loop_sleeps()
             if self.mailbox is not None:
                 self.mailbox.close()
 
@@ -117,9 +120,16 @@ class _PollingClock(trio.abc.Clock):
         for _ in range(ROUNDS_PER_TURN):
             idle_ms = math.ceil(self._idle_s() * 1000)
             # Trio's epoll contains the poller's. If only the former is ready, the event is Trio's own.
-            if not (idle_ms > 0 and self._trio_epoll.poll(idle_ms) and self._poller.serve_readable()):
+            if not (idle_ms > 0 and self._sleep(idle_ms) and self._poller.serve_readable()):
                 break
         return 0
+
+    def _sleep(self, idle_ms: int) -> bool:
+        """Return True as soon as a descriptor is ready, or False after this time."""
+        self.priority.loop_sleeps()
+        ready = self._trio_epoll.poll(idle_ms)
+        self.priority.loop_woke()
+        return bool(ready)
 
     def _idle_s(self) -> float:
         """Return how long Trio has nothing to do, unless a descriptor becomes ready."""
@@ -142,3 +152,10 @@ def call_from_thread() -> CallFromThread:
     if isinstance(clock, _PollingClock) and clock.mailbox is not None:
         return clock.mailbox.call
     return trio.lowlevel.current_trio_token().run_sync_soon
+
+
+def priority() -> LoopPriority:
+    """Return the object through which other threads yield to the current run. Without the fast path, they
+    never wait."""
+    clock = trio.lowlevel.current_clock()
+    return clock.priority if isinstance(clock, _PollingClock) else LoopPriority()

@@ -12,6 +12,7 @@ from math import isqrt
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from raftd.shared.bulk import in_batches
 from raftd.store.limits import MAX_CACHED_RECORD_BYTES, MAX_CACHED_RECORDS, ROWS_PER_CALL, SORT_CHUNK_KEYS
 from raftd.store.tables.checksum import TableChecksum
 from raftd.store.tables.row_counts import Blocks
@@ -47,16 +48,19 @@ class ImmutableMemtable:
         """Free the rows after their flush. Freeing many memtables in one go would stall all other threads."""
         self.inserted, self.changed, self.crcs = {}, {}, {}
 
-    def write(self, cursor: "lmdb.Cursor", checksum: TableChecksum, blocks: Blocks | None) -> None:
+    def write(
+        self, cursor: "lmdb.Cursor", checksum: TableChecksum, blocks: Blocks | None, pause: Callable[[], None]
+    ) -> None:
         """Write all rows through a cursor on the table. Update the table's checksum and, for a counted table,
-        its blocks."""
-        self._insert(cursor, checksum, blocks)
+        its blocks. `pause` is called before each chunk of rows."""
+        self._insert(cursor, checksum, blocks, pause)
         # Encode in insertion order, which is the objects' order in memory, and sort afterwards.
         rows: list[tuple[bytes, bytes]] = []
         new: list[tuple[bytes, None]] = []
         deleted: list[tuple[bytes, None]] = []
         key_iterator, value_iterator = iter(self.changed), iter(self.changed.values())
         while keys := list(islice(key_iterator, ROWS_PER_CALL)):
+            pause()
             values = list(islice(value_iterator, ROWS_PER_CALL))
             if not all(values):  # a value of 0 also gets here, harmlessly
                 deleted += [(key, None) for key, value in zip(keys, values, strict=True) if value is None]
@@ -69,13 +73,13 @@ class ImmutableMemtable:
             rows += self._encode(checksum, keys, values)
         if not self._caches_crcs or len(checksum.crcs) > MAX_CACHED_RECORDS:
             checksum.crcs.clear()
-        for ordered in _chunks(in_order(rows)):
+        for ordered in _chunks(in_order(rows), pause):
             cursor.putmulti(ordered)
-        for part in _chunks(in_order(new)):
+        for part in _chunks(in_order(new), pause):
             checksum.keys += len(part)
             if blocks is not None:
                 blocks.add(columns(part)[0], 1)
-        for part in _chunks(in_order(deleted)):
+        for part in _chunks(in_order(deleted), pause):
             removed = self._delete(cursor, checksum, columns(part)[0])
             if blocks is not None:
                 blocks.add(removed, -1)
@@ -86,13 +90,15 @@ class ImmutableMemtable:
         again soon."""
         return len(self.changed) <= CACHED_BATCH_ROWS_MAX
 
-    def _insert(self, cursor: "lmdb.Cursor", checksum: TableChecksum, blocks: Blocks | None) -> None:
+    def _insert(
+        self, cursor: "lmdb.Cursor", checksum: TableChecksum, blocks: Blocks | None, pause: Callable[[], None]
+    ) -> None:
         if not self.inserted:
             return
         rows = list(in_order(self.inserted.items()))
         # Appending at the end of a table fills pages completely and saves LMDB the search.
         at_end = not cursor.last() or bytes(cursor.key()) < rows[0][0]
-        for part in _chunks(rows):
+        for part in _chunks(rows, pause):
             keys, values = columns(part)
             records, crcs = encode_rows(keys, values)
             new = zip(keys, records, strict=True)
@@ -182,7 +188,8 @@ def _merge_parts(
         )
 
 
-def _chunks(items: Iterable[_T]) -> Iterator[list[_T]]:
+def _chunks(items: Iterable[_T], pause: Callable[[], None]) -> Iterator[list[_T]]:
     """Yield the items in chunks, so that no call holds the GIL for long."""
-    rest = iter(items)
-    return iter(lambda: list(islice(rest, ROWS_PER_CALL)), [])
+    for chunk in in_batches(items, ROWS_PER_CALL):
+        pause()
+        yield chunk

@@ -1,0 +1,40 @@
+"""Lets background threads yield to the event loop.
+
+The GIL has no priorities. A thread that computes takes turns with the event loop, which has to win the GIL
+back after each of its system calls, so a request takes several times as long meanwhile.
+"""
+
+import threading
+import time
+from typing import Final
+
+WAIT_MAX_S: Final = 0.002
+"""The longest single wait. After it, the thread takes one step, and notices if its work has become urgent."""
+
+
+class LoopPriority:
+    """Whether an event loop has work. Unless a loop reports to it, nobody ever waits."""
+
+    def __init__(self) -> None:
+        self._is_busy = False
+        self._is_awaited = False
+        self._slept = threading.Condition(threading.Lock())
+
+    def loop_woke(self) -> None:
+        self._is_busy = True
+
+    def loop_sleeps(self) -> None:
+        self._is_busy = False
+        if self._is_awaited:
+            with self._slept:
+                self._is_awaited = False
+                self._slept.notify_all()
+
+    def yield_until(self, deadline: float) -> None:
+        """Call this on another thread between short steps. If the loop is busy, wait briefly for it to sleep,
+        but not beyond the deadline (monotonic clock)."""
+        if self._is_busy and (left_s := deadline - time.monotonic()) > 0:
+            with self._slept:
+                self._is_awaited = True  # first, so that either the loop sees this or we see it sleep
+                if self._is_busy:
+                    self._slept.wait(min(left_s, WAIT_MAX_S))
