@@ -75,11 +75,12 @@ class Reader:
     def stick_to(self, member_id: int, reads: Iterable[WaitingRead]) -> None:
         """Record where serializable reads are being sent, and keep them from going back in time."""
         for read in reads:
-            connection = self._connection_of(read)
+            connection = self.connection_of(read)
             connection.node = member_id
             read.min_revision = max(read.min_revision, connection.revision)
 
-    def _connection_of(self, read: WaitingRead) -> ConnectionState:
+    def connection_of(self, read: WaitingRead) -> ConnectionState:
+        """Return the client connection on which a read has arrived."""
         return self.connection
 
 
@@ -261,7 +262,8 @@ class Reads:
     async def _fetch_large(self, reader: Reader, read: WaitingRead, serializable: bool) -> None:
         """Fetch a reply that is too large for the stream."""
         try:
-            reply = await self._large_ranges.fetch(read.request, reader.connection, read.txn, serializable)
+            connection = reader.connection_of(read)
+            reply = await self._large_ranges.fetch(read.request, connection, read.txn, serializable)
             reader.saw([ReadResult(read.id, body=beginning(reply))])
             if not reader.left:
                 reader.finish_large(read.id, reply)

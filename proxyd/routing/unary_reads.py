@@ -1,8 +1,9 @@
-"""A proxy's side of `raftd.shared.frontend.unary_reads`: each batch becomes one message to a node, or,
-if it is serializable, one to each node that its connections stick to."""
+"""A proxy's side of `raftd.shared.frontend.unary_reads`: each batch becomes one message to a node."""
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+
+import trio
 
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.connection_state import ConnectionState, ConnectionStates
@@ -36,7 +37,7 @@ class _Callers(Reader):
         self._missing = len(calls)
         self._gone = 0
 
-    def _connection_of(self, read: WaitingRead) -> ConnectionState:
+    def connection_of(self, read: WaitingRead) -> ConnectionState:
         return self._connections[read.id]
 
     def saw(self, results: Iterable[ReadResult]) -> None:
@@ -92,7 +93,8 @@ def _already_finished(results: Sequence[ReadResult]) -> None:
 
 
 class UnaryReads(ReadBatches):
-    """The reads of one user's unary calls, either the serializable or the linearizable ones."""
+    """Unary reads of one user that can go to the same node: either the linearizable ones, or the serializable
+    ones of the connections that stick to one node."""
 
     def __init__(
         self, table: LeaderTable, reads: Reads, connections: ConnectionStates, *, serializable: bool
@@ -103,28 +105,13 @@ class UnaryReads(ReadBatches):
         self._connections = connections
         self._serializable = serializable
 
+    def send_alone(self, request: bytes, call: Call, txn: bool) -> None:
+        self._execute([(call, request, txn)], trio.current_time(), lambda: None)
+
     def _network_s(self) -> float:
         return self._table.read_network_s
 
     def _execute(self, batch: Sequence[BatchedRead], now: float, answered: Callable[[], None]) -> None:
-        if not self._serializable:
-            self._start(batch, now, answered)
-            return
-        by_node: dict[int, list[BatchedRead]] = {}
-        for read in batch:
-            connection = self._connections.of(read[0].peer)
-            # New connections go one by one, so that they are spread over the nodes.
-            by_node.setdefault(connection.node or -connection.number, []).append(read)
-        waiting = [answered]
-
-        def answered_once() -> None:
-            if waiting:
-                waiting.pop()()
-
-        for reads in by_node.values():
-            self._start(reads, now, answered_once)
-
-    def _start(self, batch: Sequence[BatchedRead], now: float, answered: Callable[[], None]) -> None:
         calls = [call for call, _, _ in batch]
         connections = [self._connections.of(call.peer) for call in calls]
         for connection in connections:
@@ -145,3 +132,43 @@ class UnaryReads(ReadBatches):
         """Drop the reads that wait for a node, once all callers of their batch have left."""
         if callers.one_left():
             self._reads.withdraw(callers)
+
+
+class SerializableReads:
+    """Batches one user's serializable unary reads for each node separately, so that a slow node delays only
+    the connections that stick to it."""
+
+    def __init__(self, table: LeaderTable, reads: Reads, connections: ConnectionStates) -> None:
+        self._table = table
+        self._connections = connections
+        self._new_batches = partial(UnaryReads, table, reads, connections, serializable=True)
+        self._unassigned: UnaryReads = self._new_batches()
+        self._by_member: dict[int, UnaryReads] = {}
+
+    def add(self, request: bytes, call: Call, txn: bool) -> None:
+        """Execute a read, and finish its call."""
+        batches = self._by_member.get(self._connections.of(call.peer).node)
+        if batches is None:  # one by one, so that such connections are spread over the nodes
+            self._unassigned.send_alone(request, call, txn)
+        else:
+            batches.add(request, call, txn)
+
+    async def run(self) -> None:
+        """Keep one batcher running for each member, until cancelled."""
+        while True:
+            members = self._members()
+            self._by_member = {member: self._new_batches() for member in members}
+            try:
+                async with trio.open_nursery() as nursery:
+                    for batches in self._by_member.values():
+                        nursery.start_soon(batches.run)
+                    while self._members() == members:
+                        await self._table.wait_change()
+                    nursery.cancel_scope.cancel()
+            finally:
+                retired, self._by_member = self._by_member, {}
+                for batches in retired.values():
+                    batches.flush()
+
+    def _members(self) -> set[int]:
+        return {view.member_id for view in self._table.live_nodes()}

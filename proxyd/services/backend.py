@@ -15,7 +15,7 @@ from proxyd.routing.keepalives import KeepAlives
 from proxyd.routing.large_ranges import LargeRanges, may_take_long
 from proxyd.routing.reads import Reads
 from proxyd.routing.unary_calls import Nodes
-from proxyd.routing.unary_reads import UnaryReads
+from proxyd.routing.unary_reads import SerializableReads, UnaryReads
 from proxyd.routing.writes import Writes
 from proxyd.services.latency import Latencies
 from raftd.shared.etcd.transactions import is_serializable
@@ -51,7 +51,7 @@ class ClusterBackend(Backend):
         self._nodes = nodes
         self._keep_alives = keep_alives
         self.linearizable_reads = UnaryReads(table, reads, connections, serializable=False)
-        self.serializable_reads = UnaryReads(table, reads, connections, serializable=True)
+        self.serializable_reads = SerializableReads(table, reads, connections)
         self._read_durations = read_durations
         self._write_durations = write_durations
 
@@ -75,7 +75,7 @@ class ClusterBackend(Backend):
     def get(self, request: bytes, key: bytes, serializable: bool, call: Call) -> None:
         check_leader_wanted(self._table, call)
         self._read_durations.begins(call)
-        (self.serializable_reads if serializable else self.linearizable_reads).add(request, call, False)
+        self._start_read(request, call, False, serializable)
 
     def read(self, request: bytes, parsed: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, call: Call) -> None:
         check_leader_wanted(self._table, call)
@@ -87,7 +87,13 @@ class ClusterBackend(Backend):
                 partial(self._large_ranges.fetch, request, connection, txn, serializable, call.deadline)
             )
         else:
-            (self.serializable_reads if serializable else self.linearizable_reads).add(request, call, txn)
+            self._start_read(request, call, txn, serializable)
+
+    def _start_read(self, request: bytes, call: Call, txn: bool, serializable: bool) -> None:
+        if serializable:
+            self.serializable_reads.add(request, call, txn)
+        else:
+            self.linearizable_reads.add(request, call, txn)
 
     async def renew(self, leases: list[int], call: Call) -> Sequence[rpc_pb2.LeaseKeepAliveResponse]:
         check_leader_wanted(self._table, call)

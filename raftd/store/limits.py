@@ -61,9 +61,9 @@ as a majority is not flushing."""
 LIGHT_FLUSH_BYTES: Final = 512 << 10
 LIGHT_FLUSH_ROWS: Final = 2048
 LIGHT_FLUSH_AFTER_S: Final = 0.5
-"""Under light load, a flush starts once this many bytes or rows are unflushed, because ten seconds' worth
-would delay the log's syncs for tens of milliseconds. The load is light if less than twice as much has
-accumulated after this time."""
+"""Under light load, the next entry starts a flush once this many bytes or rows are unflushed, because ten
+seconds' worth would delay the log's syncs for tens of milliseconds. The load is light if less than twice as
+much has accumulated after this time."""
 
 FLUSH_YIELD_S: Final = 0.5
 APPLY_YIELD_S: Final = 0.02

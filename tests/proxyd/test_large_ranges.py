@@ -114,12 +114,14 @@ async def test_a_refusal_is_passed_to_the_client(setting):
     assert (refused.value.code, refused.value.text) == errors.COMPACTED
 
 
-async def test_a_serializable_range_does_not_go_back_in_time(setting):
+@pytest.mark.parametrize("limit", [0, 5], ids=["by a call of its own", "after the stream has refused it"])
+async def test_a_serializable_range_does_not_go_back_in_time(setting, limit):
     """It stays at one node, which is told what its client has seen."""
     told = []
     for member_id, node in setting.cluster.nodes.items():
         node.unary_replies["Range"] = lambda _, member_id=member_id: told.append(member_id) or b""
-    request = RangeRequest(key=b"a", range_end=b"b", serializable=True).SerializeToString()
+        node.refusal_of_reads = errors.REPLY_TOO_LARGE
+    request = RangeRequest(key=b"a", range_end=b"b", limit=limit, serializable=True).SerializeToString()
     call = caller(peer="ipv4:127.0.0.1:5")
     setting.proxy.anonymous.backend._connections.of(call.peer).revision = 88
     for _ in range(5):

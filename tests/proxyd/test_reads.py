@@ -342,3 +342,20 @@ async def test_batched_serializable_reads_keep_their_own_node_and_revision(autoj
     for member_id, node in setting.cluster.nodes.items():
         expected = [number for number, member in zip(revisions, members, strict=True) if member == member_id]
         assert sorted(read.min_revision for read in node.reads) == expected
+
+
+async def test_a_silent_node_delays_only_the_connections_that_stick_to_it(autojump_clock, setting):
+    async def get(port):
+        reply = await setting.get(b"k", serializable=True, peer=f"ipv4:127.0.0.1:{port}")
+        return reply.header.member_id
+
+    silent, healthy = await get(1), await get(2)
+    setting.cluster.nodes[silent].deaf = True
+    stuck = []
+    for _ in range(2 * READ_BATCH_MIN):
+        stuck.append(setting.start(get, 1))
+        await trio.sleep(_PAUSE_MIN_S / 2)
+    other = setting.start(get, 2)
+    assert (await other.wait(), other.took_s) == (healthy, 0)
+    setting.cluster.nodes[silent].kill()
+    assert silent not in [await started.wait() for started in stuck]

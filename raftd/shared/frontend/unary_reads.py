@@ -76,6 +76,10 @@ class ReadBatches(ABC):
             if self._delay.is_over(trio.current_time(), len(self._batch)):
                 self._release()
 
+    def flush(self) -> None:
+        """Send the batch now, however many are in flight."""
+        self._send()
+
     def _release(self) -> None:
         """Send the batch. If many are in flight, leave that to the next answer or a timer."""
         if self._delay.due_at != math.inf:
