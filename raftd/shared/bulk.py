@@ -77,8 +77,9 @@ class _NoFullCollections:
         with self._lock:
             self._blocks += 1
             if self._blocks == 1:
-                self._thresholds = young, middle, _ = gc.get_threshold()
-                gc.set_threshold(young, middle, _NEVER)
+                self._thresholds = young, _, _ = gc.get_threshold()
+                # Each collection of the middle generation would count towards a full one after the block.
+                gc.set_threshold(young, _NEVER, _NEVER)
 
     def __exit__(self, *_: object) -> None:
         with self._lock:

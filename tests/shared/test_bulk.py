@@ -38,3 +38,12 @@ def test_full_collections_wait_until_the_last_holder_has_let_go(hold):
     assert gc.get_threshold()[2] > 10**9
     del second
     assert gc.get_threshold() == usual
+
+
+@pytest.mark.parametrize("hold", [bulk.backwards, partial(bulk.merge_sorted, key=len)])
+def test_holding_many_objects_does_not_bring_a_full_collection_closer(hold):
+    young, middle, _ = gc.get_threshold()
+    items = hold([number] for number in range(3 * young * middle + 2 * bulk.RUN_ITEMS))
+    gc.collect()
+    next(items)
+    assert gc.get_count()[2] <= bulk.RUN_ITEMS // (young * middle) + 1  # the first run precedes the block
