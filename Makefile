@@ -157,14 +157,17 @@ build/etcdload: bench/etcdload/main.go
 
 # Compares with the newest etcd on the PATH, and rewrites the figures in the README and the manual.
 ROUNDS ?= 3
-COMPARE = $(INSTALLED)/opt/raftd/venv/bin/bench compare --quick --peer-load build/etcdload --peer-load-only \
-  --seconds 1 --warmup 0.3 --trials 5
+COMPARE_FLAGS = --quick --peer-load build/etcdload --peer-load-only --seconds 1 --warmup 0.3 --trials 5
+COMPARE = $(INSTALLED)/opt/raftd/venv/bin/bench compare $(COMPARE_FLAGS)
+PRODUCTION = --production --rounds $(ROUNDS) --seconds 4
+IN_README = --task 'put, 64 clients' --task 'linearizable get, 64 clients' --task 'put, 200 per second'
 DISTANT = --rounds 1 --task '1 client' --task 'put, 64 clients'
 figures: $(READY) build/etcdload
 	@$(INSTALL_PROGRAMS)
 	@$(PIP_INSTALL) 'matplotlib >= 3.8'
 	@mkdir -p build/figures
-	@$(COMPARE) --production --rounds $(ROUNDS) --seconds 4 --json build/figures/production.json
+	@$(COMPARE) $(PRODUCTION) --json build/figures/production.json
+	@$(BIN)/bench compare $(COMPARE_FLAGS) $(PRODUCTION) $(IN_README) --json build/figures/plain.json
 	@$(COMPARE) --rounds $(ROUNDS) --json build/figures/0.json
 	@for ms in 2 40; do $(COMPARE) $(DISTANT) --round-trip $$ms --json build/figures/$$ms.json || exit; done
 	@$(BIN)/python -m tests.manual.figures build/figures

@@ -28,6 +28,7 @@ PATHS = {
     "proxy": "Python library, through a proxy",
 }
 PRODUCTION_PATHS = {"stock-nodes": "at the nodes", "stock": "through a proxy"}
+BUSY_PUTS, BUSY_GETS, STEADY_PUTS = "put, 64 clients", "linearizable get, 64 clients", "put, 200 per second"
 
 
 def ratio_text(runs, task, path):
@@ -109,6 +110,42 @@ def production(document):
     return f"{latencies}\n\n{throughputs}"
 
 
+def summary(runs, near):
+    """Return the README's table."""
+
+    def row(title, task, figure, form):
+        return [title, *(format(cell(runs, task, path).median(figure), form) for path in ("etcd", "stock"))]
+
+    kills = [near["failover"]["kill"][path] for path in ("etcd", "stock")]
+    rows = [
+        [
+            "leader killed: ms without a write",
+            *(f"{kill['summary_ms']['unavailable']['p50']:,.0f}" for kill in kills),
+        ],
+        [
+            "leader killed: failed writes in five trials",
+            *(f"{sum(kill['errors'].values()):,}" for kill in kills),
+        ],
+        row("puts per second, 64 clients", BUSY_PUTS, rate_of, ",.0f"),
+        row("linearizable gets per second, 64 clients", BUSY_GETS, rate_of, ",.0f"),
+        row("ms for a put at 200 per second, median", STEADY_PUTS, p50_of, ".1f"),
+        row("ms for a put at 200 per second, p99", STEADY_PUTS, p99_of, ".1f"),
+    ]
+    return table(["", "etcd", "raftd"], rows)
+
+
+def plain_python(runs):
+    """Return the README's sentence about programs that are not compiled."""
+    puts, gets, latency = (
+        ratio(cell(runs, task, "stock"), cell(runs, task, "etcd"), figure).median
+        for task, figure in ((BUSY_PUTS, rate_of), (BUSY_GETS, rate_of), (STEADY_PUTS, p50_of))
+    )
+    return (
+        f"Plain Python reaches {puts:.1f} times etcd's rate of puts and {gets:.1f} times its rate of gets, "
+        f"and its median put takes {latency:.1f} times as long."
+    )
+
+
 def fill(page, **blocks):
     """Replace what stands between `<!-- figures: NAME -->` and `<!-- end -->`."""
     content = page.read_text()
@@ -124,12 +161,14 @@ def main(folder):
     names = {"0": "loopback", "2": "2 ms apart", "40": "40 ms apart"}
     documents = {name: json.loads((Path(folder) / f"{it}.json").read_text()) for it, name in names.items()}
     near = documents["loopback"]
-    fill(
-        ROOT / "README.md", production=production(json.loads((Path(folder) / "production.json").read_text()))
+    compiled, plain = (
+        json.loads((Path(folder) / f"{name}.json").read_text()) for name in ("production", "plain")
     )
+    fill(ROOT / "README.md", summary=summary(compiled["runs"], near), plain=plain_python(plain["runs"]))
     runs = near["runs"]
     fill(
         PAGE,
+        production=production(compiled),
         rates=rates(runs),
         busiest=busiest(runs),
         failovers=failovers(documents),

@@ -10,7 +10,7 @@ from pygments.formatters import HtmlFormatter
 from pygments.lexers import BashLexer
 from pygments.token import Generic
 
-README_FIGURES = "<!-- The site shows the README's figures here. -->"
+README_FIRST_SCREEN = "<!-- The site shows the README's first screen here. -->"
 README_SECTION = r"<!-- The site shows the README's section (.+) here\. -->"
 CELL = r"(<t[dh]\b[^>]*)>(.*?)(?=</t[dh]>)"
 ROW_CHARACTERS = 75
@@ -34,9 +34,9 @@ def on_files(files, config):
 def on_page_markdown(markdown, **_):
     readme = from_the_top("README.md")
     sections = {it.partition("\n")[0]: f"## {it}" for it in readme.split("\n## ")}
-    figures = re.search(r"<!-- figures: .*?<!-- end -->", readme, re.DOTALL)[0]
+    first_screen = readme.partition("\n## ")[0].partition("\n")[2]
     markdown = re.sub(README_SECTION, lambda found: sections[found[1]], markdown)
-    return markdown.replace(README_FIGURES, figures).replace("../CHANGELOG.md", "changelog.md")
+    return markdown.replace(README_FIRST_SCREEN, first_screen).replace("../CHANGELOG.md", "changelog.md")
 
 
 def on_page_content(html, **_):

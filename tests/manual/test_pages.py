@@ -1,6 +1,7 @@
 """The manual is current, and its examples run as printed."""
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -8,10 +9,11 @@ from pathlib import Path
 import pytest
 
 from tests.manual import reference
-from tests.manual.console import DOCS, Step, sections
+from tests.manual.console import DOCS, Step, steps
 from tests.support.waiting import BOUND_S
 
 ROOT = DOCS.parent
+CONSOLE_BLOCK = r"(?ms)^```console\n(.+?)^```$"
 
 
 def test_the_reference_is_current():
@@ -30,9 +32,10 @@ def test_a_step_accepts_only_the_output_that_it_shows():
 @pytest.mark.processes
 @pytest.mark.needs("root", "unshare", "ip", "curl")
 @pytest.mark.on_demand
-def test_the_tutorial(tmp_path):
-    """The tutorial uses fixed ports, so it runs in its own namespaces, which also end all its processes."""
-    create, install, *steps = (step for section in sections("tutorial.md").values() for step in section)
+@pytest.mark.parametrize("page", ["../README.md", "tutorial.md"], ids=["readme", "tutorial"])
+def test_a_first_use(page, tmp_path):
+    """These pages use fixed ports, so they run in their own namespaces, which also end all processes."""
+    create, install, *rest = steps("".join(re.findall(CONSOLE_BLOCK, (DOCS / page).read_text())))
     checkout = tmp_path / "checkout"
     checkout.mkdir()
     parts = (
@@ -53,7 +56,7 @@ def test_the_tutorial(tmp_path):
         environ = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
         subprocess.run(["bash", "-c", command], cwd=checkout, env=environ, check=True, timeout=BOUND_S)
 
-    script = "".join(f"{step.command}\nprintf '\\0%s\\0' $?\n" for step in steps)
+    script = "".join(f"{step.command}\nprintf '\\0%s\\0' $?\n" for step in rest)
     done = subprocess.run(
         ["unshare", "--net", "--pid", "--kill-child", "bash", "-c", f"ip link set lo up\n{script}"],
         env={"HOME": str(tmp_path), "PATH": f"{os.defpath}:/usr/sbin:/sbin"},
@@ -62,6 +65,6 @@ def test_the_tutorial(tmp_path):
         timeout=BOUND_S,
     )
     fields = done.stdout.split("\0")
-    for step, printed, status in zip(steps, fields[:-1:2], fields[1::2], strict=True):
+    for step, printed, status in zip(rest, fields[:-1:2], fields[1::2], strict=True):
         assert (status, step.accepts(printed)) == ("0", True), (step, printed, done.stderr)
     assert not (tmp_path / "raftd-tutorial").exists()

@@ -56,8 +56,9 @@ def test_every_fenced_block_is_shown_as_a_block(site, page):
     assert not re.findall(r"<code>(?:console|python|bash|toml|yaml)$|```", html, re.MULTILINE)
 
 
-def test_the_benchmarks_include_the_figures_of_the_readme(site):
-    assert "through a proxy</th>" in (site / "design/benchmarks/index.html").read_text().split("<h2")[1]
+def test_the_home_page_starts_like_the_readme(site):
+    home = (site / "index.html").read_text()
+    assert home.index("greeting") < home.index("failed writes") < home.index('id="guides"')
 
 
 def test_the_site_has_the_changelog_and_the_readmes_advice(site):

@@ -63,7 +63,7 @@ def test_the_architecture_page_names_every_folder():
         for path in (ROOT / program).rglob("*.py")
         if path.name != "__init__.py"
     }
-    table = page("design/architecture.md").split("## Folders")[1].split("##")[0]
+    table = page("design/architecture.md").split("## Directories")[1].split("##")[0]
     assert set(re.findall(r"^\| `([\w/]+)` \|", table, re.MULTILINE)) == folders | {
         "deploy",
         "bench/etcdload",
