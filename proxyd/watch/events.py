@@ -140,7 +140,7 @@ def events_responses(
     """Return one message or, with `fragment_bytes`, as many as needed to keep each at about that size.
 
     `header` and `watch_id` are serialized WatchResponses with only that field; protobuf merges concatenated
-    messages.
+    messages. Large messages refer to `encoded` without a copy, since one revision may have hundreds of them.
     """
     if fragment_bytes is None:
         return [joined((header, watch_id, *encoded))]
@@ -153,6 +153,6 @@ def events_responses(
         parts[-1].append(event)
         size_bytes += len(event)
     return [
-        *(b"".join((header, watch_id, _FRAGMENT, *part)) for part in parts[:-1]),
-        b"".join((header, watch_id, *parts[-1])),
+        *(joined((header, watch_id, _FRAGMENT, *part)) for part in parts[:-1]),
+        joined((header, watch_id, *parts[-1])),
     ]
