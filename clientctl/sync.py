@@ -329,6 +329,7 @@ class Client:
             with Term(name):
                 with election.campaign(value) as leadership:
                     return function(leadership)
+            # Without a pause, a function that fails at once would campaign in a tight loop.
             time.sleep(LeaseLimits().renewal_pause_min_s)
 
     def cache(self, prefix: Data, *, stale_after: Duration = STALE_AFTER_S) -> "Cache":
@@ -464,7 +465,7 @@ class Watch(OpenWatch):
         super().__init__(thread, make, client)
         try:
             thread.wait(self._start)
-        except BaseException:
+        except BaseException:  # including Ctrl-C: the caller gets no object that it could close
             self.close()
             raise
 

@@ -140,7 +140,7 @@ def events_responses(
     """Return one message or, with `fragment_bytes`, as many as needed to keep each at about that size.
 
     `header` and `watch_id` are serialized WatchResponses with only that field; protobuf merges concatenated
-    messages. Large messages refer to `encoded` without a copy, since one revision may have hundreds of them.
+    messages. Large messages share `encoded`, because copying a huge revision would block the event loop.
     """
     if fragment_bytes is None:
         return [joined((header, watch_id, *encoded))]
