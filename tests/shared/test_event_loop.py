@@ -192,3 +192,23 @@ def test_a_loop_that_never_sleeps_cannot_starve_a_background_thread():
     priority.loop_woke()
     priority.yield_until(0.0)
     assert not priority._is_awaited, "after its deadline, the thread does not wait at all"
+
+
+DAEMON = """
+import sys, trio
+from raftd.options import NodeConfiguration
+from raftd.shared.process import daemon
+
+async def main(configuration, process):
+    return 0
+
+trio.__version__ = sys.argv.pop()
+sys.exit(daemon.run(NodeConfiguration, "raftd", "", main))
+"""
+
+
+@pytest.mark.slow
+def test_a_daemon_logs_that_it_has_no_fast_path(has_fast_path):
+    command = [sys.executable, "-c", DAEMON, trio.__version__]
+    log = subprocess.check_output(command, stderr=subprocess.STDOUT, text=True, timeout=BOUND_S)
+    assert ("the fast event loop is off" in log) != has_fast_path

@@ -63,6 +63,7 @@ def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
             problems.append(Problem(name, "knows no leader", "check its endpoints, and its way to the nodes"))
         problems += (_certificate(name, warning) for warning in report.warnings)
         problems += _failing_tasks(name, report)
+        problems += _event_loop(name, report)
     if survey.own_warning:
         problems.append(_certificate("this client", survey.own_warning))
     problems += _revocation_lists(survey)
@@ -253,6 +254,12 @@ def _failing_tasks(name: str, report: ServerReport) -> Iterator[Problem]:
     for task, error in sorted(report.failing_tasks.items()):
         remedy = 'search its log for "unexpected error", and report the traceback as a bug'
         yield Problem(name, f"its background task {task} keeps failing with {error}", remedy)
+
+
+def _event_loop(name: str, report: ServerReport) -> Iterator[Problem]:
+    if report.untested_trio:
+        problem = f"runs without the fast event loop, which was not tested with Trio {report.untested_trio}"
+        yield Problem(name, problem, "install the Trio that its log names at startup, and restart it")
 
 
 def _certificate(name: str, warning: str) -> Problem:

@@ -15,6 +15,7 @@ from raftd.shared.pb import table_pb2
 from raftd.shared.pb.table_pb2 import CountersReply, CountersRequest, TableUpdate, WatchTableRequest
 from raftd.shared.settings.installed_version import installed_release
 from raftd.shared.tasks.containment import failing_tasks
+from raftd.shared.tasks.event_loop import untested_trio
 from raftd.shared.tls.daemon_certificates import DaemonCertificates
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
@@ -57,6 +58,7 @@ class TableFrontend(ABC):
             release=await trio.to_thread.run_sync(installed_release),
             table=self._view(with_members=True),
             failing_tasks=failing_tasks(),
+            untested_trio=untested_trio(),
         )
         if self._certificates is not None:
             own.warnings.extend(self._certificates.warnings())

@@ -366,12 +366,15 @@ class ServerReport(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     REVOCATION_LISTS_FIELD_NUMBER: _builtins.int
     FAILING_TASKS_FIELD_NUMBER: _builtins.int
+    UNTESTED_TRIO_FIELD_NUMBER: _builtins.int
     release: _builtins.str
     """The version and a digest of the sources. Empty for a node of a release that cannot report."""
     backup_age_ms: _builtins.int
     """How far the backup is behind. Absent if no uploader has reported to this server."""
     backup_report_age_ms: _builtins.int
     """How long ago the uploader said so. An uploader may have moved on to another server."""
+    untested_trio: _builtins.str
+    """The server's version of Trio if the fast event loop is off because of it, and otherwise empty."""
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Certificates that need attention, each as a sentence."""
@@ -403,10 +406,11 @@ class ServerReport(_message.Message):
         node: Global___NodeReport | None = ...,
         revocation_lists: _abc.Iterable[Global___RevocationList] | None = ...,
         failing_tasks: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        untested_trio: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "node", b"node", "table", b"table"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_report_age_ms", b"backup_report_age_ms", "failing_tasks", b"failing_tasks", "node", b"node", "release", b"release", "revocation_lists", b"revocation_lists", "table", b"table", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_report_age_ms", b"backup_report_age_ms", "failing_tasks", b"failing_tasks", "node", b"node", "release", b"release", "revocation_lists", b"revocation_lists", "table", b"table", "untested_trio", b"untested_trio", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__backup_age_ms: _TypeAlias = _typing.Literal["backup_age_ms"]  # noqa: Y015
     _WhichOneofArgType__backup_age_ms: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms"]  # noqa: Y015

@@ -122,6 +122,7 @@ def run(
         structlog.get_logger().warning("an option has no effect", option=flag, reason=reason)
     for flag, reason in configuration.not_obeyed().items():
         structlog.get_logger().warning("an option cannot be obeyed as given", option=flag, reason=reason)
+    _warn_of_untested_trio()
     known: dict[type[Exception], int] = {ConfigurationError: EXIT_USAGE, OSError: EXIT_FAILURE}
     known.update(exit_statuses or {})
     daemon = Daemon(environ)
@@ -137,6 +138,15 @@ def run(
             signal.signal(number, signal.SIG_IGN)
     structlog.get_logger().info("stopped", program=program, status=status)
     return status
+
+
+def _warn_of_untested_trio() -> None:
+    if version := event_loop.untested_trio():
+        structlog.get_logger().warning(
+            "the fast event loop is off, because it was not tested with this Trio: calls are slower",
+            trio=version,
+            remedy=f"pip install trio=={event_loop.TESTED_TRIO_VERSIONS[-1]}",
+        )
 
 
 def _install_fallback_handlers(daemon: Daemon) -> None:

@@ -137,9 +137,14 @@ class _PollingClock(trio.abc.Clock):
         return 0 if self._runner.runq else max(0, min(due_at - self.current_time(), _SLEEP_MAX_S))
 
 
+def untested_trio() -> str:
+    """Return the installed version of Trio if it rules out the fast path, and otherwise an empty string."""
+    return "" if trio.__version__ in TESTED_TRIO_VERSIONS else trio.__version__
+
+
 def run(main: Callable[..., Awaitable[_T]], *arguments: object) -> _T:
     """Like `trio.run`."""
-    if trio.__version__ not in TESTED_TRIO_VERSIONS:
+    if untested_trio():
         return trio.run(main, *arguments)
     clock = _PollingClock()
     return trio.run(clock.serve, main, *arguments, clock=clock)

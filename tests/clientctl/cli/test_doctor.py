@@ -6,6 +6,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+import trio
 from structlog.testing import capture_logs
 
 from clientctl.cli.admin.diagnosis import diagnose
@@ -102,6 +103,14 @@ async def test_a_node_reports_its_declaration_its_disk_and_what_raft_rules_out(t
         assert not any(it.is_healthy for it in (await observe(client)).members)
         node = found.nodes[raft.node_id].node
         assert (dict(node.declared), node.contradictions) == (declared, ["second leader in one term"])
+
+
+async def test_a_trio_that_switches_off_the_fast_event_loop_is_a_problem(tmp_path, monkeypatch):
+    async with serving(tmp_path, 1) as members, Client([(await members.leader()).address]) as client:
+        for version, count in (("0.35.0", 0), ("0.999.0", 1)):
+            monkeypatch.setattr(trio, "__version__", version)
+            problems = diagnose(await survey(client)).problems
+            assert sum(problem.problem.endswith(f"Trio {version}") for problem in problems) == count
 
 
 def report(**fields: object) -> Callable[[Survey], None]:
