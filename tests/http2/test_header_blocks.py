@@ -3,7 +3,6 @@ connection."""
 
 import hpack
 import pytest
-from hpack.huffman_table import decode_huffman
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -15,7 +14,7 @@ from tests.http2.wire import ENDED, REQUEST, failure, headers, server
 TIMEOUT = b"grpc-timeout"
 PLAIN_NAME = b"\x0c" + TIMEOUT
 HUFFMAN_NAME = bytes.fromhex("899acac8b24d494f6a7f")
-assert decode_huffman(HUFFMAN_NAME[1:]) == TIMEOUT
+assert hpack.Decoder().decode(b"\0" + HUFFMAN_NAME + b"\0", raw=True) == [(TIMEOUT, b"")]
 
 INDEXED, PLAIN, NEVER = "indexed", "plain", "never indexed"
 

@@ -172,14 +172,16 @@ class BlockReader(Generic[T]):
 # A fixed client timeout reaches us as a few hundred different values.
 @lru_cache(maxsize=4096)
 def _decoded(value: bytes) -> bytes:
-    """Decode a Huffman-coded string. Raises Malformed."""
-    from hpack.exceptions import HPACKError
-    from hpack.huffman_table import decode_huffman
+    """Decode a Huffman-coded string of less than 127 bytes. Raises Malformed."""
+    import hpack
 
+    # hpack's public API decodes only whole blocks, so the string becomes the value of a literal field.
+    block = b"\0" + _string(_TIMEOUT) + bytes((128 | len(value),)) + value
     try:
-        return decode_huffman(value)
-    except HPACKError as error:
+        ((_, decoded),) = hpack.Decoder().decode(block, True)
+    except hpack.HPACKError as error:
         raise Malformed(str(error)) from None
+    return bytes(decoded)
 
 
 def _string(value: bytes) -> bytes:
