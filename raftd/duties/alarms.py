@@ -11,6 +11,7 @@ that received the request.
 """
 
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -21,6 +22,7 @@ from raftd.duties.corrupt_alarm import CorruptAlarm
 from raftd.duties.space_alarm import SpaceAlarm
 from raftd.kv.applied import Applied
 from raftd.node.node import Node
+from raftd.node.read import Cost, Read, read_nothing, run_read
 from raftd.peers.links import PeerLinks
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -203,10 +205,21 @@ class Alarms:
     async def _accept_verdict(self, verdict: peer_pb2.Verdict.ValueType) -> None:
         is_overruled = self.own_data.has_diverged and verdict != peer_pb2.AGREES
         if verdict != self.own_data.verdict and not is_overruled:
+            if self.own_data.has_diverged:
+                await self._flush_log()
             await trio.to_thread.run_sync(self.own_data.judge, verdict)
             emit = log.info if verdict == peer_pb2.AGREES else log.error
             emit(_EVENTS[verdict])
         await self.exchange()
+
+    async def _flush_log(self) -> None:
+        """Wait until the entries that are in the log now have been applied and flushed. They were evaluated
+        before the divergence was known, so each would raise the alarm again."""
+        flushed = Read(read_nothing, cost=Cost.SCAN, internal=True, deadline=trio.current_time() + ATTEMPT_S)
+        flushed.min_applied_index = self._node.raft.last_index
+        # An operator can clear the alarm without a quorum too. At worst, it is raised again.
+        with suppress(Status):
+            await run_read(self._node.read, flushed)
 
     async def order(self, *, raised: bool) -> None:
         """Raise or clear this member's NOSPACE alarm for an operator, and report that to the leader if it is

@@ -263,6 +263,10 @@ class Proposals:
         are_keys_known = entry.kind is not EntryKind.COMMANDS or (
             proposed is not None and all(keeps_keys(it.group) for it in proposed.deferred)
         )
+        if applied.divergence is not None:
+            # The evaluator has counted writes that the tables lack. Entries that it based on them would raise
+            # the alarm again as soon as an operator has cleared it.
+            self._evaluator.forget_last(max(entry.index, self._last_index))
         self._evaluator.applied(entry.index, applied, are_keys_known=are_keys_known)
         self.answered_index = max(self.answered_index, entry.index)
         self.answered_revision = max(self.answered_revision, applied.revision)

@@ -95,7 +95,8 @@ class Evaluator:
         return self.cache.awaited_index if self._is_leader else 0
 
     def forget_last(self, index: int) -> None:
-        """Discard what was evaluated after the entry at `index`, because it could not be proposed."""
+        """Discard what was evaluated, because it could not be proposed or does not fit the tables. Evaluation
+        resumes when the entry at `index` has been applied."""
         self._reset(max(index, self._deferred_index))
         self.cache.forget(index)
 

@@ -1,5 +1,7 @@
 """Members whose tables do not fit the log: none exits, and no acknowledged write is dropped silently."""
 
+import math
+import threading
 from contextlib import suppress
 from pathlib import Path
 
@@ -8,9 +10,10 @@ import trio
 
 from clientctl.client import Client
 from raftd.core.messages import EntryKind
+from raftd.node.read import run_read
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
-from raftd.shared.pb import auth_pb2, rpc_pb2
+from raftd.shared.pb import auth_pb2, peer_pb2, rpc_pb2
 from tests.support.archives import unpack
 from tests.support.methods import KV, MAINTENANCE
 from tests.support.nodes.calls import read_until_served, refused
@@ -51,6 +54,22 @@ async def write_until(member, condition):
         while not condition():
             with suppress(Status):
                 await member.put(b"next", b"v")
+
+
+async def lose_a_write(members):
+    """Let all members skip a write that the leader has evaluated."""
+    leader = await members.leader()
+    for _ in range(3):  # the first writes of a session are not evaluated
+        await leader.put(b"first", b"v")
+    for member in members.all:
+        skip_entries_with(member, b"skipped")
+    await leader.put(b"key", b"skipped")
+
+
+async def disarm(members):
+    for member in members.all:
+        request = rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.DEACTIVATE, alarm=rpc_pb2.CORRUPT)
+        assert (await member.call(MAINTENANCE["Alarm"], request)).alarms
 
 
 @pytest.mark.parametrize("behind", [1, 2], ids=["a minority", "the majority"])
@@ -125,6 +144,51 @@ async def test_if_all_members_lack_a_write_the_operator_decides(tmp_path, size):
             await client.put("after", "v")
             assert (await client.get("next")).kvs, "what the log had behind the gap was applied"
         assert not any(map(is_diverged, members.all))
+
+
+@pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.slow)])
+async def test_a_disarmed_alarm_does_not_return_with_the_next_write(tmp_path, size):
+    """The leader had counted the lost write, and must not name that revision in further entries."""
+    async with serving(tmp_path, size) as members:
+        leader = await members.leader()
+        await lose_a_write(members)
+        await leader.put(b"next", b"v")
+        await until(lambda: all(map(is_diverged, members.all)))
+        await disarm(members)
+        for _ in range(3):
+            written = await leader.put(b"after", b"v")
+        (stored,) = (await leader.call(KV["Range"], rpc_pb2.RangeRequest(key=b"after"))).kvs
+        assert stored.mod_revision == written.header.revision
+        assert not any(map(is_diverged, members.all))
+
+
+async def test_disarming_covers_the_entries_that_are_not_applied_yet(tmp_path, monkeypatch):
+    """The verdict arrives as it does from another member, which has waited only for its own tables."""
+    monkeypatch.setattr("raftd.duties.alarms.ATTEMPT_S", BOUND_S)
+    async with serving(tmp_path, 1) as members:
+        leader = await members.leader()
+        await lose_a_write(members)
+        all_are_logged, may_finish = threading.Event(), threading.Event()
+
+        def hold_back(transaction, entry):
+            if b"late" in entry.payload:
+                (may_finish if is_diverged(leader) else all_are_logged).wait(BOUND_S)
+
+        leader.node.before_apply.append(hold_back)
+        for _ in range(2):
+            await leader.put(b"late", b"v")
+        all_are_logged.set()
+        await until(lambda: is_diverged(leader))
+
+        def finish_and_read(submit, read):
+            may_finish.set()
+            return run_read(submit, read)
+
+        monkeypatch.setattr("raftd.duties.alarms.run_read", finish_and_read)
+        await leader.server.duties.alarms.judge(leader.node.raft.node_id, peer_pb2.AGREES, math.inf)
+        may_finish.set()
+        await until(lambda: leader.node.tables.applied_index == leader.node.raft.last_index)
+        assert not is_diverged(leader)
 
 
 @pytest.mark.slow
