@@ -64,9 +64,15 @@ class _SharedRun:
 
 class TrioThread:
     """A thread that runs Trio until `stop` is called or the process exits. Using it afterwards raises the
-    exception that `ended` returns."""
+    exception that `ended` returns. With a `clock`, the thread runs without the event loop's fast path."""
 
-    def __init__(self, context: Context | None = None, ended: Callable[[], Exception] = ThreadEnded) -> None:
+    def __init__(
+        self,
+        context: Context | None = None,
+        ended: Callable[[], Exception] = ThreadEnded,
+        *,
+        clock: trio.abc.Clock | None = None,
+    ) -> None:
         self._ended = ended
         self._pid = os.getpid()
         self._stopping: trio.Event
@@ -82,12 +88,15 @@ class TrioThread:
             run = partial(trio.lowlevel.spawn_system_task, self._run, started, context=context)
             _SharedRun.get().token.run_sync_soon(run)
         else:
-            _start_thread(partial(self._run_loop, started), context or Context())
+            _start_thread(partial(self._run_loop, started, clock), context or Context())
         started.result()
 
-    def _run_loop(self, started: Promise[None]) -> None:
+    def _run_loop(self, started: Promise[None], clock: trio.abc.Clock | None) -> None:
         try:
-            event_loop.run(self._run, started)
+            if clock is None:
+                event_loop.run(self._run, started)
+            else:
+                trio.run(self._run, started, clock=clock)
         except OSError as error:
             if started.is_set:
                 raise

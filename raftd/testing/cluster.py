@@ -22,6 +22,7 @@ from raftd.shared.log import embedded_context
 from raftd.shared.process.daemon import Daemon
 from raftd.shared.process.ports import PortGuard
 from raftd.shared.transport.server.descriptors import raise_soft_limit
+from raftd.testing.steady_clock import SteadyClock
 
 if TYPE_CHECKING:
     from clientctl.sync import Client
@@ -168,7 +169,7 @@ class Cluster:
         self._ports = PortGuard()
         self._clients: list[Client] = []
         self._id = 0
-        self.thread = TrioThread(embedded_context())
+        self.thread = TrioThread(embedded_context(), clock=SteadyClock())
         names = [f"n{number}" for number in range(1, size + 1)]
         peers = tuple((name, f"http://127.0.0.1:{self._ports.take_free()}") for name in names)
         self.members: Sequence[Member] = [

@@ -4,6 +4,7 @@ import itertools
 import socket
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from pathlib import Path
@@ -11,6 +12,7 @@ from pathlib import Path
 import grpc
 import pytest
 import structlog
+import trio
 
 from clientctl import schedule
 from clientctl.recipes import skipped_time
@@ -18,6 +20,8 @@ from clientctl.sync import Client
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.process.ports import PortGuard
 from raftd.testing import Cluster
+from raftd.testing.cluster import ELECTION_TIMEOUT_MS
+from raftd.testing.steady_clock import SteadyClock
 from tests.support.waiting import BOUND_S, block_until
 
 pytest_plugins = ["pytester"]
@@ -53,6 +57,27 @@ def test_the_clock_can_be_moved() -> None:
             etcd.advance_clock(2)
             assert next(events).kv.key == b"k"
         assert client.lease_time_to_live(lease).TTL == -1
+
+
+def test_time_without_a_core_does_not_count_for_the_servers() -> None:
+    """Otherwise each stall of the process would end in an election."""
+
+    async def stall() -> float:
+        began = trio.current_time()
+        time.sleep(2 * ELECTION_TIMEOUT_MS / 1000)  # noqa: ASYNC251
+        return trio.current_time() - began
+
+    with Cluster() as etcd:
+        assert etcd.thread.wait(stall) < ELECTION_TIMEOUT_MS / 1000 / 4
+
+
+def test_the_clock_of_the_servers_loses_no_time_on_an_idle_machine() -> None:
+    """epoll rounds each sleep up to a millisecond."""
+    readings = itertools.count(0.0, 0.005)
+    clock = SteadyClock(lambda: next(readings))
+    for _ in range(100):
+        clock.deadline_to_sleep_time(clock.current_time() + 0.009)
+    assert clock.current_time() == pytest.approx(next(readings) - 0.005)
 
 
 def test_a_leader_can_be_killed_and_come_back() -> None:
