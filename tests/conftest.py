@@ -14,7 +14,8 @@ from pathlib import Path
 
 import pytest
 import trio
-from hypothesis import settings
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
 from raftd.shared.process.daemon import GC_THRESHOLDS
 from raftd.shared.tasks.containment import contained_errors
@@ -133,6 +134,9 @@ def is_in_sample(item: pytest.Item) -> bool:
 def pytest_collection_finish() -> None:
     """Spare each full garbage collection the modules and items of all tests, and collect as rarely as the
     daemons do."""
+    # Hypothesis warns if the collector finds no owner of its random generator. From Python 3.14 on, the owner
+    # exists before the first test, and `gc.freeze` would hide it.
+    given(st.none())(lambda _: None)()
     gc.collect()
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)

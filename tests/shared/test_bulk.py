@@ -35,14 +35,24 @@ def test_full_collections_wait_until_the_last_holder_has_let_go(hold):
     first, second = hold(range(2 * bulk.RUN_ITEMS)), hold(range(2 * bulk.RUN_ITEMS))
     next(first), next(second)
     del first
-    assert gc.get_threshold()[2] > 10**9
+    held = gc.get_threshold()
     del second
+    assert held[1] > 10**9  # Python 3.14.0 to 3.14.4 have no third threshold
     assert gc.get_threshold() == usual
 
 
+@pytest.fixture
+def thresholds():
+    """Set known thresholds, so that the size of a test does not depend on what ran before it."""
+    usual, known = gc.get_threshold(), (700, 10, 10)
+    gc.set_threshold(*known)
+    yield known
+    gc.set_threshold(*usual)
+
+
 @pytest.mark.parametrize("hold", [bulk.backwards, partial(bulk.merge_sorted, key=len)])
-def test_holding_many_objects_does_not_bring_a_full_collection_closer(hold):
-    young, middle, _ = gc.get_threshold()
+def test_holding_many_objects_does_not_bring_a_full_collection_closer(hold, thresholds):
+    young, middle, _ = thresholds
     items = hold([number] for number in range(3 * young * middle + 2 * bulk.RUN_ITEMS))
     gc.collect()
     next(items)

@@ -81,8 +81,10 @@ async def test_a_frozen_lister_holds_only_its_share(server, monkeypatch):
     async with server() as (address, admission, good):
         await fill(good)
         async with await frozen_lister(address, 22):
-            await until(lambda: sum(map(len, admission.unsent.deferred.values())) >= 8)
-            (frozen,) = admission.unsent.deferred
+            await until(lambda: admission.unsent.deferred)
+            ((frozen, deferred),) = admission.unsent.deferred.items()
+            # How many calls are answered depends on how soon the first bytes of each reply leave.
+            await until(lambda: frozen.client.calls == 22 and frozen.client.in_flight == len(deferred))
             assert frozen.unsent_bytes < 5_500_000
             assert len((await good.unary(KV["Range"], LIST)).kvs) == 4
         await until(lambda: not admission.unsent.deferred)

@@ -217,7 +217,9 @@ async def test_a_client_names_what_is_wrong_with_the_server(listener: Listener, 
     caller = issue(listener.callers)
     cases = {
         "certificate has expired": issue(listener.servers, Role.NODE, "n1", valid=period(-2, -1)),
-        "certificate is not yet valid": issue(listener.servers, Role.NODE, "n1", valid=period(1, 2)),
+        "certificate is not yet valid( or the system clock is incorrect)?": issue(
+            listener.servers, Role.NODE, "n1", valid=period(1, 2)
+        ),
         "self.signed certificate": self_signed(Role.NODE, "n1"),
         "self.signed certificate in certificate chain": issue(listener.callers, Role.NODE, "n1"),
         "uns[a-z]+ certificate purpose": issue(listener.servers, Role.NODE, "n1", purposes=(CALLING,)),

@@ -39,6 +39,8 @@ class Port:
         """Return the same for HTTP/1.1."""
         files = self.tls(name)
         context = ssl.create_default_context(cafile=files.cacert)
+        # The default from Python 3.13 on refuses certificates without key identifiers, which etcd accepts.
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         if name:
             context.load_cert_chain(files.cert, files.key)
         return context
