@@ -1,5 +1,7 @@
-# The commands of this project. `make demo` and `make test` need git, make and Python ≥ 3.11 with venv, nothing else.
+# The commands of this project. `make demo` and `make test` need git, make and Python 3.11 to 3.14 with venv, nothing else.
 
+# The supported versions of Python, the newest first.
+PYTHONS := 3.14 3.13 3.12 3.11
 VENV ?= .venv
 # What to install beside the project; `aws` checks the CloudFormation template as well.
 EXTRAS ?= dev
@@ -12,15 +14,17 @@ PACKAGES := proto raftd proxyd clientctl bench
 # Allow bytecode caching: otherwise each process would recompile all modules.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: help venv demo test test-slow test-processes test-all test-machines test-pods test-oldest campaign torture lint docs reference figures wheel release proto requirements clean
+.PHONY: help venv demo test test-slow test-processes test-all test-machines test-pods test-oldest venv-newest-python test-newest-python test-compiled-newest-python test-pythons campaign torture lint docs reference figures wheel release proto requirements clean
 
 help:
 	@echo 'make demo    a cluster on this machine, its leader killed under load'
 	@echo 'make test    the tests in process, a sample of each simulation and one real cluster'
 	@echo 'make test-slow   the seeds, matrices and seeded bugs that make test only samples, and rare cases'
 	@echo 'make test-processes   a test of each kind that needs real programs: kills, upgrades, stock clients, the package'
-	@echo 'make test-all   those three, test-oldest and all other tests of real programs, compiled as they ship'
+	@echo 'make test-all   those three, test-oldest, test-pythons and all other tests of real programs, compiled as they ship'
 	@echo 'make test-oldest   part of make test, with the oldest versions of all dependencies that setup.cfg allows'
+	@echo 'make test-newest-python   make test on Python $(firstword $(PYTHONS)), from micromamba unless it is installed'
+	@echo 'make test-pythons   likewise on the other supported versions of Python, and the demo compiled on the newest'
 	@echo 'make test-machines   as root: the part of test-all that runs on a real systemd'
 	@echo 'make test-pods   as root: the image, the Helm chart and kubeadm on a real Kubernetes: some 12 minutes'
 	@echo 'make campaign MINUTES=30   new random simulations and examples, exhaustive searches, comparisons with etcd'
@@ -38,18 +42,18 @@ help:
 
 venv: $(READY)
 
-# Creates an empty virtual environment in the target's directory, with the newest tested Python or the one in PYTHON.
+# Creates an empty virtual environment in the target's directory, with the newest supported Python or the one in PYTHON.
 # One without venv or pip (separate packages on Debian) is reported.
 define create_venv
 	@set -e; found=; \
-	for candidate in $(or $(PYTHON),python3.14 python3.13 python3.12 python3.11 python3); do \
-	  $$candidate -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1 || continue; \
+	for candidate in $(or $(PYTHON),$(PYTHONS:%=python%) python3); do \
+	  $$candidate -c 'import sys; sys.exit("%d.%d" % sys.version_info[:2] not in sys.argv)' $(PYTHONS) >/dev/null 2>&1 || continue; \
 	  $$candidate -c 'import venv, ensurepip' >/dev/null 2>&1 || { without_venv=$$candidate; continue; }; \
 	  found=$$candidate; break; \
 	done; \
 	if [ -z "$$found" ]; then \
 	  if [ -n "$$without_venv" ]; then echo "$$without_venv has no venv: sudo apt-get install $$without_venv-venv" >&2; \
-	  else echo 'no Python 3.11 or newer found: sudo apt-get install python3 python3-venv, or name one: make PYTHON=/path/to/python' >&2; fi; \
+	  else echo '$(if $(PYTHON),$(PYTHON) is not,found no) Python $(lastword $(PYTHONS)) to $(firstword $(PYTHONS)): install one with its venv, or name one: make PYTHON=/path/to/python' >&2; fi; \
 	  exit 1; \
 	fi; \
 	echo "Setting up $(@D) with $$($$found --version)"; \
@@ -92,7 +96,7 @@ test-processes: $(READY)
 	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(PYTEST) --numprocesses auto -m '$(PROCESS_TESTS)' $(ARGS)
 
 test-all:
-	@$(MAKE) --no-print-directory --keep-going test test-slow test-oldest test-processes ON_DEMAND=yes MYPYC_OPT_LEVEL=
+	@$(MAKE) --no-print-directory --keep-going test test-slow test-oldest test-pythons test-processes ON_DEMAND=yes MYPYC_OPT_LEVEL=
 
 test-machines: $(READY)
 	@echo 'make test-machines: the guides, the package and the EC2 stack on machines with a real systemd'
@@ -117,6 +121,40 @@ test-oldest: $(UV)
 	@$(OLDEST)/bin/python -m pytest --quiet --dist loadgroup --numprocesses auto -k 'not powershell' $(ARGS) \
 	  tests/clientctl/cli/test_command_line.py tests/clientctl/cli/test_verbs.py tests/shared/tls/test_tls.py tests/testing \
 	  tests/shared/test_event_loop.py
+
+# Each version of Python has a directory here: `python` is the interpreter, and `venv` the environment for the tests.
+OTHER_PYTHONS ?= build/pythons
+NEWEST := $(OTHER_PYTHONS)/$(firstword $(PYTHONS))
+.PRECIOUS: $(OTHER_PYTHONS)/%/python
+$(OTHER_PYTHONS)/%/python:
+	@mkdir -p $(@D)
+	@if python$* -c 'import venv, ensurepip' 2>/dev/null; then ln -sf "$$(python$* -c 'import sys; print(sys.executable)')" $@; \
+	elif command -v micromamba >/dev/null; then \
+	  micromamba create --quiet --yes --prefix $(abspath $(@D))/conda --channel conda-forge python=$* && ln -sf conda/bin/python $@; \
+	else echo 'make: this needs python$* with its venv, or micromamba' >&2; exit 1; fi
+
+# Runs make with the interpreter that is the first prerequisite.
+MAKE_ON_PYTHON = $(MAKE) --no-print-directory VENV=$(<D)/venv PYTHON=$$(realpath $<) EXTRAS=dev
+venv-python-%: $(OTHER_PYTHONS)/%/python
+	@+$(MAKE_ON_PYTHON) venv
+test-python-%: $(OTHER_PYTHONS)/%/python
+	@+$(MAKE_ON_PYTHON) test
+venv-newest-python: venv-python-$(firstword $(PYTHONS))
+test-newest-python: test-python-$(firstword $(PYTHONS))
+
+# The wheel is built first, because an installation would fall back to plain Python if compiling failed.
+test-compiled-newest-python: $(NEWEST)/python
+	@echo 'make test-compiled-newest-python: the demo, compiled by mypyc on Python $(firstword $(PYTHONS))'
+	@rm -rf $(NEWEST)/dist
+	@deploy/install.sh --build $(NEWEST)/dist --compiled --python $$(realpath $<)
+	@deploy/install.sh --root $(NEWEST)/compiled --wheel $(NEWEST)/dist/*.whl --python $$(realpath $<)
+	@cd $(NEWEST) && compiled/opt/raftd/venv/bin/bench demo
+
+# `make test` covers the version of $(VENV).
+test-pythons: $(READY)
+	@own=$$($(BIN)/python -c 'import sys; print("%d.%d" % sys.version_info[:2])'); \
+	$(MAKE) --no-print-directory --keep-going $$(printf 'test-python-%s\n' $(PYTHONS) | grep -vxF test-python-$$own) \
+	  test-compiled-newest-python
 
 MINUTES ?= 10
 campaign: $(READY)

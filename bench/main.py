@@ -2,10 +2,11 @@
 
 import click
 
-from raftd.shared.systems import refuse_on_windows
+from raftd.shared.systems import refuse_on_windows, refuse_without_lmdb
 
 # ruff: noqa: E402
 refuse_on_windows("bench", SystemExit)  # before the imports that would fail there
+refuse_without_lmdb("bench", SystemExit)
 
 from bench.cluster import cluster
 from bench.compare import compare

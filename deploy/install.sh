@@ -67,7 +67,7 @@ locate "$root"
     fail 'raftd is installed as a package: upgrade or remove it with apt-get, and configure it with /opt/raftd/venv/share/raftd/configure.sh' 2
 
 find_python() {
-    local candidate without_venv='' unfit='sys.version_info < (3, 11)'
+    local candidate without_venv='' unfit='not (3, 11) <= sys.version_info[:2] <= (3, 14)'
     # The services cannot read home directories (ProtectHome).
     [[ $root || $build ]] || unfit+=' or sys.base_prefix.startswith(("/home/", "/root/", "/run/user/"))'
     for candidate in ${python:-python3.14 python3.13 python3.12 python3.11 python3}; do
@@ -79,8 +79,8 @@ find_python() {
         without_venv=$candidate
     done
     [[ ! $without_venv ]] || fail "$without_venv has no venv module; apt-get install python3-venv"
-    [[ ! $python ]] || fail "cannot use $python: it must be Python 3.11 or newer, and not in a home directory"
-    fail 'found no Python 3.11 or newer outside of home directories; apt-get install python3 python3-venv, or dnf install python3.11'
+    [[ ! $python ]] || fail "cannot use $python: it must be Python 3.11 to 3.14, and not in a home directory"
+    fail 'found no Python 3.11 to 3.14 outside of home directories; apt-get install python3 python3-venv, or dnf install python3.11'
 }
 
 # Runs pip of the virtual environment $1.

@@ -2,10 +2,11 @@
 
 import sys
 
-from raftd.shared.systems import refuse_on_windows
+from raftd.shared.systems import refuse_on_windows, refuse_without_lmdb
 
 # ruff: noqa: E402
 refuse_on_windows("raftd", SystemExit)  # before the imports that would fail there
+refuse_without_lmdb("raftd", SystemExit)
 
 from raftd.kv.schema.log_entry import NewerFormat
 from raftd.lifecycle import startup

@@ -1,4 +1,4 @@
-"""What sets Windows apart: only the client runs there, and everything else refers its user to WSL.
+"""Systems on which only the client runs: Windows, and a Python that is too new for lmdb's wheels.
 
 The fast start of `clientctl` imports this module, so it must stay cheap to import.
 """
@@ -16,6 +16,17 @@ def refuse_on_windows(subject: str, error: Callable[[str], BaseException]) -> No
     """On Windows, raise `error` with one line that says that `subject` needs WSL."""
     if IS_WINDOWS:
         raise error(f"{subject} is not supported on Windows; use WSL, the Windows Subsystem for Linux")
+
+
+def refuse_without_lmdb(subject: str, error: Callable[[str], BaseException]) -> None:
+    """If lmdb is not installed, raise `error` with one line that says how to get it for `subject`."""
+    from importlib.util import find_spec
+
+    if find_spec("lmdb") is None:
+        raise error(
+            f"{subject} needs lmdb, which comes with raftd only on Python 3.11 to 3.14: use one of those, or "
+            "install a C compiler and run: pip install 'lmdb >= 3, < 4'"
+        )
 
 
 def socket_error_text(number: int) -> str:

@@ -9,7 +9,7 @@ Any etcd client in any language can connect.
 
 from typing import TYPE_CHECKING, Any
 
-from raftd.shared.systems import refuse_on_windows
+from raftd.shared.systems import refuse_on_windows, refuse_without_lmdb
 
 if TYPE_CHECKING:
     from raftd.testing.cluster import Cluster as Cluster
@@ -22,6 +22,7 @@ def __getattr__(name: str) -> Any:
     """Import the servers lazily: every pytest run loads the fixtures, and most never use them."""
     if name in ("Cluster", "Member"):
         refuse_on_windows("raftd.testing", ImportError)
+        refuse_without_lmdb("raftd.testing", ImportError)
         from raftd.testing import cluster
 
         return getattr(cluster, name)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from raftd.shared.systems import refuse_on_windows
+from raftd.shared.systems import refuse_on_windows, refuse_without_lmdb
 
 if TYPE_CHECKING:
     from raftd.testing.cluster import Cluster
@@ -26,7 +26,9 @@ def etcd_cluster() -> "Iterator[Cluster]":
 
 
 def _running(size: int) -> "Iterator[Cluster]":
-    refuse_on_windows("raftd.testing", partial(pytest.fail.Exception, pytrace=False))
+    failure = partial(pytest.fail.Exception, pytrace=False)
+    refuse_on_windows("raftd.testing", failure)
+    refuse_without_lmdb("raftd.testing", failure)
     from raftd.testing.cluster import Cluster  # most pytest runs never need it
 
     with Cluster(size) as cluster:

@@ -14,6 +14,7 @@ from clientctl.cli.output.streams import DONE, ETCDCTL_INTERRUPTED, say, say_err
 from clientctl.cli.settings import Settings
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.settings.units import format_size
+from raftd.shared.systems import refuse_without_lmdb
 
 _DIGEST_BYTES = 32
 _PAGE_BYTES = 512
@@ -113,6 +114,7 @@ def _restore(
 
     if bump_revision != BUMP_REVISION_AUTO and bool(bump_revision) != mark_compacted:
         raise click.UsageError("--bump-revision and --mark-compacted go together: give both or neither")
+    refuse_without_lmdb("this command", click.UsageError)
     data_dir = data_dir or Path(f"{name}.raftd")
     # Run as a subprocess, because the client's packages do not depend on the node's storage code.
     command = [sys.executable, "-m", "raftd.backup", str(file.absolute()), str(data_dir.absolute())]
