@@ -163,7 +163,8 @@ class NodeConfiguration(TlsConfiguration):
     initial_cluster_state: str = option(
         "initial-cluster-state",
         choice("new", "existing"),
-        "new: form a cluster, or return to it; existing: an empty directory must not form one.",
+        "new: form a cluster, or return to it; existing: an empty directory must not form one, unless it has "
+        "the file NEW-CLUSTER, which the node then deletes.",
         default="new",
     )
     auto_replace_after_s: float = option(

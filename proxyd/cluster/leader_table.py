@@ -117,6 +117,8 @@ class LeaderTable:
                 text = f"cluster {update.cluster_id:x}, but this proxyd serves cluster {self.cluster_id:x}"
                 if self._is_successor(address, update):
                     raise Replaced(text)
+                if self._lacks_users(update):
+                    text += ", and that one has no users"
                 raise ForeignCluster(
                     f"{text}; stop that node or, if its cluster is the right one, restart proxyd"
                 )
@@ -155,11 +157,23 @@ class LeaderTable:
             return self.leader is None  # a lost minority may still be running
         if self.live_nodes() or self._found_at not in ("", address):
             return False  # a stale node of the previous cluster may merely have answered first
+        if self._lacks_users(update):
+            return False
         if is_abandoned or not history.ancestors:
             # Old machines return, and empty ones found clusters, without anybody's decision.
             return self._is_displaced_by(history.id)
         is_own = address in self._views or address in self._member_addresses()
         return is_own or not self._ran_beside(address)
+
+    def _lacks_users(self, update: TableUpdate) -> bool:
+        """True if the foreign cluster is unrelated to this one, and would let every client do everything
+        although this one has users."""
+        own = {self.cluster_id, *self._abandoned}
+        own.update(fork.parent for fork in (self.history.ancestors if self.history else ()))
+        is_related = not own.isdisjoint(
+            [update.cluster_id, *(fork.parent for fork in update.history.ancestors)]
+        )
+        return self.has_users and not update.policy and not is_related
 
     def _is_displaced_by(self, cluster_id: int) -> bool:
         """True if that cluster has answered in the place of so many members that the rest are no majority.

@@ -65,7 +65,7 @@ class TableService(TableFrontend):
 
         async def ask(link: NodeLink, view: NodeView) -> None:
             try:
-                reply.MergeFromString(await link.unary(_REPORT, b"", deadline, None))
+                reply.MergeFromString(await link.unary(_REPORT, request.SerializeToString(), deadline, None))
             except Status as failed:
                 if failed.code in (errors.UNIMPLEMENTED, errors.PERMISSION_DENIED):  # an earlier release
                     table = TableUpdate(member_id=view.member_id, term=view.term, leader=view.leader)

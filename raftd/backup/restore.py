@@ -17,7 +17,7 @@ from raftd.shared.log import get_logger
 from raftd.snapshots.compact_copy import missing_bytes
 from raftd.store import DiskFull, Store, StoreRefused
 from raftd.store.bulk_load import fill
-from raftd.store.files.directory import refused_on_error, sync_directory
+from raftd.store.files.directory import NO_DATA_FILE, refused_on_error, sync_directory, unmark_directory
 from raftd.store.files.etcd_directory import ETCD_DATABASE, ETCD_DIRECTORY, IMPORTED_DIRECTORY
 
 log = get_logger()
@@ -72,6 +72,7 @@ def _fill(store: Store, path: Path, digest_of: Callable[[Path], bytes], bump_rev
         if missing := missing_bytes(store, 2 * path.stat().st_size):
             needed = f"{(missing >> 20) + 1} MiB more of free disk space"
             raise DiskFull(f"{store.directory}: {path} needs {needed}")
+        unmark_directory(store.files, NO_DATA_FILE)
         fill(store, restored_rows(path, digest, bump_revision))
     except NotRestorable as refused:
         raise StoreRefused(str(refused)) from None

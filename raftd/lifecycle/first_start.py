@@ -7,6 +7,7 @@ from typing import TypeVar
 import trio
 
 from raftd.backup.revision_bump import adopt_revision
+from raftd.lifecycle.founding import end_founding, how_to_found, may_found, record_state
 from raftd.lifecycle.repair import other_members, stored_cluster
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import ClusterExists, Dial, Introductions, address_of
@@ -33,6 +34,7 @@ def check_first_start(configuration: NodeConfiguration, store: Store) -> None:
     whose members are not given, or if the directory's member has split off. Blocks."""
     if (store.files / SPLIT_OFF_FILE).exists():
         raise SplitOff
+    record_state(store)
     if store.identity.cluster_id is not None:
         return
     if configuration.force_new_cluster:  # or an empty cluster would replace the lost one
@@ -40,12 +42,14 @@ def check_first_start(configuration: NodeConfiguration, store: Store) -> None:
             f"data directory {configuration.directory} belongs to no cluster that --force-new-cluster could "
             "continue with: name the directory of a member, or leave the flag out to begin without data"
         )
-    if configuration.initial_cluster_state == "existing" and len(configuration.members) == 1:
-        raise StoreRefused(
-            f"data directory {configuration.directory} belongs to no cluster, and --initial-cluster-state is "
-            "existing: give the directory that this member had, name the cluster's members by "
-            "--initial-cluster, or say new to form a cluster"
-        )
+    if not may_found(configuration, store):
+        if len(configuration.members) == 1:
+            raise StoreRefused(
+                f"data directory {configuration.directory} belongs to no cluster, and "
+                "--initial-cluster-state is existing: give the directory that this member had, or name the "
+                f"cluster's members by --initial-cluster, as `clientctl deliver` does; {how_to_found(store)}"
+            )
+        log.info("this node has no data, and only joins a cluster that exists", remedy=how_to_found(store))
     if is_former_member(store):
         remedy = f"to found a new cluster, delete {store.directory / FORMER_MEMBER_FILE}"
         if len(configuration.members) == 1:
@@ -83,14 +87,14 @@ async def enter_cluster(
     """Form or join the cluster, waiting for other members as long as necessary. Afterwards the store has a
     log, unless the process is stopping or must restart to install a snapshot. Raises FormationRefused or
     StoreRefused."""
-    is_existing = store.identity.cluster_id is not None or configuration.initial_cluster_state == "existing"
+    is_existing = not await trio.to_thread.run_sync(may_found, configuration, store)
     is_existing |= introductions.has_seen_cluster
     what = "joining the cluster" if is_existing else "forming the cluster: waiting for its members"
     daemon.status(what)
     daemon.ready()  # or starting the members one by one would block forever
     if is_existing:
         await unless_stopped(daemon, lambda: _join(configuration, store, me, dial))
-    elif refusal := await unless_stopped(daemon, lambda: _form(store, introductions)):
+    elif refusal := await unless_stopped(daemon, lambda: _form(store, introductions, daemon)):
         log.warning("the cluster exists without this data directory", reason=refusal.text)
         daemon.status("joining the cluster")
         introductions.has_seen_cluster = True
@@ -113,21 +117,19 @@ async def unless_stopped(daemon: Daemon, do: Callable[[], Awaitable[R]]) -> R | 
     return result
 
 
-async def _form(store: Store, introductions: Introductions) -> ClusterExists | None:
+async def _form(store: Store, introductions: Introductions, daemon: Daemon) -> ClusterExists | None:
     """Form the cluster. If the others already have one, return their refusal, since this node may be able to
     join it. Any other refusal raises FormationRefused."""
     try:
-        cluster = await introductions.form()
+        cluster = await introductions.form(
+            lambda missing: daemon.status(f"forming the cluster: waiting for {', '.join(missing)}")
+        )
     except ClusterExists as exists_already:
         return exists_already
-    except ExceptionGroup as refused:
-        exists, others = refused.split(ClusterExists)
-        if others is not None or exists is None:
-            raise
-        return next(it for it in exists.exceptions if isinstance(it, ClusterExists))
     with trio.CancelScope(shield=True):  # the others may already rely on this node
         await trio.to_thread.run_sync(adopt_revision, store, introductions.first_revision)
         await trio.to_thread.run_sync(store.bootstrap, cluster)
+        await trio.to_thread.run_sync(end_founding, store)
     return None
 
 
@@ -149,6 +151,7 @@ async def _join(configuration: NodeConfiguration, store: Store, me: Member, dial
             cluster = decode_membership(reply.members, META, "")
             if store.identity.cluster_id is None:
                 await trio.to_thread.run_sync(store.join, cluster, reply.id)
+                await trio.to_thread.run_sync(end_founding, store)
                 log.info("joined the cluster", cluster=f"{cluster.cluster_id:x}", member=f"{reply.id:x}")
             if fetcher is None:
                 identity = PeerIdentity(reply.id, cluster.cluster_id)

@@ -4,6 +4,9 @@
 This begins a new history (`raftd.shared.cluster_history`), in two atomic steps. `force_new_cluster` appends
 an entry with the new cluster id to the log, and `finish_fork` applies the log up to it. If a crash separates
 them, the next start takes the second step.
+
+Instead of editing a service's flags twice, an operator can *request* this, with `--bump-revision auto`, by
+creating the file FORCE-NEW-CLUSTER in the data directory just before a start.
 """
 
 import secrets
@@ -17,18 +20,34 @@ from typing import Final
 import trio
 
 from raftd import config
+from raftd.backup.restore import restored_from
 from raftd.backup.revision_bump import bumped
 from raftd.core.messages import Entry, EntryKind, HardState
 from raftd.core.quorum import majority
 from raftd.kv import StateMachine
 from raftd.kv.fork import begin_history, bump_to, read_history
+from raftd.kv.schema.log_entry import PAYLOAD_FORMAT
 from raftd.lifecycle.repair import other_members, stored_cluster
 from raftd.options import NodeConfiguration
-from raftd.peers.bootstrap import Dial, Introductions, address_of
+from raftd.peers.bootstrap import Dial, Introductions, address_of, clusters_at
 from raftd.shared.log import get_logger
-from raftd.store import ClusterIdentity, Member, MemberRole, Store, StoreRefused, WriteTransaction
+from raftd.store import (
+    ClusterIdentity,
+    Member,
+    MemberRole,
+    Store,
+    StoreRefused,
+    WriteTransaction,
+    form_cluster,
+)
 from raftd.store.bulk_load import update
-from raftd.store.files.directory import FORCED_NEW_CLUSTER_FILE, SPLIT_OFF_FILE, sync_directory
+from raftd.store.files.directory import (
+    FORCE_REQUEST_FILE,
+    FORCED_NEW_CLUSTER_FILE,
+    SPLIT_OFF_FILE,
+    sync_directory,
+    unmark_directory,
+)
 from raftd.store.files.environment import LOG
 from raftd.store.files.fence import boot_id
 from raftd.store.meta.membership import decode_membership, encode_membership
@@ -37,16 +56,73 @@ log = get_logger()
 
 FORCE_RETRY_S: Final = 3600.0
 """A refused --force-new-cluster may be tried again for this long, unless the machine reboots."""
+REQUEST_LASTS_S: Final = 600.0
+"""An older request is dropped. One that was forgotten on a running node must not act after a power cut."""
+
+
+def is_force_requested(store: Store) -> bool:
+    """True if the data directory has a recent request. An older one is dropped. Blocks."""
+    try:
+        age_s = time.time() - (store.files / FORCE_REQUEST_FILE).stat().st_mtime
+    except FileNotFoundError:
+        return False
+    if abs(age_s) >= REQUEST_LASTS_S:
+        log.warning(f"ignoring and deleting the old file {FORCE_REQUEST_FILE}", age_s=int(age_s))
+        drop_request(store)
+    return abs(age_s) < REQUEST_LASTS_S
+
+
+def drop_request(store: Store) -> None:
+    """Use up the request, if there is one. Blocks."""
+    unmark_directory(store.files, FORCE_REQUEST_FILE)
+
+
+async def force_on_request(configuration: NodeConfiguration, store: Store, dial: Dial) -> None:
+    """Act on a request. One that is refused is used up, so the next start is an ordinary one. Raises
+    StoreRefused."""
+    try:
+        if store.identity.cluster_id is not None:
+            await trio.to_thread.run_sync(allow_next_use, store)
+            await ask_and_force(configuration, store, dial)
+        else:
+            await _found_alone(configuration, store, dial)
+    except StoreRefused:
+        await trio.to_thread.run_sync(drop_request, store)
+        raise
+
+
+async def _found_alone(configuration: NodeConfiguration, store: Store, dial: Dial) -> None:
+    """Found a restored cluster without waiting for the other founders. Raises StoreRefused."""
+    if not (snapshot := await trio.to_thread.run_sync(restored_from, store)):
+        raise StoreRefused(
+            f"data directory {store.directory} has no data to force a new cluster with: start this node "
+            "again, and choose the survivor that `clientctl doctor` names"
+        )
+    others = {name: url for name, url in configuration.members.items() if name != configuration.name}
+    found = await clusters_at(others, configuration.name, dial)
+    if running := sorted(name for name, cluster_id in found.items() if cluster_id):
+        raise StoreRefused(
+            f"a cluster still runs on {', '.join(running)}, so forcing would create a second one: stop the "
+            "nodes there, and restore them too"
+        )
+    token = configuration.initial_cluster_token + snapshot
+    alone = form_cluster(token, [_own_member(configuration, store)], PAYLOAD_FORMAT)
+    await trio.to_thread.run_sync(store.bootstrap, alone)
+    log.warning("this member founds the restored cluster alone", others=sorted(others))
 
 
 async def ask_and_force(configuration: NodeConfiguration, store: Store, dial: Dial) -> None:
     """Find out which members have come back empty, and then call `force_new_cluster`."""
     others = await trio.to_thread.run_sync(other_members, store) if store.has_log else ()
-    me = Member(
-        store.identity.member_id, configuration.name, configuration.peer_urls, configuration.client_urls
-    )
+    me = _own_member(configuration, store)
     asking = Introductions(configuration.initial_cluster_token, me, configuration.members, dial)
     await trio.to_thread.run_sync(force_new_cluster, store, await asking.empty_members(others))
+
+
+def _own_member(configuration: NodeConfiguration, store: Store) -> Member:
+    return Member(
+        store.identity.member_id, configuration.name, configuration.peer_urls, configuration.client_urls
+    )
 
 
 def force_new_cluster(store: Store, empty: Collection[int] = ()) -> None:

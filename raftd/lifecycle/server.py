@@ -61,7 +61,7 @@ class Server:
         self._security = security
         self._peer_service = peer_service
         self.core = build_core(configuration, security, store, recovered)
-        self.duties = build_duties(self.core)
+        self.duties = build_duties(self.core, security.dial)
         self.services = build_services(self.core, self.duties, security)
         self.node, self.membership, self.admission = self.core.node, self.core.membership, self.core.admission
 

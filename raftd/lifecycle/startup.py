@@ -21,7 +21,14 @@ from raftd.kv import TABLES
 from raftd.kv.schema.migration import link_step, upgrade_step
 from raftd.lifecycle.assembly.core import REMOVED_TEXT
 from raftd.lifecycle.first_start import check_first_start, enter_cluster, is_former_member, unless_stopped
-from raftd.lifecycle.force_new_cluster import allow_next_use, ask_and_force, finish_fork
+from raftd.lifecycle.force_new_cluster import (
+    allow_next_use,
+    ask_and_force,
+    drop_request,
+    finish_fork,
+    force_on_request,
+    is_force_requested,
+)
 from raftd.lifecycle.member_replacement import REJOINING, has_others, may_rejoin, replaced, started_over
 from raftd.lifecycle.repair import Damage, members_of, without_others
 from raftd.lifecycle.server import Server
@@ -34,7 +41,7 @@ from raftd.security import Security
 from raftd.services.peer import PeerService
 from raftd.shared.admission.unsent import UnsentBytes
 from raftd.shared.budgets import STALL_S
-from raftd.shared.limits import CHECK_S, LARGE_MESSAGE_BYTES_MAX, POLL_S
+from raftd.shared.limits import BUMP_REVISION_AUTO, CHECK_S, LARGE_MESSAGE_BYTES_MAX, POLL_S
 from raftd.shared.log import get_logger
 from raftd.shared.process.allocator import release_memory
 from raftd.shared.process.daemon import EXIT_FAILURE, EXIT_OK, Daemon
@@ -189,7 +196,9 @@ async def _open(configuration: NodeConfiguration, security: Security) -> Store:
     store = await trio.to_thread.run_sync(_open_store, configuration)
     configuration = configuration.with_name(store.identity.name or configuration.name)
     try:
-        if configuration.force_new_cluster and store.identity.cluster_id is not None:
+        if await trio.to_thread.run_sync(is_force_requested, store):
+            await force_on_request(configuration, store, security.dial)
+        elif configuration.force_new_cluster and store.identity.cluster_id is not None:
             await ask_and_force(configuration, store, security.dial)
         await trio.to_thread.run_sync(check_first_start, configuration, store)
     except Exception:
@@ -247,7 +256,11 @@ def _recover(store: Store, bump_revision: int) -> Recovered:
     """Complete a restore or --force-new-cluster, and return the state from which the node starts."""
     recovered = store.recover()
     bump_as_adopted(store)
-    return store.recover() if finish_fork(store, recovered.entries, bump_revision) else recovered
+    if is_force_requested(store):
+        bump_revision = BUMP_REVISION_AUTO
+    has_forked = finish_fork(store, recovered.entries, bump_revision)
+    drop_request(store)  # only now, so that a crash does not lose the bump
+    return store.recover() if has_forked else recovered
 
 
 async def _serve_peers(
@@ -318,8 +331,9 @@ async def _serve_as_member(
             if has_restarted:
                 # The previous server's caches are in reference cycles, and in the heaps of ended threads.
                 release_memory()
-            introductions.joined(server.membership)
-            monitoring.show(server.node, server.services.metrics, server.membership)
+            membership = server.membership
+            introductions.joined(membership, None if membership.changed_at.entry else membership.cluster)
+            monitoring.show(server.node, server.services.metrics, membership)
             await server.run(daemon, monitoring.pages)
         nursery.cancel_scope.cancel()
 

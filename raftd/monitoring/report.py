@@ -2,6 +2,7 @@
 
 import time
 from collections import deque
+from collections.abc import Sequence
 from typing import Final
 
 import trio
@@ -9,6 +10,8 @@ import trio
 from raftd import config
 from raftd.duties.space_alarm import SpaceAlarm
 from raftd.duties.timer_advice import advised_timers_ms, slow_sync_s
+from raftd.monitoring.absent_nodes import AbsentNodes
+from raftd.monitoring.revision_times import RevisionTimes
 from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.options import NodeConfiguration
@@ -21,6 +24,7 @@ from raftd.store import MemberRole, Store
 USAGE_SAMPLES: Final = 24 * 60
 USAGE_SAMPLES_MIN: Final = 10
 SYNC_SAMPLES: Final = 5
+TIMED_REVISIONS_MAX: Final = 1_000
 
 DAY_S = 24 * 3600
 
@@ -34,6 +38,8 @@ class Reporter:
         links: PeerLinks,
         store: Store,
         alarm: SpaceAlarm,
+        absent: AbsentNodes,
+        times: RevisionTimes,
     ) -> None:
         self._configuration = configuration
         self._node = node
@@ -41,6 +47,8 @@ class Reporter:
         self._links = links
         self._store = store
         self._alarm = alarm
+        self._absent = absent
+        self._times = times
         self._usage: deque[tuple[float, int]] = deque(maxlen=USAGE_SAMPLES)
         """The time and the used bytes of each sample."""
         self._sync_counts = deque([self._count_syncs()], maxlen=SYNC_SAMPLES)
@@ -53,7 +61,8 @@ class Reporter:
             self._usage.append((trio.current_time(), space.used_bytes))
             self._sync_counts.append(self._count_syncs())
 
-    async def report(self) -> NodeReport:
+    async def report(self, revisions: Sequence[int] = ()) -> NodeReport:
+        """Return the report, with the times of these revisions."""
         space = await trio.to_thread.run_sync(self._store.space)
         missing = await trio.to_thread.run_sync(missing_bytes, self._store, space.used_bytes)
         cluster, status = self._membership.cluster, self._node.raft.status()
@@ -63,6 +72,7 @@ class Reporter:
         advice = advised_timers_ms(round_trip_s, sync_s, timeout_ms) if len(cluster.members) > 1 else None
         heartbeat_ms, election_ms = advice or (0, 0)
         sync_began_s = self._store.commit_began_s
+        times_s = {revision: self._times.time_of(revision) for revision in revisions[:TIMED_REVISIONS_MAX]}
         return NodeReport(
             learners=cluster.learners,
             joining=[it.id for it in cluster.members if it.role is MemberRole.JOINING],
@@ -87,6 +97,8 @@ class Reporter:
             syncing_ms=0 if sync_began_s is None else max(0, int((time.monotonic() - sync_began_s) * 1000)),
             contradictions=self._node.raft.contradictions,
             declared=dict(cluster.declaration.members) if cluster.declaration else None,
+            absent=self._absent.clusters(),
+            revision_times_s={revision: time_s for revision, time_s in times_s.items() if time_s},
         )
 
     def _count_syncs(self) -> list[int]:

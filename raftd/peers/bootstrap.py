@@ -6,9 +6,10 @@ cannot pose as its former self. A node that knows of a cluster never answers as 
 empty nodes could form a second cluster with it.
 """
 
+import math
 import re
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import Protocol
 
 import trio
@@ -17,7 +18,7 @@ from raftd import config
 from raftd.kv.schema.log_entry import PAYLOAD_FORMAT
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.limits import RETRY_S
+from raftd.shared.limits import INTERVAL_S, REQUEST_TIMEOUT_S, RETRY_S, SLOW_INTERVAL_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.settings.unix_urls import socket_path
@@ -25,6 +26,8 @@ from raftd.shared.tls.handshake_errors import is_refusal
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.channel import Channel, connect
 from raftd.store import ClusterIdentity, Member, form_cluster
+from raftd.store.files.environment import META
+from raftd.store.meta.membership import decode_membership, encode_membership
 
 log = get_logger()
 
@@ -68,6 +71,23 @@ def canonical(initial_cluster: Mapping[str, str]) -> str:
     return ",".join(f"{name}={url}" for name, url in sorted(initial_cluster.items()))
 
 
+async def clusters_at(urls: Mapping[str, str], own_name: str, dial: Dial) -> dict[str, int]:
+    """Ask the nodes at these peer URLs which cluster they belong to. Return the ids of those that answer, by
+    their names in `urls`; 0 for a node without a cluster."""
+    request = peer_pb2.IdentifyRequest(name=own_name, format=config.PEER_FORMAT, is_enquiry=True)
+    found: dict[str, int] = {}
+
+    async def ask(name: str, url: str) -> None:
+        with suppress(Status):
+            async with dial(address_of(url)) as channel:
+                found[name] = (await channel.unary(_IDENTIFY, request, timeout=REQUEST_TIMEOUT_S)).cluster_id
+
+    async with trio.open_nursery() as nursery:
+        for name, url in urls.items():
+            nursery.start_soon(ask, name, url)
+    return found
+
+
 class Introductions:
     """This node's side of the exchange: `form` asks the other nodes, and `identify` answers them."""
 
@@ -89,18 +109,23 @@ class Introductions:
         """The highest proposal that this node knows (`raftd.backup.revision_bump`)."""
         self.has_seen_cluster = False
         """True if this empty node has been a member, or a peer has told it that the cluster exists."""
-        self._payload_format = PAYLOAD_FORMAT
-        """The newest format that all founders who have answered read."""
         self._cluster_id = cluster_id
         self._token = token + restored_from
         self._dial = dial
         self._me = me
         self._initial_cluster = initial_cluster
         self._cluster: Cluster | None = None
+        self._founded_as = b""
+        self._logged: dict[str, str] = {}
+        """The last reason for which each peer could not be asked."""
 
-    def joined(self, cluster: Cluster) -> None:
-        """From now on, answer peers as a member of `cluster`."""
+    def joined(self, cluster: Cluster, founded_as: ClusterIdentity | None = None) -> None:
+        """From now on, answer peers as a member of `cluster`. `founded_as` is its first membership, if this
+        node knows that."""
         self._cluster = cluster
+        # The founders of a restored cluster need each other's proposals, so none can simply adopt the result.
+        if founded_as is not None and self._token == self.token:
+            self._founded_as = encode_membership(founded_as)
 
     def dialled_as(self, member_id: str) -> None:
         """Note that a member has opened a stream to this address. If it expects another id here, a cluster
@@ -114,6 +139,9 @@ class Introductions:
         name = call.identity.name if call.identity else request.name
         if name != request.name:
             raise Status(errors.PERMISSION_DENIED, f"the certificate is of {name}, not of {request.name}")
+        if request.is_enquiry:
+            cluster_id = self._cluster.cluster_id if self._cluster else self._cluster_id() or 0
+            return peer_pb2.IdentifyReply(name=self._me.name, cluster_id=cluster_id)
         if reason := self._objection(request):
             event = "a node without data asks" if _EXISTS.match(reason) else "a node of another cluster asks"
             # A node that waits to rejoin cannot tell whether the caller has data: the last member asks too.
@@ -130,6 +158,7 @@ class Introductions:
             cluster_id=self._cluster.cluster_id if self._cluster else 0,
             first_revision=self.first_revision,
             payload_format=PAYLOAD_FORMAT,
+            founded_as=self._founded_as,
         )
 
     @property
@@ -167,30 +196,74 @@ class Introductions:
             return f"nodes {me} and {request.name} have the same data directory identity: one is a copy"
         return None
 
-    async def form(self) -> ClusterIdentity:
-        """Query the other members until all have answered, and return the cluster. Raises
-        FormationRefused."""
-        identified: dict[str, Member] = {self._me.name: self._me}
-        cluster_ids: dict[str, int] = {}
-        async with trio.open_nursery() as nursery:
-            for name, url in self._initial_cluster.items():
-                if name != self._me.name:
-                    nursery.start_soon(self._identify_peer, name, address_of(url), identified, cluster_ids)
+    async def form(self, on_waiting: Callable[[list[str]], None] = lambda _: None) -> ClusterIdentity:
+        """Query the other members until all have answered, and return the cluster. `on_waiting` gets the
+        names of those that do not answer, whenever they change. Raises FormationRefused.
+
+        A node may be rebuilt while the others wait, so only two equal rounds of answers in a row count."""
+        others = [name for name in self._initial_cluster if name != self._me.name]
+        for name in others:
+            address = address_of(self._initial_cluster[name])
+            log.info("waiting for a member to form the cluster", peer=name, address=address)
+        previous: dict[str, int] = {}
+        awaited: list[str] = []
+        warn_at = trio.current_time() + SLOW_INTERVAL_S
+        while True:
+            replies = await self._ask_all(others)
+            if founded := next((reply.founded_as for reply in replies.values() if reply.founded_as), None):
+                # The responder has checked that this directory is a member. Another founder may be gone.
+                return decode_membership(founded, META, "")
+            ids = {name: reply.member_id for name, reply in replies.items()}
+            missing = [name for name in others if name not in replies]
+            if not missing and ids == previous:
+                return self._cluster_of(replies)
+            previous = ids
+            if missing and missing != awaited:
+                on_waiting(awaited := missing)
+            if missing and trio.current_time() >= warn_at:
+                warn_at = math.inf
+                log.warning("a new cluster needs all its members", missing=missing, remedy=self._remedy())
+            if missing:
+                await self._wait_for_any(missing)
+
+    async def _wait_for_any(self, names: list[str]) -> None:
+        """Wait a moment, or until one of these members answers. The next round reports a refusal."""
+        with trio.move_on_after(INTERVAL_S), suppress(FormationRefused):
+            while True:
+                await trio.sleep(RETRY_S)
+                if await self._ask_all(names):
+                    return
+
+    def _remedy(self) -> str:
+        """Return the advice for founders that wait."""
+        if self._token == self.token:
+            return "start them, or correct --initial-cluster on all nodes"
+        return 'restore and start them, or see "Restore without a dead machine" in the runbook'
+
+    def _cluster_of(self, replies: Mapping[str, peer_pb2.IdentifyReply]) -> ClusterIdentity:
+        """Return the cluster that this node forms with all the others. Raises FormationRefused."""
         if self.has_seen_cluster:
             raise ClusterExists(
                 "a member of an existing cluster expects another data directory at this address"
             )
-        for member in identified.values():
-            same = [other.name for other in identified.values() if other.id == member.id]
+        founders = [self._me]
+        for reply in replies.values():
+            founders.append(
+                Member(reply.member_id, reply.name, tuple(reply.peer_urls), tuple(reply.client_urls))
+            )
+            self.first_revision = max(self.first_revision, reply.first_revision)
+        for member in founders:
+            same = [other.name for other in founders if other.id == member.id]
             if len(same) > 1:
                 raise FormationRefused(
                     f"nodes {' and '.join(same)} have the same data directory identity: one is a copy"
                 )
-        cluster = form_cluster(self._token, identified.values(), self._payload_format)
-        for name, cluster_id in cluster_ids.items():
-            if cluster_id not in (0, cluster.cluster_id):
+        payload_format = min([PAYLOAD_FORMAT, *(reply.payload_format for reply in replies.values())])
+        cluster = form_cluster(self._token, founders, payload_format)
+        for name, reply in replies.items():
+            if reply.cluster_id not in (0, cluster.cluster_id):
                 raise ClusterExists(
-                    f"node {name} already belongs to cluster {cluster_id:x}, which this data directory "
+                    f"node {name} already belongs to cluster {reply.cluster_id:x}, which this data directory "
                     f"({self._me.id:x}) is not part of: put the old directory back, or continue without this "
                     "member"
                 )
@@ -226,33 +299,46 @@ class Introductions:
             format=config.PEER_FORMAT,
         )
 
-    async def _identify_peer(
-        self, name: str, address: str, identified: dict[str, Member], cluster_ids: dict[str, int]
-    ) -> None:
-        request = self._request()
-        log.info("waiting for a member to form the cluster", peer=name, address=address)
-        last_logged = ""
-        while True:
+    async def _ask_all(self, names: Iterable[str]) -> dict[str, peer_pb2.IdentifyReply]:
+        """Ask these members once, and return the replies of those that answer. Raises FormationRefused,
+        unless one of them has founded a cluster with this node."""
+        replies: dict[str, peer_pb2.IdentifyReply] = {}
+        refusals: list[FormationRefused] = []
+
+        async def ask(name: str) -> None:
             try:
-                async with self._dial(address) as channel:
-                    reply = await channel.unary(_IDENTIFY, request, timeout=config.IDENTIFY_TIMEOUT_S)
-            except Status as failed:
-                if failed.code == errors.FAILED_PRECONDITION:
-                    refusal = ClusterExists if _EXISTS.match(failed.text) else FormationRefused
-                    raise refusal(failed.text) from failed
-                if is_refusal(failed) and failed.text != last_logged:
-                    last_logged = failed.text
-                    log.warning("a member refuses this node, or is refused", peer=name, reason=last_logged)
-                await trio.sleep(RETRY_S)
-                continue
-            if reply.name != name:
-                raise FormationRefused(
-                    f"{address} is {reply.name} and not {name}: --initial-cluster names the wrong address"
+                if (reply := await self._ask(name)) is not None:
+                    replies[name] = reply
+            except FormationRefused as refusal:
+                refusals.append(refusal)
+                # The others may still name a cluster to adopt, but a dead one must not hold up the refusal.
+                nursery.cancel_scope.deadline = trio.current_time() + INTERVAL_S
+
+        async with trio.open_nursery() as nursery:
+            for name in names:
+                nursery.start_soon(ask, name)
+        if refusals and not any(reply.founded_as for reply in replies.values()):
+            raise min(refusals, key=lambda refusal: isinstance(refusal, ClusterExists))
+        return replies
+
+    async def _ask(self, name: str) -> peer_pb2.IdentifyReply | None:
+        """Return a member's reply, or None if it does not answer. Raises FormationRefused."""
+        address = address_of(self._initial_cluster[name])
+        try:
+            async with self._dial(address) as channel:
+                reply: peer_pb2.IdentifyReply = await channel.unary(
+                    _IDENTIFY, self._request(), timeout=config.IDENTIFY_TIMEOUT_S
                 )
-            identified[name] = Member(
-                reply.member_id, reply.name, tuple(reply.peer_urls), tuple(reply.client_urls)
+        except Status as failed:
+            if failed.code == errors.FAILED_PRECONDITION:
+                refusal = ClusterExists if _EXISTS.match(failed.text) else FormationRefused
+                raise refusal(failed.text) from failed
+            if is_refusal(failed) and failed.text != self._logged.get(name):
+                self._logged[name] = failed.text
+                log.warning("a member refuses this node, or is refused", peer=name, reason=failed.text)
+            return None
+        if reply.name != name:
+            raise FormationRefused(
+                f"{address} is {reply.name} and not {name}: --initial-cluster names the wrong address"
             )
-            cluster_ids[name] = reply.cluster_id
-            self.first_revision = max(self.first_revision, reply.first_revision)
-            self._payload_format = min(self._payload_format, reply.payload_format)
-            return
+        return reply

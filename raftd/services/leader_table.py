@@ -1,6 +1,6 @@
 """The leader table as this node sees it."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 
 import trio
 
@@ -28,7 +28,7 @@ class LeaderTable(TableFrontend):
         quorum_round_trip_s: Callable[[], float],
         certificates: DaemonCertificates | None,
         backup_age: BackupAge,
-        node_report: Callable[[], Awaitable[table_pb2.NodeReport]] | None = None,
+        node_report: Callable[[Sequence[int]], Awaitable[table_pb2.NodeReport]] | None = None,
     ) -> None:
         super().__init__(counters, certificates, backup_age)
         self._node_report = node_report
@@ -42,7 +42,7 @@ class LeaderTable(TableFrontend):
     async def report(self, request: table_pb2.ReportRequest, call: Call) -> table_pb2.ReportReply:
         reply = await super().report(request, call)
         if self._node_report is not None:
-            reply.servers[0].node.CopyFrom(await self._node_report())
+            reply.servers[0].node.CopyFrom(await self._node_report(request.revisions))
         return reply
 
     def _members(self) -> object:

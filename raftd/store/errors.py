@@ -22,8 +22,8 @@ class SplitOff(StoreRefused):
     def __init__(self) -> None:
         super().__init__(
             "this member has served apart from the rest of its cluster, as after a return to an older copy "
-            "of its disk. It may have writes that the others lack, so nothing is deleted: move its data "
-            "directory aside, and start it empty"
+            "of its disk. It may have writes that the others lack, so nothing is deleted: run "
+            '`clientctl deliver --replace NAME`, or see "has served apart" in the runbook'
         )
 
 

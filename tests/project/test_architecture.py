@@ -57,7 +57,7 @@ CLIENTCTL_LAYERS = (
     ("arguments", "config", "errors", "requests", "tls"),
     ("connection", "user", "watch"),
     (
-        *("client", "keys", "leases", "history", "folders", "mirror"),
+        *("client", "keys", "leases", "history", "undelete", "folders", "mirror"),
         *("recipes", "lock", "semaphore", "election", "job_queue", "cache", "schedule"),
         *("threads", "sync", "aio", "etcd3"),
     ),
@@ -229,8 +229,10 @@ def test_the_core_is_pure() -> None:
 
 def test_only_certificates_know_the_time_of_day() -> None:
     """A clock may jump, on one machine or on all. Everything else measures by clocks that cannot (hazard
-    83). The audit log only writes the time down, and an automatic bump takes it for a revision."""
+    83). The audit log and the times of revisions only write the time down, an automatic bump takes it for a
+    revision, and a request to force a cluster has the time of its file."""
     exempt = {"raftd.shared.tls", "raftd.shared.usage.audit_log", "raftd.backup.revision_bump"}
+    exempt |= {"raftd.monitoring.revision_times", "raftd.lifecycle.force_new_cluster"}
     for program in ("raftd", "proxyd"):
         for module, path in python_modules(program):
             if not within(module, exempt):

@@ -134,3 +134,18 @@ def test_a_cluster_that_ran_beside_this_one_at_a_wrong_endpoint_is_never_followe
     table.lost(N1)
     assert not follows(table, N2, copy, 5.0)
     assert follows(table, N2, STRANGER.forked(9, 5), 6.0)
+
+
+@pytest.mark.parametrize(
+    ("history", "policy", "is_followed"),
+    [(STRANGER, 0, False), (STRANGER.forked(5, 1), 0, False), (STRANGER, 1, True), (RESTORED, 0, True)],
+    ids=["empty", "another's backup", "with users", "own backup"],
+)
+def test_a_cluster_with_users_is_not_left_for_an_unrelated_one_without(history, policy, is_followed):
+    table, own, other = LeaderTable(endpoints=ENDPOINTS), update_of(FIRST, N1), update_of(history, N1)
+    own.policy, other.policy = 7, policy
+    table.observe(N1, own, 0.0)
+    table.lost(N1)
+    with pytest.raises(ForeignCluster) as raised:
+        table.observe(N1, other, 1.0)
+    assert (raised.type is Replaced) == is_followed

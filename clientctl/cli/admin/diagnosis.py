@@ -1,7 +1,7 @@
 """Finds the problems in the servers' reports, for `clientctl doctor`."""
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from clientctl.arguments.endpoints import parse_endpoint
@@ -20,6 +20,7 @@ NEARLY_FULL_SHARE: Final = 0.9
 BACKUP_AGE_MAX_MS: Final = 300_000
 BACKUP_LOST_MS: Final = 10**12
 """An uploader whose backup cannot be restored reports it as complete up to 1970."""
+DELIVER: Final = "clientctl deliver --dir /etc/raftd/certs"
 
 
 class Problem(NamedTuple):
@@ -35,16 +36,22 @@ class Diagnosis(NamedTuple):
     problems: list[Problem]
 
 
+_STOP_STRANGER: Final = (
+    'stop the nodes of the cluster that you do not want; see "belongs to another cluster" in the runbook'
+)
+_NO_NODE: Final = Problem(
+    "cluster",
+    "no node serves, so all are down or waiting",
+    "on each node, run `systemctl status 'raftd@*'`, and see \"no leader\" in the runbook",
+)
+
+
 def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
     problems = list(_endpoints(survey))
     if not survey.members:
-        unknown = Problem("cluster", "no server knows its members", "start the nodes, and read their logs")
-        return Diagnosis("The cluster's state is unknown.", -1, problems or [unknown])
-    if len({it.table.cluster_id for _, it in survey.servers()} - {0}) > 1:
-        mixed = Problem(
-            "cluster", "the servers belong to different clusters", "stop those that do not belong"
-        )
-        return Diagnosis("The cluster's state is unknown.", -1, [*problems, mixed])
+        return Diagnosis("The cluster's state is unknown.", -1, [*problems, _NO_NODE])
+    if mixed := list(_mixed_clusters(survey)):
+        return Diagnosis("The cluster's state is unknown.", -1, [*problems, *mixed])
     newest = max(survey.nodes.values(), key=lambda it: it.table.members_index, default=ServerReport())
     view = (survey.leader or newest).node
     voters = [it.id for it in survey.members if it.id not in view.learners]
@@ -52,15 +59,17 @@ def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
     healthy = [it for it in voting if (it, rpc_pb2.NOSPACE) not in _raised(survey)]
     has_leader = survey.leader is not None or any(it.table.leader for it in survey.nodes.values())
     tolerated = max(-1, len(voting) - (len(voters) // 2 + 1)) if has_leader else -1
-    problems += _quorum(survey, len(voters), tolerated, has_leader=has_leader)
+    problems += _quorum(survey, voters, tolerated, has_leader=has_leader)
     for member in survey.members:
         problems += _member(survey, member, view)
+    problems += _outsiders(survey)
     problems += (*_contradictions(survey), *_declaration(survey, view), *_alarms(survey))
     for name, report in survey.servers():
         if report.HasField("node"):
             problems += (*_timing(name, report), *_space(name, report.node))
         elif not report.table.member_id and has_leader and not report.table.leader:
-            problems.append(Problem(name, "knows no leader", "check its endpoints, and its way to the nodes"))
+            remedy = f"run `{DELIVER}`; if this lasts, check its endpoints, and its way to the nodes"
+            problems.append(Problem(name, "knows no leader", remedy))
         problems += (_certificate(name, warning) for warning in report.warnings)
         problems += _failing_tasks(name, report)
         problems += _event_loop(name, report)
@@ -99,39 +108,77 @@ def _endpoints(survey: Survey) -> Iterator[Problem]:
             yield Problem(endpoint, problem, "start it, or correct the endpoints")
 
 
+def _mixed_clusters(survey: Survey) -> Iterator[Problem]:
+    """Yield the servers that belong to another cluster than the nodes, if those agree, or else the groups."""
+    names: defaultdict[int, list[str]] = defaultdict(list)
+    for name, report in survey.servers():
+        table = report.table
+        if table.cluster_id:  # the survey knows the members' names of one cluster only
+            own = (member.name for member in table.members if member.id == table.member_id)
+            names[table.cluster_id].append(next(own, name))
+    of_nodes = {report.table.cluster_id for report in survey.nodes.values()} - {0}
+    if len(names) > 1 and len(of_nodes) == 1:
+        remedy = f"if the nodes have the right data, run `{DELIVER}`, or `systemctl restart proxyd` there"
+        for cluster_id in names.keys() - of_nodes:
+            for name in names[cluster_id]:
+                yield Problem(name, "still serves another cluster than that of the nodes", remedy)
+    elif len(names) > 1:
+        groups = "; ".join(f"{', '.join(servers)} to {cluster_id:x}" for cluster_id, servers in names.items())
+        yield Problem("cluster", f"the servers belong to different clusters ({groups})", _STOP_STRANGER)
+
+
 def _newest(survey: Survey) -> str:
     """Name the node with the most up-to-date log, by Raft's rule (§5.4.1). The applied index says nothing: it
     is that of the last flush at a node that has restarted."""
     logs = {member: (it.node.last_term, it.node.last_index) for member, it in survey.nodes.items()}
     if not logs or not all(index for _, index in logs.values()):
         return "the member with the newest data"
-    return (
-        f"{survey.name_of(max(logs, key=logs.__getitem__))}, which has the newest log of those that answer,"
-    )
+    return f"{survey.name_of(max(logs, key=logs.__getitem__))}, which has the newest log of those that answer"
 
 
-def _quorum(survey: Survey, voters: int, tolerated: int, *, has_leader: bool) -> Iterator[Problem]:
+def _no_leader(survey: Survey, voters: Sequence[int]) -> Problem:
+    """Forcing needs a node with data, and is the first advice only if a majority is known to have none."""
+    if not survey.nodes:
+        return _NO_NODE
+    silent = [survey.name_of(voter) for voter in voters if voter not in survey.nodes]
+    empty = [name for name in silent if survey.absent().get(name) == 0]
+    survivor = f'see "no quorum" in the runbook, where the survivor is {_newest(survey)}'
+    if len(voters) - len(empty) <= len(voters) // 2:
+        remedy = f"put back the old disks of {', '.join(empty)}, or {survivor}"
+    elif len(voters) - len(silent) <= len(voters) // 2:
+        down = ", ".join(name for name in silent if name not in empty)
+        remedy = f"start {down}; only if a majority has lost its data for good, {survivor}"
+    else:
+        remedy = 'check that the nodes reach each other\'s peer ports; see "no leader" in the runbook'
+    return Problem("cluster", "has no leader, so it takes no writes", remedy)
+
+
+def _quorum(
+    survey: Survey, voter_ids: Sequence[int], tolerated: int, *, has_leader: bool
+) -> Iterator[Problem]:
+    voters = len(voter_ids)
     if not has_leader:
-        yield Problem(
-            "cluster",
-            "has no leader, so it takes no writes",
-            f"bring back a majority of the members; if their data is lost, start {_newest(survey)} with "
-            "--force-new-cluster --bump-revision auto",
-        )
+        yield _no_leader(survey, voter_ids)
     elif tolerated < (voters - 1) // 2:
         problem = f"can tolerate {max(0, tolerated)} more failures, not {(voters - 1) // 2}"
         yield Problem(
             "cluster", problem, "wait for the other members, or repair them, before you restart any other"
         )
     elif voters == 2:
-        yield Problem("cluster", "has two voters, and stops if either fails", "get a third one to vote")
+        yield Problem(
+            "cluster", "has two voters, and stops if either fails", f"list a third node, and run `{DELIVER}`"
+        )
 
 
 def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[Problem]:
     name, report, leader = survey.name_of(member.id), survey.nodes.get(member.id), survey.leader
     behind = view.entries_behind.get(member.id)
+    if report is None and survey.is_foreign(name):
+        return  # `_outsiders` has its line
     if not member.name:
-        remedy = f"start it, or run `clientctl member remove {member.id:x}`"
+        remedy = (
+            f"on {name}, run `systemctl start raftd@{name}`; or run `clientctl member remove {member.id:x}`"
+        )
         yield Problem(name, "was added, but has not started", remedy)
     elif member.id in view.joining:
         yield Problem(name, "is joining, and does not vote yet", "wait; if this lasts, read its log")
@@ -140,12 +187,7 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
             name, "replicates, but does not answer clients", "check its client port and certificate"
         )
     elif report is None:
-        remedy = (
-            "start it; with an empty data directory it replaces itself"
-            if leader is not None
-            else 'start it with its old data; if that is lost, see "no quorum" in the runbook'
-        )
-        yield Problem(name, "does not answer, or waits without data", remedy)
+        yield _silent(survey, name)
     elif survey.has_hung_disk(member.id):
         problem = f"has a disk that hangs: a sync has been running for {report.node.syncing_ms // 1000} s"
         yield Problem(name, problem, "check its disk; if that is dead, replace the machine")
@@ -162,6 +204,34 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
             f"--initial-cluster lacks {', '.join(report.node.unlisted)}, so it could form a second cluster"
         )
         yield Problem(name, problem, 'list all members, or set initial-cluster-state = "existing"')
+
+
+def _silent(survey: Survey, name: str) -> Problem:
+    """Return the problem of a member that neither replicates nor answers clients."""
+    if not survey.nodes:
+        remedy = f"on {name}, run `systemctl status raftd@{name}`, which says what it waits for, if it runs"
+        return Problem(name, "does not answer, or waits for other nodes", remedy)
+    if survey.absent().get(name) != 0:
+        remedy = (
+            f"on {name}, run `systemctl start raftd@{name}`; if it does not stay up, see "
+            '"Main process exited" in the runbook'
+        )
+        return Problem(name, "does not answer", remedy)
+    if survey.leader is None:
+        return Problem(name, "waits without data", "it joins by itself once the cluster has a leader")
+    remedy = f"wait until it has replaced its member, or run `clientctl member replace {name}`"
+    return Problem(name, "waits without data", remedy)
+
+
+def _outsiders(survey: Survey) -> Iterator[Problem]:
+    """Yield the nodes that should be members, but belong to another cluster or wait to be added."""
+    members = {survey.name_of(member.id) for member in survey.members}
+    for name, cluster_id in sorted(survey.absent().items()):
+        if survey.is_foreign(name):
+            yield Problem(name, f"belongs to another cluster, {cluster_id:x}", _STOP_STRANGER)
+        elif name not in members and not cluster_id:
+            remedy = f"run `{DELIVER}`, or `clientctl member add {name} --peer-urls URL`"
+            yield Problem(name, "waits without data, and is not a member", remedy)
 
 
 def _contradictions(survey: Survey) -> Iterator[Problem]:
@@ -212,7 +282,7 @@ def _alarms(survey: Survey) -> Iterator[Problem]:
             yield Problem(name, "has the alarm CORRUPT", remedy)
         else:
             remedy = (
-                "delete keys and compact, or enlarge its disk"
+                'delete keys and compact, or enlarge its disk; see "space exceeded" in the runbook'
                 if member_id
                 else "run `clientctl alarm disarm`"
             )
@@ -278,7 +348,7 @@ def _revocation_lists(survey: Survey) -> Iterator[Problem]:
     for name, report in survey.servers():
         if any((it.issued_s, it.entries) < newest[it.issuer] for it in report.revocation_lists):
             problem = "its revocation list is out of date, so it may accept revoked certificates"
-            yield Problem(name, problem, "run `clientctl deliver`, or copy the .crl files to it")
+            yield Problem(name, problem, f"run `{DELIVER}`, or copy the .crl files to it")
 
 
 def _releases(survey: Survey) -> Iterator[Problem]:
@@ -301,7 +371,11 @@ def _backup(survey: Survey) -> Iterator[Problem]:
     outdated_ms = min((it.backup_report_age_ms for it in reports), default=0) + BACKUP_REPORT_LASTS_S * 1000
     ages_ms = [it.backup_age_ms for it in reports if it.backup_report_age_ms <= outdated_ms]
     if not ages_ms:
-        yield Problem("backup", "no uploader has reported", "start raftd-backup, or give --no-backup")
+        yield Problem(
+            "backup",
+            "no uploader has reported",
+            "run `systemctl start raftd-backup` on its machine, or give --no-backup",
+        )
     elif min(ages_ms) > BACKUP_LOST_MS:
         yield Problem(
             "backup", "is lost or damaged, and not replaced yet", "see `journalctl -u raftd-backup`"

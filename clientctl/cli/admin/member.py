@@ -28,6 +28,11 @@ _PEER_URLS = click.option(
 )
 _MEMBER = click.argument("member", metavar="ID|NAME")
 
+_NOT_REPLACED = (
+    ". If it was removed, add it again: run `clientctl deliver --replace {name}`, or `clientctl member add "
+    "{name} --peer-urls URL`"
+)
+
 
 def add_commands(group: click.Group) -> None:
     """Add `member` to the root command."""
@@ -155,7 +160,7 @@ def _replace(settings: Settings, member: str) -> int:
     refuse_formats(settings, "table")
 
     async def replace(client: "Client") -> Any:
-        found = find_member(await client.member_list(), member)
+        found = find_member(await client.member_list(), member, remedy=_NOT_REPLACED.format(name=member))
         return found, await replaced(client, found)
 
     lost, reply = with_client(settings, replace, writes=True)
@@ -220,11 +225,13 @@ def _change(
     return DONE
 
 
-def find_member(listed: "MemberListResponse", member: str, *, is_id: bool = False) -> "Member":
+def find_member(
+    listed: "MemberListResponse", member: str, *, is_id: bool = False, remedy: str = ""
+) -> "Member":
     """Find a member by name, or by id as `member list` prints it.
 
-    Raises click's UsageError if there is none. With `is_id`, an unknown id is returned for the server to
-    reject.
+    Raises click's UsageError, which ends with `remedy`, if there is none. With `is_id`, an unknown id is
+    returned for the server to reject.
     """
     from raftd.shared.pb.rpc_pb2 import Member
 
@@ -235,7 +242,7 @@ def find_member(listed: "MemberListResponse", member: str, *, is_id: bool = Fals
         return Member(ID=int(member, 16))
     # A new or replaced member has no name until it starts.
     known = ", ".join(each.name or f"{each.ID:x} (not started yet)" for each in listed.members)
-    raise click.UsageError(f"there is no member {member}; there are {known}")
+    raise click.UsageError(f"there is no member {member}; there are {known}{remedy}")
 
 
 def _show(settings: Settings, reply: Any, *lines: str) -> None:

@@ -149,7 +149,15 @@ def _edited(
     help="How long to wait for all changes of members, and for each restarted node to catch up.",
 )
 @click.option("--new-cluster", is_flag=True, help="Found an empty cluster, although there has been one.")
-def _deliver(settings: Settings, directory: Path, wait: float, new_cluster: bool) -> int:
+@click.option(
+    "--replace",
+    multiple=True,
+    metavar="NAME",
+    help="Move this node's data aside, and let it join again, if the others have a quorum. May be repeated.",
+)
+def _deliver(
+    settings: Settings, directory: Path, wait: float, new_cluster: bool, replace: tuple[str, ...]
+) -> int:
     """Deliver each machine's folder over SSH, and make the cluster match DIR/cluster.toml.
 
     This starts new machines, adds and removes members one at a time, stops retired machines, and restarts
@@ -169,7 +177,7 @@ def _deliver(settings: Settings, directory: Path, wait: float, new_cluster: bool
         if not file.exists:
             raise CertificatesRefused(f"{file.path} does not exist; give --dir, or run `clientctl setup`")
         folders = MachineFolders(certificates, file.description(), CERTIFICATE_DAYS)
-        outcomes = Delivery(folders, wait, say, founds_again=new_cluster).run()
+        outcomes = Delivery(folders, wait, say, founds_again=new_cluster, replaced=replace).run()
         for name, outcome in outcomes.items():
             parts = [*outcome.changes, *([f"FAILED: {outcome.error}"] if outcome.error else [])]
             line = f"{name}: {'; '.join(parts) or 'up to date'}"

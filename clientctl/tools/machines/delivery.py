@@ -4,7 +4,7 @@ Each stage begins with what the machines and the cluster report, so running it a
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -12,7 +12,6 @@ from typing import Final
 
 import trio
 
-from clientctl.arguments.output_file import write_output
 from clientctl.connection.administration import Administration
 from clientctl.tls import Tls
 from clientctl.tools.certificates.authority import CertificatesRefused
@@ -23,16 +22,26 @@ from clientctl.tools.machines.description import Machine
 from clientctl.tools.machines.host import read_text
 from clientctl.tools.machines.preparation import MachineFolders
 from clientctl.tools.machines.receiver import BACKUP_UNIT, JOINING, MEMBER, read_folder
-from clientctl.tools.members.reconciliation import Action, Blocked, Step, observe, reconcile, until_healthy
+from clientctl.tools.members.reconciliation import (
+    POLL_S,
+    Action,
+    Blocked,
+    Step,
+    expel,
+    observe,
+    reconcile,
+    until_healthy,
+)
 from clientctl.tools.members.survey import survey
+from raftd.shared.cluster_history import differ
 from raftd.shared.tls.identity import Role
 
 PARALLEL_MACHINES: Final = 8
 CALL_TIMEOUT_S: Final = 10.0
 CLUSTER: Final = "(cluster)"
 """Takes the place of a machine's name in the outcome that concerns all nodes."""
-FOUNDED_FILE: Final = "founded"
-"""This file exists in the authorities' directory once a delivery has seen the cluster run."""
+PROXY_FOLLOWS_S: Final = 5.0
+"""How long a proxy may take to find the cluster's leader by itself."""
 _DONE: Final = {Action.ADD: "joined the cluster", Action.REMOVE: "removed from the cluster"}
 _CONFIGURE: Final = "/opt/raftd/venv/share/raftd/configure.sh"
 
@@ -50,7 +59,8 @@ class Outcome:
 
 class Delivery:
     """`wait_s` bounds each wait for the cluster. `progress` gets a line whenever a slow step begins. With
-    `founds_again`, empty nodes may found a cluster although there has been one."""
+    `founds_again`, empty nodes may found a cluster although there has been one. The nodes named in
+    `replaced` get new members, and their data is moved aside."""
 
     def __init__(
         self,
@@ -59,9 +69,10 @@ class Delivery:
         progress: Callable[[str], None],
         *,
         founds_again: bool = False,
+        replaced: Sequence[str] = (),
     ) -> None:
         self._founds_again = founds_again
-        self._founded = folders.certificates.directory / FOUNDED_FILE
+        self._replaced = replaced
         self._folders = folders
         self._description = folders.description
         self._wait_s = wait_s
@@ -77,6 +88,9 @@ class Delivery:
         if changes := self._folders.changes():
             names = ", ".join(dict.fromkeys(change.name for change in changes))
             raise CertificatesRefused(f"the folders of {names} are out of date; run `clientctl setup` first")
+        nodes = {machine.name: machine for machine in self._description.of(Role.NODE) if machine.ssh}
+        if unknown := [name for name in self._replaced if name not in nodes]:
+            raise CertificatesRefused(f"--replace {unknown[0]}: the nodes with SSH are {', '.join(nodes)}")
         for machine in self._folders.in_service().machines:
             self._outcomes[machine.name] = Outcome(
                 [] if machine.ssh else [f"not delivered: copy its folder, and run {_CONFIGURE} FOLDER"]
@@ -92,9 +106,12 @@ class Delivery:
         try:
             if not self._cluster_exists():
                 self._prepare_founding()
+            for name in self._replaced:
+                self._replace(nodes[name])
             self._ask_all("start", self._description.machines)
             self._change_members()
             self._restart_nodes()
+            self._reconnect_proxies()
         except Blocked as blocked:
             self._outcomes[CLUSTER].error = str(blocked)
         self._restart_others()
@@ -129,7 +146,7 @@ class Delivery:
         cluster, because the nodes would found a second one when they start."""
         found = trio.run(survey, self._client())
         if found.members:
-            self._note_founded()
+            self._folders.note_founded()
         listed = {peer_url(machine) for machine in self._folders.in_service().of(Role.NODE)}
         running = [member for member in found.members if member.id in found.nodes]
         has_data = any(outcome.node == MEMBER for outcome in self._outcomes.values())
@@ -140,19 +157,16 @@ class Delivery:
                 f"not started, because the cluster runs at {running[0].peer_urls[0]}, and no listed node has "
                 "its data; keep its nodes in the description, and add the new machines under other names"
             )
-        if self._founded.exists() and not self._founds_again:
+        if self._folders.is_founded and not self._founds_again:
             raise Blocked(
                 "not started, because no listed node that answers has the cluster's data; correct the "
                 "addresses, restore a backup, or give --new-cluster to begin without data"
             )
         return False
 
-    def _note_founded(self) -> None:
-        if not self._founded.exists():
-            write_output(self._founded, b"", 0o644)
-
     def _prepare_founding(self) -> None:
-        """Leave all nodes with the same list of founders. Raises Blocked."""
+        """Leave all nodes with the same list of founders, and let each found the cluster once. Raises
+        Blocked."""
         # A node that was not reached may have the data of a cluster.
         if failed := self._failed_nodes():
             gone = [machine.name for machine in self._folders.retiring() if machine.name in failed]
@@ -170,6 +184,16 @@ class Delivery:
                 f"not started, because {waiting[0]} waits to join an earlier cluster; stop it, and empty its "
                 "data directory"
             )
+        self._ask_all("found", self._description.of(Role.NODE))
+
+    def _replace(self, node: Machine) -> None:
+        """Start a node without its data, once the cluster has agreed to do without its member. Raises
+        Blocked."""
+        if self._outcomes[node.name].error:
+            raise Blocked(f"{node.name} is not replaced, because the delivery to it has failed")
+        self._progress(f"replacing {node.name}")
+        trio.run(expel, self._client(), node.name, self._wait_s)
+        self._ask("join", node)
 
     def _change_members(self) -> None:
         """Raises Blocked, after it has retired the nodes whose members are gone."""
@@ -197,7 +221,7 @@ class Delivery:
                 members = trio.run(observe, self._client()).members
                 self._retire_nodes({member.name_among(retired) for member in members})
             raise
-        self._note_founded()
+        self._folders.note_founded()
         self._retire_nodes(members=())
 
     async def _before_step(self, step: Step) -> None:
@@ -249,6 +273,32 @@ class Delivery:
             self._progress(f"restarting {node.name}")
             self._ask("restart", node)
             trio.run(until_healthy, self._client(), self._wait_s)
+
+    def _reconnect_proxies(self) -> None:
+        """Restart the proxies that do not find the cluster, as after all nodes have moved. Raises Blocked."""
+        for proxy in trio.run(self._lost_proxies):
+            self._ask("reconnect", proxy)
+            if not proxy.ssh:
+                self._outcomes[proxy.name].error = "it does not find the cluster; restart proxyd there"
+
+    async def _lost_proxies(self) -> list[Machine]:
+        """Return the proxies that answer, but follow no leader of the nodes' cluster."""
+        proxies = {proxy_url(proxy): proxy for proxy in self._description.of(Role.PROXY)}
+        deadline = trio.current_time() + PROXY_FOLLOWS_S
+        while proxies:
+            found = await survey(self._client())
+            if (leader := found.leader) is None:
+                break
+            lost = [
+                proxies[url]
+                for url, report in found.proxies.items()
+                if url in proxies
+                and (not report.table.leader or differ(report.table.cluster_id, leader.table.cluster_id))
+            ]
+            if not lost or trio.current_time() >= deadline:
+                return lost
+            await trio.sleep(POLL_S)
+        return []
 
     def _restart_others(self) -> None:
         """Restart proxies and the uploader where their settings have changed, until one fails."""

@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 import subprocess
+import tempfile
 from pathlib import Path
 from typing import Final
 
@@ -35,19 +36,24 @@ def write_text(path: Path, text: str, mode: int | None = 0o644, group: str = "")
     if read_text(path) == text:
         return
     path.parent.mkdir(parents=True, exist_ok=True)
-    new = path.with_name(f".{path.name}.new")
-    with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-        file.write(text.encode())
-        file.flush()
-        if mode is None:
-            old = path.stat()
-            os.fchown(file.fileno(), old.st_uid, old.st_gid)
-            mode = old.st_mode & 0o777
-        if group:
-            shutil.chown(new, group=group)
-        os.fchmod(file.fileno(), mode)
-        os.fsync(file.fileno())
-    new.replace(path)
+    # A name of its own, because two deliveries may write the same file at once.
+    descriptor, new = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
+    try:
+        with open(descriptor, "wb") as file:
+            file.write(text.encode())
+            file.flush()
+            if mode is None:
+                old = path.stat()
+                os.fchown(descriptor, old.st_uid, old.st_gid)
+                mode = old.st_mode & 0o777
+            if group:
+                shutil.chown(new, group=group)
+            os.fchmod(descriptor, mode)
+            os.fsync(descriptor)
+        os.replace(new, path)
+    except BaseException:
+        Path(new).unlink(missing_ok=True)
+        raise
 
 
 def entries_of(directory: Path) -> list[Path]:

@@ -6,6 +6,7 @@ Besides its certificates, a machine's folder has:
     clientctl.toml             the settings of `clientctl` on that machine
     operator/                  on servers: an administrator's certificate that only this machine has
     backup.env                 on the machine that runs the continuous backup
+    founded                    on nodes: the cluster exists, so `configure.sh` lets this node found none
     ssh-destination            where it is delivered; a revoked machine keeps it until it has been stopped
 
 Whoever leaves the description is revoked. A node is first *retiring*: it stays valid, and in the others'
@@ -31,6 +32,7 @@ from clientctl.tools.certificates.issuing import (
 )
 from clientctl.tools.machines.configuration import ADDRESS_SETTINGS, operator_settings, settings_of
 from clientctl.tools.machines.description import Description, DescriptionFile, Machine, canonical
+from clientctl.tools.machines.receiver import FOUNDED_FILE
 from clientctl.tools.machines.settings_files import BACKUP_FILE, backup_url, with_backup_url
 from clientctl.tools.machines.toml_text import as_toml, with_value
 from raftd.shared.encoding.text_files import decode_text
@@ -64,7 +66,19 @@ class MachineFolders:
         changes = self.changes()
         for change in changes:
             change.make()
+        if self.is_founded:
+            self.note_founded()
         return changes
+
+    @property
+    def is_founded(self) -> bool:
+        """True once a delivery has seen the cluster run."""
+        return (self._directory / FOUNDED_FILE).exists()
+
+    def note_founded(self) -> None:
+        for folder in ("", *(node.name for node in self.description.of(Role.NODE))):
+            if not (path := self._directory / folder / FOUNDED_FILE).exists():
+                write_output(path, b"", 0o644)
 
     def changes(self) -> list[Change]:
         """Return what `update` would do in a directory that has authorities."""

@@ -29,12 +29,18 @@ from clientctl.tools.machines.settings_files import (
     differences,
     differs_only_in_machines,
     merged,
+    without_founding,
 )
 from clientctl.tools.machines.systemd import Systemd
 
 BACKUP_UNIT: Final = "raftd-backup"
 EMPTY, FORMING, JOINING, MEMBER = "empty", "forming", "joining", "member"
 """The states of a node. The middle ones begin its status text in systemd."""
+FOUNDED_FILE: Final = "founded"
+"""This file exists in the authorities' directory, and in each node's folder, once a delivery has seen the
+cluster run."""
+_NEW_CLUSTER, _NO_DATA, _FORMER_MEMBER = "NEW-CLUSTER", "NO-DATA", "FORMER-MEMBER"
+"""Files of a data directory (docs/reference/formats.md)."""
 _SERVICE_CHECK: Final = "clientctl.backup.service_check"
 """The path that earlier releases know too."""
 
@@ -82,7 +88,7 @@ class Receiver:
             self.install(updates=True)
             write_text(self._delivered / "identity", identity)
         else:
-            steps = (self.start, self.stop, self.restart, self.join, self.retire)
+            steps = (self.start, self.stop, self.restart, self.reconnect, self.found, self.join, self.retire)
             {step.__name__: step for step in steps}[action]()
         return {"changes": self.changes, "node": self._node_state(), "stale": self._stale()}
 
@@ -116,6 +122,25 @@ class Receiver:
         """Restart the services that run with outdated settings."""
         for unit in self._stale():
             self._run_unit("restart", unit)
+
+    def reconnect(self) -> None:
+        """Restart the proxy, so that it looks for its cluster at its endpoints."""
+        self._run_unit("restart", "proxyd")
+
+    def found(self) -> None:
+        """Let the node found a cluster at its next start. The caller knows that there is none."""
+        if not _knows_new_cluster_file():
+            return
+        self._systemd.control("stop", self._node)
+        if self._node_state() != EMPTY:
+            raise Refused(f"{self._data} has data, so it cannot found a new cluster; move it aside")
+        self._data.mkdir(mode=0o700, parents=True, exist_ok=True)
+        write_text(self._data / _NEW_CLUSTER, "")
+
+    def is_new_node(self) -> bool:
+        """True if the folder is a node's, and this machine has neither its settings nor its data."""
+        settings = self._configuration / f"{self._data.name}.toml"
+        return bool(self._node) and not settings.exists() and not entries_of(self._data)
 
     def join(self) -> None:
         """Start the node so that it can join. The caller knows that it is no member."""
@@ -200,7 +225,7 @@ class Receiver:
                 self.changes.append(change)
 
     def _install_settings(self, name: str, *, updates: bool) -> None:
-        target, wanted = self._target(name), self._files[name]
+        target, wanted = self._target(name), self._wanted(name)
         installed, delivered = read_text(target), read_text(self._delivered / name)
         if installed is not None and not updates:
             if installed != wanted:
@@ -221,6 +246,18 @@ class Receiver:
         if wanted != delivered:
             write_text(self._delivered / name, wanted, 0o600)
 
+    def _wanted(self, name: str) -> str:
+        """Return a file of the folder as this machine is to have it."""
+        is_of_node = bool(self._node) and self._units.get(name) == self._node
+        try:
+            return (
+                without_founding(self._files[name])
+                if is_of_node and _knows_new_cluster_file()
+                else self._files[name]
+            )
+        except ValueError as error:
+            raise Refused(f"the folder's {name}: {error}; correct it") from None
+
     def _set_data_aside(self) -> None:
         if entries := entries_of(self._data):
             aside = self._data.with_name(f"{self._data.name}.removed-{int(time.time())}")
@@ -237,7 +274,8 @@ class Receiver:
         if not unit or not self._systemd.is_running(unit):
             return
         if unit != BACKUP_UNIT and installed is not None and differs_only_in_machines(installed, text):
-            # A proxy follows the members by itself, and a member is not harmed by listing former ones.
+            # A proxy follows the members, or else is told to `reconnect`.
+            # A member is not harmed by listing former ones.
             is_harmless = unit == "proxyd" or (
                 not adds_members(installed, text) and self._node_state() == MEMBER
             )
@@ -249,7 +287,8 @@ class Receiver:
         return list(filter(self._systemd.is_stale, self._units.values()))
 
     def _node_state(self) -> str:
-        if not self._node or not entries_of(self._data):
+        files = {entry.name for entry in entries_of(self._data)} - {_NEW_CLUSTER}
+        if not self._node or not files or (_NO_DATA in files and _FORMER_MEMBER not in files):
             return EMPTY
         status = self._systemd.show(self._node, "StatusText") if self._systemd.is_running(self._node) else ""
         return next((state for state in (FORMING, JOINING) if status.startswith(state)), MEMBER)
@@ -269,6 +308,14 @@ def _unit_of(file: str) -> str:
     """Return the service that a file of the folder configures, if any."""
     units = {"clientctl.toml": "", "proxyd.toml": "proxyd", BACKUP_FILE: BACKUP_UNIT}
     return units.get(file, f"raftd@{file.removesuffix('.toml')}" if file.endswith(".toml") else "")
+
+
+def _knows_new_cluster_file() -> bool:
+    """False for an earlier release, whose nodes could never found a cluster with `without_founding`."""
+    try:
+        return find_spec("raftd.lifecycle.founding") is not None
+    except ImportError:
+        return False
 
 
 def _is_newer(name: str, installed: str, text: str) -> bool:
@@ -308,7 +355,10 @@ def main(root: str, folder: str = "") -> int:
     try:
         receiver = Receiver(read_folder(Path(folder)) if folder else {}, root)
         if folder:
+            is_founder = receiver.is_new_node() and not Path(folder, FOUNDED_FILE).exists()
             receiver.install(updates=False)
+            if is_founder:
+                receiver.found()
         if os.path.exists(f"{root}/etc/raftd/{BACKUP_FILE}"):
             receiver.prepare_backup()
         receiver.start()

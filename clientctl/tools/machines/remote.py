@@ -55,7 +55,7 @@ def ask(destination: str, action: str, identity: str, files: Mapping[str, str]) 
     ]
     # The keys travel on standard input, where other users cannot see them.
     program = _PROGRAM.format(modules=modules, request=(action, identity, dict(files)))
-    timeout_s = START_TIMEOUT_S if action in ("start", "restart", "join") else REQUEST_TIMEOUT_S
+    timeout_s = START_TIMEOUT_S if action in ("start", "restart", "reconnect", "join") else REQUEST_TIMEOUT_S
     try:
         argv = [*shlex.split(os.environ.get("RAFTD_SSH") or SSH), "--", destination, f"{_PYTHON} -I -"]
         done = subprocess.run(

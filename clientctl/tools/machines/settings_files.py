@@ -10,7 +10,9 @@ from typing import Final
 from clientctl.tools.machines.toml_text import with_value
 
 BACKUP_FILE: Final = "backup.env"
-_LISTS: Final = ("initial-cluster", "endpoints")
+_STATE: Final = "initial-cluster-state"
+_LISTS: Final = ("initial-cluster", "endpoints", _STATE)
+"""The settings that say where a server's cluster is. The folder's replace a machine's own."""
 _BACKUP_URL: Final = re.compile(r"""^[ \t]*BACKUP_URL[ \t]*=[ \t]*["']?([^\s"']*).*$""", re.MULTILINE)
 _VARIABLE: Final = re.compile(
     r"""^[ \t]*(\w+)[ \t]*=[ \t]*(?:"(?:[^"\\]|\\.)*"|'[^']*')?(?:\\.|[^\n])*\n?""", re.MULTILINE | re.DOTALL
@@ -27,6 +29,13 @@ def with_backup_url(text: str, url: str) -> str:
         return text
     changed, count = _BACKUP_URL.subn(lambda _: f"BACKUP_URL={url}", text)
     return changed if count else f"BACKUP_URL={url}\n{text}"
+
+
+def without_founding(text: str) -> str:
+    """Return a node's settings, changed so that an empty data directory founds no cluster, unless they have
+    an initial-cluster-state of their own. Raises ValueError."""
+    is_given = any(key.replace("_", "-") == _STATE for key in tomllib.loads(text))
+    return text if is_given else with_value(text, (_STATE,), "existing")
 
 
 def merged(name: str, installed: str, delivered: str, wanted: str) -> str:
@@ -76,7 +85,7 @@ def differences(name: str, installed: str, wanted: str) -> list[str]:
 
 
 def differs_only_in_machines(installed: str, text: str) -> bool:
-    """True if two TOML texts are equal but for their lists of members and endpoints."""
+    """True if two TOML texts are equal but for where they say that the cluster is."""
     lists = dict.fromkeys(_LISTS)
     return tomllib.loads(installed) | lists == tomllib.loads(text) | lists
 

@@ -46,7 +46,7 @@ async def observe(client: Administration, others: Sequence[str] = ()) -> Cluster
     leader. Raises Blocked."""
     found = await survey(client, others)
     if len({it.table.cluster_id for it in found.nodes.values()} - {0}) > 1:
-        raise Blocked("the nodes belong to different clusters; stop those that do not belong")
+        raise Blocked("the nodes belong to different clusters; run `clientctl doctor`")
     if (leader := found.leader) is None:
         raise Blocked("no leader answers; run `clientctl doctor`")
     leader_id = leader.table.member_id
@@ -94,6 +94,27 @@ async def until_healthy(client: Administration, timeout_s: float) -> ClusterStat
             reason = str(blocked)
         if trio.current_time() >= deadline:
             raise Blocked(f"after {timeout_s:g} s, {reason}")
+        await trio.sleep(POLL_S)
+
+
+async def expel(client: Administration, name: str, timeout_s: float) -> None:
+    """Remove the member of this name, if there is one, whatever is declared. The leader refuses if the others
+    would have no quorum. Raises Blocked."""
+    deadline = trio.current_time() + timeout_s
+    while True:
+        try:
+            state = await observe(client)
+            member = next((member for member in state.members if member.name == name), None)
+            if member is None:
+                return
+            request = rpc_pb2.MemberRemoveRequest(ID=member.id)
+            await client.call_once(CLUSTER["MemberRemove"], request, endpoint=state.endpoint)
+            return
+        except (Blocked, KeyValueError) as error:
+            if trio.current_time() >= deadline:
+                raise Blocked(
+                    f"after {timeout_s:g} s, {name} is still needed, and keeps its data: {error}"
+                ) from None
         await trio.sleep(POLL_S)
 
 

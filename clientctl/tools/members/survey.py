@@ -32,6 +32,7 @@ class Survey:
     """The authorities' current revocation lists, if the caller has them."""
     sources: dict[int, str] = field(default_factory=dict)
     """An endpoint through which each of `nodes` has reported."""
+    request: ReportRequest = field(default_factory=ReportRequest)
 
     def add(self, endpoint: str, reports: Iterable[ServerReport]) -> None:
         for report in reports:
@@ -56,6 +57,18 @@ class Survey:
     def has_hung_disk(self, member_id: int) -> bool:
         return member_id in self.nodes and self.nodes[member_id].node.syncing_ms >= HUNG_SYNC_MS
 
+    def absent(self) -> dict[str, int]:
+        """Return what answers in the place of the nodes that others miss: the id of each one's cluster by
+        name, or 0 if it waits without one."""
+        return {name: found for report in self.nodes.values() for name, found in report.node.absent.items()}
+
+    def is_foreign(self, name: str) -> bool:
+        """True if a node of another cluster answers in the place of this one."""
+        return any(
+            report.node.absent.get(name, 0) not in (0, report.table.cluster_id)
+            for report in self.nodes.values()
+        )
+
     def name_of(self, member_id: int) -> str:
         names = (it.name or it.expected_name for it in self.members if it.id == member_id)
         return next(names, "") or f"{member_id:x}"
@@ -65,16 +78,25 @@ class Survey:
         yield from ((f"proxy {endpoint}", it) for endpoint, it in sorted(self.proxies.items(), key=_first))
 
 
-async def survey(client: Administration, others: Sequence[str] = ()) -> Survey:
+async def survey(client: Administration, others: Sequence[str] = (), revisions: Sequence[int] = ()) -> Survey:
     """Ask the endpoints, and then the members on which none of them has reported. If that finds no leader,
-    ask at the `others` addresses too."""
-    found = Survey()
+    ask at the `others` addresses too. The nodes report the times of `revisions`."""
+    found = Survey(request=ReportRequest(revisions=revisions))
     await _ask_all(client, client.endpoints, found)
     unheard = [url for it in found.members if it.id not in found.nodes for url in it.client_urls[:1]]
     await _ask_all(client, unheard, found)
     if found.leader is None:
         await _ask_all(client, [it for it in others if it not in unheard], found)
     return found
+
+
+async def revision_times(client: Administration, revisions: Sequence[int]) -> dict[int, int]:
+    """Return when a node first saw each revision, in seconds since 1970, as far as any remembers."""
+    times_s: dict[int, int] = {}
+    for report in (await survey(client, revisions=revisions)).nodes.values():
+        for revision, time_s in report.node.revision_times_s.items():
+            times_s[revision] = min(time_s, times_s.get(revision, time_s))
+    return times_s
 
 
 async def _ask_all(client: Administration, endpoints: Sequence[str], found: Survey) -> None:
@@ -87,9 +109,7 @@ async def _ask(client: Administration, endpoint: str, found: Survey) -> None:
     try:
         try:
             method = LEADER_TABLE["Report"]
-            reply = await client.call_once(
-                method, ReportRequest(), endpoint=endpoint, timeout=REPORT_TIMEOUT_S
-            )
+            reply = await client.call_once(method, found.request, endpoint=endpoint, timeout=REPORT_TIMEOUT_S)
             found.add(endpoint, reply.servers)
         except KeyValueError as error:
             if error.code not in (errors.UNIMPLEMENTED, errors.PERMISSION_DENIED):

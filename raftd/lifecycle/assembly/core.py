@@ -25,8 +25,8 @@ from raftd.shared.usage.slow_log import milliseconds
 from raftd.store import ClusterIdentity, Recovered, Removed, Store
 
 REMOVED_TEXT = (
-    "this member was removed from its cluster: to use the machine again, begin with an empty data directory "
-    "and let the cluster add it"
+    "this member was removed from its cluster: to use the machine again, run `clientctl deliver --replace "
+    "NAME`, or begin with an empty data directory and run `clientctl member add`"
 )
 
 

@@ -12,7 +12,10 @@ from raftd.duties.space_alarm import SpaceAlarm
 from raftd.duties.space_reclamation import SpaceReclamation
 from raftd.duties.timer_advice import TimerAdvice
 from raftd.lifecycle.assembly.core import Core
+from raftd.monitoring.absent_nodes import AbsentNodes
 from raftd.monitoring.report import Reporter
+from raftd.monitoring.revision_times import RevisionTimes
+from raftd.peers.bootstrap import Dial
 from raftd.services.auth.token_renewals import TokenRenewals
 from raftd.services.auth.tokens import Lifetime
 from raftd.services.keepalive_forwarding import KeepAliveForwarder
@@ -37,13 +40,15 @@ class Duties(NamedTuple):
     alarms: Alarms
     changes: MemberChanges
     comparison: CorruptionCheck
+    absent_nodes: AbsentNodes
+    revision_times: RevisionTimes
     reporter: Reporter
     reclamation: SpaceReclamation
     priority: LeaderPriority
     timer_advice: TimerAdvice
 
 
-def build_duties(core: Core) -> Duties:
+def build_duties(core: Core, dial: Dial) -> Duties:
     configuration, store, node, links = core.configuration, core.store, core.node, core.links
     timeout_ms = configuration.election_timeout_ms
     compacts = configuration.auto_compaction_retention is None
@@ -55,6 +60,7 @@ def build_duties(core: Core) -> Duties:
     defragmenter = Defragmenter(node, store, links, fetcher)
     space_alarm = SpaceAlarm(min(configuration.quota_bytes, store.capacity_bytes))
     alarms = Alarms(node, links, store, space_alarm, compacts=compacts)
+    absent, times = AbsentNodes(configuration, core.membership, links, dial), RevisionTimes(node)
     return Duties(
         compactor=compactor,
         leases=leases,
@@ -70,7 +76,9 @@ def build_duties(core: Core) -> Duties:
             node, core.membership, links, alarms, timeout_ms, configuration.auto_replace_after_s
         ),
         comparison=CorruptionCheck(node, links, alarms, fetcher, store, configuration.corrupt_check_s),
-        reporter=Reporter(configuration, node, core.membership, links, store, space_alarm),
+        absent_nodes=absent,
+        revision_times=times,
+        reporter=Reporter(configuration, node, core.membership, links, store, space_alarm, absent, times),
         reclamation=SpaceReclamation(
             node,
             links,

@@ -167,8 +167,7 @@ class Cluster:
         name = self._membership.name_of(self._node.raft.node_id)
         text = (
             f"member {name} has the cluster's data, but no quorum: start the members that are down. If a "
-            "majority has lost its data, start the member with the newest data with --force-new-cluster, "
-            "and add the others by `clientctl member add`"
+            'majority has lost its data, run `clientctl doctor`, and see "no quorum" in the runbook'
         )
         raise Status(errors.FAILED_PRECONDITION, text, NOT_DONE_OUTCOME)
 

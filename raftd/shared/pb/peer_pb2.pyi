@@ -623,6 +623,7 @@ class IdentifyRequest(_message.Message):
     CLIENT_URLS_FIELD_NUMBER: _builtins.int
     INITIAL_CLUSTER_FIELD_NUMBER: _builtins.int
     FORMAT_FIELD_NUMBER: _builtins.int
+    IS_ENQUIRY_FIELD_NUMBER: _builtins.int
     cluster_token: _builtins.str
     name: _builtins.str
     member_id: _builtins.int
@@ -630,6 +631,8 @@ class IdentifyRequest(_message.Message):
     initial_cluster: _builtins.str
     """The sender's --initial-cluster in canonical form, so that a mismatch is reported before any election."""
     format: _builtins.int
+    is_enquiry: _builtins.bool
+    """The sender founds nothing, and only asks which cluster the responder belongs to. Earlier releases refuse."""
     @_builtins.property
     def peer_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -644,10 +647,11 @@ class IdentifyRequest(_message.Message):
         client_urls: _abc.Iterable[_builtins.str] | None = ...,
         initial_cluster: _builtins.str = ...,
         format: _builtins.int = ...,
+        is_enquiry: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_urls", b"client_urls", "cluster_token", b"cluster_token", "format", b"format", "initial_cluster", b"initial_cluster", "member_id", b"member_id", "name", b"name", "peer_urls", b"peer_urls"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_urls", b"client_urls", "cluster_token", b"cluster_token", "format", b"format", "initial_cluster", b"initial_cluster", "is_enquiry", b"is_enquiry", "member_id", b"member_id", "name", b"name", "peer_urls", b"peer_urls"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -664,6 +668,7 @@ class IdentifyReply(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     FIRST_REVISION_FIELD_NUMBER: _builtins.int
     PAYLOAD_FORMAT_FIELD_NUMBER: _builtins.int
+    FOUNDED_AS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     member_id: _builtins.int
     cluster_id: _builtins.int
@@ -672,6 +677,8 @@ class IdentifyReply(_message.Message):
     """The revision that the responder proposes to start with, if it was restored with --bump-revision auto."""
     payload_format: _builtins.int
     """The newest format of log entries that the responder reads. 0 from earlier releases."""
+    founded_as: _builtins.bytes
+    """The membership with which the responder's cluster was founded, if a late founder may adopt it."""
     @_builtins.property
     def peer_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -686,10 +693,11 @@ class IdentifyReply(_message.Message):
         cluster_id: _builtins.int = ...,
         first_revision: _builtins.int = ...,
         payload_format: _builtins.int = ...,
+        founded_as: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_urls", b"client_urls", "cluster_id", b"cluster_id", "first_revision", b"first_revision", "member_id", b"member_id", "name", b"name", "payload_format", b"payload_format", "peer_urls", b"peer_urls"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_urls", b"client_urls", "cluster_id", b"cluster_id", "first_revision", b"first_revision", "founded_as", b"founded_as", "member_id", b"member_id", "name", b"name", "payload_format", b"payload_format", "peer_urls", b"peer_urls"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

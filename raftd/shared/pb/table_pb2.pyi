@@ -303,12 +303,19 @@ Global___CountersReply: _TypeAlias = CountersReply  # noqa: Y015
 class ReportRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    REVISIONS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def revisions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The revisions whose times the nodes are to report; they answer for the first 1,000."""
+
     def __init__(
         self,
+        *,
+        revisions: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revisions", b"revisions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -489,6 +496,46 @@ class NodeReport(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class AbsentEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class RevisionTimesSEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     LEARNERS_FIELD_NUMBER: _builtins.int
     JOINING_FIELD_NUMBER: _builtins.int
     DISCONNECTED_FIELD_NUMBER: _builtins.int
@@ -508,6 +555,8 @@ class NodeReport(_message.Message):
     SYNCING_MS_FIELD_NUMBER: _builtins.int
     CONTRADICTIONS_FIELD_NUMBER: _builtins.int
     DECLARED_FIELD_NUMBER: _builtins.int
+    ABSENT_FIELD_NUMBER: _builtins.int
+    REVISION_TIMES_S_FIELD_NUMBER: _builtins.int
     round_trip_us: _builtins.int
     """To the farthest member."""
     sync_us: _builtins.int
@@ -555,6 +604,16 @@ class NodeReport(_message.Message):
     def declared(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """The peer URL of each declared member, by name. Empty if there is no declaration."""
 
+    @_builtins.property
+    def absent(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """The nodes that answer in the place of a disconnected member, or of one that only --initial-cluster lists: the id
+        of each one's cluster by name, or 0 if it waits without one.
+        """
+
+    @_builtins.property
+    def revision_times_s(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
+        """When this node first saw the requested revisions, in seconds since 1970, as far as it knows."""
+
     def __init__(
         self,
         *,
@@ -577,10 +636,12 @@ class NodeReport(_message.Message):
         syncing_ms: _builtins.int = ...,
         contradictions: _abc.Iterable[_builtins.str] | None = ...,
         declared: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        absent: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        revision_times_s: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advised_election_timeout_ms", b"advised_election_timeout_ms", "advised_heartbeat_ms", b"advised_heartbeat_ms", "compacts_when_short", b"compacts_when_short", "contradictions", b"contradictions", "declared", b"declared", "disconnected", b"disconnected", "entries_behind", b"entries_behind", "growth_bytes_per_day", b"growth_bytes_per_day", "headroom_bytes", b"headroom_bytes", "joining", b"joining", "last_index", b"last_index", "last_term", b"last_term", "learners", b"learners", "missing_for_copy_bytes", b"missing_for_copy_bytes", "round_trip_us", b"round_trip_us", "sync_us", b"sync_us", "syncing_ms", b"syncing_ms", "unlisted", b"unlisted", "used_bytes", b"used_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent", b"absent", "advised_election_timeout_ms", b"advised_election_timeout_ms", "advised_heartbeat_ms", b"advised_heartbeat_ms", "compacts_when_short", b"compacts_when_short", "contradictions", b"contradictions", "declared", b"declared", "disconnected", b"disconnected", "entries_behind", b"entries_behind", "growth_bytes_per_day", b"growth_bytes_per_day", "headroom_bytes", b"headroom_bytes", "joining", b"joining", "last_index", b"last_index", "last_term", b"last_term", "learners", b"learners", "missing_for_copy_bytes", b"missing_for_copy_bytes", "revision_times_s", b"revision_times_s", "round_trip_us", b"round_trip_us", "sync_us", b"sync_us", "syncing_ms", b"syncing_ms", "unlisted", b"unlisted", "used_bytes", b"used_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

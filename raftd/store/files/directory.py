@@ -47,21 +47,29 @@ that deletion."""
 SPLIT_OFF_FILE = "SPLIT-OFF"
 """This file exists once the member has raised `SplitOff`. It would otherwise serve again after each restart,
 until the others reach it."""
+NO_DATA_FILE = "NO-DATA"
+"""This file exists while the directory has neither a cluster nor a restored snapshot, so that `clientctl
+deliver` can tell without opening the databases."""
+NEW_CLUSTER_FILE = "NEW-CLUSTER"
+FORCE_REQUEST_FILE = "FORCE-NEW-CLUSTER"
+"""An operator creates one of these two files to let the next start found a cluster, or force one. They may
+belong to any user, and the node deletes them when it has acted on them."""
 
 _DATABASE_FILES = (LOG_FILE, DATA_FILE)
 _OWN_FILES = (
     *(file + suffix for file in _DATABASE_FILES for suffix in ("", READERS_SUFFIX, SIZE_SUFFIX)),
     *(JOURNAL_FILE, JOURNAL_FILE + SIZE_SUFFIX, LOCK_FILE, FENCE_FILE, FIRST_START_FILE),
     *(SNAPSHOT_FILE, SNAPSHOT_PART_FILE, FORCED_NEW_CLUSTER_FILE, CORRUPT_FILE, REPLACED_FILE),
-    *(FORMER_MEMBER_FILE, SPLIT_OFF_FILE),
+    *(FORMER_MEMBER_FILE, SPLIT_OFF_FILE, NO_DATA_FILE),
     *(
         file + suffix
         for file in (SNAPSHOT_PART_FILE, SNAPSHOT_FILE)
         for suffix in (READERS_SUFFIX, SIZE_SUFFIX)
     ),
 )
-_IGNORED = ("lost+found", ETCD_DIRECTORY, IMPORTED_DIRECTORY)
-"""Entries that the root of an empty file system contains, and those of a restore by etcd's tools."""
+_IGNORED = ("lost+found", ETCD_DIRECTORY, IMPORTED_DIRECTORY, NEW_CLUSTER_FILE, FORCE_REQUEST_FILE)
+"""Entries that the root of an empty file system contains, those of a restore by etcd's tools, and the
+operator's."""
 
 _PRIVATE = 0o077
 
@@ -138,6 +146,13 @@ def mark_directory(directory: Path, name: str) -> None:
     """Create an empty file durably."""
     with refused_on_error(directory):
         (directory / name).touch(mode=0o600)
+        sync_directory(directory)
+
+
+def unmark_directory(directory: Path, name: str) -> None:
+    """Delete a file durably, if it exists."""
+    with refused_on_error(directory), suppress(FileNotFoundError):
+        (directory / name).unlink()
         sync_directory(directory)
 
 

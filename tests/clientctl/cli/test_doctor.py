@@ -159,6 +159,10 @@ def test_the_callers_revocation_list_shows_that_all_servers_are_behind():
 CASES = {
     "n2: its revocation list is out of date": (lambda it: revocation_lists(it, 6, 5, 6), 1),
     "n2: does not answer": (down, 0),
+    "n2: waits without data": (lambda it: (down(it), it.nodes[1].node.absent.update(n2=0)), 0),
+    "n2: belongs to another cluster": (lambda it: (down(it), it.nodes[1].node.absent.update(n2=8)), 0),
+    "n4: belongs to another cluster": (report(absent={"n4": 8}), 1),
+    "n4: waits without data, and is not a member": (report(absent={"n4": 0}), 1),
     "n2: is cut off": (cut_off, 0),
     "n2: is 5000 entries behind": (lambda it: it.nodes[1].node.entries_behind.update({2: 5000}), 0),
     "n2: has the alarm CORRUPT": (lambda it: it.nodes[1].table.alarms.raised.add(member_id=2, alarm=2), 0),
@@ -195,6 +199,22 @@ def test_a_problem_has_one_line(line: str) -> None:
     assert diagnosis.tolerated_failures == tolerated
     assert lines[:-1] == ["cluster: can tolerate 0 more failures, not 1"] * (1 - tolerated)
     assert lines[-1].startswith(line)
+
+
+def test_forcing_is_not_advised_while_no_node_with_data_answers():
+    found = healthy()
+    found.nodes.clear()
+    found.proxies["p:1"].table.leader = 0
+    problems = diagnose(found).problems
+    assert [problem.subject for problem in problems] == ["cluster", "n1", "n2", "n3"]
+    assert all("systemctl status" in problem.remedy for problem in problems)
+
+
+def test_a_proxy_of_another_cluster_is_named():
+    found = healthy()
+    found.proxies["p:1"].table.cluster_id = 8
+    ((subject, _, remedy),) = diagnose(found).problems
+    assert (subject, "restart proxyd" in remedy) == ("proxy p:1", True)
 
 
 def test_a_bulk_load_is_no_trend() -> None:

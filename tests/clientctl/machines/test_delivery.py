@@ -19,7 +19,7 @@ def deliver(made, tmp_path, monkeypatch, capsys):
     """Returns the exit status, and the lines by machine."""
     monkeypatch.setenv("RAFTD_SSH", f"sh -c 'exec {sys.executable} -I - {tmp_path}/$1'")
     monkeypatch.setattr(delivery.Delivery, "_cluster_exists", lambda _: True)
-    for stage in ("_change_members", "_restart_nodes"):
+    for stage in ("_change_members", "_restart_nodes", "_reconnect_proxies"):
         monkeypatch.setattr(delivery.Delivery, stage, lambda _: None)
 
     def deliver():

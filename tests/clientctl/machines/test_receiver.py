@@ -43,7 +43,8 @@ def test_local_settings_stay_unless_the_folder_changes_them(ask, made, etc):
     edit(made / "n1/n1.toml", ":2381", ":2382")
     assert run(["setup", f"--dir={made}", "--node=n4=10.0.0.14"]) == 0
     assert ask("n1").changes == ["updated clientctl.toml", "updated n1.toml"]
-    assert (etc / "n1.toml").read_text() == (made / "n1/n1.toml").read_text().replace('"24h"', '"1h"  # ours')
+    edited = (made / "n1/n1.toml").read_text().replace('"24h"', '"1h"  # ours')
+    assert (etc / "n1.toml").read_text() == f'{edited}initial-cluster-state = "existing"\n'
 
 
 @pytest.mark.slow
@@ -163,3 +164,30 @@ def test_pem_files_that_were_concatenated_from_several_encodings(made, encodings
     text = file.read_text()
     file.write_bytes(b"".join(text.encode(encoding) for encoding in encodings))
     assert receiver.read_folder(made / "n1")["client.crl"].count(text) == 2
+
+
+def test_a_node_may_found_a_cluster_only_when_it_is_told_to(ask, etc, tmp_path):
+    data = tmp_path / "machine/var/lib/raftd/n1"
+    ask("n1")
+    assert tomllib.loads((etc / "n1.toml").read_text())["initial-cluster-state"] == "existing"
+    assert not data.exists()
+    assert ask("n1", "found").node == receiver.EMPTY
+    (data / "NEW-CLUSTER").unlink()
+    (data / "log.mdb").touch()
+    assert "has data" in ask("n1", "found").error
+    (data / "NO-DATA").touch()
+    assert not ask("n1", "found").error
+    assert (data / "NEW-CLUSTER").exists()
+
+
+def test_a_folder_that_is_installed_by_hand_founds_no_second_cluster(made, tmp_path):
+    def may_found(machine):
+        assert receiver.main(str(tmp_path / machine), str(made / "n1")) == 0
+        return (tmp_path / machine / "var/lib/raftd/n1/NEW-CLUSTER").exists()
+
+    assert may_found("first")
+    shutil.rmtree(tmp_path / "first/var/lib/raftd")
+    assert not may_found("first")
+    (made / receiver.FOUNDED_FILE).touch()
+    assert run(["setup", f"--dir={made}"]) == 0
+    assert not may_found("second")

@@ -85,11 +85,9 @@ async def test_nobody_forms_before_all_have_answered() -> None:
 
 
 async def refused(asker: Newcomer) -> str:
-    with pytest.raises(ExceptionGroup) as raised:
+    with pytest.raises(FormationRefused) as raised:
         await asker.introductions.form()
-    texts = [error.text for error in raised.value.exceptions if isinstance(error, FormationRefused)]
-    assert len(texts) == len(raised.value.exceptions)
-    return "; ".join(texts)
+    return raised.value.text
 
 
 async def test_another_token_is_refused() -> None:

@@ -135,7 +135,7 @@ async def test_the_survivor_is_chosen_by_its_log_and_not_by_its_tables(tmp_path,
         await start(members, behind, newest)
         async with Client([behind.address, newest.address]) as client:
             problems = diagnose(await survey(client)).problems
-        assert "start n2, which has the newest log" in problems[0].remedy
+        assert "the survivor is n2, which has the newest log" in problems[0].remedy
 
 
 async def watch_quietly(only, address, stop):

@@ -1,0 +1,46 @@
+"""Decides whether a node without a cluster may found one.
+
+With `--initial-cluster-state new`, an empty node always may, as in etcd. A machine that is configured once
+and boots many times has `existing` instead, and founds a cluster only from a restored data directory, or from
+one in which somebody has created the file NEW-CLUSTER. Both are used up by the founding, and both are lost
+with the volume, so a node that later finds its volume empty waits.
+
+All functions block.
+"""
+
+from raftd.backup.restore import restored_from
+from raftd.options import NodeConfiguration
+from raftd.store import Store
+from raftd.store.files.directory import NEW_CLUSTER_FILE, NO_DATA_FILE, mark_directory, unmark_directory
+
+
+def may_found(configuration: NodeConfiguration, store: Store) -> bool:
+    """True if the node may found a cluster, unless it learns that there is one."""
+    if store.identity.cluster_id is not None:
+        return False
+    # --restore does not count, because it stays in the configuration and would fill each empty volume again.
+    is_restored = configuration.restore is None and bool(restored_from(store))
+    is_permitted = (store.files / NEW_CLUSTER_FILE).exists()
+    return configuration.initial_cluster_state == "new" or is_restored or is_permitted
+
+
+def how_to_found(store: Store) -> str:
+    """Return the advice for a node that may not found a cluster."""
+    return (
+        'if no node has data any more, see "All nodes have lost their data" in the runbook; a node founds '
+        f"an empty cluster only if it starts with the file {store.directory / NEW_CLUSTER_FILE}"
+    )
+
+
+def record_state(store: Store) -> None:
+    """Bring the directory's marks up to date when the node starts. Raises StoreRefused."""
+    if store.identity.cluster_id is not None:
+        end_founding(store)
+    elif not restored_from(store):
+        mark_directory(store.files, NO_DATA_FILE)
+
+
+def end_founding(store: Store) -> None:
+    """Record that the directory belongs to a cluster. Raises StoreRefused."""
+    unmark_directory(store.files, NO_DATA_FILE)
+    unmark_directory(store.files, NEW_CLUSTER_FILE)

@@ -1,0 +1,64 @@
+"""Finds out what runs in the place of the nodes that this one is not connected to.
+
+A node without a cluster serves no clients, and a node of another cluster looks healthy by itself, so
+`clientctl doctor` learns of both from here.
+"""
+
+from typing import Final
+
+import trio
+
+from raftd.node.membership import Membership
+from raftd.options import NodeConfiguration
+from raftd.peers.bootstrap import Dial, clusters_at
+from raftd.peers.links import PeerLinks
+from raftd.shared.log import get_logger
+
+log = get_logger()
+
+ENQUIRY_INTERVAL_S: Final = 3.0
+
+
+class AbsentNodes:
+    """Asks the disconnected members, and the nodes in --initial-cluster that are not members."""
+
+    def __init__(
+        self, configuration: NodeConfiguration, membership: Membership, links: PeerLinks, dial: Dial
+    ) -> None:
+        self._configuration = configuration
+        self._membership = membership
+        self._links = links
+        self._dial = dial
+        self._found: dict[str, int] = {}
+
+    async def run(self) -> None:
+        """Keep asking, until cancelled."""
+        while True:
+            found = await clusters_at(self._absent(), self._configuration.name, self._dial)
+            for name, cluster_id in found.items():
+                if cluster_id not in (0, self._membership.cluster_id, self._found.get(name)):
+                    log.warning(
+                        "a node that should be a member belongs to another cluster",
+                        peer=name,
+                        cluster=f"{cluster_id:x}",
+                        remedy='see "belongs to another cluster" in the runbook',
+                    )
+            self._found = found
+            await trio.sleep(ENQUIRY_INTERVAL_S)
+
+    def clusters(self) -> dict[str, int]:
+        """Return the cluster id of each absent node that answers, by name; 0 if it has no cluster."""
+        absent = self._absent()
+        return {name: cluster_id for name, cluster_id in self._found.items() if name in absent}
+
+    def _absent(self) -> dict[str, str]:
+        """Return the peer URLs by name."""
+        members, connected = self._membership.members, self._links.connected()
+        names = {self._configuration.name, *(member.name for member in members)}
+        urls = {url for member in members for url in member.peer_urls}
+        listed = self._configuration.members.items()
+        return {name: url for name, url in listed if name not in names and url not in urls} | {
+            member.name or member.expected_name or f"{member.id:x}": member.peer_urls[0]
+            for member in members
+            if not connected.get(member.id, True)
+        }
