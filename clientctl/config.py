@@ -89,6 +89,9 @@ REVERT_KEYS_MAX: Final = (TXN_OPERATIONS // 2) ** 2
 """The most keys that `clientctl.history` reverts in one transaction."""
 REVERT_BYTES_MAX: Final = 64 << 20
 """The total size of those keys' past and current values, which are held in memory."""
+REVERT_PART_BYTES: Final = 1 << 20
+"""Keys and values per transaction of `clientctl.undelete`, unless a single key is larger. etcd accepts
+1.5 MiB."""
 HISTORY_KEYS_PER_READ: Final = 16
 """Keys per call when `clientctl.history` reads past and current values."""
 

@@ -9,7 +9,7 @@ History reaches back to the last compaction.
 
 import re
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 
 import trio
@@ -107,68 +107,88 @@ async def history(
     `deletions_only`, return only deletions. `timeout` applies to each response. Raises `NotDone`."""
     start, end = key_range(key, range_end, prefix=prefix, from_key=from_key)
     timeout = seconds_of(timeout)
-    present = await client.get(start, end, count_only=True, timeout=timeout)
-    revision, oldest = present.header.revision, 1
-    quiet_s = QUIET_S if await _reports_progress_early(client, timeout) else 0
-    for _ in range(_COMPACTIONS_MAX):
-        changes = deque[Change](maxlen=limit)
-        try:
-            if oldest > 1 and not deletions_only:
-                # The versions current at the compaction are all that remains of earlier history.
-                left = await client.get(
-                    *(start, end),
-                    revision=oldest,
-                    sort_by="mod",
-                    order="descend",
-                    limit=limit,
-                    timeout=timeout,
-                )
-                changes.extend(_put(pair) for pair in reversed(left.kvs))
-            since = oldest + 1 if oldest > 1 else 1
-            filters: Sequence[WatchFilter] = ["noput"] if deletions_only else []
-            await _replay(client, (start, end), since, revision, changes, filters, quiet_s, timeout)
-        except Compacted as compacted:
-            oldest = compacted.compact_revision
-        except InvalidRequest as refused:
-            if (refused.code, refused.text) != errors.COMPACTED:
-                raise
-        else:
-            return History(changes, revision, oldest)
-    raise NotDone(errors.UNAVAILABLE, "the history is being compacted faster than it can be read")
+    changes = deque[Change](maxlen=limit)
+
+    async def begin(oldest: int) -> None:
+        changes.clear()
+        if oldest > 1 and not deletions_only:
+            # The versions current at the compaction are all that remains of earlier history.
+            left = await client.get(
+                *(start, end), revision=oldest, sort_by="mod", order="descend", limit=limit, timeout=timeout
+            )
+            changes.extend(_put(pair) for pair in reversed(left.kvs))
+
+    def on_event(event: Event) -> None:
+        changes.append(_deleted(event) if event.type == Event.DELETE else _put(event.kv))
+
+    replay = Replay(client, (start, end), timeout, deletions_only=deletions_only)
+    return History(changes, *await replay.run(begin, on_event))
 
 
-async def _replay(
-    client: Client,
-    keys: tuple[bytes, bytes],
-    since: int,
-    until: int,
-    changes: deque[Change],
-    filters: Sequence[WatchFilter],
-    quiet_s: float,
-    timeout: float,
-) -> None:
-    """Append the changes from revision `since` through `until`. A progress notification is trusted only after
-    `quiet_s` without events. Raises `Compacted`."""
-    if since > until:
-        return
-    async with client.watch(*keys, start_revision=since, filters=filters, timeout=timeout) as watch:
-        received_at = event_at = trio.current_time()
-        while trio.current_time() < received_at + timeout:
-            await trio.sleep(quiet_s)
-            watch.request_progress()
-            with trio.move_on_after(_PROGRESS_S):
-                response = await watch.receive()
-                while response.events:
-                    for event in response.events:
-                        if event.kv.mod_revision > until:
-                            return
-                        changes.append(_deleted(event) if event.type == Event.DELETE else _put(event.kv))
-                    received_at = event_at = trio.current_time()
+@dataclass(frozen=True, slots=True)
+class Replay:
+    """Reads the retained events of a range of keys. `timeout` applies to each response."""
+
+    client: Client
+    keys: tuple[bytes, bytes]
+    timeout: float
+    deletions_only: bool = False
+    prev_kv: bool = False
+
+    async def run(
+        self, begin: Callable[[int], Awaitable[None]], on_event: Callable[[Event], None]
+    ) -> tuple[int, int]:
+        """Call `begin` with the oldest revision, and `on_event` with each event after it; both again if a
+        compaction overtakes them. Return the latest revision and the oldest. Raises `NotDone`."""
+        present = await self.client.get(*self.keys, count_only=True, timeout=self.timeout)
+        revision, oldest = present.header.revision, 1
+        quiet_s = QUIET_S if await _reports_progress_early(self.client, self.timeout) else 0
+        for _ in range(_COMPACTIONS_MAX):
+            try:
+                await begin(oldest)
+                await self._follow(oldest + 1 if oldest > 1 else 1, revision, on_event, quiet_s)
+            except Compacted as compacted:
+                oldest = compacted.compact_revision
+            except InvalidRequest as refused:
+                if (refused.code, refused.text) != errors.COMPACTED:
+                    raise
+            else:
+                return revision, oldest
+        raise NotDone(errors.UNAVAILABLE, "the history is being compacted faster than it can be read")
+
+    async def _follow(
+        self, since: int, until: int, on_event: Callable[[Event], None], quiet_s: float
+    ) -> None:
+        """Pass on the events from revision `since` through `until`. A progress notification is trusted only
+        after `quiet_s` without events. Raises `Compacted`."""
+        if since > until:
+            return
+        filters: Sequence[WatchFilter] = ["noput"] if self.deletions_only else []
+        async with self.client.watch(
+            *self.keys,
+            start_revision=since,
+            filters=filters,
+            prev_kv=self.prev_kv,
+            fragment=self.prev_kv,  # one deletion may have any number of values
+            timeout=self.timeout,
+        ) as watch:
+            received_at = event_at = trio.current_time()
+            while trio.current_time() < received_at + self.timeout:
+                await trio.sleep(quiet_s)
+                watch.request_progress()
+                with trio.move_on_after(_PROGRESS_S):
                     response = await watch.receive()
-                received_at = trio.current_time()
-                if response.header.revision >= until and received_at >= event_at + quiet_s:
-                    return
-    raise NotDone(errors.DEADLINE_EXCEEDED, f"no answer within {timeout:g} s")
+                    while response.events:
+                        for event in response.events:
+                            if event.kv.mod_revision > until:
+                                return
+                            on_event(event)
+                        received_at = event_at = trio.current_time()
+                        response = await watch.receive()
+                    received_at = trio.current_time()
+                    if response.header.revision >= until and received_at >= event_at + quiet_s:
+                        return
+        raise NotDone(errors.DEADLINE_EXCEEDED, f"no answer within {self.timeout:g} s")
 
 
 async def _reports_progress_early(client: Client, timeout: float) -> bool:
@@ -295,7 +315,7 @@ async def _changed_keys(
     """Return the keys whose versions differ between two revisions. Raises ValueError if there are too
     many."""
     then, now = (
-        _PairReader(client.get_pages(*keys, revision=at, keys_only=True, timeout=timeout)) for at in revisions
+        PairReader(client.get_pages(*keys, revision=at, keys_only=True, timeout=timeout)) for at in revisions
     )
     found: list[bytes] = []
     past, present = await then.next(), await now.next()
@@ -314,7 +334,7 @@ async def _changed_keys(
     return found
 
 
-class _PairReader:
+class PairReader:
     """Reads the key-value pairs of a paginated range one by one."""
 
     def __init__(self, pages: Pages) -> None:

@@ -69,7 +69,7 @@ class KeysServicer:
         raise NotImplementedError('Method not implemented!')
 
     def TakeBack(self, request, context):
-        """Reverts these keys to their earlier values, in one transaction.
+        """Reverts these keys to their earlier values, in one transaction unless `in_parts` is set.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -38,7 +38,7 @@ class KeysStub:
     Changed: _grpc.UnaryUnaryMultiCallable[_keys_pb2.ChangedRequest, _keys_pb2.ChangedResponse]
     """Lists the keys of a range that have changed since an earlier revision."""
     TakeBack: _grpc.UnaryUnaryMultiCallable[_keys_pb2.TakeBackRequest, _keys_pb2.TakeBackResponse]
-    """Reverts these keys to their earlier values, in one transaction."""
+    """Reverts these keys to their earlier values, in one transaction unless `in_parts` is set."""
 
 @_typing.type_check_only
 class KeysAsyncStub(KeysStub):
@@ -48,7 +48,7 @@ class KeysAsyncStub(KeysStub):
     Changed: _aio.UnaryUnaryMultiCallable[_keys_pb2.ChangedRequest, _keys_pb2.ChangedResponse]  # type: ignore[assignment]
     """Lists the keys of a range that have changed since an earlier revision."""
     TakeBack: _aio.UnaryUnaryMultiCallable[_keys_pb2.TakeBackRequest, _keys_pb2.TakeBackResponse]  # type: ignore[assignment]
-    """Reverts these keys to their earlier values, in one transaction."""
+    """Reverts these keys to their earlier values, in one transaction unless `in_parts` is set."""
 
 class KeysServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -73,6 +73,6 @@ class KeysServicer(metaclass=_abc_1.ABCMeta):
         request: _keys_pb2.TakeBackRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_keys_pb2.TakeBackResponse, _abc.Awaitable[_keys_pb2.TakeBackResponse]]:
-        """Reverts these keys to their earlier values, in one transaction."""
+        """Reverts these keys to their earlier values, in one transaction unless `in_parts` is set."""
 
 def add_KeysServicer_to_server(servicer: KeysServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -91,12 +91,13 @@ class _LazyGroup(CommandGroup):
             usage,
         )
         from clientctl.cli.auth import certs, enable, role, user
-        from clientctl.cli.keys import history, lease, lock, mirror, txn, watch
+        from clientctl.cli.keys import history, lease, lock, mirror, txn, undelete, watch
 
         for module in (
             txn,
             watch,
             history,
+            undelete,
             lease,
             lock,
             endpoint,

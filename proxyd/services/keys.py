@@ -6,6 +6,7 @@ It uses etcd's API with the caller's credentials, so it can read and change only
 from clientctl.folders import folders
 from clientctl.history import Differences, deletion, differences, take_back
 from clientctl.keys import Duration, Keys
+from clientctl.undelete import Parts, Scope, Selection, take_back_part
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.frontend.kv import KV
@@ -61,18 +62,45 @@ class KeysService:
         return keys_pb2.FoldersResponse(entries=entries, next=page.next or b"")
 
     async def changed(self, request: keys_pb2.ChangedRequest, call: Call) -> keys_pb2.ChangedResponse:
-        found = await self._differences(request, 0, call)
-        keys = [
-            keys_pb2.ChangedKey(
-                key=each.key, was_there=each.past is not None, is_there=each.present is not None
-            )
-            for each in found.keys
-        ]
-        return keys_pb2.ChangedResponse(revision=found.revision, keys=keys)
+        if not request.in_parts:
+            found = await self._differences(request, 0, call)
+            return keys_pb2.ChangedResponse(revision=found.revision, keys=_changed_keys(found))
+        parts = self._parts(request, call)
+        part = await anext(parts, None)
+        return keys_pb2.ChangedResponse(
+            revision=parts.revision,
+            keys=[] if part is None else _changed_keys(part),
+            next=parts.next_key or b"",
+            leased=parts.leased,
+        )
 
     async def take_back(self, request: keys_pb2.TakeBackRequest, call: Call) -> keys_pb2.TakeBackResponse:
-        found = await self._differences(request, request.revision, call)
-        return keys_pb2.TakeBackResponse(succeeded=await take_back(_CallersKeys(self._kv, call), found))
+        keys = _CallersKeys(self._kv, call)
+        if not request.in_parts:
+            found = await self._differences(request, request.revision, call)
+            return keys_pb2.TakeBackResponse(succeeded=await take_back(keys, found))
+        parts = self._parts(request, call)
+        if (part := await anext(parts, None)) is None:
+            return keys_pb2.TakeBackResponse(succeeded=True)
+        skipped = await take_back_part(keys, part)
+        return keys_pb2.TakeBackResponse(
+            succeeded=not skipped,
+            next=parts.next_key or b"",
+            reverted=len(part.keys) - skipped,
+            skipped=skipped,
+        )
+
+    def _parts(self, request: keys_pb2.ChangedRequest | keys_pb2.TakeBackRequest, call: Call) -> Parts:
+        scope = Scope.DELETION if request.only_deleted else Scope.EXACT
+        selection = Selection(
+            request.key,
+            request.range_end,
+            request.past_revision,
+            scope,
+            request.with_leased,
+            request.revision,
+        )
+        return Parts(_CallersKeys(self._kv, call), selection)
 
     async def _differences(
         self, request: keys_pb2.ChangedRequest | keys_pb2.TakeBackRequest, revision: int, call: Call
@@ -86,3 +114,10 @@ class KeysService:
             return await differences(keys, *where, revision=past, present_revision=revision)
         except ValueError as error:
             raise Status(errors.OUT_OF_RANGE, str(error), errors.NOT_DONE_OUTCOME) from None
+
+
+def _changed_keys(found: Differences) -> list[keys_pb2.ChangedKey]:
+    return [
+        keys_pb2.ChangedKey(key=each.key, was_there=each.past is not None, is_there=each.present is not None)
+        for each in found.keys
+    ]

@@ -160,6 +160,30 @@ async def test_undelete_takes_nothing_that_the_cluster_never_had(client, backup)
             )
 
 
+async def test_undelete_from_the_backup_takes_no_lock_and_guesses_no_deletion(client, backup, monkeypatch):
+    monkeypatch.setattr("clientctl.undelete.REVERT_KEYS_MAX", 1)
+
+    async def keys():
+        return [pair.key for pair in (await client.get("app", prefix=True)).kvs]
+
+    async with backup.running(client):
+        for key in ("app", "app/1", "app/2"):
+            await client.put(key, "value")
+        await client.delete("app", prefix=True)
+        lease = (await client.lease_grant(1000)).ID
+        await client.put("app/lock", "held", lease=lease)
+        await client.lease_revoke(lease)
+        await backup.caught_up()
+        assert await undelete(client, backup, "--prefix") == b"value"
+        assert await keys() == [b"app", b"app/1", b"app/2"]
+        revision = (await client.delete("app")).header.revision
+        await client.delete("app/1")
+        await backup.caught_up()
+    assert await undelete(client, backup, "--prefix") == 1
+    assert await undelete(client, backup, "--prefix", f"--deletion={revision}") == b"value"
+    assert await keys() == [b"app", b"app/2"]
+
+
 @pytest.mark.parametrize("bump", [0, BUMP_REVISION_AUTO])
 @pytest.mark.parametrize("deleted", ["before the fork", "before the first snapshot"])
 async def test_undelete_searches_the_ancestors_up_to_the_fork(client, backup, bump, deleted):

@@ -5,6 +5,7 @@ deletion of app/, and the key last at revision 6.
 """
 
 import json
+import math
 import shutil
 from dataclasses import replace
 from pathlib import Path
@@ -12,13 +13,12 @@ from pathlib import Path
 import pytest
 
 from clientctl.main import run
-from clientctl.tools.backup.moments import Moment
 from clientctl.tools.backup.objects import FAILED, SNAPSHOT, Check, Entry, Mark, Segment
 from clientctl.tools.backup.repository import Repository
 from clientctl.tools.backup.snapshot_file import VERSIONS, SnapshotFile, write_snapshot
 from clientctl.tools.backup.storage.directory import Directory
 from clientctl.tools.backup.times import format_time
-from clientctl.tools.backup.undelete import before_deletions
+from clientctl.tools.backup.undelete import recorded_deletions
 from raftd.testing import Cluster
 
 HASH_KV = 4111679765
@@ -161,7 +161,9 @@ def test_a_folder_comes_back_into_a_cluster_without_that_history(clientctl):
             f"--endpoints {cluster.endpoint} undelete --prefix app/ --from b --yes",
         )
         client.put("app/b", "newer")
-        assert clientctl(undelete) == (0, "put app/a\n1 key is as it was at revision 4\n")
+        status, printed = clientctl(undelete)
+        assert (status, "put app/a\n" in printed, "UTC: deleted" in printed) == (0, True, True)
+        assert printed.endswith("1 key is as it was at revision 4\n")
         assert [it.value for it in client.get("app/", prefix=True).kvs] == [b"1", b"newer"]
         assert clientctl(f"{undelete} --rev 2 --exactly")[0] == 0
         assert [it.key for it in client.get("app/", prefix=True).kvs] == [b"app/a"]
@@ -178,7 +180,9 @@ def test_a_deletion_in_a_short_gap_is_undone_and_a_time_in_it_is_warned_of(clien
     assert "the backup has no record between" in clientctl(f"backup restore b out.db {to}")[1]
     with Cluster() as cluster:
         undelete = f"--endpoints {cluster.endpoint} undelete --prefix app/ --from b --yes"
-        assert clientctl(undelete) == (0, "put app/a\nput app/b\n2 keys are as they were at revision 4\n")
+        status, printed = clientctl(undelete)
+        assert (status, "whose deletion it has not recorded" in printed) == (0, True)
+        assert printed.endswith("2 keys are as they were at revision 4\n")
         assert "the backup has no record between" in clientctl(f"{undelete} {to}")[1]
 
 
@@ -188,7 +192,8 @@ def test_the_search_for_a_deletion_passes_a_damaged_segment_that_has_a_twin(clie
         replace(entry, end_ms=entry.end_ms + 1), repository.get_record(entry, Segment)
     )
     Path("b", twin.name).write_bytes(b"damaged")
-    assert before_deletions(repository, repository.timelines()[0], (b"app/a", b"")) == [Moment(4)]
+    history = [(repository.timelines()[0], math.inf)]
+    assert recorded_deletions(repository, history, (b"app/a", b""), with_leased=False).log.newest == 5
 
 
 @pytest.mark.parametrize(

@@ -126,8 +126,10 @@ async def test_the_command_line(tmp_path):
     async with a_server(tmp_path, "node") as (address, _):
 
         async def clientctl(*arguments):
+            """Leaves out the list of deletions, which `test_undelete.py` checks."""
             with trio.fail_after(BOUND_S):
-                return await run("clientctl", address, *arguments)
+                status, lines = await run("clientctl", address, *arguments)
+            return status, [line for line in lines if not line.startswith("revision ")]
 
         await clientctl("put", "a/1", "one\ttab")
         await clientctl("put", "a/2", "two")

@@ -22,6 +22,7 @@ MODULES = (
     "clientctl.user",
     "clientctl.tls",
     "clientctl.history",
+    "clientctl.undelete",
     "clientctl.folders",
     "clientctl.mirror",
     "raftd.testing",
@@ -43,7 +44,13 @@ ON_TRIO = {
 described."""
 NOT_CONSTRUCTED = {*ON_TRIO, "Snapshot", "Member"} - {"Client"}
 """Programs get these from a method, so their constructors are not public."""
-WITH_INTRODUCTION = ("clientctl.requests", "clientctl.history", "clientctl.folders", "clientctl.mirror")
+WITH_INTRODUCTION = (
+    "clientctl.requests",
+    "clientctl.history",
+    "clientctl.undelete",
+    "clientctl.folders",
+    "clientctl.mirror",
+)
 SIGNATURE_WIDTH = 80
 
 

@@ -9,6 +9,7 @@ import trio
 from clientctl import Client
 from clientctl.config import TXN_OPERATIONS
 from clientctl.requests import put_request
+from clientctl.tools.members.survey import revision_times
 from raftd.shared.pb import auth_pb2 as auth
 from tests.proxyd.running_proxy import cluster_and_proxy
 from tests.support.browser import a_browser
@@ -232,6 +233,26 @@ async def test_a_deleted_folder_comes_back(tmp_path):
         await browser.click_in_dialog("Restore")
         await browser.until_true(says("Restored."))
         assert (await client.get("a/", prefix=True)).count == 70
+
+
+async def test_a_deletion_has_its_time_and_its_leased_keys_come_back_only_on_request(tmp_path):
+    async with a_page(tmp_path, "--page-may-change=true") as (browser, client):
+        with trio.fail_after(BOUND_S):  # a node knows the times from its first sample with a leader on
+            while not await revision_times(client, [(await client.put("t/kept", "v")).header.revision]):
+                pass
+        await client.put("t/lock", "v", lease=(await client.lease_grant(1000)).ID)
+        await client.delete("t/", prefix=True)
+        await browser.click("Show")
+        await browser.click("What was deleted here")
+        await browser.until_true(r"/2 keys, revision [\d,]+, .*\d:\d\d:\d\d/.test(document.body.innerText)")
+        await browser.click("Restore")
+        await browser.until_true(says("Left out: 1 key with a lease"))
+        await browser.until_true(says("Restore 1 key to"))
+        await browser.click_in_dialog("Include them, without their leases")
+        await browser.until_true(says("Restore 2 keys to"))
+        await browser.click_in_dialog("Restore")
+        await browser.until_true(says("Restored."))
+        assert (await client.get("t/", prefix=True)).count == 2
 
 
 async def test_one_deletion_comes_back_without_the_next(tmp_path):
@@ -543,7 +564,7 @@ async def test_names_and_addresses_that_are_odd(tmp_path):
 
 
 async def test_lists_say_that_there_is_more(tmp_path):
-    """Of 500 versions and deletions; and a folder is too large to come back at once."""
+    """Of 500 versions and deletions; and a folder comes back in several transactions."""
     async with a_page(tmp_path, "--page-may-change=true") as (browser, client):
         await put_all(client, [f"large/{number}" for number in range(4097)])
         await client.delete("large/", prefix=True)
@@ -551,7 +572,12 @@ async def test_lists_say_that_there_is_more(tmp_path):
         await browser.click("What was deleted here")
         await browser.until_true(says("4,097 keys"))
         await browser.click("Restore")
-        await browser.until_true(says("Restore its folders one at a time"))
+        await browser.until_true(says("Restore 4,097 keys"))
+        await browser.click_in_dialog("Restore")
+        await browser.until_true(says("Restored."))
+        assert (await client.get("large/", prefix=True, count_only=True)).count == 4097
+        await browser.click("All keys")
+        await browser.click("What was deleted here")
         for _ in range(501):
             await client.put("k", "v")
             await client.delete("k")

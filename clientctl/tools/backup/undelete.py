@@ -1,28 +1,25 @@
-"""Finds a running cluster's past in a backup, and compares a range of its keys with the present, for
-`clientctl.history.take_back`."""
+"""Finds a running cluster's past, and the deletions in it, in a backup, for `clientctl.undelete`."""
 
 import math
-from collections.abc import Callable
-
-from trio.to_thread import run_sync
+import sqlite3
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass, field
 
 from clientctl.client import Client
-from clientctl.config import REVERT_BYTES_MAX, REVERT_KEYS_MAX
-from clientctl.history import Difference, Differences
 from clientctl.tools.backup.catalog import Timeline, is_by
 from clientctl.tools.backup.errors import BackupError, Damaged, Diverged, StorageError
 from clientctl.tools.backup.lineage import check_history, read_cluster
 from clientctl.tools.backup.moments import Moment, find_moment
-from clientctl.tools.backup.objects import Segment
+from clientctl.tools.backup.objects import RecordedEvents, Segment, TimelineId
 from clientctl.tools.backup.replay import Replay, replayed
 from clientctl.tools.backup.repository import Repository
 from clientctl.tools.backup.snapshot_file import is_tombstone
 from clientctl.tools.backup.verification import trusted
+from clientctl.undelete import DeletionLog, Pairs
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import WatchResponse
 
 Range = tuple[bytes, bytes]
-_TOO_LARGE = "take a smaller range, or use `clientctl backup restore`"
 
 
 async def history_of(
@@ -94,95 +91,151 @@ def find_shared_moment(
     return moment
 
 
-async def differences(
-    client: Client, repository: Repository, timeline: Timeline, keys: Range, moment: Moment
-) -> Differences:
-    """Compare the keys at this moment with their present. Raises BackupError or `NotDone`."""
-    timeline = await run_sync(trusted, repository, timeline, moment)
-    past, _ = await run_sync(replayed, repository, timeline, moment, lambda replay: _values(replay, keys))
-    found, revision = [], 0
-    async for page in client.get_pages(*keys):
-        revision = revision or page.header.revision
-        for pair in page.kvs:
-            if (value := past.pop(pair.key, None)) != pair.value:
-                found.append(Difference(pair.key, value, pair.value))
-        if len(found) > REVERT_KEYS_MAX:
-            break
-    found += [Difference(key, value, None) for key, value in past.items()]
-    if len(found) > REVERT_KEYS_MAX:
-        raise BackupError(f"more than {REVERT_KEYS_MAX} keys have changed: {_TOO_LARGE}")
-    return Differences(*keys, moment.revision, revision, sorted(found, key=lambda it: it.key))
+class Past:
+    """The keys of a range at a revision. They may not fit into memory, so they are kept in a temporary file,
+    which `close` deletes. Methods block."""
+
+    def __init__(self, revision: int) -> None:
+        self.revision = revision
+        self._file = sqlite3.connect("", check_same_thread=False)
+        self._file.execute("CREATE TABLE pairs (key BLOB PRIMARY KEY, pair BLOB)")
+
+    def fill(self, replay: Replay, keys: Range) -> None:
+        self._file.execute("DELETE FROM pairs")
+        for revision_key, row in replay.versions():
+            if _contains(keys, key := KeyValue.FromString(row).key):
+                if is_tombstone(revision_key):
+                    self._file.execute("DELETE FROM pairs WHERE key = ?", (key,))
+                else:
+                    self._file.execute("REPLACE INTO pairs VALUES (?, ?)", (key, row))
+
+    def keep_only(self, keys: Collection[bytes]) -> None:
+        self._file.create_function("is_kept", 1, keys.__contains__)
+        self._file.execute("DELETE FROM pairs WHERE NOT is_kept(key)")
+
+    def pairs(self) -> Pairs:
+        return _Rows(self._file.execute("SELECT pair FROM pairs ORDER BY key"))
+
+    def close(self) -> None:
+        self._file.close()
+
+
+@dataclass(frozen=True, slots=True)
+class _Rows:
+    cursor: sqlite3.Cursor
+
+    async def next(self) -> KeyValue | None:
+        row = self.cursor.fetchone()
+        return None if row is None else KeyValue.FromString(row[0])
+
+
+def read_past(repository: Repository, timeline: Timeline, keys: Range, moment: Moment) -> Past:
+    """Return the keys at this moment. Blocks; raises BackupError."""
+    past = Past(moment.revision)
+    try:
+        replayed(
+            repository, trusted(repository, timeline, moment), moment, lambda replay: past.fill(replay, keys)
+        )
+    except BaseException as error:
+        past.close()
+        if isinstance(error, sqlite3.Error):
+            raise BackupError(
+                f"cannot write a temporary file: {error}; set TMPDIR to a larger disk"
+            ) from None
+        raise
+    return past
+
+
+@dataclass(slots=True)
+class RecordedDeletions:
+    """The deletions that the uploader has seen, when it saw each, and the newest of each timeline."""
+
+    log: DeletionLog
+    times_s: dict[int, int] = field(default_factory=dict)
+    newest: dict[TimelineId, int] = field(default_factory=dict)
+
+
+def recorded_deletions(
+    repository: Repository, history: list[tuple[Timeline, float]], keys: Range, *, with_leased: bool
+) -> RecordedDeletions:
+    """Return the deletions in the range. `history` is as from `history_of`. A key counts as having had no
+    lease if the segments lack its last put. Blocks; raises BackupError."""
+    found, leased = RecordedDeletions(DeletionLog(with_leased=with_leased)), set[bytes]()
+    for timeline, shared in reversed(history):
+        damaged: Damaged | None = None
+        for batch in _batches(repository, timeline, shared):
+            if isinstance(batch, Damaged):
+                damaged = batch
+                continue
+            seen_ms, events = batch
+            for event in (event for event in events if _contains(keys, event.kv.key)):
+                key, revision = event.kv.key, event.kv.mod_revision
+                if event.type == Event.DELETE:
+                    found.log.on_delete(revision, key, had_lease=key in leased)
+                else:
+                    found.log.on_put(key)
+                (leased.add if event.kv.lease else leased.discard)(key)
+                if found.log.newest == revision:
+                    found.times_s[revision], found.newest[timeline.id], damaged = (
+                        seen_ms // 1000,
+                        revision,
+                        None,
+                    )
+        if damaged is not None:  # it may hold a later deletion
+            raise damaged
+    return found
+
+
+def _batches(
+    repository: Repository, timeline: Timeline, shared: float
+) -> Iterator[tuple[int, list[Event]] | Damaged]:
+    """Yield each event up to the revision `shared` once, in batches with the time at which they were seen,
+    and the errors of the damaged segments for which no other stands in."""
+    reached, segments = 0, timeline.segments
+    for count, entry in enumerate(segments):
+        repository.progress("Searching for deletions", count, len(segments))
+        if max(entry.after, reached) >= min(entry.revision, shared):
+            continue
+        try:
+            batches: list[RecordedEvents] = repository.get_record(entry, Segment).batches
+        except Damaged as damaged:
+            timeline = timeline.without({entry.name})
+            if not timeline.covers(entry.after, entry.revision):
+                yield damaged
+            continue
+        for batch in batches:
+            events = WatchResponse.FromString(batch.response).events
+            yield batch.seen_ms, [event for event in events if reached < event.kv.mod_revision <= shared]
+        reached = entry.revision
 
 
 def find_deleted(
     repository: Repository,
     history: list[tuple[Timeline, float]],
     keys: Range,
-    compare: Callable[[Timeline, Moment], Differences],
-) -> Differences | None:
-    """Return what `compare` makes of the moment before the last deletion in the range; None if there was
-    none. `history` is as from `history_of`. Blocks; raises BackupError."""
+    recorded: RecordedDeletions,
+    has_missing_keys: Callable[[Past], bool],
+) -> Past | None:
+    """Return the keys as they were before the last deletion in the range; None if there was none. Blocks;
+    raises BackupError."""
     for timeline, shared in history:
         # The newest state comes first, because the deletion may not have reached this timeline.
-        found = compare(timeline, find_shared_moment(repository, timeline, shared, None, None))
-        if found.deleted().keys:
-            return found
-        for moment in before_deletions(repository, timeline, keys, shared):
-            found = compare(timeline, moment)
-            precedes_gap = not timeline.covers(moment.revision, moment.revision + 1)
-            if found.deleted().keys or not precedes_gap:
-                return found
+        newest = find_shared_moment(repository, timeline, shared, None, None)
+        deleted_at = recorded.newest.get(timeline.id, 0)
+        for moment in (newest, *before_deletions(timeline, deleted_at, shared)):
+            past = read_past(repository, timeline, keys, moment)
+            is_recorded = moment is not newest and timeline.covers(moment.revision, moment.revision + 1)
+            if is_recorded or has_missing_keys(past):
+                return past
+            past.close()
     return None
 
 
-def before_deletions(
-    repository: Repository, timeline: Timeline, keys: Range, shared: float = math.inf
-) -> list[Moment]:
-    """Return the moments that may precede the last deletion in the range, newest first: the one before the
-    last recorded deletion, and those before each later gap. Revisions after `shared` do not count. Blocks."""
-    deleted_at = _last_deletion(repository, timeline, keys, shared)
+def before_deletions(timeline: Timeline, deleted_at: int, shared: float) -> list[Moment]:
+    """Return the moments that may precede the last deletion, newest first: those before each gap after the
+    last recorded deletion, and the one before that deletion. Revisions after `shared` do not count."""
     ends = [it.last.revision for it in reversed(timeline.spans()[:-1]) if it.last.revision >= deleted_at]
     return [Moment(it) for it in [*ends, deleted_at - 1] if 0 < it <= shared]
-
-
-def _last_deletion(repository: Repository, timeline: Timeline, keys: Range, shared: float) -> int:
-    """Return the revision of the newest deletion in the range; 0 if there is none. Blocks."""
-    for count, entry in enumerate(reversed(timeline.segments)):
-        repository.progress("Searching for the deletion", count, len(timeline.segments))
-        if entry.after >= min(entry.revision, shared):
-            continue
-        try:
-            batches = repository.get_record(entry, Segment).batches
-        except Damaged:
-            timeline = timeline.without({entry.name})
-            if timeline.covers(entry.after, entry.revision):
-                continue
-            raise
-        for batch in reversed(batches):
-            for event in reversed(WatchResponse.FromString(batch.response).events):
-                if (
-                    event.type == Event.DELETE
-                    and event.kv.mod_revision <= shared
-                    and _contains(keys, event.kv.key)
-                ):
-                    return event.kv.mod_revision
-    return 0
-
-
-def _values(replay: Replay, keys: Range) -> dict[bytes, bytes]:
-    values: dict[bytes, bytes] = {}
-    size_bytes = 0
-    for revision_key, row in replay.versions():
-        pair = KeyValue.FromString(row)
-        if _contains(keys, pair.key):
-            if (old := values.pop(pair.key, None)) is not None:
-                size_bytes -= len(pair.key) + len(old)
-            if not is_tombstone(revision_key):
-                values[pair.key] = pair.value
-                size_bytes += len(pair.key) + len(pair.value)
-            if size_bytes > REVERT_BYTES_MAX:
-                raise BackupError(f"the range has more than {REVERT_BYTES_MAX >> 20} MiB: {_TOO_LARGE}")
-    return values
 
 
 def _contains(keys: Range, key: bytes) -> bool:

@@ -8,7 +8,7 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from raftd.shared.pb import auth_pb2, election_pb2, keys_pb2, lock_pb2, rpc_pb2, usage_pb2
+from raftd.shared.pb import auth_pb2, election_pb2, keys_pb2, lock_pb2, rpc_pb2, table_pb2, usage_pb2
 from raftd.shared.transport.call import Start
 from raftd.shared.transport.method import Method
 from raftd.shared.transport.service import Service
@@ -85,7 +85,8 @@ _KEYS: _Paths = {
     "TakeBack": ("keys/take-back",),
 }
 _USAGE: _Paths = {"Top": ("usage/top",), "Sizes": ("usage/sizes",)}
-"""These two are raftd's own services, which etcd does not have."""
+_TABLE: _Paths = {"Report": ("table/report",)}
+"""These three are raftd's own services, which etcd does not have."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +110,7 @@ def routes(services: Iterable[Service]) -> Mapping[str, Route]:
         (election_pb2.DESCRIPTOR.services_by_name["Election"], _ELECTION),
         (keys_pb2.DESCRIPTOR.services_by_name["Keys"], _KEYS),
         (usage_pb2.DESCRIPTOR.services_by_name["Usage"], _USAGE),
+        (table_pb2.DESCRIPTOR.services_by_name["LeaderTable"], _TABLE),
     ):
         service = served.get(descriptor.full_name) or Service(descriptor, {})
         for name, paths in methods.items():

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _message_classes.POOL.AddSerializedFile(b'\n\x10proto/keys.proto\x12\nraftd.keys\"T\n\x0e\x46oldersRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\x0c\x12\x11\n\tseparator\x18\x02 \x01(\x0c\x12\r\n\x05start\x18\x03 \x01(\x0c\x12\x10\n\x08revision\x18\x04 \x01(\x03\"C\n\x0f\x46oldersResponse\x12\"\n\x07\x65ntries\x18\x01 \x03(\x0b\x32\x11.raftd.keys.Entry\x12\x0c\n\x04next\x18\x02 \x01(\x0c\":\n\x05\x45ntry\x12\x0c\n\x04name\x18\x01 \x01(\x0c\x12\r\n\x05\x63ount\x18\x02 \x01(\x03\x12\x14\n\x0cmod_revision\x18\x03 \x01(\x03\"]\n\x0e\x43hangedRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x11\n\trange_end\x18\x02 \x01(\x0c\x12\x15\n\rpast_revision\x18\x03 \x01(\x03\x12\x14\n\x0conly_deleted\x18\x04 \x01(\x08\"I\n\x0f\x43hangedResponse\x12\x10\n\x08revision\x18\x01 \x01(\x03\x12$\n\x04keys\x18\x02 \x03(\x0b\x32\x16.raftd.keys.ChangedKey\">\n\nChangedKey\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x11\n\twas_there\x18\x02 \x01(\x08\x12\x10\n\x08is_there\x18\x03 \x01(\x08\"p\n\x0fTakeBackRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x11\n\trange_end\x18\x02 \x01(\x0c\x12\x15\n\rpast_revision\x18\x03 \x01(\x03\x12\x14\n\x0conly_deleted\x18\x04 \x01(\x08\x12\x10\n\x08revision\x18\x05 \x01(\x03\"%\n\x10TakeBackResponse\x12\x11\n\tsucceeded\x18\x01 \x01(\x08\x32\xd5\x01\n\x04Keys\x12\x42\n\x07\x46olders\x12\x1a.raftd.keys.FoldersRequest\x1a\x1b.raftd.keys.FoldersResponse\x12\x42\n\x07\x43hanged\x12\x1a.raftd.keys.ChangedRequest\x1a\x1b.raftd.keys.ChangedResponse\x12\x45\n\x08TakeBack\x12\x1b.raftd.keys.TakeBackRequest\x1a\x1c.raftd.keys.TakeBackResponseb\x06proto3')
+DESCRIPTOR = _message_classes.POOL.AddSerializedFile(b'\n\x10proto/keys.proto\x12\nraftd.keys\"T\n\x0e\x46oldersRequest\x12\x0e\n\x06prefix\x18\x01 \x01(\x0c\x12\x11\n\tseparator\x18\x02 \x01(\x0c\x12\r\n\x05start\x18\x03 \x01(\x0c\x12\x10\n\x08revision\x18\x04 \x01(\x03\"C\n\x0f\x46oldersResponse\x12\"\n\x07\x65ntries\x18\x01 \x03(\x0b\x32\x11.raftd.keys.Entry\x12\x0c\n\x04next\x18\x02 \x01(\x0c\":\n\x05\x45ntry\x12\x0c\n\x04name\x18\x01 \x01(\x0c\x12\r\n\x05\x63ount\x18\x02 \x01(\x03\x12\x14\n\x0cmod_revision\x18\x03 \x01(\x03\"\x96\x01\n\x0e\x43hangedRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x11\n\trange_end\x18\x02 \x01(\x0c\x12\x15\n\rpast_revision\x18\x03 \x01(\x03\x12\x14\n\x0conly_deleted\x18\x04 \x01(\x08\x12\x10\n\x08in_parts\x18\x06 \x01(\x08\x12\x13\n\x0bwith_leased\x18\x07 \x01(\x08\x12\x10\n\x08revision\x18\x05 \x01(\x03\"g\n\x0f\x43hangedResponse\x12\x10\n\x08revision\x18\x01 \x01(\x03\x12$\n\x04keys\x18\x02 \x03(\x0b\x32\x16.raftd.keys.ChangedKey\x12\x0c\n\x04next\x18\x03 \x01(\x0c\x12\x0e\n\x06leased\x18\x04 \x01(\x03\">\n\nChangedKey\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x11\n\twas_there\x18\x02 \x01(\x08\x12\x10\n\x08is_there\x18\x03 \x01(\x08\"\x97\x01\n\x0fTakeBackRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x11\n\trange_end\x18\x02 \x01(\x0c\x12\x15\n\rpast_revision\x18\x03 \x01(\x03\x12\x14\n\x0conly_deleted\x18\x04 \x01(\x08\x12\x10\n\x08revision\x18\x05 \x01(\x03\x12\x10\n\x08in_parts\x18\x06 \x01(\x08\x12\x13\n\x0bwith_leased\x18\x07 \x01(\x08\"V\n\x10TakeBackResponse\x12\x11\n\tsucceeded\x18\x01 \x01(\x08\x12\x0c\n\x04next\x18\x02 \x01(\x0c\x12\x10\n\x08reverted\x18\x03 \x01(\x03\x12\x0f\n\x07skipped\x18\x04 \x01(\x03\x32\xd5\x01\n\x04Keys\x12\x42\n\x07\x46olders\x12\x1a.raftd.keys.FoldersRequest\x1a\x1b.raftd.keys.FoldersResponse\x12\x42\n\x07\x43hanged\x12\x1a.raftd.keys.ChangedRequest\x1a\x1b.raftd.keys.ChangedResponse\x12\x45\n\x08TakeBack\x12\x1b.raftd.keys.TakeBackRequest\x1a\x1c.raftd.keys.TakeBackResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -37,16 +37,16 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_FOLDERSRESPONSE']._serialized_end=185
   _globals['_ENTRY']._serialized_start=187
   _globals['_ENTRY']._serialized_end=245
-  _globals['_CHANGEDREQUEST']._serialized_start=247
-  _globals['_CHANGEDREQUEST']._serialized_end=340
-  _globals['_CHANGEDRESPONSE']._serialized_start=342
-  _globals['_CHANGEDRESPONSE']._serialized_end=415
-  _globals['_CHANGEDKEY']._serialized_start=417
-  _globals['_CHANGEDKEY']._serialized_end=479
-  _globals['_TAKEBACKREQUEST']._serialized_start=481
-  _globals['_TAKEBACKREQUEST']._serialized_end=593
-  _globals['_TAKEBACKRESPONSE']._serialized_start=595
-  _globals['_TAKEBACKRESPONSE']._serialized_end=632
-  _globals['_KEYS']._serialized_start=635
-  _globals['_KEYS']._serialized_end=848
+  _globals['_CHANGEDREQUEST']._serialized_start=248
+  _globals['_CHANGEDREQUEST']._serialized_end=398
+  _globals['_CHANGEDRESPONSE']._serialized_start=400
+  _globals['_CHANGEDRESPONSE']._serialized_end=503
+  _globals['_CHANGEDKEY']._serialized_start=505
+  _globals['_CHANGEDKEY']._serialized_end=567
+  _globals['_TAKEBACKREQUEST']._serialized_start=570
+  _globals['_TAKEBACKREQUEST']._serialized_end=721
+  _globals['_TAKEBACKRESPONSE']._serialized_start=723
+  _globals['_TAKEBACKRESPONSE']._serialized_end=809
+  _globals['_KEYS']._serialized_start=812
+  _globals['_KEYS']._serialized_end=1025
 # @@protoc_insertion_point(module_scope)

@@ -111,12 +111,22 @@ class ChangedRequest(_message.Message):
     RANGE_END_FIELD_NUMBER: _builtins.int
     PAST_REVISION_FIELD_NUMBER: _builtins.int
     ONLY_DELETED_FIELD_NUMBER: _builtins.int
+    IN_PARTS_FIELD_NUMBER: _builtins.int
+    WITH_LEASED_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
     """As in etcd's RangeRequest."""
     range_end: _builtins.bytes
     past_revision: _builtins.int
     only_deleted: _builtins.bool
     """Only keys that were deleted by the revision after the past one, and have not been recreated."""
+    in_parts: _builtins.bool
+    """List only as many keys as fit into a transaction, and leave out keys with a lease unless `with_leased` is set.
+    For the next part, repeat the request with `next` as its key, and with the first reply's revision.
+    """
+    with_leased: _builtins.bool
+    revision: _builtins.int
+    """With `in_parts`: the revision to compare with; 0 for the latest."""
     def __init__(
         self,
         *,
@@ -124,10 +134,13 @@ class ChangedRequest(_message.Message):
         range_end: _builtins.bytes = ...,
         past_revision: _builtins.int = ...,
         only_deleted: _builtins.bool = ...,
+        in_parts: _builtins.bool = ...,
+        with_leased: _builtins.bool = ...,
+        revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "only_deleted", b"only_deleted", "past_revision", b"past_revision", "range_end", b"range_end"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_parts", b"in_parts", "key", b"key", "only_deleted", b"only_deleted", "past_revision", b"past_revision", "range_end", b"range_end", "revision", b"revision", "with_leased", b"with_leased"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -139,8 +152,13 @@ class ChangedResponse(_message.Message):
 
     REVISION_FIELD_NUMBER: _builtins.int
     KEYS_FIELD_NUMBER: _builtins.int
+    NEXT_FIELD_NUMBER: _builtins.int
+    LEASED_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """The current revision, with which the past one was compared."""
+    next: _builtins.bytes
+    """With `in_parts`: where the next part begins, which is empty after the last, and how many keys were left out."""
+    leased: _builtins.int
     @_builtins.property
     def keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___ChangedKey]: ...
     def __init__(
@@ -148,10 +166,12 @@ class ChangedResponse(_message.Message):
         *,
         revision: _builtins.int = ...,
         keys: _abc.Iterable[Global___ChangedKey] | None = ...,
+        next: _builtins.bytes = ...,
+        leased: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["keys", b"keys", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keys", b"keys", "leased", b"leased", "next", b"next", "revision", b"revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -191,12 +211,17 @@ class TakeBackRequest(_message.Message):
     PAST_REVISION_FIELD_NUMBER: _builtins.int
     ONLY_DELETED_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
+    IN_PARTS_FIELD_NUMBER: _builtins.int
+    WITH_LEASED_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
     range_end: _builtins.bytes
     past_revision: _builtins.int
     only_deleted: _builtins.bool
     revision: _builtins.int
     """The revision from ChangedResponse. Nothing is changed if any of the keys was written after it."""
+    in_parts: _builtins.bool
+    """Revert one part, as ChangedRequest lists it. Only the keys that were written after `revision` are left alone."""
+    with_leased: _builtins.bool
     def __init__(
         self,
         *,
@@ -205,10 +230,12 @@ class TakeBackRequest(_message.Message):
         past_revision: _builtins.int = ...,
         only_deleted: _builtins.bool = ...,
         revision: _builtins.int = ...,
+        in_parts: _builtins.bool = ...,
+        with_leased: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "only_deleted", b"only_deleted", "past_revision", b"past_revision", "range_end", b"range_end", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_parts", b"in_parts", "key", b"key", "only_deleted", b"only_deleted", "past_revision", b"past_revision", "range_end", b"range_end", "revision", b"revision", "with_leased", b"with_leased"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -219,15 +246,27 @@ class TakeBackResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     SUCCEEDED_FIELD_NUMBER: _builtins.int
+    NEXT_FIELD_NUMBER: _builtins.int
+    REVERTED_FIELD_NUMBER: _builtins.int
+    SKIPPED_FIELD_NUMBER: _builtins.int
     succeeded: _builtins.bool
+    next: _builtins.bytes
+    """With `in_parts`: where the next part begins, which is empty after the last; how many keys were reverted, and how
+    many were left alone.
+    """
+    reverted: _builtins.int
+    skipped: _builtins.int
     def __init__(
         self,
         *,
         succeeded: _builtins.bool = ...,
+        next: _builtins.bytes = ...,
+        reverted: _builtins.int = ...,
+        skipped: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["succeeded", b"succeeded"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["next", b"next", "reverted", b"reverted", "skipped", b"skipped", "succeeded", b"succeeded"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,0 +1,315 @@
+"""The `undelete` command."""
+
+import math
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from clientctl.arguments.key_ranges import key_range
+from clientctl.cli.admin import backup
+from clientctl.cli.command import subcommand, with_client
+from clientctl.cli.options import FROM_KEY, INT64, PREFIX, check_range, combined, parse_bytes
+from clientctl.cli.output.formats import refuse_formats
+from clientctl.cli.output.ranges import show_as
+from clientctl.cli.output.streams import DONE, say, say_error, write
+from clientctl.cli.output.tables import printable
+from clientctl.cli.settings import Settings
+
+if TYPE_CHECKING:
+    from clientctl.client import Client
+    from clientctl.tools.backup.catalog import Timeline
+    from clientctl.tools.backup.repository import Repository
+    from clientctl.tools.backup.undelete import Past
+    from clientctl.undelete import Deletion, Parts, Selection
+
+SHOWN_DELETIONS: Final = 20
+_LEASED: Final = "keys that had a lease need --leased"
+
+
+def add_commands(group: click.Group) -> None:
+    """Add `undelete` to the root command."""
+    parameters = combined(
+        click.argument("key", callback=parse_bytes),
+        click.argument("range_end", required=False, callback=parse_bytes),
+        PREFIX,
+        FROM_KEY,
+        click.option(
+            "--deletion",
+            type=click.IntRange(2, (1 << 63) - 1),
+            metavar="REVISION",
+            help="Undo the deletion at this revision.",
+        ),
+        click.option("--rev", type=INT64, default=0, help="Restore all keys that this revision had."),
+        click.option(
+            "--exactly",
+            is_flag=True,
+            help="Restore the exact state: also revert changed values and delete newer keys.",
+        ),
+        click.option(
+            "--leased", is_flag=True, help="Include keys with a lease, and restore them without it."
+        ),
+        click.option("--yes", is_flag=True, help="Do not ask for confirmation."),
+        click.option("--from", "url", metavar="URL", help="Read the past from this backup, not the cluster."),
+        backup.TO,
+        backup.TIMELINE,
+        backup.S3_ENDPOINT,
+    )
+    subcommand(group, "undelete")(parameters(_undelete))
+
+
+class _NoChoice(Exception):
+    """There is no deletion to undo, or there are several. The text is a one-line message."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Request:
+    """What the flags ask for."""
+
+    settings: Settings
+    keys: tuple[bytes, bytes]
+    deletion: int | None
+    rev: int
+    exactly: bool
+    leased: bool
+
+    def selection(self, past_revision: int, *, is_one_deletion: bool = False) -> "Selection":
+        from clientctl.undelete import Scope, Selection
+
+        scope = Scope.EXACT if self.exactly else Scope.DELETION if is_one_deletion else Scope.MISSING
+        return Selection(*self.keys, past_revision, scope, self.leased)
+
+
+@dataclass(frozen=True, slots=True)
+class _Plan:
+    """The keys to revert. `past` has their values if these are from a backup."""
+
+    selection: "Selection"
+    past: "Past | None" = None
+
+    def parts(self, client: "Client", settings: Settings) -> "Parts":
+        from clientctl.undelete import Parts
+
+        past = None if self.past is None else self.past.pairs()
+        return Parts(client, self.selection, past=past, timeout=settings.timeout)
+
+
+def _undelete(
+    settings: Settings,
+    key: bytes,
+    range_end: bytes | None,
+    prefix: bool,
+    from_key: bool,
+    yes: bool,
+    url: str | None,
+    **flags: Any,
+) -> int:
+    """Restore a deleted KEY, or the deleted keys of a range.
+
+    The range is from KEY up to but excluding RANGE_END. If several deletions could be meant, they are listed,
+    and you choose one with --deletion. The planned changes are shown first. Existing keys are left alone
+    unless --exactly is given, and so are keys that had a lease, such as locks. More than 4,096 keys or 1 MiB
+    are restored in several transactions; after an interruption, run the command again.
+
+    Exits with 1 if there is nothing to restore, or if you must choose.
+    """
+    refuse_formats(settings, "json", "fields", "protobuf", "table")
+    check_range(range_end, prefix, from_key)
+    in_backup = {name: flags.pop(name) for name in ("to", "timeline", "s3_endpoint")}
+    request = _Request(settings, key_range(key, range_end, prefix=prefix, from_key=from_key), **flags)
+    if url is None and any(value is not None for value in in_backup.values()):
+        raise click.UsageError("--to, --timeline and --s3-endpoint need --from URL")
+    if request.rev and in_backup["to"] is not None:
+        raise click.UsageError("--to and --rev exclude each other")
+    if request.deletion and (request.rev or in_backup["to"] is not None):
+        raise click.UsageError("--deletion excludes --rev and --to")
+    with ExitStack() as stack:
+        try:
+            plan = _plan(request) if url is None else _plan_from_backup(request, stack, url, **in_backup)
+        except _NoChoice as reason:
+            say_error(str(reason))
+            return settings.negative
+        return _carry_out(settings, plan, yes)
+
+
+def _plan(request: _Request) -> _Plan:
+    """Raises _NoChoice."""
+    from clientctl.tools.members.survey import revision_times
+    from clientctl.undelete import deletions
+
+    async def choose(client: "Client") -> tuple[int, list[int]]:
+        timeout = request.settings.timeout
+        found = await deletions(client, *request.keys, with_leased=request.leased, timeout=timeout)
+        shown = [deletion.revision for deletion in _to_show(found)]
+        _show(request.settings, found, await revision_times(client, shown) if shown else {})
+        return found[-1].revision if found else 0, [each.revision for each in found if each.missing]
+
+    if request.rev:
+        return _Plan(request.selection(request.rev))
+    if not (revision := request.deletion):
+        revision, open_revisions = with_client(request.settings, choose)
+        _check_choice(request, revision, open_revisions)
+    return _Plan(request.selection(revision - 1, is_one_deletion=True))
+
+
+def _check_choice(request: _Request, newest: int, open_revisions: Sequence[int]) -> None:
+    """Raise _NoChoice unless there is a newest deletion, and no other has keys that are still missing. An
+    older one is never chosen: once the newest has been undone, a repeated command would move on to it."""
+    if not newest:
+        hint = "" if request.leased else f"; {_LEASED}"
+        raise _NoChoice(f"nothing was deleted, within the retained history{hint}")
+    if others := [revision for revision in open_revisions if revision != newest]:
+        raise _NoChoice(
+            "there are several deletions, so nothing was changed: undo one with --deletion REVISION, or all "
+            f"with --rev {min(others) - 1}"
+        )
+
+
+def _to_show(found: "Sequence[Deletion]") -> "list[Deletion]":
+    """Return the largest and the newest of the deletions whose keys are missing, oldest first."""
+    missing = [deletion for deletion in found if deletion.missing]
+    largest = sorted(missing, key=lambda deletion: deletion.missing)[-SHOWN_DELETIONS // 2 :]
+    newest = [deletion for deletion in missing if deletion not in largest][-SHOWN_DELETIONS // 2 :]
+    return sorted([*largest, *newest], key=lambda deletion: deletion.revision)
+
+
+def _show(settings: Settings, found: "Sequence[Deletion]", times_s: dict[int, int]) -> None:
+    show, shown = show_as(hex=settings.hex), _to_show(found)
+    for deletion in shown:
+        time_s = times_s.get(deletion.revision)
+        when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(time_s)) if time_s else "time unknown"
+        first = printable(show(deletion.first_key))
+        what = first if deletion.count == 1 else f"{deletion.count} keys, from {first}"
+        rest = "" if deletion.missing == deletion.count else f"; {deletion.missing} still missing"
+        say(f"revision {deletion.revision}, {when}: deleted {what}{rest}")
+    if hidden := sum(bool(deletion.missing) for deletion in found) - len(shown):
+        say(f"and {hidden} older and smaller deletions, which `clientctl history` shows")
+
+
+def _plan_from_backup(
+    request: _Request,
+    stack: ExitStack,
+    url: str,
+    to: int | None,
+    timeline: int | None,
+    s3_endpoint: str | None,
+) -> _Plan:
+    """Raises _NoChoice. The plan is valid until `stack` is closed."""
+    from clientctl.tools.backup import undelete
+    from clientctl.tools.backup.choice import choose_timeline, require_backup
+
+    rev = request.deletion - 1 if request.deletion else request.rev or None
+    with backup.opened(url, s3_endpoint) as repository:
+        timelines = repository.timelines()
+        require_backup(timelines)
+        if timeline is None:
+            own = with_client(
+                request.settings, lambda client: undelete.history_of(client, repository, timelines)
+            )
+            history = undelete.choose_own(own, rev, to)
+        else:
+            history = [(choose_timeline(timelines, timeline, rev, to), math.inf)]
+        if rev is None and to is None:
+            past = _find_deleted(request, repository, history)
+        else:
+            chosen, shared = history[0]
+            moment = undelete.find_shared_moment(repository, chosen, shared, rev, to)
+            past = undelete.read_past(repository, chosen, request.keys, moment)
+            if to is not None:
+                backup.warn_of_gap(chosen, moment.revision, to)
+        stack.callback(past.close)
+        if request.deletion and not request.exactly:
+            recorded = undelete.recorded_deletions(repository, history, request.keys, with_leased=True)
+            past.keep_only(recorded.log.keys_of(request.deletion))
+    return _Plan(request.selection(past.revision), past)
+
+
+def _find_deleted(
+    request: _Request, repository: "Repository", history: "list[tuple[Timeline, float]]"
+) -> "Past":
+    """Return the keys as they were before the only deletion that could be meant. Raises _NoChoice."""
+    from clientctl.tools.backup import undelete
+
+    settings = request.settings
+
+    def has_missing_keys(past: "Past") -> bool:
+        plan = _Plan(replace(request, exactly=False).selection(past.revision), past)
+
+        async def look(client: "Client") -> bool:
+            return await anext(plan.parts(client, settings), None) is not None
+
+        return with_client(settings, look)
+
+    recorded = undelete.recorded_deletions(repository, history, request.keys, with_leased=request.leased)
+    found = with_client(
+        settings, lambda client: recorded.log.compare(client, *request.keys, settings.timeout)
+    )
+    past = undelete.find_deleted(repository, history, request.keys, recorded, has_missing_keys)
+    _show(settings, found, recorded.times_s)
+    if past is not None and past.revision >= recorded.log.newest:
+        say(f"the backup has keys of revision {past.revision} whose deletion it has not recorded")
+    try:
+        _check_choice(
+            request, past.revision + 1 if past else 0, [each.revision for each in found if each.missing]
+        )
+    except _NoChoice:
+        if past is not None:
+            past.close()
+        raise
+    assert past is not None
+    return past
+
+
+def _carry_out(settings: Settings, plan: _Plan, yes: bool) -> int:
+    plan, total = with_client(settings, lambda client: _list_changes(client, settings, plan))
+    at = plan.selection.past_revision
+    if not total:
+        say_error(f"there is nothing to bring back from revision {at}; --rev names an earlier one")
+        return settings.negative
+    if not yes and not _is_confirmed(total, at):
+        return settings.negative
+    skipped = with_client(settings, lambda client: _revert(client, settings, plan, total), writes=True)
+    done = total - skipped
+    say(f"{'1 key is as it was' if done == 1 else f'{done} keys are as they were'} at revision {at}")
+    if skipped:
+        say_error(f"{skipped} of the {total} keys were written meanwhile, and have been left alone")
+    return settings.not_done if skipped else DONE
+
+
+async def _list_changes(client: "Client", settings: Settings, plan: _Plan) -> tuple[_Plan, int]:
+    """Print the changes. Return a plan that makes exactly these, and their number."""
+    show, total, parts = show_as(hex=settings.hex), 0, plan.parts(client, settings)
+    async for part in parts:
+        total += len(part.keys)
+        lines = (
+            f"{'delete' if each.past is None else 'put'} {printable(show(each.key))}\n" for each in part.keys
+        )
+        write("".join(lines).encode())
+    if parts.leased:
+        say(f"leaving out {parts.leased}: {_LEASED}")
+    return replace(plan, selection=replace(plan.selection, revision=parts.revision)), total
+
+
+async def _revert(client: "Client", settings: Settings, plan: _Plan, total: int) -> int:
+    """Return how many keys were left alone."""
+    from clientctl.undelete import take_back_part
+
+    done = skipped = 0
+    async for part in plan.parts(client, settings):
+        skipped += await take_back_part(client, part)
+        done += len(part.keys)
+        if done < total:
+            say(f"{done} of {total} keys")
+    return skipped
+
+
+def _is_confirmed(total: int, revision: int) -> bool:
+    """Ask for confirmation. Raises click's UsageError if there is no terminal."""
+    if sys.stdin is None or not sys.stdin.isatty():
+        raise click.UsageError("there is no terminal to ask: give --yes to do this")
+    these = "this key what it was" if total == 1 else f"these {total} keys what they were"
+    return click.confirm(f"Make {these} at revision {revision}?", err=True)
