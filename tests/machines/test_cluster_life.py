@@ -2,7 +2,7 @@
 
 The five machines of the install guide begin with an earlier release from its install.sh, and move to the
 package at the upgrade; `admin` and later ones begin with the package. A client writes from the end of the
-guide to the restore. Then the runbook's other remedies follow.
+guide to the restore.
 """
 
 import json
@@ -305,72 +305,3 @@ def test_a_backup_is_restored(site):
     site.load.stop()
     site.check_revocations()
     site.check_that_all_is_well()
-
-
-def nothing(machines):
-    pass
-
-
-def stop_a_majority(machines):
-    for name in ("n2", "n3"):
-        machines[name].shell("systemctl stop raftd@$NODE")
-    machines["n1"].wait_for("clientctl doctor", "no quorum")
-
-
-def lose_a_majority(machines):
-    for name in ("n2", "n3"):
-        machines[name].shell("systemctl stop raftd@$NODE && rm -r /var/lib/raftd/$NODE")
-    for name in ("n2", "n3"):
-        machines[name].shell("systemctl start raftd@$NODE")
-    machines["n2"].wait_for("journalctl -u raftd@n2", "has the cluster's data, but no quorum")
-
-
-def exceed_the_quota(machines):
-    machines["n3"].shell(
-        "echo 'quota-backend-bytes = 8000000' >>/etc/raftd/n3.toml && systemctl restart raftd@n3"
-    )
-    fill = "head -c 1000000 /dev/zero | tr '\\0' x | clientctl put old/$RANDOM"
-    machines["n1"].wait_for(fill, "mvcc: database space exceeded")
-
-
-def make_the_data_unusable(machines):
-    machines["n3"].attempt(
-        "systemctl stop raftd@n3; chown nobody /var/lib/raftd/n3/*; systemctl start raftd@n3"
-    )
-    machines["n3"].wait_for("journalctl -u raftd@n3", "Main process exited, code=exited, status=3")
-
-
-def let_the_certificates_expire(machines):
-    machines["admin"].shell(f"/opt/raftd/venv/share/raftd/renew-certificates.sh send {CERTS} --days 0.0001")
-    machines["n2"].wait_for("systemctl restart raftd@n2; journalctl -u raftd@n2", "it expired at")
-
-
-def delete_keys(machines):
-    machines["app"].shell("clientctl del app/greeting")
-
-
-TROUBLES = {
-    "": nothing,
-    "`etcdserver: no leader`": stop_a_majority,
-    "`has the cluster's data, but no quorum`": lose_a_majority,
-    "`mvcc: database space exceeded`": exceed_the_quota,
-    "`Main process exited`": make_the_data_unusable,
-    "`certificate has expired`": let_the_certificates_expire,
-    "`context deadline exceeded`": nothing,
-    "`etcdserver: corrupt cluster`": nothing,
-    "Keys were deleted by accident": delete_keys,
-    "The backup is old or unverified": nothing,
-}
-
-
-@pytest.mark.parametrize("heading", [it for it in RUNBOOK if it != "Restore a backup"])
-def test_the_runbook_ends_the_trouble(site, heading):
-    steps, app = RUNBOOK[heading], site.machines["app"]
-    # The steps against a deletion are alternatives.
-    for remedy in [[step] for step in steps] if TROUBLES[heading] is delete_keys else [steps]:
-        TROUBLES[heading](site.machines)
-        site.follow(remedy)
-    site.check_that_all_is_well()
-    assert app.shell("clientctl get app/greeting --print-value-only") == "hello\n"
-    assert app.shell("clientctl put app/other 1") == "OK\n"
-    assert "permission denied" in app.attempt("clientctl put forbidden 1").stderr

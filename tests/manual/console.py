@@ -23,12 +23,17 @@ class Step:
 
 def sections(page):
     """Return the steps of a page by heading."""
+    return {heading: [step for block in found for step in block] for heading, found in blocks(page).items()}
+
+
+def blocks(page):
+    """Return the blocks of a page by heading, each as a list of steps."""
     found = {}
     for section in f"## \n{(DOCS / page).read_text()}".split("\n## "):
-        blocks = re.findall(r"^ *```console\n(.+?)^ *```$", section, re.MULTILINE | re.DOTALL)
-        if blocks:
+        texts = re.findall(r"^ *```console\n(.+?)^ *```$", section, re.MULTILINE | re.DOTALL)
+        if texts:
             heading = section.removeprefix("## ").partition("\n")[0]
-            found[heading] = [step for block in blocks for step in steps(textwrap.dedent(block))]
+            found[heading] = [steps(textwrap.dedent(text)) for text in texts]
     return found
 
 

@@ -1,0 +1,140 @@
+"""Each procedure of the runbook, as printed, on the five machines of the install guide while a client writes.
+
+It is typed quickly, with a pause after every line, and with every step repeated. It must leave one healthy
+cluster that has the acknowledged writes, and that survives a reboot.
+"""
+
+import re
+import time
+
+import pytest
+
+from tests.machines import ON_MACHINES
+from tests.machines.fleet import each
+from tests.machines.load import Load
+from tests.machines.manual import follow
+from tests.machines.troubles import RUNBOOK, TROUBLES
+from tests.manual.console import DOCS, Step, sections
+from tests.support.waiting import block_until
+
+pytestmark = ON_MACHINES
+
+ADDRESSES = {"admin": 5, "n1": 11, "n2": 12, "n3": 13, "p1": 10, "app": 20}
+SERVERS = ("n1", "n2", "n3", "p1")
+PAUSE_S = 6
+"""Long enough for an election, for a waiting node to join and vote, and for systemd to restart a service."""
+NOTHING_LEFT = "clientctl undelete"
+"""When this is repeated, it fails because there is nothing left to do."""
+
+
+class Site:
+    def __init__(self, fleet, release, directory):
+        self.fleet, self._release = fleet, release
+        self.is_lost = lambda revision: False
+        self._create("admin").create_ssh_key()
+        self.replace([*SERVERS, "app"])
+        follow(
+            fleet, [step for step in sections("guides/install.md")["Five machines"] if step.machine != "all"]
+        )
+        self.load = Load(self["app"], directory, "app/load/")
+
+    def __getitem__(self, name):
+        return self.fleet.machines[name]
+
+    def _create(self, name):
+        machine = self.fleet.create(name, f"10.0.1.{ADDRESSES[name]}", self._release)
+        machine.boot()
+        machine.shell(self._release.installer)
+        return machine
+
+    def replace(self, names):
+        """Put new machines, on which raftd is only installed, in the place of these."""
+        for name in set(names) & set(self.fleet.machines):
+            self[name].halt()
+        for machine in each(self._create, names):
+            machine.authorize(self["admin"])
+
+    def reboot(self, names):
+        if "p1" in names:
+            # An uploader that is cut off leaves its lineage live for a while, so the next restore would ask.
+            self["p1"].shell("systemctl stop raftd-backup")
+        each(lambda name: self[name].halt(), names)
+        each(lambda name: self[name].boot(), names)
+
+    def check(self):
+        """Check that all is well, that the users are in force, and that no write is missing."""
+        follow(self.fleet, [Step("admin", "clientctl doctor", "All is well. 3 of 3 voters are healthy…")])
+        self.load.wait_for_a_write()
+        self.load.excuse(lost=self.is_lost)
+        self.load.check()
+        assert self["app"].shell("clientctl get app/greeting --print-value-only") == "hello\n"
+        assert "permission denied" in self["app"].attempt("clientctl put forbidden 1").stderr
+
+
+@pytest.fixture(scope="module")
+def site(fleet, images, tmp_path_factory):
+    made = Site(fleet, images.present(), tmp_path_factory.mktemp("site"))
+    made.load.start()
+    yield made
+    made["app"].cut_power()
+    made.load.stop()
+
+
+def quickly(site, block):
+    follow(site.fleet, block)
+
+
+def with_pauses(site, block):
+    for step in block:
+        follow(site.fleet, [step])
+        time.sleep(PAUSE_S)  # the pause is the subject of this test, and no verdict depends on its length
+
+
+def twice(site, block):
+    follow(site.fleet, block)
+    for step in block:
+        if step.command.startswith(NOTHING_LEFT):
+            assert site[step.machine].attempt(step.command).returncode == 1
+        else:
+            follow(site.fleet, [step])
+
+
+def check_advice(site, diagnosis):
+    """Wait for `doctor` to print these texts, and check that the runbook has the commands that it advises."""
+    printed = []
+
+    def has_diagnosis():
+        printed.append(site["admin"].attempt("clientctl doctor"))
+        return all(text in printed[-1].stdout + printed[-1].stderr for text in diagnosis)
+
+    block_until(has_diagnosis, lambda: printed[-1])
+    assert printed[-1].returncode
+    assert "All is well" not in printed[-1].stdout
+    runbook = (DOCS / "runbook.md").read_text().replace(" --no-pager", "")
+    for command in re.findall(r"`(.+?)`", printed[-1].stdout):
+        assert re.sub(r"'?raftd@(n\d|\*)'?", "raftd@$NODE", command) in runbook.replace(
+            "raftd@n1", "raftd@$NODE"
+        )
+
+
+def test_each_section_has_its_trouble():
+    assert {heading for trouble in TROUBLES.values() for heading in trouble.headings} == RUNBOOK.keys()
+
+
+@pytest.mark.parametrize("name", TROUBLES)
+@pytest.mark.parametrize(
+    "pace", [quickly, *(pytest.param(slow, marks=pytest.mark.on_demand) for slow in (with_pauses, twice))]
+)
+def test_the_runbook_ends_the_trouble(site, pace, name):
+    trouble = TROUBLES[name]
+    site.is_lost = lambda revision: False
+    trouble.cause(site)
+    if trouble.diagnosis:
+        check_advice(site, trouble.diagnosis)
+    for heading in trouble.headings:
+        for block in RUNBOOK[heading][trouble.chosen]:
+            pace(site, block)
+    site.check()
+    trouble.tidy_up(site)
+    site.reboot(SERVERS)
+    site.check()
