@@ -14,7 +14,7 @@ PACKAGES := proto raftd proxyd clientctl bench
 # Allow bytecode caching: otherwise each process would recompile all modules.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: help venv demo test test-slow test-processes test-all test-machines test-pods test-oldest venv-newest-python test-newest-python test-compiled-newest-python test-pythons campaign torture lint docs reference figures wheel release proto requirements clean
+.PHONY: help venv demo test test-slow test-processes test-all test-machines test-pods test-oldest test-newest-python test-compiled-newest-python test-pythons campaign torture lint docs reference figures wheel release proto requirements clean
 
 help:
 	@echo 'make demo    a cluster on this machine, its leader killed under load'
@@ -133,13 +133,9 @@ $(OTHER_PYTHONS)/%/python:
 	  micromamba create --quiet --yes --prefix $(abspath $(@D))/conda --channel conda-forge python=$* && ln -sf conda/bin/python $@; \
 	else echo 'make: this needs python$* with its venv, or micromamba' >&2; exit 1; fi
 
-# Runs make with the interpreter that is the first prerequisite.
-MAKE_ON_PYTHON = $(MAKE) --no-print-directory VENV=$(<D)/venv PYTHON=$$(realpath $<) EXTRAS=dev
-venv-python-%: $(OTHER_PYTHONS)/%/python
-	@+$(MAKE_ON_PYTHON) venv
 test-python-%: $(OTHER_PYTHONS)/%/python
-	@+$(MAKE_ON_PYTHON) test
-venv-newest-python: venv-python-$(firstword $(PYTHONS))
+	@$(MAKE) --no-print-directory VENV=$(<D)/venv PYTHON=$$(realpath $<) EXTRAS=dev test
+
 test-newest-python: test-python-$(firstword $(PYTHONS))
 
 # The wheel is built first, because an installation would fall back to plain Python if compiling failed.
