@@ -53,7 +53,6 @@ INTERPRETED = {
     "raftd/shared/transport/server/http1.py": "h11 gives bytearrays that it calls bytes",
     "raftd/shared/transport/server/listener.py": "native classes cannot inherit from OSError",
     "raftd/store/tables/immutable_memtable.py": "compiled code holds the GIL: 0.2 s for a large sort",
-    "raftd/store/jobs.py": "mypyc has no generic dataclasses",
     "raftd/store/tables/sorted_overlay.py": "compiled code holds the GIL during a large merge",
 }
 COLD = (

@@ -23,12 +23,7 @@ MAX_READ_BATCH_BYTES: Final = 4 * MIB
 GETS_PER_BATCH: Final = 32
 """Gets from one message that are executed as one read. With the largest values, they take 48 MiB."""
 PAGE_KEYS: Final = 500
-"""A range with a limit of up to this many keys is a page. A thread switch costs as much as reading one."""
-INLINE_READ_KEYS: Final = 16 * PAGE_KEYS
-"""Small reads are executed inline, without a thread switch, up to this many keys in total."""
-INLINE_RANGE_TABLE_KEYS: Final = 200_000
-"""With more keys than this, ranges run in a worker thread: counting the keys after a page may take
-milliseconds."""
+"""A range with a limit of up to this many keys is a page, which never waits behind larger ranges."""
 MAX_CONCURRENT_SCANS: Final = 2
 """More concurrent scans would be no faster, because they share the GIL, and would slow down the event
 loop."""
@@ -46,8 +41,6 @@ SNAPSHOT_SPARE_BYTES: Final = 256 * MIB
 """The free disk space that a snapshot must leave, for the log and the tables. On a small disk, its size
 divided by RESERVED_DIVISOR is enough."""
 READ_RETRY_S: Final = 0.01
-IDLE_FLUSH_S: Final = 0.2
-"""If there are readers, the tables are flushed after this long without writes."""
 
 # Peers (raftd.peers).
 FOLLOWER_BATCH_TICKS: Final = 10

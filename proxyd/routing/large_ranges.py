@@ -1,4 +1,4 @@
-"""Fetches ranges that may be slow or large, each by a separate call to a node.
+"""Fetches the ranges that a node has found too slow or too large for its event loop, each by a separate call.
 
 On the shared session stream a node must answer in time, a large reply would delay the others, and each hop
 would copy it several times. Here the reply passes through in the chunks in which it arrives. Followers are
@@ -27,40 +27,8 @@ from raftd.shared.http2.chunks import Serialized, beginning
 from raftd.shared.metadata import MIN_REVISION, RANGE_PARTS
 from raftd.shared.pb import rpc_pb2
 
-KEYS_OF_A_SMALL_RANGE: Final = 1000
-"""A range with a limit of up to this many keys is sent on the shared read stream."""
-
-_Read = rpc_pb2.RangeRequest | rpc_pb2.TxnRequest
 _KV: Final = rpc_pb2.DESCRIPTOR.services_by_name["KV"]
 _RANGE, _TXN = _KV.methods_by_name["Range"], _KV.methods_by_name["Txn"]
-
-
-def may_have_many(request: _Read) -> bool:
-    """Return True if the reply may contain many keys."""
-    if isinstance(request, rpc_pb2.TxnRequest):
-        return any(map(may_have_many, _reads_in(request)))
-    is_bounded = 0 < request.limit <= KEYS_OF_A_SMALL_RANGE
-    return bool(request.range_end) and not (request.count_only or is_bounded)
-
-
-def may_take_long(request: _Read) -> bool:
-    """Return True if the reply may contain many keys, or many may have to be scanned to find a few."""
-    if isinstance(request, rpc_pb2.TxnRequest):
-        return any(map(may_take_long, _reads_in(request)))
-    looks_at_all = (
-        request.revision > 0
-        or request.sort_target != rpc_pb2.RangeRequest.KEY
-        or request.min_mod_revision
-        or request.max_mod_revision
-        or request.min_create_revision
-        or request.max_create_revision
-    )
-    return may_have_many(request) or bool(request.range_end and looks_at_all)
-
-
-def _reads_in(request: rpc_pb2.TxnRequest) -> list[_Read]:
-    operations = (*request.success, *request.failure)
-    return [it.request_txn if it.HasField("request_txn") else it.request_range for it in operations]
 
 
 class LargeRanges:

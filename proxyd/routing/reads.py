@@ -30,7 +30,7 @@ from proxyd.routing.read_counters import ReadCounters
 from raftd.shared import errors
 from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import Status
-from raftd.shared.http2.chunks import Serialized, beginning
+from raftd.shared.http2.chunks import beginning
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.session.messages import ReadResult
 from raftd.shared.session.reads import FinishReads, WaitingRead
@@ -64,9 +64,9 @@ class Reader:
     expected_bytes: int = 0
     left: bool = False
 
-    def finish_large(self, read_id: int, reply: Serialized) -> None:
-        """Receive a reply that was fetched by a separate call."""
-        self.finish([ReadResult(read_id, body=bytes(reply))])
+    def fetch_separately(self, read: WaitingRead) -> bool:
+        """Take over a read that is too large for the stream. Return False to leave it to `Reads`."""
+        return False
 
     def saw(self, results: Iterable[ReadResult]) -> None:
         """Record the revisions of results that go to the client."""
@@ -249,7 +249,7 @@ class Reads:
         if self._tasks is not None:
             large = {result.id for result in results if (result.code, result.text) == errors.REPLY_TOO_LARGE}
             for read in batch.reads:
-                if read.id in large:
+                if read.id in large and not batch.reader.fetch_separately(read):
                     self._tasks.start_soon(self._fetch_large, batch.reader, read, batch.serializable)
         refused = {result.id for result in results if result.code == errors.UNAVAILABLE}
         now = trio.current_time()
@@ -266,7 +266,7 @@ class Reads:
             reply = await self._large_ranges.fetch(read.request, connection, read.txn, serializable)
             reader.saw([ReadResult(read.id, body=beginning(reply))])
             if not reader.left:
-                reader.finish_large(read.id, reply)
+                reader.finish([ReadResult(read.id, body=bytes(reply))])
         except Status as status:
             if not reader.left:
                 reader.finish([ReadResult(read.id, status.code, status.text)])

@@ -8,12 +8,12 @@ import trio
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.connection_state import ConnectionState, ConnectionStates
 from proxyd.routing.deadlines import waiting_deadline
+from proxyd.routing.large_ranges import LargeRanges
 from proxyd.routing.reads import Reader, Reads
 from raftd.shared import errors
 from raftd.shared.admission.lanes import BUSY_CALLS
 from raftd.shared.errors import Status
 from raftd.shared.frontend.unary_reads import BatchedRead, ReadBatches, end_all
-from raftd.shared.http2.chunks import Serialized
 from raftd.shared.session.messages import ReadResult
 from raftd.shared.session.reads import WaitingRead
 from raftd.shared.tasks.containment import report
@@ -23,16 +23,21 @@ from raftd.shared.transport.call import Call
 class _Callers(Reader):
     """The callers of the reads in one message. A read's id is the index of its call."""
 
-    __slots__ = ("_answered", "_calls", "_connections", "_gone", "_is_answered", "_missing")
+    __slots__ = ("_answered", "_calls", "_connections", "_fetch", "_gone", "_is_answered", "_missing")
 
     def __init__(
-        self, calls: list[Call], connections: list[ConnectionState], answered: Callable[[], None]
+        self,
+        calls: list[Call],
+        connections: list[ConnectionState],
+        answered: Callable[[], None],
+        fetch: Callable[[WaitingRead, Call, ConnectionState], None],
     ) -> None:
         super().__init__(ConnectionState(node=connections[0].node), self._finish, self._fail)
         self._calls = calls
         self._connections = connections
         self._answered = answered
         """Called when the first results arrive."""
+        self._fetch = fetch
         self._is_answered = False
         self._missing = len(calls)
         self._gone = 0
@@ -44,11 +49,12 @@ class _Callers(Reader):
         for result in results:
             self._connections[result.id].saw((result.body,))
 
-    def finish_large(self, read_id: int, reply: Serialized) -> None:
-        """Pass the reply on in its chunks, without a copy."""
-        self._connections[read_id].reads -= 1
-        self._calls[read_id].finish(reply)
+    def fetch_separately(self, read: WaitingRead) -> bool:
+        connection = self._connections[read.id]
+        connection.reads -= 1
+        self._fetch(read, self._calls[read.id], connection)
         self._finished(1)
+        return True
 
     def one_left(self) -> bool:
         """Record that a caller has left. Return True if all have, before any result."""
@@ -97,12 +103,19 @@ class UnaryReads(ReadBatches):
     ones of the connections that stick to one node."""
 
     def __init__(
-        self, table: LeaderTable, reads: Reads, connections: ConnectionStates, *, serializable: bool
+        self,
+        table: LeaderTable,
+        reads: Reads,
+        connections: ConnectionStates,
+        large_ranges: LargeRanges,
+        *,
+        serializable: bool,
     ) -> None:
         super().__init__()
         self._table = table
         self._reads = reads
         self._connections = connections
+        self._large_ranges = large_ranges
         self._serializable = serializable
 
     def send_alone(self, request: bytes, call: Call, txn: bool) -> None:
@@ -122,11 +135,16 @@ class UnaryReads(ReadBatches):
             # Connections with few reads count as one client, so that a node reads their keys together.
             client = connection.number if connection.reads > BUSY_CALLS else 0
             reads.append(WaitingRead(index, request, txn, 0, deadline, client))
-        callers = _Callers(calls, connections, answered)
+        callers = _Callers(calls, connections, answered, self._fetch_large)
         withdraw = partial(self._withdraw, callers)
         for call in calls:
             call.withdraw = withdraw
         self._reads.start(callers, reads, serializable=self._serializable)
+
+    def _fetch_large(self, read: WaitingRead, call: Call, connection: ConnectionState) -> None:
+        """Continue a call on a task of its own, which ends with it and passes the reply on without a copy."""
+        fetch = self._large_ranges.fetch
+        call.spawn(partial(fetch, read.request, connection, read.txn, self._serializable, call.deadline))
 
     def _withdraw(self, callers: _Callers) -> None:
         """Drop the reads that wait for a node, once all callers of their batch have left."""
@@ -138,10 +156,12 @@ class SerializableReads:
     """Batches one user's serializable unary reads for each node separately, so that a slow node delays only
     the connections that stick to it."""
 
-    def __init__(self, table: LeaderTable, reads: Reads, connections: ConnectionStates) -> None:
+    def __init__(
+        self, table: LeaderTable, reads: Reads, connections: ConnectionStates, large_ranges: LargeRanges
+    ) -> None:
         self._table = table
         self._connections = connections
-        self._new_batches = partial(UnaryReads, table, reads, connections, serializable=True)
+        self._new_batches = partial(UnaryReads, table, reads, connections, large_ranges, serializable=True)
         self._unassigned: UnaryReads = self._new_batches()
         self._by_member: dict[int, UnaryReads] = {}
 

@@ -12,7 +12,7 @@ from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.connection_state import ConnectionStates
 from proxyd.routing.deadlines import check_leader_wanted, waiting_deadline
 from proxyd.routing.keepalives import KeepAlives
-from proxyd.routing.large_ranges import LargeRanges, may_take_long
+from proxyd.routing.large_ranges import LargeRanges
 from proxyd.routing.reads import Reads
 from proxyd.routing.unary_calls import Nodes
 from proxyd.routing.unary_reads import SerializableReads, UnaryReads
@@ -50,8 +50,8 @@ class ClusterBackend(Backend):
         self._large_ranges = large_ranges
         self._nodes = nodes
         self._keep_alives = keep_alives
-        self.linearizable_reads = UnaryReads(table, reads, connections, serializable=False)
-        self.serializable_reads = SerializableReads(table, reads, connections)
+        self.linearizable_reads = UnaryReads(table, reads, connections, large_ranges, serializable=False)
+        self.serializable_reads = SerializableReads(table, reads, connections, large_ranges)
         self._read_durations = read_durations
         self._write_durations = write_durations
 
@@ -81,7 +81,7 @@ class ClusterBackend(Backend):
         check_leader_wanted(self._table, call)
         self._read_durations.begins(call)
         txn, serializable = isinstance(parsed, rpc_pb2.TxnRequest), is_serializable(parsed)
-        if (txn and is_slow_to_check(request)) or may_take_long(parsed):
+        if is_slow_to_check(request) and (isinstance(parsed, rpc_pb2.TxnRequest) or parsed.range_end):
             connection = self._connections.of(call.peer)
             call.spawn(
                 partial(self._large_ranges.fetch, request, connection, txn, serializable, call.deadline)

@@ -22,7 +22,7 @@ from raftd.duties.corrupt_alarm import CorruptAlarm
 from raftd.duties.space_alarm import SpaceAlarm
 from raftd.kv.applied import Applied
 from raftd.node.node import Node
-from raftd.node.read import Cost, Read, read_nothing, run_read
+from raftd.node.read import Read, read_nothing, run_read
 from raftd.peers.links import PeerLinks
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -74,11 +74,12 @@ class Alarms:
         """The id and term of the last leader whose release lacks the alarm call."""
         # An alarm from before a restart must apply to the very first read.
         self._publish_own_verdict()
-        node.after_apply.append(self._check_divergence)
+        node.applier.after_apply.append(self._check_divergence)
 
     def _check_divergence(self, transaction: WriteTransaction, applied: Applied) -> None:
-        """Raise CORRUPT if an entry was inconsistent with the tables. Runs on the apply thread, so that the
-        alarm is durable before the entry is flushed, and in force before anything reads its effects."""
+        """Raise CORRUPT if an entry was inconsistent with the tables. Such an entry is applied by a worker,
+        which waits here, so that the alarm is durable before the entry is flushed, and in force before
+        anything reads its effects."""
         divergence, alarm = applied.divergence, self.own_data
         if divergence is None or alarm.has_diverged or alarm.verdict == peer_pb2.DIFFERS:
             return
@@ -215,7 +216,9 @@ class Alarms:
     async def _flush_log(self) -> None:
         """Wait until the entries that are in the log now have been applied and flushed. They were evaluated
         before the divergence was known, so each would raise the alarm again."""
-        flushed = Read(read_nothing, cost=Cost.SCAN, internal=True, deadline=trio.current_time() + ATTEMPT_S)
+        flushed = Read(
+            read_nothing, needs_flush=True, internal=True, deadline=trio.current_time() + ATTEMPT_S
+        )
         flushed.min_applied_index = self._node.raft.last_index
         # An operator can clear the alarm without a quorum too. At worst, it is raised again.
         with suppress(Status):

@@ -172,7 +172,7 @@ class CorruptionCheck:
 
         async with self._hashing:
             # The first read is linearizable, so it covers what the leader had when it asked.
-            read = Read(step, cost=Cost.SCAN, internal=True, deadline=deadline)
+            read = Read(step, cost=Cost.SCAN, needs_flush=True, internal=True, deadline=deadline)
             while not found:
                 began = trio.current_time()
                 await run_read(self._node.read, read)
@@ -212,7 +212,7 @@ class CorruptionCheck:
         if self._is_saved or self._has_damage or self._alarms.own_data.has_diverged:
             return
         self._is_saved = True
-        flushed = Read(read_nothing, linearizable=False, cost=Cost.SCAN, internal=True)
+        flushed = Read(read_nothing, linearizable=False, needs_flush=True, internal=True)
         flushed.min_applied_index = self._node.tables.applied_index
         try:
             await run_read(self._node.read, flushed)

@@ -15,7 +15,7 @@ from raftd import config
 from raftd.duties.alarms import Alarms
 from raftd.duties.space_alarm import SPACE_CHECK_MIN_S, WRITE_STALL_S
 from raftd.node.node import Node
-from raftd.node.read import Cost, Read, read_nothing, run_read
+from raftd.node.read import Read, read_nothing, run_read
 from raftd.shared.errors import Status
 from raftd.store import Space, Store
 
@@ -28,7 +28,7 @@ UNMEASURED_DIVISOR: Final = 8
 async def flush_tables(node: Node) -> None:
     """Wait until all that this node has answered or applied shows in the store's space."""
     index = max(node.answered_index, node.tables.applied_index)
-    read = Read(read_nothing, linearizable=False, min_applied_index=index, internal=True, cost=Cost.SCAN)
+    read = Read(read_nothing, linearizable=False, min_applied_index=index, needs_flush=True, internal=True)
     with suppress(Status):
         await run_read(node.read, read)
 

@@ -47,3 +47,5 @@ class Applied:
     be trusted."""
     renewed_tokens: Sequence[bytes] = ()
     """The digests of the tokens that were in use (`raftd.kv.auth.token_renewals`)."""
+    is_deleting: bool = False
+    """True if a lazy deletion has rows left to remove in the background."""

@@ -28,8 +28,8 @@ class Limits:
     read_row_bytes: int = 128
     """The charge against `max_read_bytes` for each row that a delete reads for its reply."""
     applied_row_bytes: int = 2048
-    """The charge for each other row that a transaction reads. It keeps the apply thread from being blocked
-    for more than about 0.1 s."""
+    """The charge for each other row that a transaction reads. It keeps the entry from holding up the next
+    ones for more than about 0.1 s."""
 
     min_lease_ttl_s: int = 2
     """Shorter TTLs are raised to this, etcd's minimum at its default election timeout. It cannot depend on
@@ -44,7 +44,7 @@ class Limits:
     deletion_step_rows: int = 512
 
     compaction_step_rows: int = 512
-    """Old versions that one COMPACT or COMPACT_STEP command examines: about 5 ms on the apply thread."""
+    """Old versions that one COMPACT or COMPACT_STEP command examines: about 5 ms."""
     compaction_step_bytes: int = 4 * 1024 * 1024
     """A step also ends once it has examined or removed this many bytes, because LMDB frees the pages of large
     values within one transaction."""

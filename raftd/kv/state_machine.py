@@ -4,7 +4,7 @@
 seed. It can fail for two reasons only: `NewerFormat`, which stops the node, and a storage error, which fences
 it. An invalid request or a bug becomes a `Result` (`raftd.kv.apply`).
 
-`raftd.node.node` calls `apply` on the apply thread. Reads may run on any thread.
+`raftd.node.applier` applies one entry at a time. Reads may run on any thread.
 """
 
 import math
@@ -24,12 +24,10 @@ from raftd.kv.mvcc.hashes import hash_kv, hash_tables
 from raftd.kv.mvcc.lazy_delete import run_deletion_step
 from raftd.kv.mvcc.store import View
 from raftd.kv.mvcc.version_cache import VersionCache
-from raftd.kv.requests.inline_reads import INLINE_REPLY_BYTES, inline_keys_max, is_inline_txn
 from raftd.kv.requests.lessor import execute_leases, execute_time_to_live
 from raftd.kv.requests.ranges import execute_gets, execute_range
 from raftd.kv.requests.sizes import measure
 from raftd.kv.requests.split_points import find_split_points
-from raftd.kv.requests.validation import check_range, check_txn
 from raftd.kv.schema.key_encoding import HISTORY, KEYS, LINKS
 from raftd.kv.schema.lease_rows import LEASE_KEYS, LEASES, Lease, LeaseChange, all_leases
 from raftd.kv.schema.log_entry import GroupResults, decode_payload
@@ -37,9 +35,8 @@ from raftd.kv.schema.metadata import MEMBERS_KEY, STATE, State
 from raftd.kv.schema.tables import BlockReader, Reader, Transaction
 from raftd.kv.schema.version_rows import REVISIONS
 from raftd.kv.sessions import RESULTS, SESSION_AGES, SESSIONS
-from raftd.shared.errors import REPLY_TOO_LARGE, Status
+from raftd.shared.errors import Status
 from raftd.shared.etcd.key_ranges import prefix_end
-from raftd.shared.etcd.transactions import is_read_only
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.usage_pb2 import SizesRequest, SizesResponse
 
@@ -104,7 +101,12 @@ class StateMachine:
             policy,
             divergence,
             renewed_tokens,
+            is_deleting=bool(state.deletions),
         )
+
+    def is_deleting(self, reader: Reader) -> bool:
+        """Return True if `background_step` has work."""
+        return bool(State.load(reader).deletions)
 
     def background_step(self, transaction: Transaction) -> bool:
         """Run the next step of a lazy deletion, and return True if more remain. No reader can see a
@@ -144,20 +146,14 @@ class StateMachine:
         request: rpc_pb2.RangeRequest,
         expected_bytes_max: float = math.inf,
         user: str | None = None,
-        inline: bool = False,
     ) -> list[bytes]:
-        """Return the serialized reply to a Range, in chunks; its header holds only the revision.
+        """Return the serialized reply to a Range that has passed `check_range`, in chunks. Its header holds
+        only the revision.
 
-        Raises Status. That is REPLY_TOO_LARGE if the reply is estimated at more than `expected_bytes_max`, or
-        if `inline` is set and the range is too costly for the event loop.
+        Raises Status. That is REPLY_TOO_LARGE if the reply is estimated at more than `expected_bytes_max`.
         """
-        check_range(request)
         view = self._view_of_range(reader, user, request)
-        if not inline:
-            return execute_range(view, request, self.limits.max_reply_bytes, expected_bytes_max)
-        if (keys_max := inline_keys_max(view, request)) < 0:
-            raise Status(*REPLY_TOO_LARGE)
-        return execute_range(view, request, INLINE_REPLY_BYTES, INLINE_REPLY_BYTES, keys_max)
+        return execute_range(view, request, self.limits.max_reply_bytes, expected_bytes_max)
 
     def split_points(
         self, reader: BlockReader, request: rpc_pb2.RangeRequest, parts: int, user: str | None = None
@@ -192,17 +188,10 @@ class StateMachine:
         request: rpc_pb2.TxnRequest,
         expected_bytes_max: float = math.inf,
         user: str | None = None,
-        inline: bool = False,
     ) -> list[bytes]:
-        """Like `range`, for a read-only Txn."""
-        if inline and not is_inline_txn(request):  # first, because checking a large one takes long too
-            raise Status(*REPLY_TOO_LARGE)
-        assert is_read_only(request)
-        check_txn(request, self.limits)
+        """Like `range`, for a read-only Txn that has passed `check_txn`."""
         view = self._view_for(reader, user, lambda authorizer: authorizer.check_txn(request))
-        if not inline:
-            return execute_read_txn(view, request, self.limits.max_reply_bytes, expected_bytes_max)
-        return execute_read_txn(view, request, INLINE_REPLY_BYTES, INLINE_REPLY_BYTES)
+        return execute_read_txn(view, request, self.limits.max_reply_bytes, expected_bytes_max)
 
     def lease_time_to_live(
         self, reader: Reader, request: rpc_pb2.LeaseTimeToLiveRequest, user: str | None = None

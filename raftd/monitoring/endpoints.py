@@ -69,7 +69,7 @@ class NodeMonitoring:
 
     async def _read(self, *, linearizable: bool) -> str:
         assert self._node is not None
-        read = Read(read_nothing, linearizable=linearizable, needs_flush=False, internal=True)
+        read = Read(read_nothing, linearizable=linearizable, internal=True)
         await run_read(self._node.read, read)
         return ""
 

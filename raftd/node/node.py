@@ -1,16 +1,15 @@
 """The node: one event loop on the Trio thread that connects Raft, the store and the peers.
 
 A *turn* takes all events that have arrived (messages, ticks, completed writes, proposals, reads), steps Raft,
-and dispatches the output: messages to peers, writes to the store's threads, results to callers. Nothing
-awaits within a turn, so no lock is needed. A latency-critical event triggers a turn at once, on the task that
-delivers it (`_turn_now`). Events that come in bursts only wake the node's task, so that one turn handles
-many. `raftd.core.ready` specifies which messages must wait for a write.
+and dispatches the output: messages to peers, writes to the store's threads, results to callers. Then it
+applies committed entries, and answers the reads that have waited for them. Nothing awaits within a turn, so
+no lock is needed. A latency-critical event triggers a turn at once, on the task that delivers it
+(`_turn_now`). Events that come in bursts only wake the node's task, so that one turn handles many.
+`raftd.core.ready` specifies which messages must wait for a write.
 """
 
 import random
-import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, NoReturn, Protocol
 
@@ -24,9 +23,10 @@ from raftd.core.ready import LogRead, Ready, Role, SoftState
 from raftd.kv import StateMachine
 from raftd.kv.applied import Applied
 from raftd.kv.evaluate.evaluator import Evaluator
-from raftd.kv.evaluate.leader_cache import LeaderCache
+from raftd.kv.evaluate.proposed_state import ProposedState
 from raftd.kv.mvcc.store import View
 from raftd.kv.schema.log_entry import WRITE_SETS_FORMAT
+from raftd.node.applier import Applier
 from raftd.node.apply_progress import ApplyProgress
 from raftd.node.clocks import ClusterClock, QuorumWatch, TurnClock
 from raftd.node.contradictions import Contradictions
@@ -37,21 +37,12 @@ from raftd.node.read import Read
 from raftd.node.read_scheduler import ReadScheduler
 from raftd.node.slow_work import SlowWork
 from raftd.node.write_gates import WriteGates
-from raftd.node.writer_link import Report, StartWriter, WriterLink
+from raftd.node.writer_link import StartWriter, WriterLink
 from raftd.shared.admission.unsent import UnsentBytes
 from raftd.shared.limits import RETRY_S
 from raftd.shared.log import get_logger
 from raftd.shared.tasks import containment
-from raftd.store import (
-    AppliedEntries,
-    Logged,
-    Recovered,
-    Store,
-    Trimmed,
-    WriteJob,
-    WriteTransaction,
-    is_fatal_store_error,
-)
+from raftd.store import Logged, Recovered, Store, Trimmed, WriteJob, is_fatal_store_error
 
 log = get_logger()
 
@@ -120,27 +111,25 @@ class Node:
         self.formats = Formats(lambda: self.policy, lambda: links.payload_format)
         self._contradictions = Contradictions(self.raft, self._log)
         self.policy_replay = PolicyReplay(recovered.entries)
-        self._evaluator = Evaluator(state_machine.limits, LeaderCache(self._flushed_view), self.policy)
-        self._evaluator.cache.flushed(recovered.applied_index, self.tables.flushed_revision)
+        self._evaluator = Evaluator(state_machine.limits, ProposedState(self._applied_view), self.policy)
         self._clock = TurnClock(raft_config)
         self.quorum = QuorumWatch(raft_config)
         self._writer = WriterLink(start_writer, self._turn_now)
-        self.proposals = Proposals(self._evaluator, recovered.applied_index, self.tables.flushed_revision)
-        self.reads = ReadScheduler(
+        self.proposals = Proposals(self._evaluator, recovered.applied_index, self.tables.applied_revision)
+        slow_work = slow_work or SlowWork()
+        self.applier = Applier(
             store,
-            self.tables,
-            lambda read: self._writer.submit(WriteJob(read=read)),
-            self._clock.wake,
-            slow_work or SlowWork(),
-            unsent or UnsentBytes(),
+            state_machine,
+            slow_work,
+            on_applied=self._applied,
+            submit_flush=self._writer.flush,
+            turn=self._turn_now,
         )
-        self._update_is_in_memory()
+        self.reads = ReadScheduler(
+            store, self.applier, self.tables, self._clock.wake, slow_work, unsent or UnsentBytes()
+        )
         self.applied: list[Callable[[Entry, Applied], None]] = [self._log_if_slow]
         """Called on the Trio thread after each entry is applied. Only a store error ends the node."""
-        self.before_apply: list[Callable[[WriteTransaction, Entry], None]] = []
-        """Called on the apply thread before each entry is applied. They must not write."""
-        self.after_apply: list[Callable[[WriteTransaction, Applied], None]] = []
-        """Likewise, after it is applied."""
 
         self.needs_snapshot: Callable[[int], None] = void
         """Called repeatedly with the leader's id while its log no longer has the entries that this node
@@ -198,21 +187,19 @@ class Node:
 
     def read(self, *reads: Read[Any]) -> None:
         """Submit reads. `done` is called in a later turn, or at once. A serializable read sees every write
-        that this node has answered, even if that is not flushed yet."""
+        that this node has answered and, unless applying is stalled, all that it knows to be committed."""
         for read in reads:
             if not (read.linearizable or read.internal):
-                read.min_applied_index = max(read.min_applied_index, self.answered_index)
+                committed_index = 0 if self.applier.is_stalled else self.applier.last_index
+                read.min_applied_index = max(read.min_applied_index, self.answered_index, committed_index)
         is_first = not self.reads.pending
         self.reads.add(reads)
+        if not self.reads.needs_turn:
+            return
         if is_first:
             self._turn_now()  # a lone read need not wait for a batch
         else:
             self._clock.wake()
-
-    def await_flush(self, revision: int) -> None:
-        """Request a flush as soon as this revision is applied; `tables.revision_flushed` signals it."""
-        self.tables.awaited_revision = max(self.tables.awaited_revision, revision)
-        self._clock.wake()
 
     def transfer_leadership(self, to: int | None = None) -> None:
         """Transfer leadership (thesis §3.10), by default to the most up-to-date follower."""
@@ -258,7 +245,7 @@ class Node:
     @property
     def has_left_store(self) -> bool:
         """After `run`: True once none of this node's threads uses the store."""
-        return not self._writer.hangs and not self.reads.executors.uses_store
+        return not self._writer.hangs and not self.reads.workers.uses_store
 
     @property
     def leads(self) -> bool:
@@ -321,19 +308,24 @@ class Node:
         self._clock.start()
         self._cluster_clock.start()
         self.quorum.note(has_leader=self.has_leader)
-        self._writer.start(self._apply)
+        self._writer.start()
         try:
             async with trio.open_nursery() as self._nursery:
                 self._nursery.start_soon(self.reads.run)
+                self._nursery.start_soon(self.applier.run)
                 while True:
                     await self._clock.sleep()
+                    self.applier.begin_slice()
+                    self.reads.begin_slice()
                     self._turn_now()
                     if self._failure is not None:
                         raise self._failure
         finally:
             self._nursery = None
             with trio.CancelScope(shield=True):
+                is_closed = await self.applier.close()
                 await self._writer.close()
+                self._writer.hangs |= not is_closed
 
     def _turn_now(self) -> None:
         """Run a turn on the current task, or schedule one if a turn is running. Errors are raised by the
@@ -348,17 +340,15 @@ class Node:
         except Exception as error:
             self._failure = error
         self._is_turning = False
-        self._clock.turn_ended(self.raft.ticks_until_due(), self.reads.next_due_at())
+        due_at = min(self.reads.next_due_at(), self.applier.next_due_at())
+        self._clock.turn_ended(self.raft.ticks_until_due(), due_at)
         if self._failure is not None:
             self._clock.wake()
 
     def _turn(self, nursery: trio.Nursery) -> None:
         writer = self._writer
-        for report in writer.log_reports():
-            self._take_report(report)
-        if writer.awaits_results:
-            self._take_table_reports()
-            self._end_results()  # reply first: clients need nothing of what follows
+        self._take_reports()
+        self.applier.report_results()
         arrived, self._arrived = self._arrived, []
         for step in arrived:
             step()
@@ -376,17 +366,22 @@ class Node:
             self.reads.begin_round(self.raft)
         while self.raft.has_ready():
             self._act_on(self.raft.ready(), nursery)
-        self._take_table_reports()
-        if has_reads := self.reads.pending > 0:
-            self.reads.dispatch()
-        if self.tables.requests_flush(
-            (has_reads and self.reads.wants_flush) or self._evaluator.awaited_index > 0
-        ):
-            writer.submit(WriteJob(flush_now=True))
-        writer.awaits_results = self._is_more_awaited()
+            self.reads.begin_round(self.raft)  # for the reads that arrived during one that has just ended
+        self._apply_and_read()
         writer.awaits_log = self.raft.awaits_own_disk()
-        self.raft.set_awaited(writer.awaits_results or bool(self.proposals))
+        self.raft.set_awaited(self._is_more_awaited() or bool(self.proposals))
         if writer.has_awaited_reports:
+            self._clock.wake()
+
+    def _apply_and_read(self) -> None:
+        applied_index = self.tables.applied_index
+        self.applier.step(
+            is_awaited=self._is_more_awaited(), is_flush_requested=self.tables.is_flush_requested
+        )
+        if self.reads.pending:
+            self.reads.dispatch()
+        # Raft bounds the unapplied entries, so it may now take more proposals or hand out more entries.
+        if self.tables.applied_index > applied_index and (self.proposals.waiting or self.raft.has_ready()):
             self._clock.wake()
 
     def _is_more_awaited(self) -> bool:
@@ -403,22 +398,16 @@ class Node:
         if ready.soft_state is not None:
             self._change_soft_state(ready.soft_state)
         if ready.committed:
-            self.tables.submitted_index = ready.committed[-1].index
+            self.applier.add(ready.committed)
             for entry in ready.committed:
                 self.proposals.committed(entry)
             self._end_results()  # reply first: clients need nothing of what follows
-        job = WriteJob(ready.hard_state, ready.entries, ready.committed, deferred=not self._is_more_awaited())
-        is_for_tables = job.committed and not job.is_for_log
-        if is_for_tables and not job.deferred:
-            self._writer.submit(job)  # before the messages, because clients wait for it
         if ready.messages:
             self._links.send(ready.messages)
-        if job.is_for_log:
-            self._writer.write_log(job, ready.messages_after_write)
+        if ready.hard_state is not None or ready.entries:
+            self._writer.write_log(WriteJob(ready.hard_state, ready.entries), ready.messages_after_write)
         else:
             self._links.send(self._writer.hold(ready.messages_after_write))
-        if is_for_tables and job.deferred:
-            self._writer.submit(job)
         for state in ready.reads:
             self.reads.round_ended(state)
         for log_read in ready.log_reads:
@@ -426,51 +415,27 @@ class Node:
         if ready.snapshot_from is not None:
             self.needs_snapshot(ready.snapshot_from)
 
-    def _take_table_reports(self) -> None:
-        for report in self._writer.table_reports():
-            self._take_report(report)
+    def _take_reports(self) -> None:
+        for report in self._writer.take_reports():
+            if isinstance(report, Logged):
+                write = self._writer.logged()
+                self._links.send(write.messages)
+                self.raft.written(write.last_index, write.last_term)
+            else:
+                self.tables.flushed_index = report.applied_index
+                self.applier.on_flushed()
 
-    def _take_report(self, report: Report) -> None:
-        if isinstance(report, Logged):
-            write = self._writer.logged()
-            self._links.send(write.messages)
-            self.raft.written(write.last_index, write.last_term)
-        elif isinstance(report, AppliedEntries):
-            for entry, applied in report.results:
-                self._applied(entry, applied)
-        else:
-            assert not isinstance(report, Exception), "the link raises exceptions"
-            self.tables.flushed(report.applied_index)
-            self._evaluator.cache.flushed(report.applied_index, self.tables.flushed_revision)
-            self._update_is_in_memory()
-
-    def _update_is_in_memory(self) -> None:
-        """Update whether the tables are small enough to be read on the event loop."""
-        is_in_memory = self._store.data.is_in_memory
-        self._evaluator.cache.is_in_memory = self.reads.is_in_memory = is_in_memory
-
-    def _apply(self, transaction: WriteTransaction, entry: Entry) -> Applied:
-        """Apply an entry, on the apply thread."""
-        for prepare in self.before_apply:
-            prepare(transaction, entry)
-        began = time.monotonic()
-        applied = self.state_machine.apply(transaction, entry)
-        self.reads.slow_work.note(entry, time.monotonic() - began)
-        for follow in self.after_apply:
-            follow(transaction, applied)
-        return applied
-
-    @contextmanager
-    def _flushed_view(self) -> Iterator[View]:
-        """Open a view of the flushed state."""
-        with self._store.read() as reader:
-            yield self.state_machine.view(reader)
+    def _applied_view(self) -> View | None:
+        """Return the applied state, unless the event loop cannot read it now without blocking."""
+        applier = self.applier
+        return self.state_machine.view(applier.tables) if applier.is_readable else None
 
     def _applied(self, entry: Entry, applied: Applied) -> None:
         self.tables.applied(entry, applied)
         self.policy_replay.applied(entry)
         if applied.policy is not None and applied.policy is not self.policy:
-            self.policy, self.tables.policy_index = applied.policy, entry.index
+            self.policy = applied.policy
+            self.tables.request_flush(entry.index)  # see `PolicyReplay`
         if entry.kind is EntryKind.COMMANDS:
             self._cluster_clock.applied(entry)
         elif entry.kind is EntryKind.NOOP:
@@ -478,7 +443,7 @@ class Node:
             if self.leads:
                 self._cluster_clock.term_began()
                 if entry.term == self.soft_state.term:
-                    self._evaluator.on_elected(entry.index)
+                    self._evaluator.on_elected()
         for bug in applied.bugs:
             self._log.error("a command failed unexpectedly", index=entry.index, exception=bug)
         for follow in self.applied:

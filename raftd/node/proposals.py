@@ -17,7 +17,7 @@ from enum import Enum
 from typing import Protocol
 
 from raftd import config
-from raftd.core.messages import Entry, EntryKind
+from raftd.core.messages import Entry
 from raftd.core.proposal import Overloaded, Proposed
 from raftd.core.raft import Raft
 from raftd.core.ready import Role
@@ -258,16 +258,11 @@ class Proposals:
         proposed = pending.pop(entry.term, None)
         for overwritten in pending.values():
             self._end(overwritten.submissions, Refusal.OVERWRITTEN)
-        # A membership change alters no keys, and other leaders' commands arrive only while this node is not
-        # evaluating.
-        are_keys_known = entry.kind is not EntryKind.COMMANDS or (
-            proposed is not None and all(keeps_keys(it.group) for it in proposed.deferred)
-        )
         if applied.divergence is not None:
             # The evaluator has counted writes that the tables lack. Entries that it based on them would raise
             # the alarm again as soon as an operator has cleared it.
             self._evaluator.forget_last(max(entry.index, self._last_index))
-        self._evaluator.applied(entry.index, applied, are_keys_known=are_keys_known)
+        self._evaluator.applied(entry.index, applied)
         self.answered_index = max(self.answered_index, entry.index)
         self.answered_revision = max(self.answered_revision, applied.revision)
         if proposed is None:

@@ -8,7 +8,6 @@ from typing import Generic, TypeVar
 
 from google.protobuf.message import Message
 
-from raftd import config
 from raftd.kv.schema.tables import Reader
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -21,16 +20,15 @@ R = TypeVar("R", bytes, list[bytes], Serialized)
 class Cost(Enum):
     """How much work a read may be, judging by its request."""
 
-    POINT = "a few keys"
-    PAGE = "a range with a small limit"
+    SMALL = "a few keys, or a page with a small limit"
     RANGE = "a range or transaction of unknown size"
-    SCAN = "a whole table"
+    SCAN = "a whole table, which is not worth an attempt on the event loop"
 
 
 class Budget(Enum):
     """How much work one attempt may do. A read that exceeds it is retried with the next larger budget."""
 
-    INLINE = "the event loop or the apply thread is blocked meanwhile"
+    INLINE = "a few thousand rows, because the event loop is blocked meanwhile"
     WORKER = "any amount of time, but no large reply"
     UNLIMITED = "large replies too, built one at a time"
 
@@ -41,16 +39,16 @@ class Read(Generic[R]):
     """Returns the serialized reply, or None if that would exceed the budget. Called on any thread."""
     done: Callable[[R | Exception], None] = lambda _: None
     """Called once on the Trio thread, with the reply or with what `run` raised."""
-    cost: Cost = Cost.POINT
+    cost: Cost = Cost.SMALL
     count: int = 1
     """The number of requests that `run` answers together."""
-    weight: int = config.PAGE_KEYS
-    """The estimated work of an inline attempt, in keys."""
     linearizable: bool = True
     confirms_only: bool = False
     """Skip `run`, and reply b"" as soon as a quorum has confirmed the leader."""
-    needs_flush: bool = True
-    """Wait until the state is in LMDB, instead of reading the memtables too."""
+    needs_flush: bool = False
+    """Wait until the state is in LMDB too, for those who read or measure its file."""
+    is_inline_only: bool = False
+    """Fail with REPLY_TOO_LARGE if the event loop cannot answer, so that the caller sends a separate call."""
     min_revision: int = 0
     """For read-your-writes."""
     min_applied_index: int = 0

@@ -41,10 +41,20 @@ class ReadQueue:
             await self._arrival.park()
         taken: list[Read[Any]] = []
         count = 0
-        while self._waiting and count < limit:
-            client, reads = self._waiting.popitem(last=False)
-            taken.append(reads.popleft())
-            count += taken[-1].count
-            if reads:
-                self._waiting[client] = reads
+        while count < limit and (read := self.pop()) is not None:
+            taken.append(read)
+            count += read.count
         return taken
+
+    def pop(self) -> Read[Any] | None:
+        """Take the read whose turn it is, if there is any."""
+        if not self._waiting:
+            return None
+        client, reads = self._waiting.popitem(last=False)
+        read = reads.popleft()
+        if reads:
+            self._waiting[client] = reads
+        return read
+
+    def __bool__(self) -> bool:
+        return bool(self._waiting)

@@ -1,17 +1,19 @@
-"""Holds each read until this node has the state that it must see, and then hands it to an executor.
+"""Holds each read until this node has the state that it must see, and then runs it.
 
-    arrived --ReadIndex round--> waiting --applied (or flushed)--> executor --> done
-    serializable reads ------------^                                |   ^
-                                                       backpressure v   | resume
-                                                                     held
+    arrived --ReadIndex round--> waiting --applied--> event loop --too large--> worker --> done
+    serializable reads ------------^                    |    ^
+                                           backpressure v    | resume
+                                                         held
 
 A linearizable read joins a ReadIndex round that starts after it arrived (thesis §6.4); all reads that are
 waiting share the round. The round's index becomes the read's `min_applied_index`, and from there on it is
-treated like any other read. `raftd.node.node` drives this module from its turns.
+treated like any other read. The event loop then attempts it on the current state, within a budget of rows.
+Only a read that exceeds this budget crosses a thread. `raftd.node.node` drives this module from its turns.
 """
 
 import math
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final
 
 import trio
@@ -19,16 +21,11 @@ import trio
 from raftd import config
 from raftd.core.raft import Raft
 from raftd.core.ready import ReadState
+from raftd.node.applier import Applier
 from raftd.node.apply_progress import ApplyProgress
-from raftd.node.read import Budget, Cost, Read
-from raftd.node.read_executors import (
-    Executor,
-    OnApplyThread,
-    ReadAnswer,
-    ReadBatch,
-    ReadExecutors,
-    choose_executor,
-)
+from raftd.node.read import Budget, Cost, Read, read_nothing
+from raftd.node.read_queue import ReadQueue
+from raftd.node.read_workers import ReadAnswer, ReadBatch, ReadWorkers, reply_bytes, run_one
 from raftd.node.slow_work import SlowWork
 from raftd.shared import errors
 from raftd.shared.admission.unsent import UnsentBytes
@@ -37,55 +34,66 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import RETRY_S
 from raftd.shared.session.limits import SERVER_LIMITS
 from raftd.shared.tasks.containment import name_of, report
-from raftd.store import CorruptRecord, Store
+from raftd.store import FATAL_STORE_ERRORS, CorruptRecord, Store
+from raftd.store.limits import BYTES_PER_ROW
 
 PENDING_READS_MAX: Final = OPERATIONS
 """Further reads are refused."""
+INLINE_ROWS_MAX: Final = 4096
+"""The budget of a read on the event loop: about 5 ms, which is enough for a page of 1,000 keys."""
+SLICE_ROWS: Final = 8192
+"""After this many rows, the loop serves its sockets and timers before it runs the next read."""
+ROWS_PER_READ: Final = 32
+"""What a read costs apart from its rows."""
+NETWORK_S_PER_ROUND: Final = 0.001
+"""One more round may be in flight for each such time that a round spends on the network."""
 
 
 class ReadScheduler:
     """Invariant: each read finishes exactly once. Until then it is in exactly one of `_arrived`, `_rounds`,
-    `_waiting`, `_held`, an executor's queue or a running batch."""
+    `_waiting`, `_held`, one of the queues, or a running batch."""
 
     def __init__(
         self,
         store: Store,
+        applier: Applier,
         tables: ApplyProgress,
-        on_apply_thread: OnApplyThread,
         wake: Callable[[], None],
         slow_work: SlowWork,
         unsent: UnsentBytes,
     ) -> None:
-        """`wake` asks the node for a turn, because `next_due_at` has changed."""
+        """`wake` asks the node's task for a turn."""
         self.pending = 0
         """The number of unanswered requests."""
         self.served = 0
-        self.is_in_memory = False
-        """True if the tables fit in the page cache, so that reads on the event loop wait for no disk."""
         self.has_wrong_data = False
-        """True while clients' reads are refused, including those in flight. The apply thread may set it."""
+        """True while clients' reads are refused, including those in flight. Any thread may set it."""
         self.on_corruption: Callable[[CorruptRecord], None] = _raise
         """Called when a read meets a corrupt record. If it raises, the node ends."""
+        self.network_s: Callable[[], float] = lambda: 0.0
+        """Returns the network's share of the time for a round."""
+        self._rounds_max = 1
         self._unsent = unsent
         self.slow_work = slow_work
-        self.executors = ReadExecutors(store, on_apply_thread)
+        self.workers = ReadWorkers(store, applier)
+        self._applier = applier
         self._tables = tables
-        self._on_apply_thread = on_apply_thread
         self._wake = wake
         self._arrived: list[Read[Any]] = []
         self._rounds: dict[int, list[Read[Any]]] = {}
-        self._speculation: tuple[int, int, ReadBatch] | None = None
-        """A round's token, and the index at which its only read was started before the round had ended."""
         self._waiting: list[Read[Any]] = []
         self._held: list[Read[Any]] = []
+        # Separate queues, so that cheap reads never wait behind costly ones.
+        self._for_loop = ReadQueue()
+        self._for_small_worker = ReadQueue()
+        self._for_range_workers = ReadQueue()
+        self._for_large_worker = ReadQueue()
+        self._slice_rows = 0
         self._last_token = 0
         self._retry_at = -math.inf
         self._expire_at = math.inf
-        self._progress = (-1, -1, -1)
-        """Submitted index, applied revision and flushed index when `_waiting` was last examined."""
-        self._is_flush_awaited = False
-        self._idle_at = math.inf
-        self._expedited_index = 0
+        self._progress = (-1, -1)
+        """The applied index and the flushed index when `_waiting` was last examined."""
 
     def __len__(self) -> int:
         return self.pending
@@ -109,61 +117,49 @@ class ReadScheduler:
         for read in refused:
             read.done(Status(*errors.TOO_MANY_REQUESTS))
 
+    @property
+    def needs_turn(self) -> bool:
+        """True if a turn would help a read now: by beginning its round, or by applying entries."""
+        return bool(self._waiting) or (bool(self._arrived) and len(self._rounds) < self._rounds_max)
+
     def begin_round(self, raft: Raft) -> None:
-        """Start one ReadIndex round for all reads that have arrived, if a leader is known."""
-        if self._arrived and raft.leader is not None and trio.current_time() >= self._retry_at:
+        """Start one ReadIndex round for all reads that have arrived, if a leader is known.
+
+        A round costs the cluster more than several small reads, so as in etcd, the reads that arrive during
+        one share the next. Only over a slow network do rounds overlap.
+        """
+        may_begin = bool(self._arrived) and len(self._rounds) < self._rounds_max
+        if may_begin and raft.leader is not None and trio.current_time() >= self._retry_at:
             self._last_token += 1
             self._rounds[self._last_token], self._arrived = self._arrived, []
-            if self.pending == 1 and len(raft.voters) > 1:
-                self._speculate(self._last_token)
             raft.read_index(self._last_token)
-
-    def _speculate(self, token: int) -> None:
-        """Fast path: run a lone get on the apply thread while its round is in flight. Without this, a get
-        soon after a write takes 30 % longer."""
-        (read,), tables = self._rounds[token], self._tables
-        is_get = read.cost is Cost.POINT and not (read.needs_flush or read.internal or read.confirms_only)
-        is_unflushed = tables.flushed_index < tables.submitted_index
-        if is_get and is_unflushed and read.has_capacity() and self._has_state(read):
-            batch = ReadBatch(Executor.APPLY_THREAD, [read])
-            self._speculation = token, tables.submitted_index, batch
-            self._on_apply_thread(batch.run)
 
     def round_ended(self, state: ReadState) -> None:
         """Release the reads of a round. If it failed, they join a later one."""
         reads = self._rounds.pop(state.token)
+        self._rounds_max = 1 + int(self.network_s() / NETWORK_S_PER_ROUND)
         if state.index is None:
             self._arrived = reads + self._arrived
             self._retry_at = trio.current_time() + config.READ_RETRY_S
             return
-        if self._speculation is not None and self._speculation[0] == state.token:
-            (_, index, batch), self._speculation = self._speculation, None
-            if reads and index >= state.index and any(batch.answers) and batch.corruption is None:
-                self._settle(batch)
-                return
         for read in reads:
             read.min_applied_index = max(read.min_applied_index, state.index)
             if read.confirms_only:
                 self._finish(read, b"")
         self._start([read for read in reads if not read.confirms_only])
 
-    def dispatch(self) -> None:
-        """Start the waiting reads whose required state is now available."""
-        tables = self._tables
-        progress = (tables.submitted_index, tables.applied_revision, tables.flushed_index)
-        if progress == self._progress:
-            return
-        if tables.submitted_index != self._progress[0]:
-            self._idle_at = trio.current_time() + config.IDLE_FLUSH_S
-        self._progress, self._is_flush_awaited = progress, False
-        waiting, self._waiting = self._waiting, []
-        self._start(waiting)
+    def begin_slice(self) -> None:
+        """Note that the loop has served its other work, so that a new slice of reads may follow."""
+        self._slice_rows = 0
 
-    @property
-    def wants_flush(self) -> bool:
-        """True if a read waits for a flush, or if writes have stopped: after a flush, reads run inline."""
-        is_idle = self.is_in_memory and trio.current_time() >= self._idle_at
-        return self._is_flush_awaited or (is_idle and self._tables.flushed_index < self._progress[0])
+    def dispatch(self) -> None:
+        """Run the reads whose required state is now available."""
+        progress = (self._tables.applied_index, self._tables.flushed_index)
+        if progress != self._progress:
+            self._progress = progress
+            waiting, self._waiting = self._waiting, []
+            self._start(waiting)
+        self._serve_on_loop()
 
     def resume(self) -> None:
         """Retry the reads that backpressure has held, because a client has capacity again."""
@@ -189,105 +185,122 @@ class ReadScheduler:
         return min(self._retry_at, self._expire_at) if retries else self._expire_at
 
     async def run(self) -> None:
-        """Serve the executors' queues until cancelled."""
+        """Serve the workers' queues until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._serve, Executor.APPLY_THREAD, SERVER_LIMITS.message_operations_max)
-            nursery.start_soon(self._serve, Executor.POINT_WORKER, SERVER_LIMITS.message_operations_max)
-            nursery.start_soon(self._serve, Executor.PAGE_WORKER, config.INLINE_READ_KEYS // config.PAGE_KEYS)
+            small_batch = SERVER_LIMITS.message_operations_max
+            nursery.start_soon(self._serve_on_worker, self._for_small_worker, Budget.WORKER, small_batch)
             for _ in range(config.MAX_CONCURRENT_SCANS):
-                nursery.start_soon(self._serve, Executor.SCAN_WORKERS, 1)
-            nursery.start_soon(self._serve, Executor.LARGE_WORKER, 1)
+                nursery.start_soon(self._serve_on_worker, self._for_range_workers, Budget.WORKER, 1)
+            nursery.start_soon(self._serve_on_worker, self._for_large_worker, Budget.UNLIMITED, 1)
 
-    def _start(self, reads: Sequence[Read[Any]], budget: Budget = Budget.INLINE) -> None:
-        """Hand each read whose required state is available to its executor, and park the others."""
+    def _start(self, reads: Sequence[Read[Any]]) -> None:
+        """Queue each read whose required state is available, and park the others."""
         if not reads:
             return
-        ready: list[Read[Any]] = []
         behind: list[Read[Any]] = []
         for read in reads:
-            (ready if self._has_state(read) else behind).append(read)
+            if not self._has_state(read):
+                behind.append(read)
+            elif read.run is read_nothing:  # a barrier need not wait while a worker has the state
+                self._answer(read, b"")
+            elif read.cost is Cost.SCAN or not self._applier.is_in_memory:
+                self._leave_to_worker(read)
+            else:
+                self._for_loop.put(read)
         self._park(self._waiting, behind)
-        is_loop_free = self.is_in_memory and sum([read.weight for read in ready]) <= config.INLINE_READ_KEYS
-        inline = []
-        for read in ready:
-            executor = choose_executor(
-                read, budget, self._is_flushed(read), is_loop_free and read.has_capacity()
-            )
-            if executor is Executor.EVENT_LOOP:
-                inline.append(read)
-                continue
-            if read.cost is not Cost.POINT:
-                read.deadline = math.inf  # ranges take turns, however long the queue is
-            self.executors.queues[executor].put(read)
-        if inline:
-            batch = ReadBatch(Executor.EVENT_LOOP, inline)
-            self.executors.run_inline(batch)
-            self._settle(batch)
-            self._start(inline[len(batch.answers) :], Budget.WORKER)
+        self._serve_on_loop()
 
     def _has_state(self, read: Read[Any]) -> bool:
-        """Return True if the read can start. Otherwise trigger the apply or flush that it is waiting for, if
-        possible."""
+        """Return True if the read can start. If it lacks only a flush, request that."""
         tables = self._tables
-        if read.min_applied_index > tables.submitted_index:
+        if read.min_applied_index > tables.applied_index or read.min_revision > tables.applied_revision:
             return False
-        if read.min_revision > tables.applied_revision:
-            if self._expedited_index < tables.submitted_index:
-                # The apply thread defers entries that nobody waited for; any job ends that pause.
-                self._expedited_index = tables.submitted_index
-                self._on_apply_thread(_ignore)
-            return False
-        if read.needs_flush and not self._is_flushed(read):
-            self._is_flush_awaited = True
-            return False
-        return True
+        if not read.needs_flush:
+            return True
+        if read.min_revision:  # only indexes tell what is flushed
+            read.min_applied_index, read.min_revision = tables.applied_index, 0
+        if read.min_applied_index <= tables.flushed_index:
+            return True
+        if not tables.is_flush_requested():
+            self._wake()
+        tables.request_flush(read.min_applied_index)
+        return False
 
-    def _is_flushed(self, read: Read[Any]) -> bool:
-        tables = self._tables
-        return read.min_applied_index <= tables.flushed_index and read.min_revision <= tables.flushed_revision
+    def _serve_on_loop(self) -> None:
+        """Run queued reads until the slice is used up. While a worker has the state, they wait for the turn
+        that follows its return."""
+        while self._for_loop and not self._applier.is_lent:
+            if self._slice_rows >= SLICE_ROWS:
+                self._wake()
+                return
+            read = self._for_loop.pop()
+            assert read is not None
+            if read.abandoned:
+                self._finish(read, Status(*errors.TIMEOUT))
+            elif not read.has_capacity():
+                self._hold([read])
+            elif (answer := self._attempt(read)) is None:
+                self._leave_to_worker(read)
+            else:
+                self._answer(read, answer)
 
-    async def _serve(self, executor: Executor, batch_max: int) -> None:
-        queue = self.executors.queues[executor]
+    def _attempt(self, read: Read[Any]) -> ReadAnswer | None:
+        """Run a read on the event loop. Return None if a worker has to."""
+        tables = self._applier.tables
+        try:
+            answer = tables.attempt(INLINE_ROWS_MAX, partial(run_one, read, tables, Budget.INLINE))
+        except FATAL_STORE_ERRORS:
+            return None  # on a worker, the same error stops the node rather than the caller's task
+        self._slice_rows += ROWS_PER_READ + tables.rows_touched + reply_bytes(answer) // BYTES_PER_ROW
+        tables.trim_read_cache()
+        return answer
+
+    def _leave_to_worker(self, read: Read[Any]) -> None:
+        if read.is_inline_only:
+            self._finish(read, Status(*errors.REPLY_TOO_LARGE))
+        elif read.cost is Cost.SMALL:
+            self._for_small_worker.put(read)
+        else:
+            read.deadline = math.inf  # ranges take turns, however long the queue is
+            self._for_range_workers.put(read)
+
+    async def _serve_on_worker(self, queue: ReadQueue, budget: Budget, batch_max: int) -> None:
         while True:
             taken = await queue.take(batch_max)
-            if executor is Executor.LARGE_WORKER:
+            if budget is Budget.UNLIMITED:
                 await self._unsent.wait_for_capacity()
             await trio.lowlevel.checkpoint_if_cancelled()
             ready: list[Read[Any]] = []
             held: list[Read[Any]] = []
             for read in self._drop_expired(taken, errors.TIMEOUT):
                 (ready if read.has_capacity() else held).append(read)
-            if held:
-                self._park(self._held, held)
-                self._wake()
+            self._hold(held)
             if ready:
-                queue.put_back(await self._run_batch(executor, ready))
+                queue.put_back(await self._run_batch(ReadBatch(ready, budget)))
 
-    async def _run_batch(self, executor: Executor, reads: list[Read[Any]]) -> list[Read[Any]]:
+    async def _run_batch(self, batch: ReadBatch) -> Sequence[Read[Any]]:
         """Run reads on another thread, and return those that did not fit in the batch."""
-        for read in reads:
+        for read in batch.reads:
             read.deadline = math.inf
-        batch = ReadBatch(executor, reads)
-        if executor is Executor.APPLY_THREAD:
-            await self.executors.run_on_apply_thread(batch)
-        else:
-            await self.executors.run_on_worker(batch, all(self._is_flushed(read) for read in reads))
+        await self.workers.run(batch)
         if batch.corruption is not None:
             self.on_corruption(batch.corruption)
-        self._settle(batch)
-        return reads[len(batch.answers) :]
-
-    def _settle(self, batch: ReadBatch) -> None:
-        """Answer the reads of a batch, and retry those that exceeded its budget."""
-        over_budget = []
         for read, answer in zip(batch.reads, batch.answers, strict=False):
-            if answer is None:
-                assert batch.budget is not Budget.UNLIMITED, read
-                over_budget.append(read)
+            if answer is not None:
+                self._answer(read, answer)
             else:
-                self.served += 0 if read.internal else read.count
-                self._finish(read, answer)
-        self._start(over_budget, Budget.WORKER if batch.budget is Budget.INLINE else Budget.UNLIMITED)
+                assert batch.budget is not Budget.UNLIMITED, read
+                self._for_large_worker.put(read)
+        return batch.reads[len(batch.answers) :]
+
+    def _hold(self, reads: Sequence[Read[Any]]) -> None:
+        if reads:
+            self._park(self._held, reads)
+            self._wake()
+
+    def _answer(self, read: Read[Any], answer: ReadAnswer) -> None:
+        self.served += 0 if read.internal else read.count
+        self._finish(read, answer)
 
     def _park(self, parked: list[Read[Any]], reads: Sequence[Read[Any]]) -> None:
         if not reads:
@@ -322,7 +335,3 @@ class ReadScheduler:
 
 def _raise(error: CorruptRecord) -> None:
     raise error
-
-
-def _ignore(_: object) -> None:
-    pass

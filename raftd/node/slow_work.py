@@ -18,7 +18,7 @@ class SlowWork:
         self._slow_entries: dict[int, float] = {}
 
     def note(self, entry: Entry, took_s: float) -> None:
-        """Record how long an entry took, on the apply thread."""
+        """Record how long an entry took, on the thread that has applied it."""
         if took_s > self.log.threshold_s:
             self._slow_entries[entry.index] = took_s
 

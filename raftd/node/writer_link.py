@@ -8,47 +8,39 @@ from typing import Protocol
 
 import trio
 
-from raftd.core.messages import Entry, Envelope
-from raftd.kv.applied import Applied
+from raftd.core.messages import Envelope
 from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.tasks import event_loop
-from raftd.store import AppliedEntries, Flushed, Logged, Store, WriteJob, Writer, WriteTransaction
+from raftd.store import Flushed, FlushJob, Logged, Store, WriteJob, Writer
 
-Report = Logged | AppliedEntries[Applied] | Flushed | Exception
-Apply = Callable[[WriteTransaction, Entry], Applied]
+Report = Logged | Flushed | Exception
 
 
 class NodeWriter(Protocol):
     """The writer's interface, which tests implement without threads."""
 
     def submit(self, job: WriteJob) -> None:
-        """Queue a job without blocking."""
+        """Queue a log write without blocking."""
+
+    def flush(self, job: FlushJob) -> None:
+        """Queue a flush without blocking."""
 
     async def close(self) -> bool:
         """Finish the submitted jobs and stop. Return False on timeout: a sync is hanging, and the data
         directory must stay open."""
 
 
-StartWriter = Callable[[Apply, Callable[[list[Report]], None]], NodeWriter]
-"""Starts a writer, given the function that applies an entry and a callback for reports, which any thread may
-call."""
+StartWriter = Callable[[Callable[[list[Report]], None]], NodeWriter]
+"""Starts a writer, given a callback for reports, which any thread may call."""
 
 
 class WriterThread:
     """Wraps `raftd.store.Writer` so that Trio can close it."""
 
-    def __init__(
-        self,
-        store: Store,
-        apply: Apply,
-        done: Callable[[list[Report]], None],
-        background_step: Callable[[WriteTransaction], bool] = lambda _: False,
-    ) -> None:
-        """The arguments are those of `Writer`."""
-        self._writer = Writer(
-            store, apply, done, background_step=background_step, priority=event_loop.priority()
-        )
+    def __init__(self, store: Store, done: Callable[[list[Report]], None]) -> None:
+        self._writer = Writer(store, done, event_loop.priority())
         self.submit = self._writer.submit
+        self.flush = self._writer.flush
 
     async def close(self) -> bool:
         with trio.move_on_after(REQUEST_TIMEOUT_S) as closing:
@@ -77,12 +69,9 @@ class WriterLink:
         self._turn = turn
         self._writer: NodeWriter | None = None
         self._log_writes: deque[LogWrite] = deque()
-        self._log_reports: deque[list[Report]] = deque()
-        self._table_reports: deque[list[Report]] = deque()
+        self._reports: deque[list[Report]] = deque()
         self._has_unseen_reports = False
         """True if there may be reports that have not triggered a turn."""
-        self.awaits_results = True
-        """True if somebody waits for the entries that are being applied."""
         self.awaits_log = True
         """True if somebody waits for the log write in flight."""
         self.hangs = False
@@ -92,36 +81,36 @@ class WriterLink:
     def is_started(self) -> bool:
         return self._writer is not None
 
-    def start(self, apply: Apply) -> None:
+    def start(self) -> None:
         call_on_trio = event_loop.call_from_thread()
 
         def done(reports: list[Report]) -> None:
             """Receive reports, on one of the writer's threads."""
-            is_of_log = isinstance(reports[0], Logged)
-            (self._log_reports if is_of_log else self._table_reports).append(reports)
+            self._reports.append(reports)
             # Set before checking what is awaited, which a turn may be changing concurrently. At worst that
             # turn asks for another one.
             self._has_unseen_reports = True
-            if self._is_awaited(reports):
+            if self.awaits_log or not isinstance(reports[-1], Logged):
                 self._has_unseen_reports = False
                 with contextlib.suppress(trio.RunFinishedError):
                     call_on_trio(self._turn)
 
-        self._writer = self._start(apply, done)
+        self._writer = self._start(done)
 
     async def close(self) -> None:
         assert self._writer is not None, "only a writer that has been started can be closed"
         self.hangs = not await self._writer.close()
 
-    def submit(self, job: WriteJob) -> None:
+    def flush(self, job: FlushJob) -> None:
         assert self._writer is not None, "the writer starts before the first turn"
-        self._writer.submit(job)
+        self._writer.flush(job)
 
     def write_log(self, job: WriteJob, messages: list[Envelope]) -> None:
         """Submit a log write; `messages` may be sent once it is durable."""
         last = job.entries[-1] if job.entries else None
         self._log_writes.append(LogWrite(last.index if last else 0, last.term if last else 0, messages))
-        self.submit(job)
+        assert self._writer is not None, "the writer starts before the first turn"
+        self._writer.submit(job)
 
     def hold(self, messages: list[Envelope]) -> list[Envelope]:
         """Hold messages until all log writes in flight are durable. Return them if there is no such write."""
@@ -134,34 +123,15 @@ class WriterLink:
         """Remove and return the oldest log write, which has been reported durable."""
         return self._log_writes.popleft()
 
-    def log_reports(self) -> Iterator[Report]:
-        return _drain(self._log_reports)
-
-    def table_reports(self) -> Iterator[Report]:
-        return _drain(self._table_reports)
+    def take_reports(self) -> Iterator[Logged | Flushed]:
+        """Drain the reports, raising any exception among them."""
+        while self._reports:
+            for report in self._reports.popleft():
+                if isinstance(report, Exception):
+                    raise report
+                yield report
 
     @property
     def has_awaited_reports(self) -> bool:
         """True if a queued report was not awaited when it arrived, but is now."""
-        return self._has_unseen_reports and any(
-            map(self._is_awaited, (*self._log_reports, *self._table_reports))
-        )
-
-    def _is_awaited(self, reports: list[Report]) -> bool:
-        """Return True if these reports should trigger a turn. Called on any thread."""
-        match reports[-1]:
-            case AppliedEntries() | Flushed():
-                return self.awaits_results
-            case Logged():
-                return self.awaits_log
-            case _:
-                return True
-
-
-def _drain(queue: deque[list[Report]]) -> Iterator[Report]:
-    """Drain a queue of reports, raising any exception among them."""
-    while queue:
-        for report in queue.popleft():
-            if isinstance(report, Exception):
-                raise report
-            yield report
+        return self._has_unseen_reports and self.awaits_log and bool(self._reports)

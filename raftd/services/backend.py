@@ -102,7 +102,7 @@ class NodeBackend(Backend):
             def check(reader: Reader, budget: Budget) -> bytes:
                 return b"%d" % self._state_machine.check_keep_alives(reader, leases, call.user)
 
-            read = Read(check, needs_flush=False, internal=True)
+            read = Read(check, internal=True)
             leases = leases[: int(await self._unary.answered(read, call.deadline))]
         # Take the revision first: a lease that was alive at one revision must not be reported alive at a
         # later one.
@@ -123,7 +123,7 @@ class NodeBackend(Backend):
             lambda transaction, _: self._state_machine.lease_time_to_live(
                 transaction, request, call.user
             ).SerializeToString(),
-            cost=Cost.SCAN if request.keys else Cost.POINT,
+            cost=Cost.SCAN if request.keys else Cost.SMALL,
         )
         reply = await self._unary.read(read, call.deadline)
         # A long reply lists keys, so its lease exists. Parsing it would block the event loop.

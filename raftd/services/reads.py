@@ -6,20 +6,21 @@ from typing import Final
 from raftd import config
 from raftd.kv import StateMachine
 from raftd.kv.limits import ADMITTED, Limits
-from raftd.kv.requests.ranges import is_by_key
+from raftd.kv.requests.ranges import has_filter, is_by_key
 from raftd.kv.requests.validation import check_range, check_txn
 from raftd.kv.schema.tables import Reader
 from raftd.node.read import Budget, Cost, Read
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.transactions import is_read_only, is_serializable
+from raftd.shared.frontend.parsing import CHECKED_INLINE_BYTES_MAX
 from raftd.shared.http2.chunks import Serialized, joined
 from raftd.shared.limits import MIB, REPLY_BYTES_MAX
 from raftd.shared.pb import rpc_pb2
-from raftd.store import AppliedView, ReadTransaction
+from raftd.store import AppliedView
 
-PAGE_WEIGHT_MIN: Final = config.PAGE_KEYS // 5
-"""A page counts as at least this many keys, for its fixed cost."""
+KEYS_OF_A_SMALL_RANGE: Final = 1000
+"""A range with a limit of up to this many keys is answered on a proxy's stream even if it needs a worker."""
 
 
 def range_read(
@@ -33,8 +34,9 @@ def range_read(
 ) -> Read[Serialized]:
     """Return the read for a user's RangeRequest. Raises Status if the request is invalid.
 
-    A reply above `large_bytes` is refused if `refuses_large`. With several `parts` it is replaced by the
-    range's split points, if there are any, so that a proxy can read the parts at different nodes.
+    `refuses_large` is for a stream that a proxy's clients share: the read fails with REPLY_TOO_LARGE if it
+    would take long, or if its reply is above `large_bytes`. With several `parts`, such a reply is replaced by
+    the range's split points, if there are any, so that a proxy can read the parts at different nodes.
     """
     check_range(request)
     linearizable = not request.serializable
@@ -43,18 +45,19 @@ def range_read(
         def get(reader: Reader, budget: Budget) -> Serialized:
             return b"".join(state_machine.range(reader, request, user=user))
 
-        return Read(get, linearizable=linearizable, needs_flush=request.revision > 0)
+        return Read(get, linearizable=linearizable)
 
     def execute(reader: Reader, budget: Budget, expected_bytes_max: float) -> list[bytes]:
         if parts > 1 and budget is Budget.UNLIMITED:
-            assert isinstance(reader, ReadTransaction | AppliedView), "only workers have this budget"
+            assert isinstance(reader, AppliedView), "only workers have this budget"
             if split_points := state_machine.split_points(reader, request, parts, user):
                 return [split_points]
-        return state_machine.range(reader, request, expected_bytes_max, user, budget is Budget.INLINE)
+        return state_machine.range(reader, request, expected_bytes_max, user)
 
     read = _read_of_unknown_size(execute, linearizable, large_bytes, refuses_large)
     if 0 < request.limit <= config.PAGE_KEYS and request.revision <= 0 and is_by_key(request):
-        read.cost, read.weight = Cost.PAGE, max(request.limit, PAGE_WEIGHT_MIN)
+        read.cost = Cost.SMALL
+    read.is_inline_only = refuses_large and _may_take_long(request)
     return read
 
 
@@ -72,11 +75,15 @@ def txn_read(
     check_txn(request, limits)
 
     def execute(reader: Reader, budget: Budget, expected_bytes_max: float) -> list[bytes]:
-        return state_machine.read_txn(reader, request, expected_bytes_max, user, budget is Budget.INLINE)
+        return state_machine.read_txn(reader, request, expected_bytes_max, user)
 
-    return _read_of_unknown_size(
+    read = _read_of_unknown_size(
         execute, not is_serializable(request), config.LARGE_REPLY_BYTES, refuses_large
     )
+    if request.ByteSize() > CHECKED_INLINE_BYTES_MAX:
+        read.cost = Cost.SCAN  # its operations take long even before they touch a row
+    read.is_inline_only = refuses_large
+    return read
 
 
 def _read_of_unknown_size(
@@ -109,4 +116,11 @@ def _read_of_unknown_size(
                 raise
             return None
 
-    return Read(run, cost=Cost.RANGE, linearizable=linearizable, needs_flush=False)
+    return Read(run, cost=Cost.RANGE, linearizable=linearizable)
+
+
+def _may_take_long(request: rpc_pb2.RangeRequest) -> bool:
+    """Return True if the reply may contain many keys, or many may have to be scanned to find a few."""
+    is_bounded = request.count_only or 0 < request.limit <= KEYS_OF_A_SMALL_RANGE
+    is_plain = request.revision <= 0 and request.sort_target == rpc_pb2.RangeRequest.KEY
+    return not (is_bounded and is_plain) or has_filter(request)

@@ -273,7 +273,6 @@ class SessionStream(SessionFrontend):
                     partial(self._get_all, keys),
                     count=len(keys),
                     linearizable=not is_serializable,
-                    needs_flush=False,
                     has_capacity=self._has_capacity_for_reads,
                     client=(self, client),
                     min_revision=min_revision,

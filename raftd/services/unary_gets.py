@@ -88,7 +88,6 @@ class UnaryGets(ReadBatches):
             partial(self._get_all, [key for _, key, _ in gets], user),
             partial(self._finish, calls, unanswered),
             count=len(calls),
-            needs_flush=False,
             deadline=self._writes.deadline(max([call.deadline for call in calls])),
             client=user,
         )

@@ -104,21 +104,14 @@ class Watch:
 
     async def latest_revision(self) -> int:
         """Return the revision of the latest write that any member acknowledged before this call, or 0 if
-        there is no leader.
-
-        This does not wait for a flush, because no data is returned to a client.
-        """
+        there is no leader."""
 
         def read(reader: Reader, budget: Budget) -> bytes:
             return b"%d" % State.load(reader).revision
 
         deadline = trio.current_time() + ATTEMPT_S
         try:
-            return int(
-                await run_read(
-                    self.node.read, Read(read, needs_flush=False, internal=True, deadline=deadline)
-                )
-            )
+            return int(await run_read(self.node.read, Read(read, internal=True, deadline=deadline)))
         except Status:
             return 0
 

@@ -101,9 +101,8 @@ class Defragmenter:
             # Poll: an event would add a cost to every applied entry, for the sake of a rare call.
             while tables.compaction_pending:  # noqa: ASYNC110
                 await trio.sleep(POLL_S)
-            read = Read(
-                read_nothing, linearizable=False, min_applied_index=tables.applied_index, internal=True
-            )
+            read = Read(read_nothing, linearizable=False, needs_flush=True, internal=True)
+            read.min_applied_index = tables.applied_index
             await run_read(self._node.read, read)
 
     async def _until_peers_are_stable(self) -> None:

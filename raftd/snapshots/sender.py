@@ -125,8 +125,8 @@ class CopySender:
             await trio.sleep_until(due_at)
 
     async def _offer(self) -> _Offered:
-        # This read returns once everything applied so far is flushed.
-        read = Read(read_nothing, linearizable=False, min_applied_index=self._node.tables.applied_index)
+        index = self._node.tables.applied_index
+        read = Read(read_nothing, linearizable=False, min_applied_index=index, needs_flush=True)
         await run_read(self._node.read, read)
         trimming = self._store.trimming
         with trimming.pinned_unless_failed(self, trimming.flushed_index):

@@ -6,7 +6,7 @@ from typing import Any
 
 from raftd.store.store import Store
 from raftd.store.tables.immutable_memtable import ImmutableMemtable, TableChanges
-from raftd.store.tables.transaction import WriteTransaction
+from raftd.store.tables.write_transaction import WriteTransaction
 
 
 def fill(store: Store, rows: Iterable[Mapping[str, dict[bytes, Any]]]) -> None:

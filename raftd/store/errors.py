@@ -1,4 +1,8 @@
-"""Fatal errors of the data directory. Each has a one-line message for the operator and an exit status."""
+"""The store's errors. The fatal ones have a one-line message for the operator and an exit status."""
+
+
+class OverBudget(Exception):
+    """An attempt on the event loop turned out too large for it, and has changed nothing."""
 
 
 class StoreRefused(Exception):

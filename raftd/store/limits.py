@@ -44,11 +44,11 @@ MAX_TABLES: Final = 32
 
 
 MAX_JOBS_PER_BATCH: Final = 1024
-"""The maximum number of jobs in one group commit of the log, or in one batch of the apply thread."""
+"""The maximum number of jobs in one group commit of the log."""
 
 FLUSH_DELAY_MS: Final = 10000
-"""How long applied entries may stay unflushed if no read or watch needs them. A longer delay lets more puts
-share the pages of one flush, but a restart has more to apply again."""
+"""How long applied entries may stay unflushed. A longer delay lets more puts share the pages of one flush,
+but a restart has more to apply again."""
 
 FULL_DISK_RETRY_S: Final = 1.0
 """How often a flush that found no space is tried again, until the memtables are full."""
@@ -66,13 +66,8 @@ seconds' worth would delay the log's syncs for tens of milliseconds. The load is
 much has accumulated after this time."""
 
 FLUSH_YIELD_S: Final = 0.5
-APPLY_YIELD_S: Final = 0.02
-"""A flush or a batch of entries that nobody waits for yields to the event loop for this long. After that it
-competes for the GIL, so that a busy loop cannot starve it."""
-
-APPLY_PAUSE_MS: Final = 20
-"""How long deferred entries are batched before they are applied; in a batch they cost a third as much. This
-also bounds the backlog of a new leader."""
+"""A flush that nobody waits for yields to the event loop for this long. After that it competes for the GIL,
+so that a busy loop cannot starve it."""
 
 MAX_UNFLUSHED_BYTES: Final = scaled(32 << 20)
 MAX_UNFLUSHED_ROWS: Final = scaled(262_144)
@@ -83,18 +78,29 @@ MIN_UNFLUSHED_BYTES: Final = 4 << 20
 """On a small disk the byte limit is the disk size divided by the divisor, but at least the minimum, because
 the log must retain unflushed entries."""
 
-EARLY_WRITE_ROWS: Final = 8192
-"""While there are readers, a table's changed rows are written to LMDB in chunks of this size ahead of the
-flush, to shorten the readers' wait. Otherwise all rows are written together, which costs half as much:
-sorting improves locality, and a row that changes twice is written once."""
+MAX_IMMUTABLE_MEMTABLES: Final = 64
+"""Each view for a worker freezes the memtables. This many start a flush, because a lookup may search all."""
 
-BACKGROUND_FLUSH_ROWS: Final = 3072
-BACKGROUND_FLUSH_ROWS_WITHOUT_READERS: Final = 49_152
-"""Flush background work after this many changed rows: about 10 ms, for which a read may have to wait. Without
-readers the limit is higher, because flushes slow other writes down."""
+MAX_TOMBSTONES_SKIPPED: Final = 100_000
+"""Once scans have stepped over this many deleted rows, a flush that removes them costs less than going on.
+The head of a queue collects such rows."""
 
-BACKGROUND_STEP_INTERVAL_S: Final = 0.05
-"""Background work takes a step at least this often, however many entries arrive."""
+BACKGROUND_FLUSH_ROWS: Final = 49_152
+"""Background work is flushed after this many changed rows."""
+
+ROWS_PER_LOOKUP: Final = 8
+BYTES_PER_ROW: Final = 1024
+"""The budget of an attempt is in rows, of about a microsecond each. A separate lookup counts as this many,
+and so many bytes of a value as one more."""
+
+LARGE_ROWS_AT_ONCE: Final = 16
+"""Rows that may be large are read this many at a time, so that a budget is exceeded by 24 MiB at most."""
+
+ROWS_PER_BATCH: Final = 128
+"""The rows of a scan whose current values are looked up together."""
+
+INDEXED_AT_ONCE: Final = 512
+"""The keys that are added to the index of the unflushed rows in one step: about a millisecond."""
 
 ROWS_PER_PART: Final = 32_768
 """An entry that changes more rows than this freezes them in parts while it is applied."""
@@ -102,12 +108,9 @@ ROWS_PER_PART: Final = 32_768
 SORT_CHUNK_KEYS: Final = 4096
 """Sorting this many keys holds the GIL for about 2 ms."""
 
-MAX_UNSORTED_SCANS: Final = 4
-"""How many range lookups scan a memtable linearly before it is sorted; sorting costs about five scans."""
-
 MAX_CACHED_RECORDS: Final = scaled(65_536)
 MAX_CACHED_RECORD_BYTES: Final = 128
-"""The size of the apply thread's row cache, per table, which avoids rereading frequently written rows."""
+"""The size of the row cache, per table, which avoids decoding frequently used rows again."""
 
 ROWS_PER_CALL: Final = 64
 """Rows that are encoded and passed to LMDB in one call, which a request may have to wait for: about 0.1
@@ -120,9 +123,6 @@ about 0.05 ms."""
 MAX_CACHED_BLOCKS: Final = scaled(128)
 """Decoded blocks cached for ranges: about 10 MB with typical keys, 50 MB with the longest."""
 
-MAX_CACHED_ROWS: Final = scaled(32_768)
-"""Decoded rows cached for gets: about 10 MB with typical keys, 25 MB with the longest."""
-
 FIRST_DECODE_ROWS: Final = 128
 """The size of a scan's first batch in a counted table, whose rows are small. In other tables it is one
 row."""
@@ -130,10 +130,6 @@ MAX_DECODE_ROWS: Final = 256
 MAX_DECODE_BYTES: Final = 1 << 20
 """A scan decodes growing batches, up to these limits: batching cuts the cost to a third, but the caller may
 need only the first rows. If rows suddenly get larger, one batch may exceed the byte limit."""
-
-MAX_INSERTED_IN_ORDER: Final = 256
-"""Up to this many new keys are inserted into a memtable's sorted list one by one; with more, sorting it again
-is faster."""
 
 KEPT_ENTRIES: Final = 10_000
 """The default number of flushed entries that the log retains. A follower that is no further behind catches up

@@ -2,25 +2,22 @@
 
 import threading
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from raftd.store.jobs import Report
 
-T = TypeVar("T")
 
-
-class Reports(Generic[T]):
+class Reports:
     """Delivers the reports of all threads to the node, one at a time. An error is the last report: nothing
     may be acknowledged after it, since a sync that follows a failed one can falsely succeed."""
 
-    def __init__(self, done: Callable[[list[Report[T]]], None]) -> None:
+    def __init__(self, done: Callable[[list[Report]], None]) -> None:
         self._done = done
         self._reporting = threading.Lock()
         self.has_failed = False
         self.end_threads: list[Callable[[], None]] = []
         """Called after an error. Each callback wakes a thread so that it sees `has_failed`."""
 
-    def report(self, reports: list[Report[T]]) -> None:
+    def report(self, reports: list[Report]) -> None:
         with self._reporting:
             if not self.has_failed:
                 self._done(reports)
@@ -38,7 +35,7 @@ class Reports(Generic[T]):
 class LogProgress:
     """Counts the log's jobs, so that the tables are never flushed ahead of the log."""
 
-    def __init__(self, reports: Reports[T]) -> None:
+    def __init__(self, reports: Reports) -> None:
         self._reports = reports
         self.submitted = 0
         self._written = 0

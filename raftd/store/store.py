@@ -79,7 +79,8 @@ from raftd.store.meta.persistent_state import (
 from raftd.store.snapshot import install_staged
 from raftd.store.tables.immutable_memtable import TableChanges
 from raftd.store.tables.row_counts import Blocks
-from raftd.store.tables.transaction import ReadTransaction, WriteTransaction
+from raftd.store.tables.transaction import ReadTransaction
+from raftd.store.tables.write_transaction import WriteTransaction
 
 BOOTSTRAP_INDEX = 1
 BOOTSTRAP_TERM = 1
@@ -412,7 +413,7 @@ class Store:
         return found.f_bavail * found.f_frsize
 
     def begin_write(self) -> WriteTransaction:
-        """Return the write transaction for the apply thread, which must close it."""
+        """Return a write transaction, which the caller must close."""
         return WriteTransaction(self.data)
 
     def write(self, changes: TableChanges, pause: Callable[[], None] = give_way) -> None:

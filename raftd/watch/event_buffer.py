@@ -1,7 +1,7 @@
-"""Passes events from the apply thread to the hub, in memory.
+"""Passes the events of applied entries to the hub, without reading them back from the tables.
 
-Watchers thus receive a write without waiting for a flush. An entry is applied only after a majority has it on
-disk, so no crash can undo an event that a watcher has seen.
+An entry is applied only after a majority has it on disk, so no crash can undo an event that a watcher has
+seen.
 """
 
 from collections import deque
@@ -12,7 +12,7 @@ from raftd import config
 from raftd.core.messages import Entry
 from raftd.kv.applied import Applied
 from raftd.kv.mvcc.events import Change, Compacted, EventFilter, changes_of, read_changes
-from raftd.kv.schema.log_entry import Kind, compacts, decode_payload
+from raftd.kv.schema.log_entry import Kind, decode_payload
 from raftd.kv.schema.metadata import State
 from raftd.kv.schema.tables import Reader
 from raftd.shared.frontend.watch_rules import METHOD
@@ -42,7 +42,7 @@ class _Queued(NamedTuple):
 
 
 class EventBuffer:
-    """A queue of events that the apply thread fills and the Trio thread drains.
+    """A queue of events that is filled where entries are applied, and drained on the Trio thread.
 
     Invariant: the queue covers all revisions from the hub's next one on that were applied while there were
     watchers.
@@ -54,7 +54,7 @@ class EventBuffer:
         """Batches, and the gaps between them."""
         self._kept: deque[EventBatch] = deque()
         """Events from gaps, saved just before a compaction would have removed them."""
-        # Used by the apply thread:
+        # Used while an entry is applied:
         self._through = 0
         """The last revision in the queue."""
         self._gaps: deque[Gap] = deque()
@@ -63,7 +63,7 @@ class EventBuffer:
         # Used by the Trio thread:
         self._taken_bytes = 0
 
-    # The apply thread.
+    # While an entry is applied, on the event loop or on a worker.
 
     def add(self, transaction: Reader, applied: Applied) -> None:
         """Add the events of an entry that has just been applied in this transaction."""
@@ -101,7 +101,7 @@ class EventBuffer:
     def keep_before(self, transaction: Reader, entry: Entry) -> None:
         """Save the events in gaps that this entry's compaction would remove. Call this before applying the
         entry."""
-        if not self._hub.is_watched or not compacts(entry.payload):
+        if not self._hub.is_watched:
             return
         try:
             self._keep_before(transaction, entry)

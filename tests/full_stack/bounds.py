@@ -5,19 +5,19 @@ from functools import partialmethod
 from raftd.core.config import RaftConfig
 from raftd.kv.limits import LIMITS
 from raftd.shared.frontend import unary_writes
-from raftd.store import Store, Writer
+from raftd.store import Store
 from tests.full_stack.system.seams import product_modules
 
 SHORT_LOG = {
     "TRIM_BATCH_ENTRIES": (2, 8),
     "log_cache_bytes": (0, 1000),
-    "flush_delay_ms": (50, 500),
+    "FLUSH_DELAY_MS": (50, 500),
 }
 """Together these make snapshots necessary."""
 OTHERS = {
     "MAX_PENDING_COMMANDS": (16,),
     "MAX_UNFLUSHED_ROWS": (20,),
-    "EARLY_WRITE_ROWS": (4,),
+    "FREED_ROWS_MAX": (4,),
     "SNAPSHOT_MESSAGE_BYTES": (4096,),
     "WATCH_ENTRY_BYTES": (1, 500),
     "WATCH_READ_BYTES": (1, 1000),
@@ -51,7 +51,7 @@ DERIVED = {
 
 def set_bound(name: str, value: int) -> None:
     """Set a constant of any module, a field of `Limits` or `SessionLimits`,
-    or an argument of `RaftConfig` or `Writer`."""
+    or an argument of `RaftConfig`."""
     if name == "log_cache_bytes":
         _commit_each_write()
     if name in DERIVED:
@@ -67,8 +67,7 @@ def set_bound(name: str, value: int) -> None:
     elif hasattr(LIMITS, name):
         object.__setattr__(LIMITS, name, value)
     else:
-        owner = RaftConfig if hasattr(RaftConfig, name) else Writer
-        owner.__init__ = partialmethod(owner.__init__, **{name: value})
+        RaftConfig.__init__ = partialmethod(RaftConfig.__init__, **{name: value})
 
 
 def _commit_each_write() -> None:

@@ -6,6 +6,7 @@ Replicas get different cache histories, so that a result that depends on a cache
 
 from dataclasses import dataclass, field
 from itertools import cycle
+from random import Random
 from typing import NamedTuple
 
 from raftd.core.messages import Entry, EntryKind
@@ -18,6 +19,7 @@ from raftd.kv.schema.write_set import ResultFields, one_by_one
 from raftd.shared.cluster_history import Fork
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.pb.kv_pb2 import Event
+from raftd.store import WriteTransaction
 from raftd.store.meta.membership import decode_membership
 from tests.full_stack.addresses import NODE_NAMES, name_of
 from tests.full_stack.cluster import Cluster
@@ -25,6 +27,7 @@ from tests.histories.revisions import Revisions
 
 FLUSH_RATES = (0.0, 1.0, 0.2)
 """Node by node, how often the state machine loses its caches before an entry, as it does in a restart."""
+SHORT_BUDGET_RATE, SHORT_BUDGET_ROWS = 0.3, 150
 
 
 class _Effect(NamedTuple):
@@ -84,6 +87,7 @@ class Replicas:
             return applied
 
         StateMachine.apply = apply_and_compare
+        _shrink_budgets(cluster.world.random("budgets"))
 
     def events(self) -> list[Event]:
         """Return all events of the first history."""
@@ -113,6 +117,18 @@ class Replicas:
         found = rpc.RangeResponse.FromString(b"".join(machine.range(transaction, everything)))
         if {pair.key: pair for pair in found.kvs} != timeline.revisions().keys.get(timeline.first_revision):
             self._story.fail("a history does not begin with its parent's keys", f"{fork}: {found}")
+
+
+def _shrink_budgets(random: Random) -> None:
+    """Let some reads and entries run out of budget on the event loop, at any row, as large ones would. They
+    are then undone, and run on a worker."""
+    attempt = WriteTransaction.attempt
+
+    def attempt_with_less(tables, rows_max, work):
+        is_short = random.random() < SHORT_BUDGET_RATE
+        return attempt(tables, random.randrange(SHORT_BUDGET_ROWS) if is_short else rows_max, work)
+
+    WriteTransaction.attempt = attempt_with_less
 
 
 def _effect_of(transaction: Transaction, entry: Entry, applied: Applied) -> _Effect:

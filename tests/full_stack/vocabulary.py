@@ -31,7 +31,7 @@ BLANKS = {
     "ms": (5, 20, 60, 150, 400),
     "node": NODES,
     "others": ("all", "all", "nodes", "nodes", "nodes", "proxies", "clients", "leader", "follower"),
-    "thread": ("store-log", "store-apply", "store-apply", "store-flush", "worker"),
+    "thread": ("store-log", "worker", "worker", "store-flush", "worker"),
     "server": (*NODES, *PROXIES, *PROXIES),
     "user": USERS,
     "area": AREAS,

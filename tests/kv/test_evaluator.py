@@ -1,9 +1,6 @@
 """Evaluating commands on the leader gives the same result as executing them at apply time, over random
 histories (hazards 33, 87)."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
-from copy import deepcopy
 from functools import partial
 from random import Random
 from typing import Any, cast
@@ -17,8 +14,8 @@ from raftd.core.raft import Raft
 from raftd.core.ready import Role
 from raftd.kv import TABLES, StateMachine
 from raftd.kv.evaluate.evaluator import Evaluator
-from raftd.kv.evaluate.leader_cache import LeaderCache, Version
 from raftd.kv.evaluate.on_leader import COPIED_BYTES_MAX
+from raftd.kv.evaluate.proposed_state import ProposedState
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc.store import View
 from raftd.kv.schema.log_entry import (
@@ -80,20 +77,19 @@ class Log:
 
 class Leader:
     """A leader that evaluates commands, next to a reference replica that executes each at apply time. Entries
-    are committed, applied and flushed at random times."""
+    are committed and applied at random times."""
 
     def __init__(self, seed: int, *, logs_write_sets: bool) -> None:
         self.random = Random(seed)
         self.logs_write_sets = logs_write_sets
         self.machine = StateMachine(LIMITS)
         self.tables, self.expected_tables = MemoryTransaction(TABLES), MemoryTransaction(TABLES)
-        self.on_disk = deepcopy(self.tables)
-        self.cache = LeaderCache(self._read)
-        self.decisions = Evaluator(LIMITS, self.cache)
+        self.is_lent = False
+        self.decisions = Evaluator(LIMITS, ProposedState(self._view))
         self.proposals = Proposals(self.decisions, 1, 1)
         self.log = Log(self.random)
         self.time_ms = 0
-        self.flushed_index = self.applied_index = 1
+        self.commit_index = self.applied_index = 1
         self.groups: dict[int, list[Group]] = {}
         """Those of each entry that is not applied, in order."""
         self.next_number: dict[int, int] = {}
@@ -101,9 +97,8 @@ class Leader:
         """By the identity of their groups."""
         self.evaluated = self.executed = 0
 
-    @contextmanager
-    def _read(self) -> Iterator[View]:
-        yield self.machine.view(self.on_disk)
+    def _view(self) -> View | None:
+        return None if self.is_lent else self.machine.view(self.tables)
 
     # Commands.
 
@@ -207,9 +202,9 @@ class Leader:
             self.executed += len(proposed.deferred)
 
     def commit(self) -> None:
-        if self.flushed_index <= len(self.log.entries):
-            self.proposals.committed(self.log.entries[self.flushed_index - 1])
-            self.flushed_index += 1
+        if self.commit_index <= len(self.log.entries):
+            self.proposals.committed(self.log.entries[self.commit_index - 1])
+            self.commit_index += 1
 
     def append(self, kind: EntryKind) -> None:
         """Append an entry without commands: a change of the members, or the no-op of a new term."""
@@ -222,14 +217,14 @@ class Leader:
 
     def apply(self) -> None:
         """Apply the next entry, and execute its commands beside it."""
-        if self.applied_index == self.flushed_index:
+        if self.applied_index == self.commit_index:
             return
         entry = self.log.entries[self.applied_index - 1]
         self.applied_index += 1
         if entry.kind is not EntryKind.COMMANDS:
             self.machine.apply(self.expected_tables, entry)
             if entry.kind is EntryKind.NOOP:
-                self.decisions.on_elected(entry.index)
+                self.decisions.on_elected()
             self.proposals.applied(entry, self.machine.apply(self.tables, entry))
             return
         groups = self.groups.pop(entry.index)
@@ -248,9 +243,8 @@ class Leader:
                 revision_key = sum(len(it.kinds) for it in groups[: groups.index(group)])
                 self.next_number[entry.index << 16 | revision_key] = 1
 
-    def write_to_disk(self) -> None:
-        self.on_disk = deepcopy(self.tables)
-        self.cache.flushed(self.applied_index, State.load(self.tables).revision)
+    def lend_or_return(self) -> None:
+        self.is_lent = self.random.random() < 0.1
 
     def run_deletion_step(self) -> None:
         self.machine.background_step(self.random.choice((self.tables, self.expected_tables)))
@@ -286,7 +280,7 @@ def test_evaluating_ahead_equals_executing_at_apply_time(seed: int, logs_write_s
     commands that cannot be evaluated ahead."""
     leader = Leader(seed, logs_write_sets=logs_write_sets)
     steps = [leader.submit] * 8 + [leader.propose] * 5 + [leader.commit, leader.apply] * 9
-    steps += [leader.write_to_disk, leader.run_deletion_step, partial(leader.append, EntryKind.MEMBERSHIP)]
+    steps += [leader.lend_or_return, leader.run_deletion_step, partial(leader.append, EntryKind.MEMBERSHIP)]
     for step in range(3000):
         if step % 700 == 50:
             leader.lead_again()
@@ -308,10 +302,9 @@ def test_an_outcome_is_written_once() -> None:
 
 def test_nothing_is_looked_up_in_tables_that_may_be_on_disk() -> None:
     """A lookup would block the leader's Trio thread. Puts that need no lookup are still evaluated."""
-    cache = LeaderCache(nullcontext)
-    decisions = Evaluator(LIMITS, cache)
-    decisions.on_elected(0)
-    decisions.revision, cache.is_in_memory = 1, False
+    decisions = Evaluator(LIMITS, ProposedState(lambda: None))
+    decisions.on_elected()
+    decisions.revision = 1
     for operation in (op_get(b"k"), op_put(b"k", prev_kv=True), op_put(b"k", lease=7)):
         assert decisions.evaluate(single(Kind.TXN, txn(op_put(b"j"), operation).SerializeToString())) is None
     assert decisions.evaluate(single(Kind.TXN, txn(op_put(b"k")).SerializeToString())) is not None
@@ -321,11 +314,11 @@ def test_nothing_is_looked_up_in_tables_that_may_be_on_disk() -> None:
 def test_the_log_does_not_carry_earlier_values_without_bound() -> None:
     """A put of some bytes that keeps a large value, or asks for it, is executed by each node (hazard 90)."""
     large = bytes(COPIED_BYTES_MAX // 3)
-    cache = LeaderCache(nullcontext)
-    decisions = Evaluator(LIMITS, cache)
+    replica = Replica()
+    replica.call(rpc_pb2.PutRequest(key=b"k", value=large))
     for fields in ({"ignore_value": True}, {"prev_kv": True, "value": b"v"}):
-        decisions.on_elected(0)
-        cache._versions[b"k"] = Version(2, 2, 1, large)
+        decisions = Evaluator(LIMITS, ProposedState(lambda: replica.machine.view(replica.transaction)))
+        decisions.on_elected()
         decisions.revision = 2
         put = rpc_pb2.PutRequest(key=b"k", **fields).SerializeToString()
         evaluated = decisions.evaluate(Group.of(0, 0, [Command(Kind.PUT, 0, put)] * 9))

@@ -1,6 +1,6 @@
 """Whole nodes in one process for tests: real Raft, real LMDB, links in memory.
 
-Unless a test asks for threads, `InlineWriter` does what the writer thread does, and reads run, on the Trio
+Unless a test asks for threads, `InlineWriter` does what the writer threads do, and workers run, on the Trio
 thread: under the autojump clock nothing runs behind the clock's back, which leaps while it waits for a
 thread. The store and its transactions are the real ones.
 """
@@ -8,72 +8,48 @@ thread. The store and its transactions are the real ones.
 import random
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
-from unittest import mock
 
+import pytest
 import trio
 
 from raftd.core.config import RaftConfig
-from raftd.core.messages import Entry, Envelope
+from raftd.core.messages import Envelope
+from raftd.duties.quota import flush_tables
 from raftd.kv import TABLES, StateMachine
-from raftd.kv.applied import Applied
 from raftd.kv.schema.log_entry import COMMAND_OVERHEAD_BYTES, PAYLOAD_FORMAT, GroupResults, Result, single
 from raftd.kv.schema.write_set import one_by_one
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, Submission
-from raftd.node.writer_link import Apply, Report, WriterThread
-from raftd.store import AppliedEntries, Flushed, Logged, Member, Store, WriteJob, form_cluster
+from raftd.node.writer_link import Report, WriterThread
+from raftd.store import Flushed, FlushJob, Logged, Member, Store, WriteJob, form_cluster
 from tests.support.waiting import until
 
 T = TypeVar("T")
 
 
 class InlineWriter:
-    """Runs each job immediately: write, apply, flush, report."""
+    """Runs each job immediately, and reports it."""
 
-    def __init__(self, store: Store, apply: Apply, done: Callable[[list[Report]], None]) -> None:
+    def __init__(self, store: Store, done: Callable[[list[Report]], None]) -> None:
         self._store = store
-        self._apply = apply
         self._done = done
 
     def submit(self, job: WriteJob) -> None:
-        store = self._store
-        if job.is_for_log:
-            store.write_log([(job.hard_state, job.entries)])
-            self._done([Logged(job)])
-        transaction = store.begin_write()
-        results: list[tuple[Entry, Applied]] = []
-        for entry in job.committed:
-            results.append((entry, self._apply(transaction, entry)))
-        if job.read is not None:
-            job.read(transaction)
-        applied_index = job.committed[-1].index if job.committed else store.state.applied_index
-        store.write(transaction.freeze())
-        store.flush(applied_index)
-        transaction.close()
-        self._done([AppliedEntries(tuple(results)), Flushed(applied_index)])
+        self._store.write_log([(job.hard_state, job.entries)])
+        self._done([Logged(job)])
+
+    def flush(self, job: FlushJob) -> None:
+        for changes in job.changes:
+            self._store.write(changes)
+        self._store.flush(job.applied_index)
+        self._done([Flushed(job.applied_index)])
 
     async def close(self) -> bool:
         """Nothing is ever left over."""
         return True
-
-
-class LazyWriter(InlineWriter):
-    """Defers entries that nobody waits for until the next one that somebody does wait for."""
-
-    def __init__(self, store: Store, apply: Apply, done: Callable[[list[Report]], None]) -> None:
-        super().__init__(store, apply, done)
-        self._held: list[Entry] = []
-
-    def submit(self, job: WriteJob) -> None:
-        self._held += job.committed
-        committed: Sequence[Entry] = ()
-        if not job.deferred:
-            committed, self._held = self._held, []
-        super().submit(replace(job, committed=committed))
 
 
 class MemoryNetwork:
@@ -144,13 +120,8 @@ async def running_nodes(
     directory: Path, count: int = 3, *, threads: bool = False, writer: type[InlineWriter] = InlineWriter
 ) -> AsyncIterator[Nodes]:
     """With `threads` real threads write and read; then the test needs the real clock."""
-    if threads:
-        async with nodes_of(formed(directory, count), WriterThread) as nodes:
-            yield nodes
-    else:
-        with mock.patch.object(trio.to_thread, "run_sync", _run_at_once):
-            async with nodes_of(formed(directory, count), writer) as nodes:
-                yield nodes
+    async with nodes_of(formed(directory, count), WriterThread if threads else writer) as nodes:
+        yield nodes
 
 
 def formed(directory: Path, count: int) -> list[Store]:
@@ -173,7 +144,9 @@ async def nodes_of(
 ) -> AsyncIterator[Nodes]:
     """Run a node on each store, and close the stores."""
     stores = {store.identity.member_id: store for store in opened}
-    network = MemoryNetwork()
+    network, patch = MemoryNetwork(), pytest.MonkeyPatch()
+    if writer is not WriterThread:
+        patch.setattr(trio.to_thread, "run_sync", _run_at_once)
     try:
         for node_id, store in stores.items():
             network.nodes[node_id] = Node(
@@ -191,6 +164,7 @@ async def nodes_of(
             yield Nodes(network, stores, nursery)
             nursery.cancel_scope.cancel()
     finally:
+        patch.undo()
         for store in stores.values():
             store.close()
 
@@ -209,3 +183,9 @@ async def submit(node: Node, kind: int, request: bytes) -> Sequence[Result] | Re
     node.submit(Submission(single(kind, request), COMMAND_OVERHEAD_BYTES + len(request), done))
     await ended.wait()
     return answers[0]
+
+
+async def flush(*nodes: Node) -> None:
+    """Wait until all that these nodes have answered or applied is in LMDB."""
+    for node in nodes:
+        await flush_tables(node)

@@ -10,7 +10,6 @@ all batches, as in `tests.kv.measure_apply`.
 import argparse
 import sys
 from collections.abc import Callable, Sequence
-from contextlib import nullcontext
 from functools import partial
 from random import Random
 from statistics import median
@@ -24,7 +23,7 @@ from raftd.core.raft import Raft
 from raftd.core.ready import Role
 from raftd.kv.applied import Applied
 from raftd.kv.evaluate.evaluator import Evaluator
-from raftd.kv.evaluate.leader_cache import LeaderCache
+from raftd.kv.evaluate.proposed_state import ProposedState
 from raftd.kv.limits import LIMITS
 from raftd.node.proposals import Proposals
 from raftd.services.request_decoding import check_batch
@@ -71,8 +70,8 @@ def batch_of_puts(first: int, count: int, random: Random) -> Batch:
 def measure(batches: int, puts: int) -> dict[str, float]:
     """Seconds per put for each step."""
     random = Random(1)
-    decisions = Evaluator(LIMITS, LeaderCache(nullcontext))
-    decisions.on_elected(0)
+    decisions = Evaluator(LIMITS, ProposedState(lambda: None))
+    decisions.on_elected()
     raft, proposals = Leader(), Proposals(decisions, 0, 1)
     node = SimpleNamespace(submit=proposals.add, leads=True, after_results=lambda do: True)
     headers = SimpleNamespace(prefix=header_prefix(1 << 63, 1 << 63, 7))

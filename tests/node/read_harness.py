@@ -1,76 +1,76 @@
-"""A `ReadScheduler` between fakes of Raft and the store, which a test drives by hand. The threads are real,
+"""A `ReadScheduler` between fakes of Raft and the applier, which a test drives by hand. The threads are real,
 the clock is not."""
 
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, nullcontext
 from types import SimpleNamespace
 
 import trio
 
 from raftd.core.ready import ReadState
-from raftd.node.read import Read, read_nothing
+from raftd.kv import TABLES, StateMachine
+from raftd.node.apply_progress import ApplyProgress
+from raftd.node.read import Read
 from raftd.node.read_scheduler import ReadScheduler
 from raftd.node.slow_work import SlowWork
 from raftd.shared.admission.unsent import UnsentBytes
+from tests.support.kv.memory_transaction import MemoryTransaction
 
 
-class FakeTables:
-    """Stands in for the store, and for its transactions and views."""
+class FakeApplier:
+    """Stands in for the applier, and for its tables and views."""
 
     def __init__(self):
-        self.opened = 0
-        self.keys = 0
-        self.open_views = 0
+        self.tables = self
+        self.is_in_memory = self.is_lent = False
+        self.rows_touched = self.views = self.open_views = 0
 
-    def count(self, table):
-        return self.keys
+    def attempt(self, rows_max, work):
+        return work()
 
-    def view(self):
+    def trim_read_cache(self):
+        pass
+
+    async def view(self):
+        self.views += 1
         self.open_views += 1
         return self
 
     def close(self):
         self.open_views -= 1
 
-    @contextmanager
-    def read(self):
-        self.opened += 1
-        yield self
+
+def read_something(reader, budget):
+    return b""
 
 
 class Harness:
     def __init__(self):
-        self.data = FakeTables()
-        """The flushed state."""
-        self.applied = FakeTables()
-        """The state that the apply thread sees."""
-        self.apply_thread_jobs = 0
+        self.applier = FakeApplier()
         self.rounds = []
-        self.raft = SimpleNamespace(leader=1, voters=(1,), read_index=self.rounds.append)
-        self.tables = SimpleNamespace(
-            submitted_index=0, flushed_index=0, applied_revision=1, flushed_revision=1
-        )
-        self.reads = ReadScheduler(
-            self.data, self.tables, self._on_apply_thread, lambda: None, SlowWork(), UnsentBytes()
-        )
+        self.wakes = 0
+        self.raft = SimpleNamespace(leader=1, read_index=self.rounds.append)
+        self.tables = ApplyProgress(0, 1, StateMachine(), MemoryTransaction(TABLES))
+        store = SimpleNamespace(storage_errors=nullcontext())
+        self.reads = ReadScheduler(store, self.applier, self.tables, self._wake, SlowWork(), UnsentBytes())
         self.answers = {}
         self.answered = trio.Event()
 
-    def _on_apply_thread(self, function):
-        self.apply_thread_jobs += 1
-        function(self.applied)
+    def _wake(self):
+        self.wakes += 1
 
-    def advance(self, submitted_index, flushed_index, **revisions):
+    def advance(self, applied_index, flushed_index, applied_revision=1):
         """Set the progress of the tables, and return True if the reads want a flush."""
-        vars(self.tables).update(submitted_index=submitted_index, flushed_index=flushed_index, **revisions)
+        self.tables.applied_index, self.tables.flushed_index = applied_index, flushed_index
+        self.tables.applied_revision = applied_revision
         self.reads.dispatch()
-        return self.reads.wants_flush
+        return self.tables.is_flush_requested()
 
-    def ask(self, name, run=read_nothing, **options):
+    def ask(self, name, run=read_something, **options):
         read = self.read(name, run, **options)
         self.reads.add([read])
         return read
 
-    def read(self, name, run=read_nothing, **options):
+    def read(self, name, run=read_something, **options):
         def done(answer):
             assert name not in self.answers, f"{name} is answered twice"
             self.answers[name] = answer

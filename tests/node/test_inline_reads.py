@@ -3,15 +3,16 @@
 import threading
 
 import pytest
-from trio.testing import MockClock
+from trio.testing import wait_all_tasks_blocked
 
-from raftd import config
-from raftd.node.read import Cost
-from raftd.store import CorruptRecord
+from raftd.node import read_scheduler
+from raftd.node.read import Budget, Cost, read_nothing
+from raftd.shared import errors
+from raftd.store import CorruptRecord, OverBudget
 from tests.node.read_harness import harness
 
 
-async def answered_at_once(it, **options):
+async def answered_at_once(test, **options):
     """Return which of the reads are answered immediately."""
     threads = {}
 
@@ -23,63 +24,75 @@ async def answered_at_once(it, **options):
         return answer
 
     for name, its_options in options.items():
-        it.ask(name, run(name), **its_options)
-    it.confirm(5)
-    it.advance(5, 5)
-    at_once = set(it.answers)
-    await it.all_answered(*options)
+        test.ask(name, run(name), **its_options)
+    test.confirm(5)
+    test.advance(5, 3)
+    at_once = set(test.answers)
+    await test.all_answered(*options)
     assert {name for name, thread in threads.items() if thread == threading.get_ident()} == at_once
     return at_once
 
 
-async def test_gets_and_small_ranges_are_read_where_they_arrive(mock_clock: MockClock) -> None:
-    async with harness() as it:
-        it.reads.is_in_memory = True
+async def test_gets_and_small_ranges_are_read_where_they_arrive(mock_clock):
+    async with harness() as test:
+        test.applier.is_in_memory = True
         reads = {"get": {}, "few": {"cost": Cost.RANGE}, "all": {"cost": Cost.SCAN}}
-        assert await answered_at_once(it, **reads) == {"get", "few"}
-        assert it.reads.served == 3
+        assert await answered_at_once(test, **reads) == {"get", "few"}
+        assert test.reads.served == 3
 
 
-async def test_a_range_of_very_many_keys_leaves_the_loop_to_others(mock_clock: MockClock) -> None:
-    async with harness() as it:
-        it.reads.is_in_memory = True
-        it.data.keys = config.INLINE_RANGE_TABLE_KEYS + 1
-        assert await answered_at_once(it, get={}, few={"cost": Cost.RANGE}) == {"get"}
+async def test_nothing_is_read_from_a_disk_there(mock_clock):
+    async with harness() as test:
+        assert await answered_at_once(test, get={}) == set()
 
 
-async def test_nothing_is_read_from_a_disk_there(mock_clock: MockClock) -> None:
-    async with harness() as it:
-        assert await answered_at_once(it, get={}) == set()
+@pytest.mark.parametrize("is_inline_only", [True, False])
+async def test_a_read_over_its_budget_leaves_the_loop(mock_clock, is_inline_only):
+    def run(reader, budget):
+        if budget is Budget.INLINE:
+            raise OverBudget
+        return b"large"
+
+    async with harness() as test:
+        test.applier.is_in_memory = True
+        test.ask("range", run, cost=Cost.RANGE, linearizable=False, is_inline_only=is_inline_only)
+        await test.all_answered("range")
+        answer = test.answers["range"]
+        assert (answer.code, answer.text) == errors.REPLY_TOO_LARGE if is_inline_only else answer == b"large"
 
 
-async def test_many_reads_leave_the_loop_to_others(mock_clock: MockClock) -> None:
-    async with harness() as it:
-        it.reads.is_in_memory = True
-        reads = {f"get {number}": {} for number in range(config.INLINE_READ_KEYS // config.PAGE_KEYS + 1)}
-        assert await answered_at_once(it, **reads) == set()
+async def test_many_reads_are_served_in_slices_and_clients_take_turns(mock_clock):
+    async with harness() as test:
+        test.applier.is_in_memory, test.applier.rows_touched = True, read_scheduler.SLICE_ROWS // 2
+        for number in range(5):
+            test.ask(f"heavy {number}", linearizable=False, client="heavy")
+        test.ask("light", linearizable=False, client="light")
+        assert list(test.answers) == ["heavy 0", "heavy 1"]
+        assert test.wakes
+        test.reads.begin_slice()
+        test.reads.dispatch()
+        assert list(test.answers)[2:] == ["heavy 2", "light"]
 
 
-async def test_a_damaged_record_ends_the_node_and_not_the_caller(mock_clock: MockClock) -> None:
+async def test_only_a_barrier_is_answered_while_a_worker_has_the_state(mock_clock):
+    async with harness() as test:
+        test.applier.is_in_memory = test.applier.is_lent = True
+        test.ask("get", linearizable=False)
+        test.ask("barrier", read_nothing, linearizable=False)
+        await wait_all_tasks_blocked()
+        assert list(test.answers) == ["barrier"]
+        test.applier.is_lent = False
+        test.reads.dispatch()
+        assert list(test.answers) == ["barrier", "get"]
+
+
+async def test_a_damaged_record_ends_the_node_and_not_the_caller(mock_clock):
     def damaged(*_):
         raise CorruptRecord("keys", "6b", "its checksum does not match")
 
     with pytest.RaisesGroup(CorruptRecord, flatten_subgroups=True):
-        async with harness() as it:
-            it.reads.is_in_memory = True
-            it.ask("get", damaged, linearizable=False)
-            assert not it.answers
-            await it.all_answered("get")
-
-
-async def test_readers_trigger_a_flush_once_writes_stop(mock_clock: MockClock) -> None:
-    async with harness() as it:
-        it.reads.is_in_memory = True
-        it.ask("get", needs_flush=False)
-        it.confirm(5)
-        assert not it.advance(5, 3)
-        mock_clock.jump(config.IDLE_FLUSH_S)
-        assert it.advance(5, 3)
-        assert not it.advance(6, 3), "somebody has written again"
-        it.advance(6, 6)
-        mock_clock.jump(config.IDLE_FLUSH_S)
-        assert not it.advance(6, 6), "all is committed"
+        async with harness() as test:
+            test.applier.is_in_memory = True
+            test.ask("get", damaged, linearizable=False)
+            assert not test.answers
+            await test.all_answered("get")

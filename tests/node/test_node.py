@@ -15,7 +15,7 @@ from raftd.node.proposals import Refusal, Submission
 from raftd.node.read import Read, read_nothing, run_read
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2, session_pb2
-from tests.node.harness import LazyWriter, running_nodes, submit
+from tests.node.harness import running_nodes, submit
 from tests.support.waiting import until
 
 
@@ -59,7 +59,7 @@ async def test_a_put_is_applied_on_every_node(tmp_path: Path, autojump_clock: Mo
 
 async def test_a_put_is_answered_before_it_is_applied(tmp_path: Path, autojump_clock: MockClock) -> None:
     """A read at the same node after the answer must include the put, although it may not be applied yet."""
-    async with running_nodes(tmp_path, writer=LazyWriter) as nodes:
+    async with running_nodes(tmp_path) as nodes:
         leader = await nodes.leader()
         registered = await submit(leader, Kind.REGISTER, b"")
         assert not isinstance(registered, Refusal)
@@ -80,7 +80,7 @@ async def test_a_put_is_answered_before_it_is_applied(tmp_path: Path, autojump_c
 async def test_a_new_leader_applies_all_that_was_before_it(tmp_path: Path, autojump_clock: MockClock) -> None:
     """Even though nobody waits for those entries: until then it knows neither the acknowledged writes nor the
     leases."""
-    async with running_nodes(tmp_path, writer=LazyWriter) as nodes:
+    async with running_nodes(tmp_path) as nodes:
         old = await nodes.leader()
         await submit(old, Kind.PUT, put(b"k", b"v"))
         nodes.network.isolate(old.raft.node_id)
@@ -221,8 +221,7 @@ async def test_a_lone_survivor_serves_serializable_reads(tmp_path: Path) -> None
         leader = await nodes.leader()
         await submit(leader, Kind.PUT, put(b"k", b"v"))
         survivor = next(node for node in nodes.all if node is not leader)
-        survivor.await_flush(leader.tables.applied_revision)
-        await until(lambda: survivor.tables.flushed_index == leader.tables.applied_index)
+        await until(lambda: survivor.tables.applied_index == leader.tables.applied_index)
         for node in nodes.all:
             if node is not survivor:
                 nodes.network.isolate(node.raft.node_id)

@@ -1,7 +1,6 @@
 """Batching of commands into entries, and their outcomes, against a fake leader."""
 
 from collections.abc import Iterator
-from contextlib import nullcontext
 from dataclasses import dataclass, field
 from typing import cast
 
@@ -14,7 +13,7 @@ from raftd.core.raft import Raft
 from raftd.core.ready import Role
 from raftd.kv.applied import Applied
 from raftd.kv.evaluate.evaluator import Evaluator
-from raftd.kv.evaluate.leader_cache import LeaderCache
+from raftd.kv.evaluate.proposed_state import ProposedState
 from raftd.kv.limits import LIMITS
 from raftd.kv.schema.log_entry import (
     Command,
@@ -58,7 +57,7 @@ class Client:
     """Submits commands and records their results."""
 
     def __init__(self) -> None:
-        self.decisions = Evaluator(LIMITS, LeaderCache(nullcontext))
+        self.decisions = Evaluator(LIMITS, ProposedState(lambda: None))
         self.proposals = Proposals(self.decisions, 0, 1)
         self.log = Log()
         self.answers: dict[str, GroupResults | Refusal] = {}
@@ -177,7 +176,7 @@ class PutClient(Client):
 
     def __init__(self) -> None:
         super().__init__()
-        self.decisions.on_elected(0)
+        self.decisions.on_elected()
 
     def submit(self, name: str, *commands: bytes) -> Submission:
         submission = super().submit(name, *commands)

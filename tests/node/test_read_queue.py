@@ -59,10 +59,10 @@ async def test_a_batch_is_bounded_in_bytes(mock_clock: MockClock, monkeypatch: p
             it.ask(f"{number}", lambda *_: bytes(6), linearizable=False)
         await it.all_answered(*map(str, range(6)))
         assert list(it.answers) == ["0", "1", "2", "3", "4", "5"]
-        assert it.data.opened == 3
+        assert it.applier.views == 3
 
 
-@pytest.mark.parametrize("kind", ["scan", "point"])
+@pytest.mark.parametrize("kind", ["scan", "small"])
 async def test_a_client_with_many_reads_delays_only_itself(
     mock_clock: MockClock, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
@@ -120,8 +120,7 @@ async def test_a_batch_may_mix_all_kinds_of_reads(
         token = it.begin_round()
         assert token is not None
         it.end_round(token, 7)
-        assert it.advance(7, 6), "a commit would serve both"
-        it.advance(7, 7)
+        it.advance(7, 6)
         await it.all_answered("too many", "local", "scan", "linearizable", "behind")
 
 
@@ -189,8 +188,8 @@ async def test_a_thread_that_is_left_behind_is_known(mock_clock: MockClock) -> N
     async with harness() as it:
         it.ask("slow", hold, cost=Cost.SCAN, linearizable=False)
         await trio.to_thread.run_sync(reading.wait, 60)
-    assert it.reads.executors.uses_store
+    assert it.reads.workers.uses_store
     release.set()
     with trio.fail_after(60):
-        while it.reads.executors.uses_store:
+        while it.reads.workers.uses_store:
             await trio.lowlevel.checkpoint()

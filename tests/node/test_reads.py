@@ -19,7 +19,7 @@ async def test_a_round_answers_what_arrived_before_it(mock_clock: MockClock) -> 
         it.confirm(5)
         assert not it.advance(5, 5)
         await it.all_answered("one", "two")
-        assert it.data.opened == 1, "one transaction for all"
+        assert it.applier.views == 1, "one view for all"
         assert it.reads.served == 2
         assert len(it.reads) == 0
 
@@ -74,75 +74,12 @@ async def test_a_failed_round_is_tried_again_together_with_what_came_since(mock_
 
 async def test_a_flush_is_requested_only_where_it_helps(mock_clock: MockClock) -> None:
     async with harness() as it:
-        it.ask("one")
+        it.ask("one", needs_flush=True)
         it.confirm(5)
-        assert not it.advance(4, 3), "index 5 is not applied: no commit could make it visible"
+        assert not it.advance(4, 3), "index 5 is not applied, so no flush could have it"
         assert it.advance(5, 3)
         assert not it.advance(5, 5)
         await it.all_answered("one")
-
-
-async def test_gets_wait_for_no_flush(mock_clock: MockClock) -> None:
-    """Nor do they cause one."""
-    async with harness() as it:
-        it.ask("get", needs_flush=False)
-        it.ask("mine", needs_flush=False, linearizable=False, min_applied_index=4)
-        it.ask("range", cost=Cost.SCAN)
-        it.confirm(5)
-        assert not it.advance(3, 3), "what they must see is not being applied"
-        opened = it.data.opened
-        assert it.advance(5, 3), "the range waits for a commit"
-        await it.all_answered("get", "mine")
-        assert it.data.opened == opened
-        assert not it.advance(5, 5)
-        await it.all_answered("get", "mine", "range")
-
-
-async def test_ranges_wait_for_no_flush(mock_clock: MockClock) -> None:
-    """A worker reads them from a view of the applied state."""
-    async with harness() as it:
-        readers = []
-        for cost in (Cost.PAGE, Cost.RANGE):
-            it.ask(cost.name, lambda view, _: readers.append(view) or b"", cost=cost, needs_flush=False)
-        it.confirm(5)
-        assert not it.advance(5, 3)
-        await it.all_answered("PAGE", "RANGE")
-        assert readers == [it.applied] * 2
-        assert not it.applied.open_views
-        assert not it.data.opened
-
-
-@pytest.mark.parametrize(
-    ("flushed_index", "expected"), [(5, list(Budget)), (3, [Budget.WORKER, Budget.UNLIMITED])]
-)
-async def test_a_read_is_retried_with_larger_budgets(mock_clock, flushed_index, expected):
-    budgets = []
-
-    def run(reader, budget):
-        budgets.append(budget)
-        return b"large" if budget is Budget.UNLIMITED else None
-
-    async with harness() as it:
-        it.reads.is_in_memory = True
-        it.ask("range", run, cost=Cost.RANGE, needs_flush=False)
-        it.confirm(5)
-        assert not it.advance(5, flushed_index)
-        await it.all_answered("range")
-        assert it.answers == {"range": b"large"}
-        assert budgets == expected
-        assert not it.applied.open_views
-
-
-async def test_a_get_waits_until_its_revision_is_applied(mock_clock: MockClock) -> None:
-    async with harness() as it:
-        it.ask("mine", needs_flush=False, linearizable=False, min_revision=3)
-        assert not it.advance(4, 3, applied_revision=2)
-        await wait_all_tasks_blocked()
-        assert not it.answers
-        assert it.apply_thread_jobs == 1, "it ends the pause of deferred entries"
-        assert not it.advance(4, 3, applied_revision=3)
-        await it.all_answered("mine")
-        assert not it.data.opened
 
 
 async def test_local_reads_ask_nobody(mock_clock: MockClock) -> None:
@@ -159,11 +96,10 @@ async def test_a_read_waits_for_its_revision(mock_clock: MockClock) -> None:
         it.ask("mine", linearizable=False, min_revision=3)
         it.ask("any", linearizable=False)
         await it.all_answered("any")
-        assert not it.advance(8, 8, applied_revision=2, flushed_revision=2)
-        assert it.advance(9, 8, applied_revision=3)
+        it.advance(8, 8, applied_revision=2)
         await wait_all_tasks_blocked()
         assert "mine" not in it.answers
-        it.advance(9, 9, flushed_revision=3)
+        it.advance(9, 8, applied_revision=3)
         await it.all_answered("any", "mine")
 
 
@@ -204,28 +140,50 @@ async def test_a_withdrawn_read_is_not_answered(mock_clock: MockClock) -> None:
         it.reads.expire()
         assert len(it.reads) == 0
         assert not it.answers
-        assert it.data.opened == 0
+        assert it.applier.views == 0
 
 
-@pytest.mark.parametrize(("read_index", "answer"), [(5, b"as of 5"), (6, b"as of 6")])
-async def test_a_speculative_get_counts_only_if_it_has_seen_the_read_index(read_index, answer):
-    async with harness() as it:
-        it.raft.voters = (1, 2, 3)
-        it.advance(5, 4)
-        it.ask("get", lambda reader, budget: b"as of %d" % it.tables.submitted_index, needs_flush=False)
-        token = it.begin_round()
-        assert (it.apply_thread_jobs, it.answers) == (1, {})
-        it.advance(6, 4)
-        it.end_round(token, read_index)
-        await it.all_answered("get")
-        assert (it.answers["get"], len(it.reads)) == (answer, 0)
+@pytest.mark.parametrize("is_in_memory", [True, False])
+@pytest.mark.parametrize("cost", Cost)
+async def test_no_read_waits_for_a_flush_or_causes_one(mock_clock, cost, is_in_memory):
+    async with harness() as test:
+        test.applier.is_in_memory = is_in_memory
+        test.ask("read", cost=cost)
+        test.confirm(5)
+        assert not test.advance(5, 3)
+        await test.all_answered("read")
+        assert not test.applier.open_views
 
 
-async def test_a_speculative_get_is_discarded_with_its_round(mock_clock):
-    async with harness() as it:
-        it.raft.voters = (1, 2, 3)
-        it.advance(5, 4)
-        it.ask("get", lambda reader, budget: b"stale", needs_flush=False)
-        it.end_round(it.begin_round(), None)
-        await wait_all_tasks_blocked()
-        assert (it.apply_thread_jobs, it.answers) == (1, {})
+@pytest.mark.parametrize("is_in_memory", [True, False])
+async def test_a_read_is_retried_with_larger_budgets(mock_clock, is_in_memory):
+    budgets = []
+
+    def run(reader, budget):
+        budgets.append(budget)
+        return b"large" if budget is Budget.UNLIMITED else None
+
+    async with harness() as test:
+        test.applier.is_in_memory = is_in_memory
+        test.ask("range", run, cost=Cost.RANGE, linearizable=False)
+        await test.all_answered("range")
+        assert test.answers == {"range": b"large"}
+        assert budgets == list(Budget)[not is_in_memory :]
+
+
+@pytest.mark.parametrize(("network_s", "rounds"), [(0.0002, 1), (0.0025, 3)])
+async def test_rounds_overlap_only_over_a_slow_network(mock_clock, network_s, rounds):
+    async with harness() as test:
+        test.reads.network_s = lambda: network_s
+        test.ask("first")
+        test.confirm(0)
+        tokens = []
+        for number in range(5):
+            test.ask(number)
+            tokens.append(test.begin_round())
+        assert tokens[rounds:] == [None] * (5 - rounds)
+        assert not test.reads.needs_turn
+        for token in tokens[:rounds]:
+            test.end_round(token, 0)
+        test.confirm(0)
+        await test.all_answered("first", *range(5))

@@ -1,4 +1,5 @@
-"""Ranges that may be large go to a node by a call of their own, and their replies pass in parts."""
+"""Ranges that a node finds too large for the shared stream go by a call of their own, and their replies pass
+in parts."""
 
 from functools import partial
 from unittest.mock import ANY
@@ -21,40 +22,28 @@ from tests.support.waiting import until
 WHOLE = RangeRequest(key=b"a", range_end=b"b")
 
 
+@pytest.fixture
+def setting(setting):
+    for node in setting.cluster.nodes.values():
+        node.refusal_of_reads = errors.REPLY_TOO_LARGE
+    return setting
+
+
 def answers(setting, reply):
     """Have every node answer ranges with this."""
     for node in setting.cluster.nodes.values():
         node.unary_replies["Range"] = reply
 
 
-@pytest.mark.parametrize(
-    ("fields", "is_whole"),
-    [
-        ({}, True),
-        ({"limit": 100_000}, True),
-        ({"limit": -1}, True),
-        ({"limit": 10}, False),
-        ({"count_only": True}, False),
-        ({"serializable": True}, True),
-        ({"range_end": b""}, False),
-        ({"limit": 10, "sort_order": RangeRequest.DESCEND}, False),
-        ({"limit": 10, "sort_target": RangeRequest.VALUE}, True),
-        ({"limit": 10, "min_create_revision": 5}, True),
-        ({"count_only": True, "revision": 5}, True),
-        ({"range_end": b"", "revision": 5}, False),
-    ],
-)
-async def test_what_may_be_large_or_take_long_has_a_call_of_its_own(setting, fields, is_whole):
-    request = RangeRequest(**{"key": b"a", "range_end": b"b", **fields})
-    asked = []
-    answers(setting, lambda request: asked.append(request) or b"")
-    if is_whole:
-        await invoke(setting.proxy.anonymous.kv.range, request.SerializeToString(), caller())
-        assert asked == [request.SerializeToString()]
-    else:
-        await invoke(setting.proxy.anonymous.kv.range, request.SerializeToString(), caller())
-        assert asked == []
-        assert sum(len(node.reads) for node in setting.cluster.nodes.values()) == 1
+async def test_small_ranges_and_transactions_share_a_message_with_gets(setting):
+    for node in setting.cluster.nodes.values():
+        node.refusal_of_reads = None
+    kv, txn = setting.proxy.anonymous.kv, TxnRequest(success=[RequestOp(request_range=WHOLE)])
+    async with trio.open_nursery() as nursery:
+        for start, request in ((kv.range, RangeRequest(key=b"a")), (kv.range, WHOLE), (kv.txn, txn)):
+            nursery.start_soon(invoke, start, request.SerializeToString(), caller())
+    assert max(len(node.reads) for node in setting.cluster.nodes.values()) == 3
+    assert not any(node.unary_calls for node in setting.cluster.nodes.values())
 
 
 async def test_a_reply_passes_as_it_is_and_its_revision_is_noted(setting):
@@ -114,14 +103,12 @@ async def test_a_refusal_is_passed_to_the_client(setting):
     assert (refused.value.code, refused.value.text) == errors.COMPACTED
 
 
-@pytest.mark.parametrize("limit", [0, 5], ids=["by a call of its own", "after the stream has refused it"])
-async def test_a_serializable_range_does_not_go_back_in_time(setting, limit):
+async def test_a_serializable_range_does_not_go_back_in_time(setting):
     """It stays at one node, which is told what its client has seen."""
     told = []
     for member_id, node in setting.cluster.nodes.items():
         node.unary_replies["Range"] = lambda _, member_id=member_id: told.append(member_id) or b""
-        node.refusal_of_reads = errors.REPLY_TOO_LARGE
-    request = RangeRequest(key=b"a", range_end=b"b", limit=limit, serializable=True).SerializeToString()
+    request = RangeRequest(key=b"a", range_end=b"b", serializable=True).SerializeToString()
     call = caller(peer="ipv4:127.0.0.1:5")
     setting.proxy.anonymous.backend._connections.of(call.peer).revision = 88
     for _ in range(5):
@@ -143,7 +130,6 @@ async def test_a_reply_that_is_too_large_for_the_stream_comes_by_a_call_of_its_o
     """The request does not reveal how large the values are."""
     whole = Chunks([RangeResponse(header=ResponseHeader(revision=99)).SerializeToString(), b"x" * 10])
     for node in setting.cluster.nodes.values():
-        node.refusal_of_reads = errors.REPLY_TOO_LARGE
         node.unary_replies["Range"] = lambda _: whole
     request = RangeRequest(key=b"a", range_end=b"b", limit=5, serializable=serializable)
     call = caller(peer="ipv4:127.0.0.1:5", deadline=trio.current_time() + 10)

@@ -2,13 +2,12 @@
 revision that it will create, if its leader knows it. The prediction must hold on every node."""
 
 import re
-from contextlib import nullcontext
 
 from raftd.core.messages import Entry, EntryKind
 from raftd.core.ready import Role, SoftState
 from raftd.kv.applied import Applied
 from raftd.kv.evaluate.evaluator import Evaluator
-from raftd.kv.evaluate.leader_cache import LeaderCache
+from raftd.kv.evaluate.proposed_state import ProposedState
 from raftd.kv.limits import LIMITS
 from raftd.kv.schema.log_entry import Command, Group, Kind
 from tests.simulation.checker import require
@@ -21,12 +20,10 @@ class Writer:
 
     def __init__(self, make_decisions: type[Evaluator], committed: list[Entry]) -> None:
         """`committed` are the entries that the process has applied when it starts."""
-        self._evaluator = make_decisions(LIMITS, LeaderCache(nullcontext))
+        self._evaluator = make_decisions(LIMITS, ProposedState(lambda: None))
         self._revision = sum(entry.kind is EntryKind.COMMANDS for entry in committed)
         self._last_index = 0
         self._soft_state: tuple[Role, int] | None = None
-        self._own: dict[tuple[int, int], bool] = {}
-        """Index and term of each entry that this process has proposed, and if it was evaluated."""
 
     def evaluate(self, payload: bytes) -> bytes:
         """Return the payload with its predicted revision, if that is known."""
@@ -40,9 +37,7 @@ class Writer:
 
     def proposed(self, index: int, term: int, payload: bytes) -> None:
         self._last_index = index
-        is_evaluated = b"@" in payload
-        self._own[index, term] = is_evaluated
-        if not is_evaluated:
+        if b"@" not in payload:
             self._evaluator.proposed(index, [self._group(payload)])
 
     def _group(self, payload: bytes) -> Group:
@@ -58,13 +53,9 @@ class Writer:
         if entry.kind is EntryKind.COMMANDS:
             self._revision += 1
         elif entry.kind is EntryKind.NOOP and leads and entry.term == term:
-            self._evaluator.on_elected(entry.index)
+            self._evaluator.on_elected()
         evaluated = _EVALUATED.fullmatch(entry.payload)
         if evaluated is not None:
             require(int(evaluated[1]) == self._revision, "Evaluated Writes", entry, "makes", self._revision)
-        self._evaluator.applied(
-            entry.index,
-            Applied([], 0, self._revision, -1, False, ()),
-            are_keys_known=self._own.pop((entry.index, entry.term), False),
-        )
+        self._evaluator.applied(entry.index, Applied([], 0, self._revision, -1, False, ()))
         return evaluated is not None

@@ -357,8 +357,8 @@ class _BeginsWhenElected(Evaluator):
         self._is_leader = True
         self.revision = self._last_revision
 
-    def applied(self, index: int, applied: Applied, *, are_keys_known: bool) -> None:
-        super().applied(index, applied, are_keys_known=are_keys_known)
+    def applied(self, index: int, applied: Applied) -> None:
+        super().applied(index, applied)
         self._last_revision = applied.revision
 
 

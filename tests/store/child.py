@@ -49,14 +49,14 @@ def write(store: Store, count: int) -> None:
             for report in writer.next_reports():
                 if isinstance(report, Exception):
                     print(f"readers {are_readers_served(store)}", flush=True)
-                    writer.writer.close()
+                    writer.close()
                     raise report
                 if isinstance(report, Flushed):
                     flushed_index = report.applied_index
                 elif isinstance(report, Logged):
                     is_logged = True
                     print(f"durable {index}", flush=True)
-    writer.writer.close()
+    writer.close()
 
 
 def are_readers_served(store: Store) -> str:

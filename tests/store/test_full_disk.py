@@ -11,7 +11,7 @@ import pytest
 
 from raftd.shared.errors import RESOURCE_EXHAUSTED, Status
 from raftd.snapshots import compact_copy
-from raftd.store import DiskFull, Fenced, Flushed, Logged, Store, applier, verify
+from raftd.store import DiskFull, Fenced, Flushed, Logged, Store, flusher, verify
 from raftd.store.files.directory import SNAPSHOT_PART_FILE
 from raftd.store.log import journaled_database
 from raftd.store.snapshot import stage_snapshot
@@ -126,7 +126,7 @@ def retried(monkeypatch: pytest.MonkeyPatch) -> threading.Semaphore:
         undo_flush(store)
         attempts.release()
 
-    monkeypatch.setattr(applier, "FULL_DISK_RETRY_S", 0.001)
+    monkeypatch.setattr(flusher, "FULL_DISK_RETRY_S", 0.001)
     monkeypatch.setattr(Store, "undo_flush", counted)
     return attempts
 
@@ -142,11 +142,9 @@ def test_a_flush_waits_for_space_while_entries_are_applied(volume, retried) -> N
         volume.leave("blocks", 1)
         with writing(store) as writer:
             writer.submit(committed=entries[5:-1], flush_now=True)
-            writer.next_completion()
             for _ in range(2):
                 assert retried.acquire(timeout=BOUND_S)
             writer.submit(committed=entries[-1:])
-            writer.next_completion()
             volume.free()
             assert writer.next_visible() == entries[-2].index
         assert writer.next_reports() == [Flushed(entries[-1].index)]
@@ -162,7 +160,6 @@ def test_the_writer_stops_when_the_memtables_are_full_too(volume) -> None:
         with writing(store) as writer:
             for each in entries:
                 writer.submit(committed=[each])
-                writer.next_completion()
             (full,) = writer.next_reports()
             assert isinstance(full, DiskFull)
     volume.free()
@@ -261,7 +258,6 @@ def test_a_thin_volume_whose_pool_is_full_fences(tmp_path: Path, retried) -> Non
             pool.leave("blocks")
             with writing(store) as writer:
                 writer.submit(committed=[put(2, 1_000_000)], flush_now=True)
-                writer.next_completion()
                 (fenced,) = writer.next_reports()
             assert isinstance(fenced, Fenced)
             assert "mdb_txn_commit" in fenced.text

@@ -93,8 +93,6 @@ class StoreMachine(RuleBasedStateMachine):
         first = self.now.applied_index - 1
         committed = self.now.log[first : first + count]
         self.writer.submit(committed=committed)
-        report = self.writer.next_completion()
-        assert report.results == tuple((applied, applied.payload) for applied in committed)
         for applied in committed:
             self.now.apply(applied)
 
@@ -108,7 +106,7 @@ class StoreMachine(RuleBasedStateMachine):
     @rule()
     def restart(self) -> None:
         """An orderly end commits what was applied."""
-        self.writer.writer.close()
+        self.writer.close()
         self.durable = copy.deepcopy(self.now)
         self.store.close()
         self.open()
@@ -120,11 +118,10 @@ class StoreMachine(RuleBasedStateMachine):
         self.refusing = True
         self.now.log.append(entry(self.now.last_index + 1, payload, self.now.hard_state.term))
         self.log(entries=self.now.log[-1:])
-        self.writer.submit(committed=[self.now.log[self.now.applied_index - 1]])
-        (report,) = self.writer.next_reports()
-        assert isinstance(report, LookupError)
+        with pytest.raises(LookupError):
+            self.writer.submit(committed=[self.now.log[self.now.applied_index - 1]])
         self.refusing = False
-        self.writer.writer.close()
+        self.writer.close()
         self.store.close()
         self.now.applied_index = self.durable.applied_index
         self.now.keys = self.durable.keys.copy()
@@ -149,7 +146,7 @@ class StoreMachine(RuleBasedStateMachine):
 
     def teardown(self) -> None:
         if hasattr(self, "writer"):
-            self.writer.writer.close()
+            self.writer.close()
             self.store.close()
             shutil.rmtree(self.parent)
 

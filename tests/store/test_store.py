@@ -151,10 +151,8 @@ def test_readers_of_other_threads_see_the_last_flush(tmp_path: Path) -> None:
         write(store, entry(2, b"a=1"), entry(3, b"a=2"), applied=False)
         with writing(store) as writer:
             writer.submit(committed=[entry(2, b"a=1")], flush_now=True)
-            writer.next_completion()
             assert writer.next_visible() == 2
             writer.submit(committed=[entry(3, b"a=2")])
-            writer.next_completion()
             barrier = threading.Barrier(8)
             threads = [threading.Thread(target=look) for _ in range(8)]
             for thread in threads:

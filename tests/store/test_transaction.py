@@ -1,7 +1,7 @@
 """The ordered-map transaction: the same tests on LMDB and on the dict-backed one."""
 
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -9,26 +9,17 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from raftd.kv.schema.tables import Reader, Transaction
-from raftd.store import Store, WriteTransaction, verify
-from raftd.store.limits import MAX_CACHED_RECORD_BYTES, MAX_UNSORTED_SCANS
-from raftd.store.tables import immutable_memtable, memtable
-from raftd.store.tables import transaction as transactions
+from raftd.store import OverBudget, Store, WriteTransaction, verify
+from raftd.store.limits import MAX_CACHED_RECORD_BYTES
+from raftd.store.tables import immutable_memtable, memtable, unflushed_index, write_transaction
 from raftd.store.tables.immutable_memtable import TableChanges
 from raftd.store.tables.row_encoding import crc_of
 from tests.support.kv.directories import TABLES, commit, open_store
 from tests.support.kv.memory_transaction import MemoryTransaction
 
 
-@pytest.fixture(scope="module", autouse=True, params=[0, MAX_UNSORTED_SCANS])
-def looks_without_order(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Uncommitted rows are found in two ways."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(memtable, "MAX_UNSORTED_SCANS", request.param)
-        yield
-
-
 @pytest.fixture(scope="module")
-def store(looks_without_order: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Store]:
+def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Store]:
     with open_store(tmp_path_factory.mktemp("store") / "data") as opened:
         yield opened
 
@@ -239,7 +230,7 @@ def test_only_a_few_small_rows_are_cached(tmp_path: Path, monkeypatch: pytest.Mo
 
 
 KEYS = st.binary(min_size=1, max_size=3)
-RANGES = ("columns", "delete_all", "delete_behind")
+RANGES = ("columns", "delete_all", "delete_behind", "count")
 STEPS = st.lists(
     st.one_of(
         st.tuples(st.just("put"), KEYS, st.binary(max_size=8)),
@@ -284,22 +275,27 @@ class Committing:
 
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
-@given(cached=st.sampled_from([0, 3, 65_536]), part=st.sampled_from([1, 4, 65_536]), steps=STEPS)
+@given(
+    cached=st.sampled_from([0, 3, 65_536]), part=st.sampled_from([1, 4, 65_536]), steps=STEPS, undone=STEPS
+)
 def test_lmdb_and_memory_answer_the_same(
-    store: Store, cached: int, part: int, steps: list[tuple[str, bytes, bytes | None]]
+    store: Store, cached: int, part: int, steps: list[tuple[str, bytes, bytes | None]], undone
 ) -> None:
     memory = MemoryTransaction(TABLES)
     with pytest.MonkeyPatch.context() as patch, changing(store) as ours:
         patch.setattr(memtable, "MAX_CACHED_RECORDS", cached)
         patch.setattr(immutable_memtable, "CACHED_BATCH_ROWS_MAX", cached // 2)
-        patch.setattr(transactions, "ROWS_PER_PART", part)
-        patch.setattr(memtable, "MAX_INSERTED_IN_ORDER", 2)
-        patch.setattr(memtable, "SORT_CHUNK_KEYS", 4)
+        patch.setattr(write_transaction, "ROWS_PER_PART", part)
+        patch.setattr(write_transaction, "INDEXED_AT_ONCE", 3)
+        for module in (write_transaction, unflushed_index):
+            patch.setattr(module, "ROWS_PER_BATCH", 2)
         for key in scanned(ours):
             ours.delete("keys", key)
         committing = Committing(store, ours)
         views = []
-        for what, key, other in steps:
+        for number, (what, key, other) in enumerate(steps):
+            if number % 4 == 1:
+                _attempt_and_undo(ours, undone[number // 2 :], 20 * number)
             if what == "view":
                 views.append((ours.view(), list(memory.scan("keys", b"", None))))
                 if len(views) % 2:
@@ -320,6 +316,19 @@ def test_lmdb_and_memory_answer_the_same(
     with store.read() as reader:
         assert list(reader.scan("keys", b"")) == list(memory.scan("keys", b"", None))
     _check_tallies(store)
+
+
+def _attempt_and_undo(tables, steps, rows_max):
+    """Take steps until the budget runs out, which must leave no trace."""
+
+    def work():
+        for what, key, other in steps:
+            if what not in ("write", "flush", "mark_flushed", "view", "insert"):
+                _answer(tables, what, key, other)
+        raise OverBudget
+
+    with pytest.raises(OverBudget):
+        tables.attempt(rows_max, work)
 
 
 def _check_view(view, rows):
@@ -373,6 +382,8 @@ def _answer(transaction: Transaction, what: str, key: bytes, other: bytes | None
                 transaction.delete_all("keys", keys, values)
                 count += len(keys)
             return count
+        case "count":
+            return transaction.count_between("keys", key, other)
         case "delete":
             return transaction.delete("keys", key)
         case _:
@@ -408,24 +419,6 @@ def test_a_reader_gets_many_rows_in_any_order(store: Store) -> None:
         assert reader.get_all("keys", []) == []
 
 
-def test_rows_that_gets_have_read_are_cached_until_the_next_flush(store: Store, monkeypatch) -> None:
-    monkeypatch.setattr("raftd.store.tables.block_cache.MAX_CACHED_ROWS", 3)
-    with changing(store) as writing, ExitStack() as readers:
-        seen = []
-        for value in (b"1", b"2"):
-            writing.put_all("keys", dict.fromkeys((b"kept a", b"kept " + value), value))
-            commit(store, writing)
-            seen.append(readers.enter_context(store.read()))
-            assert seen[-1].get_all("keys", [b"kept a", b"kept 2"])[0] == value
-        for _ in range(2):
-            keys = [b"kept a", b"kept 1", b"kept 2", b"kept 3"]
-            assert [it.get_all("keys", keys) for it in seen] == [
-                [b"1", b"1", None, None],
-                [b"2", b"1", b"2", None],
-            ]
-            assert len(store.data.block_cache("keys", seen[-1].lmdb.id()).rows) <= 3
-
-
 def _check_tallies(store: Store) -> None:
     """The bookkeeping of puts and deletes equals what recounting gives."""
     with store.read() as reader:
@@ -437,7 +430,6 @@ def _check_tallies(store: Store) -> None:
 
 @pytest.mark.parametrize("new", [1, 1000])
 def test_a_scan_sees_what_came_after_the_one_before(store: Store, new: int) -> None:
-    """Few new keys are put in order one by one, many by sorting all again."""
     keys = [b"%04d" % number for number in range(2 * new)]
     with changing(store) as writing:
         for part in (keys[::2], keys[1::2]):
@@ -447,27 +439,8 @@ def test_a_scan_sees_what_came_after_the_one_before(store: Store, new: int) -> N
         assert set(scanned(writing)) >= set(keys)
 
 
-@pytest.mark.slow
-def test_a_compaction_of_new_rows_does_not_sort_all_others_again(store: Store) -> None:
-    """It looks at the next rows, and removes some, in turns. Sorted each time, a hundred thousand uncommitted
-    rows made followers fall behind until nobody could write any more."""
-    keys = [b"new/%05d" % number for number in range(1500)]
-    with changing(store) as writing:
-        writing.insert_all("keys", dict.fromkeys(keys[:1000], b""))
-        for _ in range(MAX_UNSORTED_SCANS + 1):
-            assert scanned(writing, b"new/", b"new0") == keys[:1000]
-        ordered = writing.memtables["keys"]._order
-        for number in range(500):
-            writing.delete("keys", keys[number])
-            writing.insert("keys", keys[1000 + number], b"")
-            assert scanned(writing, b"new/", keys[600]) == keys[number + 1 : 600]
-        assert writing.memtables["keys"]._order is ordered
-        assert scanned(writing, b"new/", b"new0") == keys[500:]
-
-
 @pytest.mark.parametrize("again", ["put", "put_all"])
 def test_a_deleted_row_that_returns_before_the_flush_is_found(store: Store, again: str) -> None:
-    """Scans leave out what was deleted, and need not sort it in."""
     with changing(store) as writing:
         writing.insert_all("keys", dict.fromkeys((b"new/a", b"new/b", b"new/c"), b"1"))
         writing.freeze()
@@ -479,3 +452,47 @@ def test_a_deleted_row_that_returns_before_the_flush_is_found(store: Store, agai
         else:
             writing.put_all("keys", {b"new/b": b"2"})
         assert list(writing.scan("keys", b"new/", b"new0")) == [(b"new/b", b"2"), (b"new/c", b"1")]
+
+
+@pytest.mark.parametrize("is_flushed", [True, False])
+def test_a_short_range_costs_the_same_beside_many_unflushed_rows(tmp_path, is_flushed):
+    """The head of a queue, whose earlier keys have come and gone."""
+    with open_store(tmp_path / "data") as store, changing(store) as tables:
+        tables.insert_all("keys", {b"queue/last": ()})
+        if is_flushed:
+            commit(store, tables)
+        costs = set()
+        for number in range(2000):
+            tables.insert_all("keys", {b"queue/%d" % number: (), b"other/%d" % number: ()})
+            tables.delete("keys", b"queue/%d" % number)
+            assert tables.attempt(100, lambda: scanned(tables, b"queue/", b"queue0")) == [b"queue/last"]
+            costs.add(tables.rows_touched)
+        assert len(costs - {max(costs)}) <= 1
+
+
+def test_a_backlog_of_unindexed_rows_is_worked_off_across_attempts(tmp_path):
+    with open_store(tmp_path / "data") as store, changing(store) as tables:
+        tables.insert_all("keys", {b"%05d" % number: () for number in range(3000)})
+        for _ in range(2):
+            with pytest.raises(OverBudget):
+                tables.attempt(1000, lambda: tables.count_between("keys", b"", None))
+        assert tables.attempt(1000, lambda: tables.count_between("keys", b"", None)) == 3000
+
+
+@pytest.mark.parametrize("is_flushed", [True, False])
+@pytest.mark.parametrize("read", ["get", "get_all", "scan", "reverse"])
+def test_large_values_count_against_a_budget(tmp_path, is_flushed, read):
+    keys = [b"%d" % number for number in range(5)]
+    with open_store(tmp_path / "data") as store, changing(store) as tables:
+        tables.insert_all("results", dict.fromkeys(keys, bytes(1 << 20)))
+        if is_flushed:
+            commit(store, tables)
+        reads = {
+            "get": lambda: [tables.get("results", key) for key in keys],
+            "get_all": lambda: tables.get_all("results", keys),
+            "scan": lambda: list(tables.scan("results", b"")),
+            "reverse": lambda: list(tables.scan("results", b"", None, reverse=True)),
+        }
+        with pytest.raises(OverBudget):
+            tables.attempt(4096, reads[read])
+        assert len(tables.attempt(8192, reads[read])) == len(keys)

@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 
-from raftd.store import Store, Trimmed, WriteJob, verify
+from raftd.store import Store, Trimmed, verify
 from raftd.store.limits import TRIM_BATCH_ENTRIES
 from tests.support.kv.directories import WriterUnderTest, entry, open_member, writing
 
@@ -23,7 +23,7 @@ def write_entries(store: Store, first: int, last: int, size: int = 10) -> None:
         for index in range(first, last + 1):
             written = entry(index, b"key%d=" % (index % 7) + bytes(size))
             writer.submit(entries=[written], committed=[written], flush_now=True)
-            wait_for(writer, 3)
+            wait_for(writer, 2)
 
 
 def wait_for(writer: WriterUnderTest, reports: int) -> None:
@@ -45,7 +45,7 @@ def test_what_the_tables_lack_on_disk_stays(store: Store) -> None:
     with writing(store) as writer:
         for index in range(2, 200):
             writer.submit(entries=[entry(index)], committed=[entry(index)])
-            wait_for(writer, 2)
+            wait_for(writer, 1)
         assert store.position.base_index == 0
 
 
@@ -132,6 +132,6 @@ def test_jobs_without_entries_do_not_trim_for_ever(store: Store) -> None:
     write_entries(store, 2, 100)
     base = store.position.base_index
     with writing(store) as writer:
-        writer.writer.submit(WriteJob(flush_now=True))
+        writer.submit(flush_now=True)
     assert store.position.base_index >= base
     assert store.log_commit_due is None

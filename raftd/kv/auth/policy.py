@@ -166,7 +166,7 @@ def _fingerprint(secret: bytes) -> str:
 
 class Policies:
     """Reads the policies of one store. The cache is keyed by `State.policy_changes`, which identifies a row;
-    it holds several, because readers lag behind the apply thread."""
+    it holds several, because views lag behind the applied state."""
 
     def __init__(self) -> None:
         self._cached: dict[int, Policy] = {}

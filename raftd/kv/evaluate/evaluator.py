@@ -23,8 +23,8 @@ from raftd.kv.applied import Applied
 from raftd.kv.apply import BUGS
 from raftd.kv.auth.authorization import Authorizer
 from raftd.kv.auth.policy import Policy
-from raftd.kv.evaluate.leader_cache import LeaderCache
 from raftd.kv.evaluate.on_leader import evaluate_group
+from raftd.kv.evaluate.proposed_state import ProposedState
 from raftd.kv.limits import Limits
 from raftd.kv.schema.log_entry import Group, Kind
 from raftd.kv.schema.write_set import WriteSet
@@ -53,9 +53,9 @@ class Evaluator:
     `applied`.
     """
 
-    def __init__(self, limits: Limits, cache: LeaderCache, policy: Policy | None = None) -> None:
+    def __init__(self, limits: Limits, keys: ProposedState, policy: Policy | None = None) -> None:
         self.revision: int | None = None
-        self.cache = cache
+        self._keys = keys
         self.policy = policy or Policy()
         """The policy after the last applied entry. A change of it must be applied before anything else is
         evaluated."""
@@ -82,28 +82,21 @@ class Evaluator:
         # Keep the index: the node may already have proposed a deferred command in its new term.
         self._reset(self._deferred_index)
 
-    def on_elected(self, index: int) -> None:
-        """Start evaluating: the no-op of this term, at `index`, has been applied, and with it all earlier
-        leaders' entries."""
+    def on_elected(self) -> None:
+        """Start evaluating: the no-op of this term has been applied, and with it all earlier leaders'
+        entries."""
         self._is_leader = True
-        self.cache.forget(index)
-
-    @property
-    def awaited_index(self) -> int:
-        """The entry that must be flushed before commands that read keys can be evaluated; 0 if there is
-        none."""
-        return self.cache.awaited_index if self._is_leader else 0
 
     def forget_last(self, index: int) -> None:
         """Discard what was evaluated, because it could not be proposed or does not fit the tables. Evaluation
         resumes when the entry at `index` has been applied."""
         self._reset(max(index, self._deferred_index))
-        self.cache.forget(index)
 
     def _reset(self, deferred_index: int) -> None:
         self.revision, self._deferred_index = None, deferred_index
         self._sessions.clear()
         self._sessions_in_log.clear()
+        self._keys.clear()
 
     # Events of the log.
 
@@ -121,17 +114,14 @@ class Evaluator:
             if not keeps_keys(group):
                 self.revision, self._deferred_index = None, index
 
-    def applied(self, index: int, applied: Applied, *, are_keys_known: bool) -> None:
-        """Record the effects of an applied entry. `are_keys_known` means that only write sets from this
-        evaluator changed keys."""
+    def applied(self, index: int, applied: Applied) -> None:
+        """Record the effects of an applied entry."""
         self.policy = applied.policy or self.policy
         if not self._is_leader:
             return
-        self.cache.learn_leases(index, applied.lease_changes)
+        self._keys.on_applied(applied.revision)
         if index >= self._registered_index:
             self._session_count_max = applied.session_count
-        if not are_keys_known:
-            self.cache.learn(index, applied.revision, applied.new_versions)
         if self.revision is None and index >= self._deferred_index:
             self.revision = applied.revision
 
@@ -188,7 +178,7 @@ class Evaluator:
             return None
         if self.policy.enabled and not self._permits(group, user):
             return None
-        write_set = evaluate_group(group, self.cache, self.revision, self.bugs)
+        write_set = evaluate_group(group, self._keys, self.revision, self.bugs)
         if write_set is not None:
             self.revision += write_set.revisions
         return write_set

@@ -79,7 +79,7 @@ class _ViewKeySpace(KeySpace):
 
 class _StoreKeySpace(_ViewKeySpace):
     """Buffers the write set until the command reads again: writing puts in a batch costs a fifth of writing
-    them one by one. The command blocks the apply thread, so its reads have a budget."""
+    them one by one. The command holds up all later ones, so its reads have a budget."""
 
     def __init__(self, store: MvccStore, limits: Limits, eager_delete_max: float) -> None:
         super().__init__(store, math.inf, math.inf)

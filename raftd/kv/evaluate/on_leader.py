@@ -1,13 +1,13 @@
-"""Evaluates single-key commands against the leader's cache, before they are proposed."""
+"""Evaluates single-key commands against the leader's proposed state, before they are proposed."""
 
 import traceback
 from collections.abc import Iterable
 from typing import Final
 
 from raftd.kv.apply import BUGS
-from raftd.kv.evaluate.leader_cache import LeaderCache
 from raftd.kv.evaluate.operations import PUT, Compare, Operation
 from raftd.kv.evaluate.parser import parse_single_key_write
+from raftd.kv.evaluate.proposed_state import ProposedState
 from raftd.kv.evaluate.rules import KeySpace, evaluate_txn, evaluate_write, holds
 from raftd.kv.schema.log_entry import Group, Kind
 from raftd.kv.schema.version_rows import Version
@@ -27,13 +27,13 @@ class _Deferred(Exception):
     """The command has to be evaluated at apply time."""
 
 
-def evaluate_group(group: Group, cache: LeaderCache, revision: int, bugs: list[str]) -> WriteSet | None:
-    """Evaluate as many leading commands of a group as possible, and add their changes to the cache.
+def evaluate_group(group: Group, state: ProposedState, revision: int, bugs: list[str]) -> WriteSet | None:
+    """Evaluate as many leading commands of a group as possible, and add their changes to `state`.
 
     Return their write set, or None if there are none. `revision` is the one before the group. The traceback
     of an unexpected error is appended to `bugs`.
     """
-    keys = _LeaderKeySpace(cache, revision)
+    keys = _LeaderKeySpace(state, revision)
     changes: list[Change] = []
     counts: list[int] = []
     replies: list[bytes] = []
@@ -48,7 +48,7 @@ def evaluate_group(group: Group, cache: LeaderCache, revision: int, bugs: list[s
     except BUGS:
         bugs.append(traceback.format_exc())
     finally:
-        cache.release()
+        state.end_lookups()
     if not counts:
         return None
     leases = [change.lease for change in changes]
@@ -82,14 +82,14 @@ def _evaluate(kind: int, key: bytes, request: bytes, keys: KeySpace) -> bytes:
 class _LeaderKeySpace(KeySpace):
     """Serves the commands of one group in turn. It knows single keys only, as does the parser."""
 
-    def __init__(self, cache: LeaderCache, revision: int) -> None:
+    def __init__(self, state: ProposedState, revision: int) -> None:
         super().__init__(revision)
-        self._cache = cache
+        self._state = state
         self._copied_bytes = self._read_bytes = 0
 
     def end_command(self) -> None:
         """Make the command's changes visible to later commands."""
-        self._cache.add(self.changes)
+        self._state.add(self.changes)
         self.changes.clear()
         self.base_revision, self._read_bytes = self.revision, 0
 
@@ -97,7 +97,7 @@ class _LeaderKeySpace(KeySpace):
         return self._get(key) is not None
 
     def has_lease(self, lease: int) -> bool:
-        return self._cache.can_look_up and self._cache.has_lease(lease)
+        return self._state.begin_lookups() and self._state.has_lease(lease)
 
     def versions(self, key: bytes, range_end: bytes) -> Iterable[tuple[bytes, Version]]:
         version = self._get(key)
@@ -117,9 +117,9 @@ class _LeaderKeySpace(KeySpace):
         return [header_only(self.revision)]
 
     def _get(self, key: bytes) -> Version | None:
-        if not self._cache.can_look_up or any(key == change.key for change in self.changes):
+        if not self._state.begin_lookups() or any(key == change.key for change in self.changes):
             raise _Deferred
-        version = self._cache.version(key)
+        version = self._state.version(key)
         self._read_bytes += len(version.value)
         if self._read_bytes > READ_BYTES_MAX:
             raise _Deferred

@@ -1,8 +1,8 @@
 """Limits what a transaction may read, before it is executed.
 
-Every node executes the transaction on its apply thread, and applies nothing else meanwhile. Without a budget,
-a request of a few kilobytes could ask for gigabytes or for minutes of work, and so bring down all nodes,
-again at every restart.
+Every node executes the transaction, and applies nothing else meanwhile. Without a budget, a request of a
+few kilobytes could ask for gigabytes or for minutes of work, and so bring down all nodes, again at every
+restart.
 """
 
 import math

@@ -2,7 +2,7 @@
 
 `begin_compaction` raises `State.compacted_revision`, and from then on reads and watches below it are refused.
 The old versions are removed later. Each step is a command that the leader proposes, so the tables of all
-replicas are equal at every index, and no entry blocks the apply thread for long.
+replicas are equal at every index, and no entry holds up the next ones for long.
 
 Let C be the compacted revision. A version below C is removed if it is a tombstone, or if its key has a later
 version ≤ C. Versions at C stay until the next compaction, so that a watch from C sees that whole revision. A

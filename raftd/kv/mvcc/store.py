@@ -241,14 +241,12 @@ class View:
         if physical is None:
             return
         past = revision_key_of(revision + 1, 0)
-        newer = next(self.reader.scan(HISTORY, physical + past, physical + _END_OF_HISTORY), None)
-        if newer is not None:
-            revision_key = _anchor_revision_key(newer)
-        else:
-            live = self.reader.get(KEYS, physical)
-            if live is None:
-                return
-            revision_key = live_revision_key(live)
+        live = self.reader.get(KEYS, physical)
+        revision_key = NO_REVISION_KEY if live is None else live_revision_key(live)
+        if live is None or revision_key >= past:
+            newer = next(self.reader.scan(HISTORY, physical + past, physical + _END_OF_HISTORY), None)
+            if newer is not None:
+                revision_key = _anchor_revision_key(newer)
         revision_key = self.version_before(revision_key, past)
         if revision_key != NO_REVISION_KEY:
             yield revision_key

@@ -49,12 +49,11 @@ def execute_range(
     request: rpc_pb2.RangeRequest,
     bytes_max: float = math.inf,
     expected_bytes_max: float = math.inf,
-    keys_max: float = math.inf,
 ) -> list[bytes]:
     """Return the serialized reply in chunks, with `header.revision`. `request` has passed `check_range`.
 
-    Raises Status for an unreadable revision. Raises REPLY_TOO_LARGE if the reply exceeds `bytes_max`, its
-    estimate exceeds `expected_bytes_max`, or the range holds more than `keys_max` keys.
+    Raises Status for an unreadable revision. Raises REPLY_TOO_LARGE if the reply exceeds `bytes_max`, or
+    its estimate exceeds `expected_bytes_max`.
     """
     is_page = 0 < request.limit <= PAGE_KEYS_MAX
     revision = view.readable(request.revision)
@@ -65,15 +64,11 @@ def execute_range(
         columns = scan.columns()
         most = request.limit + 1 if is_page else KEYS_READ_TO_COUNT
         physicals, lives = next_rows(columns, most)
-        if len(physicals) > keys_max:
-            raise Status(*REPLY_TOO_LARGE)
         # Most ranges end within this first read, and need no separate count.
         count = len(physicals) if len(physicals) < most else None
         columns = chain([(physicals, lives)], columns)
     if count is None:
         count = scan.count()
-    if count > keys_max:
-        raise Status(*REPLY_TOO_LARGE)
     reply = [header_only(view.revision)]
     if not request.count_only:
         left = request.limit if request.limit > 0 else sys.maxsize
@@ -140,14 +135,14 @@ def execute_gets(view: View, keys: Sequence[bytes]) -> list[bytes]:
 def is_by_key(request: rpc_pb2.RangeRequest) -> bool:
     """Return True if the request has no filter and wants ascending key order."""
     is_ascending = request.sort_target == _Request.KEY and request.sort_order != _Request.DESCEND
-    return is_ascending and not _has_filter(request)
+    return is_ascending and not has_filter(request)
 
 
 def values_read(request: rpc_pb2.RangeRequest) -> float:
     """Return the most values that a range in a transaction is charged for. It is charged for all keys."""
     if request.count_only:
         return 0
-    if request.limit <= 0 or _has_filter(request) or request.sort_order != _Request.NONE:
+    if request.limit <= 0 or has_filter(request) or request.sort_order != _Request.NONE:
         return math.inf
     return request.limit + 1  # one more, to determine `more`
 
@@ -156,7 +151,7 @@ def _in_order(view: View, scan: RangeScan, request: rpc_pb2.RangeRequest, limit:
     """Yield the versions that pass the filters, in the reply's order. There may be more than `limit`."""
     target, order = request.sort_target, request.sort_order
     rows = scan.rows(backwards=target == _Request.KEY and order == _Request.DESCEND)
-    if _has_filter(request):
+    if has_filter(request):
         rows = filter(partial(_passes, request=request), rows)
     elif order == _Request.NONE:
         rows = islice(rows, min(limit, sys.maxsize - 1) + 1)
@@ -192,7 +187,7 @@ def _number(target: int, row: Row) -> int:
     return create_revision if target == _Request.CREATE else mod_revision
 
 
-def _has_filter(request: rpc_pb2.RangeRequest) -> bool:
+def has_filter(request: rpc_pb2.RangeRequest) -> bool:
     return bool(
         request.min_mod_revision
         or request.max_mod_revision

@@ -91,7 +91,7 @@ def build_core(
         _raft_config(configuration, node_id, cluster),
         recovered,
         store,
-        partial(WriterThread, store, background_step=state_machine.background_step),
+        partial(WriterThread, store),
         state_machine,
         links,
         random.Random(),
@@ -115,6 +115,7 @@ def build_core(
         writes,
         headers,
     )
+    node.reads.network_s = core.quorum_round_trip_s
     core.update_peers()
     return core
 

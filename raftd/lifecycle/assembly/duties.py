@@ -54,7 +54,7 @@ def build_duties(core: Core, dial: Dial) -> Duties:
     compacts = configuration.auto_compaction_retention is None
     compactor = Compactor(node, configuration.retention)
     leases = Leases(node, timeout_ms)
-    publisher = Publisher(node, store)
+    publisher = Publisher(node)
     fetcher = SnapshotFetcher(store, links)
     node.needs_snapshot = fetcher.need
     defragmenter = Defragmenter(node, store, links, fetcher)

@@ -34,8 +34,8 @@ class Snapshots:
     async def snapshot(self, request: rpc_pb2.SnapshotRequest, call: Call) -> None:
         """Send a snapshot that includes all acknowledged writes or, without a quorum, everything that this
         node has applied."""
-        # This read returns once those writes are flushed on this node.
-        unapplied = await self._unary.read_latest(Read(read_nothing, internal=True), call.deadline)
+        flushed = Read(read_nothing, needs_flush=True, internal=True)
+        unapplied = await self._unary.read_latest(flushed, call.deadline)
         if unapplied is not None:
             log.warning(
                 "a snapshot is saved without a quorum: it may lack writes", unapplied_entries=unapplied

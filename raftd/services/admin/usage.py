@@ -68,10 +68,8 @@ class Usage:
     async def sizes(self, request: bytes, call: Call) -> bytes:
         parsed = parse(SizesRequest, request)
 
-        def run(reader: Reader, budget: Budget) -> bytes | None:
-            if budget is Budget.INLINE:
-                return None
+        def run(reader: Reader, budget: Budget) -> bytes:
             return self._state_machine.sizes(reader, parsed, call.user).SerializeToString()
 
-        read = Read(run, cost=Cost.RANGE, needs_flush=False, client=client_of(call))
+        read = Read(run, cost=Cost.SCAN, client=client_of(call))
         return await self._unary.answered(read, call.deadline)

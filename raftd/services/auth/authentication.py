@@ -209,7 +209,7 @@ class Authenticator:
             return b""
 
         await self._until_replayed(deadline)
-        await self._unary.read_latest(Read(load, needs_flush=False, internal=True), deadline)
+        await self._unary.read_latest(Read(load, internal=True), deadline)
         policy, renewed_s = found[-1]
         if not policy.enabled:
             if 0 < len(token) <= TOKEN_CACHED_BYTES:

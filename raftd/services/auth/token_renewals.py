@@ -22,7 +22,7 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import HOUSEKEEPING_S, INTERVAL_S
 
 TOKENS_PER_RENEWAL: Final = 512
-"""Tokens that one command renews: about 10 ms of the apply thread."""
+"""Tokens that one command renews: about 10 ms to apply."""
 REMEMBERED_RENEWALS_MAX: Final = OPERATIONS
 DUE_RENEWALS_MAX: Final = OPERATIONS
 """Further tokens are renewed at a later use."""

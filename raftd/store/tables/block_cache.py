@@ -1,4 +1,4 @@
-"""A cache of the verified, decoded blocks and rows of a counted table, valid until the next flush.
+"""A cache of the verified, decoded blocks of a counted table, valid until the next flush.
 
 With it, reading and counting a page of 100 keys takes a few binary searches and no per-row work.
 """
@@ -7,7 +7,7 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Any
 
-from raftd.store.limits import MAX_CACHED_BLOCKS, MAX_CACHED_ROWS
+from raftd.store.limits import MAX_CACHED_BLOCKS
 
 
 class Block:
@@ -38,15 +38,10 @@ class BlockCache:
         """Blocks by their first key."""
         self.counts: dict[tuple[bytes, bytes | None], int] = {}
         """Row counts by (first key of a block, end key)."""
-        self.rows: dict[bytes, Any] = {}
-        """Rows found by gets. A get does not decode a whole block, since in a large table the rest would go
-        unused."""
 
     def evict(self) -> None:
-        """Drop the oldest blocks, all counts, or all rows, whichever exceed their limit."""
+        """Drop the oldest blocks or all counts, whichever exceed their limit."""
         for start in list(self.blocks)[:-MAX_CACHED_BLOCKS]:
             self.blocks.pop(start, None)
         if len(self.counts) > MAX_CACHED_BLOCKS:
             self.counts.clear()
-        if len(self.rows) > MAX_CACHED_ROWS:
-            self.rows.clear()

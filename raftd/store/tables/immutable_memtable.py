@@ -6,7 +6,7 @@ objects.
 """
 
 from bisect import bisect_left
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice, pairwise, repeat
 from math import isqrt
 from operator import itemgetter
@@ -167,13 +167,6 @@ def in_order(rows: Iterable[tuple[bytes, _T]]) -> Iterator[tuple[bytes, _T]]:
         positions = [bisect_left(part, split_point, key=_key_of) for split_point in sample[step::step]]
         cuts.append(pairwise([0, *positions, len(part)]))
     return _merge_parts(parts, zip(*cuts, strict=True))
-
-
-def sorted_keys(keys: Collection[bytes]) -> list[bytes]:
-    """Sort distinct keys, like `in_order`."""
-    if len(keys) <= SORT_CHUNK_KEYS:
-        return sorted(keys)
-    return [key for key, _ in in_order(zip(keys, repeat(None)))]
 
 
 def _merge_parts(

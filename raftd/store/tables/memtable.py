@@ -6,26 +6,20 @@ flush. Rows are not encoded until then: overwriting a row costs nothing extra, a
 soon deleted never reaches LMDB.
 """
 
-from bisect import bisect_left, insort
-from collections.abc import Iterator, Sequence
-from itertools import chain, islice, repeat
+from collections.abc import Sequence
+from itertools import chain, repeat
 from typing import Any, Final
 
-from raftd.shared.bulk import in_batches
-from raftd.store.limits import (
-    MAX_CACHED_RECORDS,
-    MAX_INSERTED_IN_ORDER,
-    MAX_UNSORTED_SCANS,
-    SORT_CHUNK_KEYS,
-)
-from raftd.store.tables.immutable_memtable import ImmutableMemtable, sorted_keys
+from raftd.store.limits import MAX_CACHED_RECORDS
+from raftd.store.tables.immutable_memtable import ImmutableMemtable
 from raftd.store.tables.sorted_overlay import ImmutableRows, Overlays
+from raftd.store.tables.unflushed_index import UnflushedIndex
 
 NOT_KNOWN: Final = object()
 
 
 class Memtable:
-    """One table's rows as the apply thread sees them.
+    """One table's rows in the applied state.
 
     `inserted` holds new rows, which LMDB lacks and which were never looked up there. `known` caches other
     rows that were read or written, with None for a missing row; `changed` is the subset that was written.
@@ -34,15 +28,13 @@ class Memtable:
     """
 
     __slots__ = (
-        "_left_out",
-        "_order",
-        "_ordered",
+        "_not_in_known",
         "_uncached",
-        "_unsorted_scans",
         "changed",
         "crcs",
         "frozen",
         "frozen_rows",
+        "index",
         "inserted",
         "known",
         "overlays",
@@ -60,15 +52,10 @@ class Memtable:
         self.overlays = Overlays()
         self._uncached = 0
         """How many of the oldest `frozen` memtables have changed rows that may be missing from `known`."""
-        self._order: list[bytes] | None = None
-        """The sorted keys of the unflushed rows, built on demand. Deleted rows are left out: compaction
-        deletes as many rows as are created, and sorting them in would dominate the cost."""
-        self._left_out: set[bytes] = set()
-        """The deleted keys of `changed` that were left out of `_order`."""
-        self._unsorted_scans = 0
-        """The number of range lookups served without `_order`."""
-        self._ordered = (0, 0)
-        """How many keys of `inserted` and of `changed` are covered by `_order`."""
+        self._not_in_known = [self.inserted]
+        """The dictionaries of unflushed rows that `known` may lack, newest first."""
+        self.index: UnflushedIndex | None = None
+        """None until a range is read after a flush, so that writes alone pay nothing for it."""
 
     @property
     def changed_rows(self) -> int:
@@ -80,7 +67,7 @@ class Memtable:
         LMDB."""
         value = self.known.get(key, NOT_KNOWN)
         if value is NOT_KNOWN:
-            for rows in self._not_known():
+            for rows in self._not_in_known:
                 if key in rows:
                     return rows[key]
         return value
@@ -88,7 +75,7 @@ class Memtable:
     def values(self, keys: Sequence[bytes]) -> list[Any]:
         """Like `value`, for many keys."""
         values = list(map(self.known.get, keys, repeat(NOT_KNOWN)))
-        for rows in self._not_known():
+        for rows in self._not_in_known:
             if NOT_KNOWN not in values:
                 break
             if rows and not rows.keys().isdisjoint(keys):
@@ -98,85 +85,64 @@ class Memtable:
                 ]
         return values
 
-    def _not_known(self) -> Iterator[dict[bytes, Any]]:
-        """Yield the dictionaries of unflushed rows that `known` may lack, newest first."""
-        yield self.inserted
-        for number in range(len(self.frozen) - 1, -1, -1):
-            if number < self._uncached:
-                yield self.frozen[number].changed
-            yield self.frozen[number].inserted
+    def insert(self, key: bytes, value: Any) -> None:
+        """Add a row that does not exist, and that `known` does not list as missing."""
+        self.inserted[key] = value
+        if self.index is not None:
+            self.index.pending.append(key)
+
+    def insert_all(self, rows: dict[bytes, Any]) -> None:
+        self.inserted.update(rows)
+        if self.index is not None:
+            self.index.pending.extend(rows)
+
+    def drop_inserted(self, key: bytes) -> None:
+        """Remove a row from `inserted`."""
+        del self.inserted[key]
+        if self.index is not None:
+            self.index.pending.append(key)
 
     def change(self, key: bytes, value: Any) -> None:
         """Change a row that is not in `inserted`; None deletes it."""
+        if self.index is not None and (value is None or self.known.get(key) is None):
+            self.index.pending.append(key)
         self.known[key] = self.changed[key] = value
-        if value is not None and self._order is not None and key in self._left_out:
-            insort(self._order, key)
 
     def change_all(self, rows: dict[bytes, Any]) -> None:
+        if self.index is not None:
+            known = self.known
+            self.index.pending += [key for key in rows if rows[key] is None or known.get(key) is None]
         self.known.update(rows)
         self.changed.update(rows)
-        if not self._left_out.isdisjoint(rows):
-            self._order = None
 
-    @property
-    def has_changed_rows(self) -> bool:
-        """True if any flushed row may have been changed or deleted since."""
-        return bool(self.changed) or any(it.changed for it in self.frozen)
-
-    def drop_inserted(self, key: bytes) -> None:
-        """Remove a row from `inserted`. Its key stays in `_order`, which a compaction would otherwise rebuild
-        for each row."""
-        del self.inserted[key]
-        inserted, changed = self._ordered
-        self._ordered = max(0, inserted - 1), changed
-
-    def keys_between(self, start: bytes, end: bytes | None) -> Sequence[bytes]:
-        """Return the sorted keys of the unflushed rows in a range. The result may contain duplicates and rows
-        deleted since, and may omit deletions of flushed rows."""
-        if self._order is None and self._unsorted_scans < MAX_UNSORTED_SCANS:
-            self._unsorted_scans += 1
-            found = self.unflushed_keys(start, end)
-            if len(found) <= SORT_CHUNK_KEYS:
-                return sorted(found)
-        order = self._in_order()
-        return order[bisect_left(order, start) : len(order) if end is None else bisect_left(order, end)]
-
-    def unflushed_keys(self, start: bytes, end: bytes | None) -> dict[bytes, None]:
-        """Return the keys of all rows in a range that may have been created, changed or deleted since the
-        last flush."""
-        tables = [self.inserted, *(frozen.inserted for frozen in self.frozen), *self.changes()]
-        found: dict[bytes, None] = {}
-        for keys in in_batches(chain.from_iterable(tables), SORT_CHUNK_KEYS):
-            found.update({key: None for key in keys if start <= key and (end is None or key < end)})
-        return found
+    def start_index(self) -> UnflushedIndex:
+        """Create the index, with all unflushed rows pending."""
+        parts = [*chain.from_iterable(self.frozen_rows), self.inserted, self.changed]
+        self.index = UnflushedIndex(list(chain.from_iterable(parts)))
+        return self.index
 
     def freeze(self, forget: bool = False) -> ImmutableMemtable:
         """Return all changes since the last call as an immutable memtable. With `forget`, also clear the
         cache `known`, so that it does not fill with rows that are unlikely to be read."""
-        if self._order is not None and self.changed_rows - sum(self._ordered) <= SORT_CHUNK_KEYS:
-            self._in_order()
-        else:
-            self._order = None
-        self._ordered = (0, 0)
-        self._left_out = set()
         frozen = ImmutableMemtable(self.inserted, self.changed, self.crcs)
         self.frozen.append(frozen)
         self.frozen_rows.append((self.inserted, self.changed))
         self.inserted, self.changed, self.crcs = {}, {}, {}
         if forget:
             self.known, self._uncached = {}, len(self.frozen)
+        self._list_not_in_known()
         return frozen
 
     def mark_flushed(self, frozen: ImmutableMemtable) -> None:
         """Drop the oldest immutable memtable, which has been flushed."""
         assert self.frozen[0] is frozen
         del self.frozen[0], self.frozen_rows[0]
-        self.overlays = Overlays()
+        self.overlays, self.index = Overlays(), None
         self._uncached = max(0, self._uncached - 1)
-        self._order = None
-        self._unsorted_scans = 0
+        self._list_not_in_known()
+        unflushed = [*[later.changed for later in self.frozen], self.changed]
         for key in frozen.large:
-            if not any(key in rows for rows in self.changes()):
+            if not any(key in rows for rows in unflushed):
                 self.known.pop(key, None)
         frozen.clear()
 
@@ -185,37 +151,12 @@ class Memtable:
         if max(len(self.known), len(self.crcs)) > MAX_CACHED_RECORDS + len(self.changed):
             self.known, self._uncached = self.changed.copy(), len(self.frozen)
             self.crcs = {key: crc for key, crc in self.crcs.items() if key in self.changed}
+            self._list_not_in_known()
 
-    def changes(self) -> list[dict[bytes, Any]]:
-        """Return the dictionaries of unflushed changes that may overwrite or delete flushed rows."""
-        return [rows for rows in (*(frozen.changed for frozen in self.frozen), self.changed) if rows]
-
-    def _in_order(self) -> list[bytes]:
-        if self._order is None:
-            live: dict[bytes, Any] = {}
-            for frozen in self.frozen:
-                changed_rows = chain(frozen.inserted.items(), frozen.changed.items())
-                for rows in in_batches(changed_rows, SORT_CHUNK_KEYS):
-                    live.update({key: None for key, value in rows if value is not None})
-            self._order = sorted_keys(live)
-            self._ordered = (0, 0)
-            self._left_out = set()
-        # Dictionaries keep insertion order, so the new keys are the last ones.
-        inserted, changed = self._ordered
-        new = list(islice(reversed(self.inserted), len(self.inserted) - inserted))
-        for key in islice(reversed(self.changed), len(self.changed) - changed):
-            if self.changed[key] is None:
-                self._left_out.add(key)
-            else:
-                new.append(key)
-        self._ordered = len(self.inserted), len(self.changed)
-        new = sorted_keys(new)
-        if not self._order or not new or self._order[-1] < new[0]:
-            self._order += new  # the table grows at its end
-        elif len(new) > MAX_INSERTED_IN_ORDER:
-            self._order += new
-            self._order.sort()
-        else:
-            for key in new:
-                insort(self._order, key)
-        return self._order
+    def _list_not_in_known(self) -> None:
+        frozen_rows: list[dict[bytes, Any]] = []
+        for number, frozen in enumerate(self.frozen):
+            frozen_rows.append(frozen.inserted)
+            if number < self._uncached:
+                frozen_rows.append(frozen.changed)
+        self._not_in_known = [self.inserted, *filter(None, reversed(frozen_rows))]

@@ -6,7 +6,7 @@ their own LMDB snapshot.
 """
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Final, cast
 
@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 FIRST: Final = b"\0"
 """The first key of the first block; no row has a lower key."""
 ROWS_PER_SPLIT_BLOCK: Final = MAX_ROWS_PER_BLOCK // 2
+KEYS_COUNTED_PER_ROW: Final = 4
+"""Stepping over this many keys costs as much as reading one row."""
 
 
 class Blocks:
@@ -96,22 +98,25 @@ class Blocks:
             start = next_start
 
 
-def count_between(rows: "lmdb.Cursor", blocks: "lmdb.Cursor", start: bytes, end: bytes | None) -> int:
+def count_between(
+    rows: "lmdb.Cursor", blocks: "lmdb.Cursor", start: bytes, end: bytes | None, charge: Callable[[int], None]
+) -> int:
     """Return the number of rows with start ≤ key < end (None: unbounded). Only the partial blocks at both
-    ends are counted row by row."""
+    ends are counted row by row. `charge` is told of the work as it proceeds, and may raise."""
     between: list[tuple[bytes, bytes]] = []
     if blocks.set_range(start or FIRST):
         for key, record in blocks.iternext():
             if end is not None and bytes(key) >= end:
                 break
+            charge(1)
             between.append((bytes(key), bytes(record)))
     if not between:
-        return count_by_one(rows, start, end)
+        return count_by_one(rows, start, end, charge)
     keys, records = columns(between)
     counts = decode_rows("blocks", keys, records)
     if end is not None:
-        counts[-1] = count_by_one(rows, keys[-1], end)
-    return sum(counts) + count_by_one(rows, start, keys[0])
+        counts[-1] = count_by_one(rows, keys[-1], end, charge)
+    return sum(counts) + count_by_one(rows, start, keys[0], charge)
 
 
 def bounds_around(blocks: "lmdb.Cursor", key: bytes) -> tuple[bytes, bytes | None] | None:
@@ -133,13 +138,14 @@ def starts_between(blocks: "lmdb.Cursor", start: bytes, end: bytes | None) -> li
     return list(keys if end is None else takewhile(end.__gt__, keys))
 
 
-def count_by_one(rows: "lmdb.Cursor", start: bytes, end: bytes | None) -> int:
+def count_by_one(rows: "lmdb.Cursor", start: bytes, end: bytes | None, charge: Callable[[int], None]) -> int:
     """Count the rows with start ≤ key < end by walking them."""
     if not (rows.set_range(start) if start else rows.first()):
         return 0
     keys = cast("Iterator[bytes]", rows.iternext(values=False))
     count = 0
     while part := list(islice(keys, ROWS_PER_CALL)):
+        charge(len(part) // KEYS_COUNTED_PER_ROW)
         if end is not None and part[-1] >= end:
             return count + bisect_left(part, end)
         count += len(part)

@@ -1,7 +1,6 @@
 """Authorization: adjacent permissions are merged, and every member refuses the same commands."""
 
 from dataclasses import fields, replace
-from typing import cast
 
 import pytest
 
@@ -10,7 +9,7 @@ from raftd.kv.auth import policy as policies
 from raftd.kv.auth.commands import encode_change
 from raftd.kv.auth.policy import POLICY_VERSION, Access, Permission, Policy, User
 from raftd.kv.evaluate.evaluator import Evaluator
-from raftd.kv.evaluate.leader_cache import LeaderCache
+from raftd.kv.evaluate.proposed_state import ProposedState
 from raftd.kv.limits import LIMITS
 from raftd.kv.schema.log_entry import Command, Group, Kind, Outcome, encode_payload, single
 from raftd.shared import errors
@@ -161,7 +160,7 @@ def test_a_changed_policy_inherits_no_cache():
 
 def test_a_leader_does_not_evaluate_forbidden_commands():
     """It leaves the refusal to the replicas that execute the command."""
-    decisions = Evaluator(LIMITS, cast(LeaderCache, None), policy(Permission(WRITE, b"a", b"")))
+    decisions = Evaluator(LIMITS, ProposedState(lambda: None), policy(Permission(WRITE, b"a", b"")))
     decisions.revision = 5
     group = Group.of(0, 0, [put(0, b"b")])
     assert decisions.evaluate(group, "ann") is None

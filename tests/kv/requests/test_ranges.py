@@ -3,7 +3,6 @@
 import pytest
 
 from raftd.kv.limits import Limits
-from raftd.kv.requests.inline_reads import INLINE_RANGE_KEYS, INLINE_REPLY_BYTES
 from raftd.shared.errors import REPLY_TOO_LARGE, Status
 from raftd.shared.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse
 from tests.support.kv.replica import Replica
@@ -50,27 +49,6 @@ def test_what_a_range_names(replica: Replica, key: bytes, range_end: bytes, expe
     response = get(replica, key=key, range_end=range_end)
     assert (keys(response), response.count, response.more) == (expected, len(expected), False)
     assert response.header.revision == 8
-
-
-def test_only_small_ranges_are_read_while_others_wait() -> None:
-    store = Replica()
-    for number in range(INLINE_RANGE_KEYS + 1):
-        store.call(PutRequest(key=b"%04d" % number))
-    store.call(PutRequest(key=b"large", value=bytes(INLINE_REPLY_BYTES)))
-
-    def is_read(**fields: object) -> bool:
-        return store.inline(store.machine.range, RangeRequest(**fields)) is not None
-
-    assert is_read(key=b"0001", range_end=b"1")
-    assert not is_read(key=b"0000", range_end=b"2")
-    assert is_read(key=b"0000", range_end=b"2", limit=1)
-    assert not is_read(key=b"0000", range_end=b"2", limit=1, sort_order=RangeRequest.DESCEND)
-    assert is_read(key=b"large", range_end=b"m", keys_only=True)
-    assert not is_read(key=b"large", range_end=b"m")
-    assert not is_read(key=b"0001", range_end=b"0002", sort_target=RangeRequest.VALUE)
-    assert not is_read(key=b"0001", range_end=b"0002", revision=2)
-    store.call(PutRequest(key=b"x" * 1000))
-    assert not is_read(key=b"0001", range_end=b"1"), "there could be many long keys"
 
 
 def test_gets_read_together_are_ranges_of_one_key(replica: Replica) -> None:

@@ -1,6 +1,5 @@
 """The leader keeps the configured amount of history, and finishes every compaction."""
 
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -13,12 +12,10 @@ from raftd.duties.compactor import Compactor
 from raftd.duties.retention import KeepPeriod, KeepRevisions, Retention, retention
 from raftd.kv.limits import LIMITS
 from raftd.node.proposals import Refusal
-from raftd.node.writer_link import Apply, Report
 from raftd.shared import errors
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.messages import Kind
-from raftd.store import Flushed, Store, WriteJob
-from tests.node.harness import InlineWriter, Nodes, running_nodes, submit
+from tests.node.harness import Nodes, running_nodes, submit
 from tests.support.waiting import until
 
 
@@ -99,26 +96,11 @@ async def test_a_new_leader_resumes_a_compaction(tmp_path: Path, autojump_clock:
         await until(lambda: not any(node.tables.compaction_pending for node in nodes.all))
 
 
-class PatientWriter(InlineWriter):
-    """Reports a flush only if one was requested."""
-
-    def __init__(self, store: Store, apply: Apply, done: Callable[[list[Report]], None]) -> None:
-        def report(reports: list[Report]) -> None:
-            done([it for it in reports if self._is_asked or not isinstance(it, Flushed)])
-
-        super().__init__(store, apply, report)
-        self._is_asked = False
-
-    def submit(self, job: WriteJob) -> None:
-        self._is_asked = job.flush_now
-        super().submit(job)
-
-
 @pytest.mark.sample("10")
 @pytest.mark.parametrize("puts", [10, LIMITS.compaction_step_rows + 10])
 async def test_space_is_reclaimed_soon(tmp_path: Path, autojump_clock: MockClock, puts: int) -> None:
     """The tables are flushed at the end of a compaction, although nobody reads them."""
-    async with running_nodes(tmp_path, writer=PatientWriter) as nodes:
+    async with running_nodes(tmp_path) as nodes:
         for node in nodes.all:
             nodes.start_soon(Compactor(node, None).run)
         await write(nodes, puts)
@@ -129,7 +111,8 @@ async def test_space_is_reclaimed_soon(tmp_path: Path, autojump_clock: MockClock
         await until(lambda: all(node.tables.compacted_revision > 0 for node in nodes.all))
         await until(lambda: not any(node.tables.compaction_pending for node in nodes.all))
         end = leader.tables.applied_index
-        await until(lambda: all(node.tables.flushed_index >= end for node in nodes.all))
+        with trio.fail_after(1):
+            await until(lambda: all(node.tables.flushed_index >= end for node in nodes.all))
 
 
 class BusyNode:

@@ -170,11 +170,15 @@ async def test_disarming_covers_the_entries_that_are_not_applied_yet(tmp_path, m
         await lose_a_write(members)
         all_are_logged, may_finish = threading.Event(), threading.Event()
 
+        apply = leader.node.state_machine.apply
+
         def hold_back(transaction, entry):
             if b"late" in entry.payload:
                 (may_finish if is_diverged(leader) else all_are_logged).wait(BOUND_S)
+            return apply(transaction, entry)
 
-        leader.node.before_apply.append(hold_back)
+        monkeypatch.setattr("raftd.node.applier.is_slow_to_apply", lambda entry: True)
+        leader.node.state_machine.apply = hold_back
         for _ in range(2):
             await leader.put(b"late", b"v")
         all_are_logged.set()

@@ -175,7 +175,11 @@ async def test_a_new_leader_knows_who_is_full(tmp_path: Path, disks: dict[str, S
 def a_follower():
     raft = SimpleNamespace(node_id=1, voters=(1, 2))
     return SimpleNamespace(
-        leads=False, gates=WriteGates(), after_apply=[], reads=SimpleNamespace(), raft=raft
+        leads=False,
+        gates=WriteGates(),
+        applier=SimpleNamespace(after_apply=[]),
+        reads=SimpleNamespace(),
+        raft=raft,
     )
 
 

@@ -1,6 +1,5 @@
 """Servers whose disk another program fills (hazard 64)."""
 
-import time
 from pathlib import Path
 
 import pytest
@@ -31,10 +30,9 @@ def volume(request: pytest.FixtureRequest, tmp_path: Path):
 
 
 async def test_members_serve_reads_and_resume_by_themselves(volume, monkeypatch) -> None:
-    monkeypatch.setattr("raftd.store.applier.FULL_DISK_RETRY_S", 0.01)
+    monkeypatch.setattr("raftd.store.flusher.FULL_DISK_RETRY_S", 0.01)
     monkeypatch.setattr("raftd.duties.space_alarm.SPACE_CHECK_S", 0.05)
-    monkeypatch.setattr(config, "IDLE_FLUSH_S", 3600)
-    monkeypatch.setattr("raftd.store.applier.Applier._schedule_flush", flush_only_on_request)
+    monkeypatch.setattr("raftd.store.applied_state.FLUSH_DELAY_MS", 1e9)
     async with serving(volume.path, 3) as members:
         leader, servers = await members.leader(), [member.server for member in members.all]
         await leader.put(b"key", VALUE)
@@ -42,7 +40,7 @@ async def test_members_serve_reads_and_resume_by_themselves(volume, monkeypatch)
         volume.leave("blocks")
         with capture_logs() as logs:
             for member in members.all:
-                member.node.await_flush(member.node.tables.applied_revision)
+                member.node.tables.request_flush(member.node.tables.applied_index)
             await until(lambda: sum("stays in memory" in it["event"] for it in logs) == 3)
         await until(lambda: all(member.node.gates.lacks_space for member in members.all))
         for member in members.all:
@@ -60,10 +58,6 @@ async def test_members_serve_reads_and_resume_by_themselves(volume, monkeypatch)
             await member.flush_tables()
             assert await member.get(b"key") == VALUE
         assert [member.server for member in members.all] == servers
-
-
-def flush_only_on_request(applier) -> None:
-    applier._flush_due = applier._flush_due or time.monotonic() + 3600
 
 
 @pytest.mark.parametrize(("resource", "left"), [("blocks", 10), ("inodes", 0)])

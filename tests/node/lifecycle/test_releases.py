@@ -19,7 +19,7 @@ from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
 from raftd.store import Store
 from raftd.store.bulk_load import rewrite
-from tests.node.harness import nodes_of, submit
+from tests.node.harness import flush, nodes_of, submit
 from tests.support.archives import unpack
 from tests.support.waiting import until
 
@@ -72,6 +72,7 @@ async def test_a_cluster_continues_with_the_data_of_an_earlier_release(tmp_path,
     async with nodes_of(opened) as nodes:
         leader = await nodes.leader()
         await until(lambda: all(node.revision >= last for node in nodes.all))
+        await flush(*nodes.all)
         for store in opened:
             assert {revision: stored(store, revision) for revision in content.stored} == content.stored
             with store.read() as reader:
@@ -101,6 +102,7 @@ async def test_evaluated_writes_of_an_earlier_release_are_applied(tmp_path, auto
     async with nodes_of(opened) as nodes:
         await nodes.leader()
         await until(lambda: all(node.revision >= 225 for node in nodes.all))
+        await flush(*nodes.all)
         assert {stored(store, 225) for store in opened} == {(39, "5fcc3b1b061fc27f")}
 
 
@@ -148,7 +150,8 @@ async def test_users_and_their_commands_are_there_again(tmp_path, autojump_clock
     assert "ann" in {user for it in entries if it.payload for user in decode_payload(it.payload).users}
     async with nodes_of([store]) as nodes:
         leader = await nodes.leader()
-        await until(lambda: leader.tables.flushed_revision >= 25)
+        await until(lambda: leader.tables.applied_revision >= 25)
+        await flush(leader)
         assert leader.policy.enabled
         assert leader.policy.permits("ann", Access.READ, b"a/", b"a0")
         assert not leader.policy.permits("ann", Access.READ, b"b")
@@ -168,7 +171,8 @@ async def test_commands_of_users_with_a_token_key_are_there_again(tmp_path, auto
     assert 8 in {it.payload[1] for it in entries if it.payload}
     async with nodes_of([store]) as nodes:
         leader = await nodes.leader()
-        await until(lambda: leader.tables.flushed_revision >= 10)
+        await until(lambda: leader.tables.applied_revision >= 10)
+        await flush(leader)
         with store.read() as reader:
             reply = StateMachine().range(reader, rpc_pb2.RangeRequest(key=b"/ann/k"), user="ann")
         assert rpc_pb2.RangeResponse.FromString(b"".join(reply)).kvs[0].value == b"4"

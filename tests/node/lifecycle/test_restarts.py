@@ -20,7 +20,7 @@ from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.process.daemon import Daemon
 from raftd.shared.transport.client.channel import connect
-from raftd.store.applier import Applier
+from raftd.store import AppliedState
 from tests.node.lifecycle.recoveries import add_root, crash, sign_in, start
 from tests.support.nodes.serving import FAST, proxy_of, serving
 from tests.support.waiting import until
@@ -28,7 +28,8 @@ from tests.support.waiting import until
 
 def never_flush(patch):
     """Let the tables stay behind the log, as they do in a crash."""
-    patch.setattr(Applier, "_begin_flush", lambda self: setattr(self, "_flush_due", None))
+    patch.setattr(AppliedState, "begin_flush_if_due", lambda *_, **__: None)
+    patch.setattr(AppliedState, "close", lambda self: self.tables.close())
 
 
 async def enable(member):
@@ -88,7 +89,7 @@ async def test_a_restart_undoes_no_change_of_users(tmp_path, monkeypatch, prepar
 
 
 async def test_a_change_of_users_is_flushed_at_once(tmp_path, monkeypatch):
-    monkeypatch.setattr(Applier, "_is_flush_due", lambda self: self._is_flush_requested and self._flush_due)
+    monkeypatch.setattr("raftd.store.applied_state.FLUSH_DELAY_MS", 1e9)
     async with serving(tmp_path, 3) as members:
         leader = await members.leader()
         await add_root(leader)

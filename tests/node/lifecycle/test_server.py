@@ -310,7 +310,7 @@ async def test_a_sync_that_hangs_stops_the_watchdog_pings(tmp_path: Path) -> Non
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(store.data, "commit", hang)
             await (await members.leader()).put(b"k", b"v")
-            member.node.await_flush(2)
+            member.node.tables.request_flush(member.node.answered_index)
             await until(is_hanging.is_set)
             assert member.process.why_not_alive() == ""
             patch.setattr("raftd.monitoring.liveness.SYNC_OVERDUE_S", 0.0)

@@ -102,7 +102,7 @@ class Client:
 @asynccontextmanager
 async def watching(nodes: Nodes, node: Node, **options: Any) -> AsyncIterator[Watch]:
     """The Watch service of one of the nodes."""
-    publisher = Publisher(node, nodes.stores[node.raft.node_id])
+    publisher = Publisher(node)
     pacing = SendPacing(limits.WATCH_SENDS_PER_TURN, trio.lowlevel.checkpoint)
     headers = Headers(node, CLUSTER_ID, node.raft.node_id)
     async with trio.open_nursery() as nursery:
@@ -250,7 +250,7 @@ async def test_a_watch_that_begins_too_early_takes_nothing_from_those_beside_it(
         for _ in range(6):
             await put(nodes, b"k")
         await compact(nodes, 5)
-        publisher = Publisher(node, nodes.stores[node.raft.node_id])
+        publisher = Publisher(node)
         outbox = WatchersOutbox(lambda: None, lambda _: False, Backlog(None, WATCH_OUTBOX_BYTES))
         for watch_id, start in enumerate((3, 5, 6)):
             publisher.hub.add(Watcher(outbox, watch_id, key_range(b"k", b""), start))
@@ -278,7 +278,7 @@ async def test_a_compaction_does_not_affect_a_synced_watcher(
         monkeypatch.setattr(config, bound, 0)
     async with running_nodes(tmp_path) as nodes:
         node = await nodes.leader()
-        publisher = Publisher(node, nodes.stores[node.raft.node_id])
+        publisher = Publisher(node)
         outbox = WatchersOutbox(lambda: None, lambda _: False, Backlog(None, WATCH_OUTBOX_BYTES))
         publisher.hub.add(Watcher(outbox, 0, key_range(b"k", b""), 2, EventOptions(prev_kv=True)))
         done = 1
@@ -303,7 +303,7 @@ async def test_an_event_does_not_wait_for_a_flush(tmp_path: Path) -> None:
             await client.create(b"k")
             revision = await put(nodes, b"k")
             assert await client.events(1) == [(revision, b"k")]
-            assert node.tables.flushed_revision < revision
+            assert node.tables.flushed_index < node.tables.applied_index
 
 
 @pytest.mark.sample(first=1)

@@ -5,13 +5,12 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
 
 import lmdb
 
 from raftd.core.messages import Entry, EntryKind
 from raftd.store import (
-    AppliedEntries,
+    AppliedState,
     Flushed,
     Logged,
     Member,
@@ -28,7 +27,7 @@ TOKEN = "token"
 ROOT = Path(__file__).parents[3]
 """The working directory of child processes, where `tests` can be imported."""
 
-Report = Logged | AppliedEntries[bytes] | Flushed | Exception
+Report = Logged | Flushed | Exception
 
 
 def open_store(directory: Path) -> Store:
@@ -78,32 +77,55 @@ def commit(store: Store, transaction: WriteTransaction) -> None:
 
 
 class WriterUnderTest:
-    """A writer whose calls of `done` arrive in a queue, one list per call."""
+    """A writer and an applied state, driven as a node would. The calls of `done` arrive in a queue, one list
+    per call. Time stands still, unless a test moves `now`."""
 
     def __init__(
         self,
         store: Store,
         apply: Callable[[WriteTransaction, Entry], bytes] = put_payload,
-        **options: Any,
+        priority=None,
     ) -> None:
         self.reports: queue.SimpleQueue[list[Report]] = queue.SimpleQueue()
-        options = {"flush_delay_ms": 3_600_000} | options
-        self.writer = Writer(store, apply, self.reports.put, **options)
+        self.state = AppliedState(store)
+        self.writer = Writer(store, self.reports.put, priority)
+        self.now = 0.0
+        self._apply = apply
+        self._is_flush_requested = self._has_failed = False
 
-    def submit(self, **job: object) -> WriteJob:
-        made = WriteJob(**job)
-        self.writer.submit(made)
-        return made
+    def submit(self, hard_state=None, entries=(), committed=(), flush_now=False) -> WriteJob:
+        """Queue a log write, apply entries at once, and begin a flush if one is due."""
+        job = WriteJob(hard_state, entries)
+        if hard_state is not None or entries:
+            self.writer.submit(job)
+        self._has_failed = True
+        for each in committed:
+            self._apply(self.state.tables, each)
+            self.state.note_applied(each)
+        self._has_failed = False
+        self._is_flush_requested |= flush_now
+        self._flush_if_due()
+        return job
+
+    def _flush_if_due(self) -> None:
+        is_busy = self.state.flush is not None
+        if flush := self.state.begin_flush_if_due(self.now, is_requested=self._is_flush_requested):
+            self.writer.flush(flush)
+        self._is_flush_requested &= is_busy
+
+    def close(self) -> None:
+        if (last := self.state.close()) and not self._has_failed:
+            self.writer.flush(last)
+        self.writer.close()
+        self.state = None
 
     def next_reports(self) -> list[Report]:
         """The arguments of the next call of `done`."""
-        return self.reports.get(timeout=BOUND_S)
-
-    def next_completion(self) -> AppliedEntries[bytes]:
-        """The same, where it is one of what was applied."""
-        (report,) = self.next_reports()
-        assert isinstance(report, AppliedEntries), report
-        return report
+        reports = self.reports.get(timeout=BOUND_S)
+        if isinstance(reports[0], Flushed) and self.state is not None:
+            self.state.end_flush()
+            self._flush_if_due()
+        return reports
 
     def next_visible(self) -> int:
         """The same, where it is the index up to which readers see the state."""
@@ -126,7 +148,7 @@ def writing(store: Store, **options: object) -> Iterator[WriterUnderTest]:
     try:
         yield under_test
     finally:
-        under_test.writer.close()
+        under_test.close()
 
 
 def raw(directory: Path, file: str) -> lmdb.Environment:

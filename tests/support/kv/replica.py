@@ -11,7 +11,13 @@ from raftd.kv import TABLES, StateMachine
 from raftd.kv.applied import Applied
 from raftd.kv.limits import LIMITS, Limits
 from raftd.kv.mvcc.events import read_changes
-from raftd.kv.requests.validation import check_delete_range, check_lease_grant, check_put, check_txn
+from raftd.kv.requests.validation import (
+    check_delete_range,
+    check_lease_grant,
+    check_put,
+    check_range,
+    check_txn,
+)
 from raftd.kv.schema.log_entry import (
     Command,
     Group,
@@ -24,7 +30,7 @@ from raftd.kv.schema.log_entry import (
     encode_payload,
 )
 from raftd.kv.schema.tables import Reader
-from raftd.shared.errors import REPLY_TOO_LARGE, TOO_MUCH_TO_READ, Status
+from raftd.shared.errors import TOO_MUCH_TO_READ, Status
 from raftd.shared.etcd.transactions import is_read_only
 from raftd.shared.pb import kv_pb2, rpc_pb2
 from tests.support.kv.memory_transaction import MemoryTransaction
@@ -59,15 +65,6 @@ class Replica:
     def step_compaction(self) -> None:
         """The commands that a leader proposes while they are due."""
         self.apply((Kind.COMPACT_STEP, 0, 0, b""))
-
-    def inline(self, read, request):
-        """Return the reply of a read on the event loop, or None if it is too costly for that."""
-        try:
-            return read(self.transaction, request, inline=True)
-        except Status as refused:
-            if (refused.code, refused.text) != REPLY_TOO_LARGE:
-                raise
-            return None
 
     def tables(self) -> dict[str, dict[bytes, Any]]:
         return self.transaction.snapshot()
@@ -109,18 +106,15 @@ class Replica:
         raise AssertionError(request)
 
     def _range(self, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
-        """Read by both the normal and the apply thread's path, which must agree."""
+        check_range(request)
         reply = b"".join(self.machine.range(self.transaction, request))
-        small = self.inline(self.machine.range, request)
-        assert small is None or b"".join(small) == reply
         return rpc_pb2.RangeResponse.FromString(reply)
 
     def _read_txn(self, request: rpc_pb2.TxnRequest) -> rpc_pb2.TxnResponse:
         """Run the transaction as a read and as a command; both must agree and change nothing."""
         try:
+            check_txn(request, self.machine.limits)
             reply = b"".join(self.machine.read_txn(self.transaction, request))
-            small = self.inline(self.machine.read_txn, request)
-            assert small is None or b"".join(small) == reply
             answer: rpc_pb2.TxnResponse | Status = rpc_pb2.TxnResponse.FromString(reply)
             assert answer.SerializeToString() == reply, "not as protobuf writes it"
         except Status as status:

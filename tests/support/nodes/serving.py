@@ -21,7 +21,7 @@ from raftd.core.messages import Envelope
 from raftd.core.raft import Raft
 from raftd.lifecycle import startup
 from raftd.node.node import Node
-from raftd.node.read import Cost, Read, read_nothing, run_read
+from raftd.node.read import Read, read_nothing, run_read
 from raftd.options import NodeConfiguration
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.process.daemon import Daemon
@@ -111,7 +111,7 @@ class Member:
 
     async def flush_tables(self) -> None:
         """Wait until everything applied on this member is flushed."""
-        await run_read(self.node.read, Read(read_nothing, cost=Cost.SCAN))
+        await run_read(self.node.read, Read(read_nothing, needs_flush=True))
 
     async def stop(self) -> None:
         """As SIGTERM does."""

@@ -1,0 +1,314 @@
+"""Applies committed entries on the event loop, so that reads there always see the current state.
+
+Under one GIL, a thread for applying would add no parallelism, and every read would have to visit it. So the
+event loop owns the applied state, and applies entries in slices between its other work.
+
+It cannot know beforehand what an entry costs: one short command may delete a million keys. So it *attempts*
+each entry within a budget of rows. If that runs out, the attempt is undone, and the state is *lent* to a
+worker thread, which applies the entry while the loop keeps up its heartbeats. The same goes for all other
+work that may block: compactions, lazy deletions, freeing large memtables, and every entry of a database that
+exceeds the memory.
+
+Invariants:
+- While the state is lent, the loop does not touch it. Reads wait, and the leader defers what it would have
+  to look up.
+- Whenever the state is not lent, it is exactly at an entry's end, and `on_applied` has been called up to it.
+- After an entry has failed halfway, nothing more is flushed.
+"""
+
+import math
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
+from functools import partial
+from typing import Final, TypeVar
+
+import trio
+
+from raftd.core.messages import Entry
+from raftd.kv import StateMachine
+from raftd.kv.applied import Applied
+from raftd.kv.entry_cost import is_slow_to_apply
+from raftd.kv.schema.log_entry import compacts
+from raftd.kv.schema.tables import Reader
+from raftd.node.slow_work import SlowWork
+from raftd.shared.limits import REQUEST_TIMEOUT_S
+from raftd.shared.log import get_logger
+from raftd.store import AppliedState, AppliedView, FlushJob, OverBudget, Store, WriteTransaction
+
+log = get_logger()
+
+_T = TypeVar("_T")
+ENTRY_ROWS_MAX: Final = 8192
+"""The budget of an entry on the event loop: about 10 ms."""
+SLICE_ROWS: Final = 4096
+"""After this many rows, the loop serves its sockets and timers before it applies the next entry."""
+FREED_ROWS_MAX: Final = 16_384
+"""After a larger flush, a worker frees the memtables."""
+APPLY_DELAY_S: Final = 0.02
+DELAYED_ENTRIES_MAX: Final = 8
+"""Entries that nobody waits for are applied after this time, or once there are this many. Applying each at
+once would hold up the reply to its client, or the sync of the next entry."""
+BACKGROUND_PAUSE_S: Final = 0.005
+"""If clients or entries want the state, they have it for this long between two steps of background work."""
+
+
+class Applier:
+    """The node calls `step` in each turn, and runs `run`."""
+
+    def __init__(
+        self,
+        store: Store,
+        state_machine: StateMachine,
+        slow_work: SlowWork,
+        *,
+        on_applied: Callable[[Entry, Applied], None],
+        submit_flush: Callable[[FlushJob], None],
+        turn: Callable[[], None],
+    ) -> None:
+        """`on_applied` is called within a turn, in log order. `turn` runs one now."""
+        self._store = store
+        self._state_machine = state_machine
+        self._slow_work = slow_work
+        self._on_applied = on_applied
+        self._submit_flush = submit_flush
+        self._turn = turn
+        self._state = AppliedState(store)
+        self.tables = self._state.tables
+        """The current state, for the event loop to read unless it `is_lent`."""
+        self.is_lent = False
+        self.is_in_memory = store.data.is_in_memory
+        """True if the tables fit in the page cache, so that the event loop can read them without blocking."""
+        self.before_compaction: list[Callable[[WriteTransaction, Entry], None]] = []
+        """Called on the worker, before it applies an entry that begins a compaction. They must not write."""
+        self.after_apply: list[Callable[[WriteTransaction, Applied], None]] = []
+        """Called after each entry, on the thread that has applied it. They must not write."""
+        self.last_index = store.state.applied_index
+        """The last committed entry that has been added."""
+        self._entries: deque[Entry] = deque()
+        """The committed entries that are not applied yet. Raft's limits bound them."""
+        self._results: deque[tuple[Entry, Applied]] = deque()
+        """What a worker has applied, until the next turn reports it."""
+        self._apply_at = self._background_at = math.inf
+        """When the delayed entries and the next step of background work are due, on Trio's clock."""
+        self._is_due = False
+        self._slice_rows = 0
+        self._has_background_work = state_machine.is_deleting(self.tables)
+        self._has_flush_ended = False
+        self._worker_job: Callable[[], None] | None = None
+        """What the state is lent for, or is about to be."""
+        self._job_ready = trio.lowlevel.ParkingLot()
+        self._lending = trio.Lock()
+        """Held while the state is lent. It is fair, so who waits for a view gets it before the next loan."""
+        self._in_use = threading.Lock()
+        """Held by the worker, which a stopping node may have abandoned."""
+        self._is_closed = self._has_failed = False
+
+    def add(self, entries: Sequence[Entry]) -> None:
+        """Queue committed entries."""
+        if not self._entries:
+            self._apply_at = trio.current_time() + APPLY_DELAY_S
+        self._entries.extend(entries)
+        self.last_index = entries[-1].index
+
+    def on_flushed(self) -> None:
+        self._has_flush_ended = True
+        self.is_in_memory = self._store.data.is_in_memory
+
+    @property
+    def is_stalled(self) -> bool:
+        """True while full memtables keep entries from being applied (backpressure)."""
+        return not self.is_lent and self._state.is_stalled
+
+    @property
+    def is_readable(self) -> bool:
+        """True if the event loop can read `tables` now without blocking."""
+        return self.is_in_memory and not self.is_lent
+
+    def begin_slice(self) -> None:
+        """Note that the loop has served its other work, so that a new slice of entries may follow."""
+        self._slice_rows = 0
+        self._is_due = len(self._entries) >= DELAYED_ENTRIES_MAX or trio.current_time() >= self._apply_at
+
+    def next_due_at(self) -> float:
+        """Return when the node's task has to run a turn for the applier's sake; infinite for never."""
+        if self._worker_job is not None:
+            return math.inf
+        if not self._entries or self._state.is_stalled:
+            return self._background_at
+        is_due = self._slice_rows >= SLICE_ROWS or len(self._entries) >= DELAYED_ENTRIES_MAX
+        return -math.inf if is_due else min(self._apply_at, self._background_at)
+
+    def report_results(self) -> None:
+        """Report the entries that a worker has applied. A turn begins with this."""
+        while self._results and not self.is_lent:
+            self._report(*self._results.popleft())
+
+    def step(self, *, is_awaited: bool, is_flush_requested: Callable[[], bool]) -> None:
+        """Do what is due: apply a slice of entries, begin or end a flush, or lend the state.
+
+        `is_awaited` means that somebody waits for the entries. `is_flush_requested` is asked after they are
+        applied.
+        """
+        is_due, self._is_due = self._is_due, False
+        if self._worker_job is not None:
+            return
+        state, now = self._state, trio.current_time()
+        if self._has_flush_ended:
+            self._has_flush_ended = False
+            if state.flushing_rows > FREED_ROWS_MAX:
+                self._lend(state.end_flush)
+                return
+            with self._store.storage_errors:
+                state.end_flush()
+        needs_worker = bool(self._entries) and (is_awaited or is_due) and not self._apply_slice()
+        if (flush := state.begin_flush_if_due(now, is_requested=is_flush_requested())) is not None:
+            self._submit_flush(flush)
+        if not (self._has_background_work and state.may_run_step):
+            self._background_at = math.inf
+        elif self._background_at == math.inf:
+            self._background_at = now + BACKGROUND_PAUSE_S if is_awaited or self._entries else now
+        if now >= self._background_at:
+            self._background_at = math.inf
+            self._lend(self._run_background_step)
+        elif needs_worker:
+            self._lend(partial(self._apply_on_worker, 1 if self.is_in_memory else len(self._entries)))
+
+    async def view(self) -> AppliedView:
+        """Return a stable view of the current state for a worker thread, which must close it."""
+        async with self._lending:
+            if self.is_lent:  # for good, because the node is stopping
+                await trio.sleep_forever()
+            await trio.lowlevel.checkpoint_if_cancelled()
+            with self._store.storage_errors:
+                return self.tables.view()
+
+    async def read(self, work: Callable[[Reader], _T], limiter: trio.CapacityLimiter) -> _T:
+        """Run one of the node's own reads on the current state: at once if it is small, else on a worker."""
+        if self.is_readable:
+            with suppress(OverBudget), self._store.storage_errors:
+                return self.tables.attempt(SLICE_ROWS, partial(work, self.tables))
+        with closing(await self.view()) as view:
+            return await trio.to_thread.run_sync(self._read_view, work, view, limiter=limiter)
+
+    # On the event loop.
+
+    def _apply_slice(self) -> bool:
+        """Apply entries until the slice is used up. Return False if the next one needs a worker."""
+        while self._entries and self._slice_rows < SLICE_ROWS and not self._state.is_stalled:
+            if not self.is_in_memory:
+                return False
+            try:
+                entry, applied = self._apply_next(self._apply_within_budget)
+            except OverBudget:
+                return False
+            self._slice_rows += self.tables.rows_touched
+            self._report(entry, applied)
+        return True
+
+    def _apply_within_budget(self, entry: Entry) -> Applied:
+        return self.tables.attempt(ENTRY_ROWS_MAX, partial(self._attempt, entry))
+
+    def _attempt(self, entry: Entry) -> Applied:
+        if is_slow_to_apply(entry):
+            raise OverBudget
+        applied = self._state_machine.apply(self.tables, entry)
+        # A divergence raises an alarm, which is synced to disk before anything can read the entry's effects.
+        if applied.divergence is not None:
+            raise OverBudget
+        return applied
+
+    def _report(self, entry: Entry, applied: Applied) -> None:
+        self._has_background_work = applied.is_deleting
+        self._on_applied(entry, applied)
+
+    def _lend(self, job: Callable[[], None]) -> None:
+        self._worker_job = job
+        self._job_ready.unpark()
+
+    async def run(self) -> None:
+        """Lend the state to a worker thread whenever `step` asks for it, until cancelled."""
+        # Our own limiter, because Trio's default one may be exhausted.
+        limiter = trio.CapacityLimiter(1)
+        while True:
+            while self._worker_job is None:
+                await self._job_ready.park()
+            async with self._lending:
+                self.is_lent = True
+                job = partial(self._work, self._worker_job)
+                await trio.to_thread.run_sync(job, limiter=limiter, abandon_on_cancel=True)
+                self.is_lent, self._worker_job = False, None
+                self.begin_slice()
+                self._turn()
+
+    async def close(self) -> bool:
+        """Apply the remaining entries, and submit the last flush. Return False on timeout."""
+        self.is_lent = True
+        with trio.move_on_after(REQUEST_TIMEOUT_S) as waiting:
+            limiter = trio.CapacityLimiter(1)
+            await trio.to_thread.run_sync(self._close, limiter=limiter, abandon_on_cancel=True)
+        return not waiting.cancelled_caught
+
+    # On either thread.
+
+    def _apply_next(self, apply: Callable[[Entry], Applied]) -> tuple[Entry, Applied]:
+        entry, tables = self._entries[0], self.tables
+        try:
+            with self._store.storage_errors:
+                began = time.monotonic()
+                applied = apply(entry)
+                self._slow_work.note(entry, time.monotonic() - began)
+                self._state.note_applied(entry)
+                for follow in self.after_apply:
+                    follow(tables, applied)
+        except OverBudget:
+            raise
+        except BaseException:
+            self._has_failed = True
+            raise
+        return self._entries.popleft(), applied
+
+    # On a worker thread.
+
+    def _read_view(self, work: Callable[[Reader], _T], view: AppliedView) -> _T:
+        with self._store.storage_errors:
+            return work(view)
+
+    def _work(self, job: Callable[[], None]) -> None:
+        with self._in_use:
+            if self._is_closed:
+                return
+            try:
+                with self._store.storage_errors:
+                    job()
+            except BaseException:
+                self._has_failed = True
+                raise
+
+    def _apply_on_worker(self, count: int) -> None:
+        for _ in range(count):
+            if not self._state.is_stalled:
+                self._results.append(self._apply_next(self._apply_unbounded))
+
+    def _apply_unbounded(self, entry: Entry) -> Applied:
+        if compacts(entry.payload):
+            for prepare in self.before_compaction:
+                prepare(self.tables, entry)
+        return self._state_machine.apply(self.tables, entry)
+
+    def _run_background_step(self) -> None:
+        self._has_background_work = self._state.run_step(self._state_machine.background_step)
+
+    def _close(self) -> None:
+        with self._in_use:
+            self._is_closed = True
+            try:
+                while self._entries and not (self._has_failed or self._state.is_stalled):
+                    self._apply_next(self._apply_unbounded)
+            except Exception as error:  # the next start meets this entry again, and reports it
+                log.warning("an entry could not be applied during the stop", reason=str(error))
+            last = self._state.close()
+            if last is not None and not self._has_failed:
+                self._submit_flush(last)

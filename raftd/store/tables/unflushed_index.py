@@ -1,0 +1,77 @@
+"""The sorted keys that one table has gained and lost since its last flush.
+
+A memtable is a hash table, which finds single rows. With this index, a range is the flushed rows, minus the
+deleted ones, plus the created ones, and its cost does not depend on how many other rows are unflushed.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
+from typing import Final
+
+from sortedcontainers import SortedList
+
+from raftd.store.limits import ROWS_PER_BATCH
+
+_HALF_OPEN: Final = (True, False)
+
+
+class UnflushedIndex:
+    """The memtable only appends to `pending`, which a reader works off with `update`.
+
+    Invariant: for a key that is not pending, `_created` has it if it exists and LMDB lacks it, and `_deleted`
+    has it if it is the other way round. `_is_flushed` has the keys of both.
+    """
+
+    def __init__(self, pending: list[bytes]) -> None:
+        self.pending = pending
+        """Keys that may have been created or deleted since the last `update`."""
+        self._created = SortedList()
+        self._deleted = SortedList()
+        self._is_flushed: dict[bytes, bool] = {}
+        self.has_created = False
+
+    def update(
+        self,
+        keys: Sequence[bytes],
+        existing: Sequence[bool],
+        missing_in_lmdb: Callable[[list[bytes]], list[bytes]],
+    ) -> None:
+        """Record which of these distinct, sorted keys exist now."""
+        unlisted: dict[bytes, bool] = {}
+        for key, exists in zip(keys, existing, strict=True):
+            is_flushed = self._is_flushed.get(key)
+            if is_flushed is None:
+                unlisted[key] = exists
+            elif is_flushed == exists:
+                del self._is_flushed[key]
+                (self._deleted if is_flushed else self._created).remove(key)
+        missing = set(missing_in_lmdb(list(unlisted)))
+        for key, exists in unlisted.items():
+            if exists == (key in missing):
+                self._is_flushed[key] = not exists
+                (self._created if exists else self._deleted).add(key)
+        self.has_created = len(self._created) > 0
+
+    def created_between(self, start: bytes, end: bytes | None, reverse: bool) -> Iterator[list[bytes]]:
+        """Yield the created keys with start ≤ key < end, in batches. The index may be updated meanwhile."""
+        while self.has_created:
+            keys = list(islice(self._created.irange(start, end, _HALF_OPEN, reverse), ROWS_PER_BATCH))
+            if keys:
+                yield keys
+            if len(keys) < ROWS_PER_BATCH:
+                return
+            if reverse:
+                end = keys[-1]
+            else:
+                start = keys[-1] + b"\0"
+
+    def growth_between(self, start: bytes, end: bytes | None) -> int:
+        """Return the number of rows in a range, minus that in LMDB."""
+        return _count(self._created, start, end) - _count(self._deleted, start, end)
+
+
+def _count(keys: SortedList, start: bytes, end: bytes | None) -> int:
+    if not keys:
+        return 0
+    count: int = (len(keys) if end is None else keys.bisect_left(end)) - keys.bisect_left(start)
+    return max(0, count)
