@@ -97,6 +97,8 @@ COMPARE_VALUE_BYTES: Final = 256
 COMPARE_CONNECTIONS_MAX: Final = 8
 """Connections per generator for unary calls to etcd or raftd: many for a server, but few enough for
 Python."""
+COMPARE_PUTS_BESIDE_READS: Final = 20
+"""The puts per second that run beside a workload that only reads."""
 COMPARE_PAUSE_S: Final = 0.2
 """The pause between runs, so that one does not pay for the other's leftover background work."""
 COMPARE_IDLE_S: Final = 3.0

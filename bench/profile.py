@@ -28,9 +28,8 @@ from raftd.shared.process.ports import PortGuard
 
 _STAGES = {
     "store-log": "write the log",
-    "store-apply": "apply",
     "store-flush": "flush the tables",
-    "": "receive, propose, replicate, answer",
+    "": "receive, propose, replicate, apply, answer",
 }
 """The stage that each raftd thread handles, by thread name."""
 _Times = Mapping[str, Mapping[str, float]]

@@ -64,7 +64,9 @@ class PeerLoad:
         self._argv += flags
 
     def can(self, workload: Workload) -> bool:
-        """True if the generator supports this workload; not all support an open loop."""
+        """True if the generator supports this workload; not all support an open loop, or a mix."""
+        if self._is_benchmark and workload.operation == "mixed":
+            return False
         if workload.rate is None:
             return True
         return self._has_rate and (workload.operation == "put" or not self._is_benchmark)
@@ -111,7 +113,7 @@ def _etcdload_arguments(workload: Workload, operation: str) -> list[str]:
     read = "sget" if workload.consistency == "serializable" else "get"
     return [
         *("-endpoints", ",".join(workload.endpoints)),
-        *("-op", operation or ("put" if workload.operation == "put" else read)),
+        *("-op", operation or (read if workload.operation == "get" else workload.operation)),
         *("-clients", str(workload.clients)),
         *("-seconds", str(workload.seconds)),
         *("-size", str(workload.value_size)),

@@ -7,7 +7,7 @@ all alike.
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterator, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -25,6 +25,9 @@ from bench.generator.workload import Consistency, Operation, Protocol, Workload
 from bench.results.document import load_figures
 from bench.results.progress import StepProgress
 from bench.results.usage import Usage, usage
+from clientctl.connection.link import KV, Link
+from raftd.shared.errors import Status
+from raftd.shared.pb import rpc_pb2
 
 PathName = Literal["proxy", "leader", "stock", "stock-leader", "stock-nodes", "etcd"]
 
@@ -63,7 +66,8 @@ class Task:
     clients: int
     share_of_peer: float | None = None
     stock_operation: str = ""
-    """The etcdload name of an operation that only a compiled client supports."""
+    """The etcdload name of an operation that only a compiled client supports. `operation` then says whether
+    it writes."""
     rate: float | None = None
     """The operations per second of an open loop."""
     value_bytes: int = config.COMPARE_VALUE_BYTES
@@ -90,6 +94,8 @@ class Task:
     def what(self) -> str:
         if self.stock_operation:
             return STOCK_OPERATIONS[self.stock_operation]
+        if self.operation == "mixed":
+            return "half puts, half gets"
         return "put" if self.operation == "put" else f"{self.consistency} get"
 
     def runs_on(self, access_path: AccessPath) -> bool:
@@ -108,21 +114,46 @@ STOCK_OPERATIONS: Final = {
     "leased": "put with a lease",
     "prev": "put that returns the old value",
     "range": "range of 100 keys",
+    "prefix": "list of ten keys",
+    "list": "put, then list its prefix",
+    "gets": "two gets in a transaction",
+    "pop": "add, find the oldest, claim it",
+    "stm": "STM on two keys",
+    "lock": "take and release a free lock",
+    "handover": "hand over a contended lock",
+    "keepalive": "renew a lease once",
+    "watch": "create and cancel a watch",
     "delete": "delete",
 }
-"""Common operations other than puts and gets, by their etcdload names."""
+"""Common operations other than puts and gets, by their etcdload names. Deletes come last, because they remove
+the keys that the others read."""
+_ONLY_READING: Final = ("range", "prefix", "gets", "keepalive", "watch")
+
+
+def _stock_task(name: str, clients: int, **fields: Any) -> Task:
+    operation: Operation = "get" if name in _ONLY_READING else "put"
+    return Task(operation, "linearizable", clients, stock_operation=name, **fields)
+
+
 PUTS = tuple(Task("put", "linearizable", clients) for clients in (1, 64, 256, 1000))
 EQUAL_RATE = Task("put", "linearizable", config.COMPARE_OPEN_CLIENTS, share_of_peer=0.5)
 _USUAL_VALUE_BYTES: Final = 1000
 _production = partial(Task, value_bytes=_USUAL_VALUE_BYTES, is_production=True)
+_stock_production = partial(_stock_task, value_bytes=_USUAL_VALUE_BYTES, is_production=True)
 PRODUCTION: Final = (
     *(_production("put", "linearizable", config.COMPARE_STEADY_CLIENTS, rate=it) for it in (20, 200, 500)),
     _production("get", "linearizable", config.COMPARE_STEADY_CLIENTS, rate=500),
+    _stock_production("prefix", config.COMPARE_STEADY_CLIENTS, rate=200),
     _production("put", "linearizable", 1),
     _production("put", "linearizable", 1, busy_loops=6),
+    _stock_production("lock", 1),
     _production("get", "serializable", 1),
     _production("get", "linearizable", 64),
     _production("get", "serializable", 64),
+    _stock_production("prefix", 64),
+    _production("mixed", "linearizable", 64),
+    _stock_production("list", 64),
+    _stock_production("stm", 64),
     _production("put", "linearizable", 64),
     _production("put", "linearizable", 16, value_bytes=100_000),
 )
@@ -133,12 +164,12 @@ def tasks(quick: bool, peer_load: PeerLoad | None = None) -> list[Task]:
     consistencies: tuple[Consistency, ...] = ("linearizable", "serializable")
     gets = [Task("get", kind, clients) for kind in consistencies for clients in (1, 64, 256)]
     others = [
-        Task("put", "linearizable", clients, stock_operation=name)
+        _stock_task(name, clients)
         for name in STOCK_OPERATIONS
         for clients in ((64,) if quick else (1, 64, 256))
         if peer_load is not None and peer_load.knows_operations
     ]
-    return [*PUTS, EQUAL_RATE, *gets, *others]
+    return [*PUTS, EQUAL_RATE, *gets, Task("mixed", "linearizable", 64), *others]
 
 
 @dataclass(slots=True)
@@ -187,9 +218,8 @@ class Comparison:
                 break
             length_s = run_length_s(access_path, self.seconds, self.warmup_s, self.peer_load)
             self.progress.step(f"round {number}/{rounds}: {task.name}: {access_path.title}", length_s)
-            async with _busy_loops(
-                task.busy_loops, Path(self.ours.record.nodes[0].log).with_name("busy.log")
-            ):
+            busy_log = Path(self.ours.record.nodes[0].log).with_name("busy.log")
+            async with _busy_loops(task.busy_loops, busy_log), _puts_beside(task, self._cluster(access_path)):
                 outcomes = await self._run(access_path, task, rate_for(task, number, runs))
             for figures in outcomes:
                 runs.append(
@@ -252,7 +282,7 @@ class Comparison:
         endpoints = cluster.node_endpoints if access_path.name == "stock-nodes" else cluster.endpoints
         # Give etcd its best case: a follower would forward each write, and other sites are far away.
         is_best_at_leader = not task.is_production and (
-            task.operation == "put" or cluster.record.relay is not None
+            task.operation != "get" or cluster.record.relay is not None
         )
         if access_path.name.endswith("leader") or (access_path.name == "etcd" and is_best_at_leader):
             leader = await cluster.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)
@@ -290,6 +320,29 @@ async def _busy_loops(count: int, log: Path) -> AsyncIterator[None]:
     finally:
         for loop in loops:
             await process.stop(loop, config.CLUSTER_STOP_S)
+
+
+@asynccontextmanager
+async def _puts_beside(task: Task, cluster: ClusterUnderTest) -> AsyncIterator[None]:
+    """Put an unrelated key at a steady rate, if the task only reads: no program reads an idle database."""
+    if task.operation != "get":
+        yield
+        return
+    request = rpc_pb2.PutRequest(key=b"heartbeat", value=bytes(task.value_bytes))
+
+    async def put_once(link: Link) -> None:
+        with suppress(Status):  # the measured calls meet the same trouble, and report it
+            await link.unary(KV["Put"], request, timeout=config.OPERATION_TIMEOUT_S)
+
+    async def keep_putting(link: Link) -> None:
+        while True:
+            nursery.start_soon(put_once, link)
+            await trio.sleep(1 / config.COMPARE_PUTS_BESIDE_READS)
+
+    async with cluster.dial(cluster.node_endpoints[0]) as link, trio.open_nursery() as nursery:
+        nursery.start_soon(keep_putting, link)
+        yield
+        nursery.cancel_scope.cancel()
 
 
 def order(rounds: int, chosen: list[Task]) -> Iterator[tuple[int, Task, AccessPath]]:
