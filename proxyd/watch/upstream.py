@@ -323,8 +323,8 @@ class Upstream:
             for response in await stream.receive_all():
                 if not self._handle(response):
                     return
-                # Yield, so that the clients' senders and all other tasks can run.
-                await trio.lowlevel.checkpoint()
+                if response.events:  # yield, so that the clients' senders and all other tasks can run
+                    await trio.lowlevel.checkpoint()
 
     def _handle(self, response: WatchResponse) -> bool:
         if response.watch_id == INVALID_WATCH_ID:

@@ -7,6 +7,7 @@ streams. Messages stay serialized, because one event may go to very many streams
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Container, Iterable
 from contextlib import suppress
+from typing import Final
 
 import trio
 
@@ -23,6 +24,9 @@ from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, WatchIds, contro
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.pb.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchRequest
 from raftd.shared.transport.stream import ServedStream, StreamEnded, ends_its_call
+
+REQUESTS_PER_STEP: Final = 16
+"""After this many requests that have arrived together, other tasks get to run."""
 
 
 class WatchFrontend(ABC):
@@ -91,13 +95,15 @@ class WatchFrontend(ABC):
                 while True:
                     messages = await self._stream.receive_all()
                     self._requests_arrived()
-                    for message in messages:
-                        await self._wait_for_capacity()
+                    for number, message in enumerate(messages, 1):
+                        if number % REQUESTS_PER_STEP == 0:
+                            await trio.lowlevel.checkpoint()
+                        if not self.has_capacity:
+                            await self._wait_for_capacity()
                         await self._take(parse(WatchRequest, message), outbox, ids)
                         self._count_watches()
 
     async def _wait_for_capacity(self) -> None:
-        await trio.lowlevel.checkpoint()
         while not self.has_capacity:  # backpressure: the client is not reading its responses
             self._capacity_freed = trio.Event()
             await self._capacity_freed.wait()
