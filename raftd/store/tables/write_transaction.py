@@ -29,6 +29,8 @@ from raftd.store.tables.transaction import FlushedTables, describe_bad_key
 from raftd.store.tables.unflushed_index import UnflushedIndex
 
 _T = TypeVar("_T")
+_Write = tuple[str, Sequence[bytes], Sequence[Any] | None]
+"""A table, the keys that were written to it, and their previous values unless all are new."""
 _Columns = tuple[Sequence[bytes], Sequence[Any]]
 _NO_ROWS: Final[_Columns] = ((), ())
 _NO_BUDGET: Final = 1 << 60
@@ -65,8 +67,8 @@ class WriteTransaction(FlushedTables):
         self.rows_touched = 0
         """The work of the latest `attempt`, in rows."""
         self._rows_max = _NO_BUDGET
-        self._undo_log: list[tuple[str, Sequence[bytes], Sequence[Any] | None]] | None = None
-        """For each write of an attempt: its table, its keys, and their previous values unless all are new."""
+        self._undo_log: list[_Write] | None = None
+        """The writes of the attempt that is running."""
         self.tombstones_skipped = 0
         """How often a scan has stepped over a flushed row that is deleted, since the last flush."""
 
@@ -79,7 +81,8 @@ class WriteTransaction(FlushedTables):
         This is how the event loop can take on any read or entry without knowing its size: nobody can tell
         from a request how many keys its range or lease has. Large rows count as several.
         """
-        undo_log = self._undo_log = []
+        undo_log: list[_Write] = []
+        self._undo_log = undo_log
         self.rows_touched, self._rows_max = 0, rows_max
         try:
             return work()
