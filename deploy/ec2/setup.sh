@@ -31,6 +31,8 @@ readonly reason_characters=500
 role=${1:-}
 shift || true
 name='' secret='' volume='' members='' proxies='' backup='' signal='' attach='' priority=0 renew=''
+# Whether the data volume is the stack's own, and has never been used. Only then may the node found a cluster.
+is_first_volume=True
 while (($#)); do
     case $1 in
         --name | --secret | --volume | --members | --proxies | --backup | --signal | --attach | --priority | --renew)
@@ -107,6 +109,7 @@ format_volume() {
         facts=$(aws ec2 describe-volumes --volume-ids "$volume" --output text \
             --query "Volumes[0].[!SnapshotId, !(Tags[?Key=='$formatted_tag'])]")
         read -r is_blank is_untagged <<<"$facts"
+        [[ $is_untagged == True ]] || is_first_volume=False
     fi
     [[ $is_blank != True || $is_untagged != True ]] || flags=(--new)
     "$release/deploy/ec2/format-volume.sh" "$1" "${flags[@]}"
@@ -143,13 +146,18 @@ mount_volume() {
 }
 
 set_up_node() {
-    local address owner zone gib state=/var/lib/raftd
+    local address owner zone gib first=$volume state=/var/lib/raftd
     address=$(address_of "$name")
     if [[ $attach ]]; then
         IFS=, read -r owner zone gib <<<"$attach"
         volume=$("$release/deploy/ec2/attach-volume.sh" "$volume" "$owner" "$zone" "$gib")
     fi
+    [[ $volume == "$first" ]] || is_first_volume=False
     mount_volume "$state"
+    if [[ $is_first_volume == True && ! -e $state/$name && ! -e $configuration/$name.toml ]]; then
+        install -d -m 700 -o raftd -g raftd "$state/$name"
+        touch "$state/$name/NEW-CLUSTER"
+    fi
     install -d "/etc/systemd/system/raftd@$name.service.d"
     cat >"/etc/systemd/system/raftd@$name.service.d/volume.conf" <<END
 # Without its volume the node would start with an empty directory, and replace its member on the root volume.
@@ -172,6 +180,7 @@ peer-crl-file = "$tls/peer.crl"
 
 initial-cluster = "$(initial_cluster)"
 initial-cluster-token = "${secret%/*}"
+initial-cluster-state = "existing"
 leader-priority = $priority
 auto-compaction-retention = "24h"
 listen-metrics-urls = "http://127.0.0.1:2381"

@@ -179,6 +179,41 @@ def test_a_job_acts_only_while_it_is_that_of_the_release(tmp_path, release, stat
     assert (done.returncode, done.stdout.splitlines()) == (status, calls)
 
 
+@pytest.mark.parametrize(
+    ("files", "answering", "outcome"),
+    [
+        ((), "python3", "founds"),
+        (("log.mdb", "NO-DATA"), "python3", "founds"),
+        (("log.mdb",), "python3", "starts"),
+        ((), "clientctl", "starts"),
+        ((), "", "waits"),
+        (("log.mdb", "NO-DATA"), "", "waits"),
+    ],
+)
+def test_an_empty_node_founds_a_cluster_only_while_the_job_answers(tmp_path, files, answering, outcome):
+    pod = pods(rendered())["db-raftd"]
+    assert configuration(NodeConfiguration, pod, "db-raftd-0").initial_cluster_state == "existing"
+    (data := tmp_path / "data").mkdir()
+    for name in files:
+        (data / name).touch()
+    for program in ("python3", "clientctl", "raftd", "sleep"):
+        (tmp_path / program).write_text(f"#!/bin/sh\nexit {int(program not in (answering, 'raftd'))}")
+        (tmp_path / program).chmod(0o700)
+    command = [
+        word.replace("/var/lib/raftd", str(tmp_path)) for word in pod["spec"]["containers"][0]["command"]
+    ]
+    done = subprocess.run(
+        command, env={"PATH": f"{tmp_path}:/usr/bin:/bin"}, capture_output=True, check=False
+    )
+    started = "founds" if (data / "NEW-CLUSTER").exists() else "starts"
+    assert ("waits" if done.returncode else started) == outcome
+
+
+def test_an_upgrade_has_no_job_that_allows_founding():
+    assert "name: db-raftd-founding-" in helm("template", "db").stdout
+    assert "name: db-raftd-founding-" not in helm("template", "db", "--is-upgrade").stdout
+
+
 @pytest.mark.parametrize("name", ["db-raftd", "db-raftd-proxy"])
 def test_servers_avoid_each_others_machines_whatever_other_labels_these_have(name):
     preferred = "preferredDuringSchedulingIgnoredDuringExecution"

@@ -167,6 +167,10 @@ def test_a_node_whose_volume_is_gone_replaces_its_member(fleet, cloud, load):
     check_that_all_is_well(fleet)
     assert member_ids(fleet)["n3"] != before["n3"]
     assert len(cloud.disks) == len(NODES) + 1
+    assert "only joins a cluster that exists" in fleet.machines["n3"].shell("journalctl -u raftd@n3")
+    assert not [
+        name for name in NODES if fleet.machines[name].path(f"/var/lib/raftd/{name}/NEW-CLUSTER").exists()
+    ]
     load.check()
 
 

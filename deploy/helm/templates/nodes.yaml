@@ -63,14 +63,26 @@ spec:
         - name: raftd
           {{- include "raftd.container" (list . .Values.node) | nindent 10 }}
           command:
-            {{- if $restores }}
             - sh
             - -ec
             - |
+              trap exit TERM
+              data=/var/lib/raftd/data
+              ask='import sys, urllib.request as web; web.build_opener(web.ProxyHandler({})).open(sys.argv[1], timeout=2)'
+              while [ ! -e $data/log.mdb ] || [ -e $data/NO-DATA ]; do
+                if python3 -c "$ask" http://{{ $name }}-founding.{{ .Release.Namespace }}.svc:2382/found 2>/dev/null; then
+                  mkdir -p $data && touch $data/NEW-CLUSTER
+                  break
+                fi
+                clientctl member list --consistency s >/dev/null 2>&1 && break
+                echo 'this node has no data, and waits for the cluster; if all volumes are lost, restore a backup into a new release'
+                sleep 1
+              done
+              {{- if $restores }}
               file=/var/lib/raftd/restore.db
               [ ! -e $file ] || set -- --restore=$file --bump-revision=auto "$@"
+              {{- end }}
               exec raftd "$@"
-            {{- end }}
             - raftd
           args:
             - --name=$(POD)
@@ -82,6 +94,8 @@ spec:
             - --initial-advertise-peer-urls=https://{{ $host }}:2380
             - --initial-cluster={{ include "raftd.members" . }}
             - --initial-cluster-token={{ $name }}
+            # Only the file NEW-CLUSTER lets a node found a cluster; see founding.yaml.
+            - --initial-cluster-state=existing
             # A volume outlives its member, and is used again when the cluster grows.
             - --rejoin-if-removed
             # Pods share their processors.

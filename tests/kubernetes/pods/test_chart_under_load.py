@@ -188,6 +188,35 @@ def wait_for_backup(release):
     )
 
 
+def test_only_an_installation_founds_a_cluster(kubernetes, tmp_path):
+    """Even one that needs an upgrade to repair it."""
+    image = ("--set=image.repository=localhost/raftd", "--set=image.pullPolicy=Never")
+    run("helm", "install", "raftd", "deploy/helm", *image, "--set=image.tag=missing")
+    upgrade = ("helm", "upgrade", "raftd", "deploy/helm", "--reuse-values")
+    run(*upgrade, "--set=image.tag=test")
+    nodes = ("--selector", "app.kubernetes.io/component=node")
+    run("kubectl", "delete", "pod", *nodes)
+    founding = ("job", "--selector", "app.kubernetes.io/component=founding")
+    run("kubectl", "wait", "--for=condition=Complete", *founding, f"--timeout={BOUND_S}s")
+    run("kubectl", "rollout", "status", "statefulset/raftd", f"--timeout={BOUND_S}s")
+
+    run("kubectl", "delete", "pvc", "--all", "--wait=false")
+    run("kubectl", "delete", "pod", *nodes)
+    run(*upgrade)
+    assert not get(*founding)["items"]
+    for name in ("raftd-0", "raftd-1", "raftd-2"):
+        run("kubectl", "wait", "--for=create", f"pod/{name}", f"--timeout={BOUND_S}s")
+        run(
+            "kubectl",
+            "wait",
+            "--for=jsonpath={.status.phase}=Running",
+            f"pod/{name}",
+            f"--timeout={BOUND_S}s",
+        )
+        block_until(lambda name=name: run("kubectl", "logs", name).count("waits for the cluster") > 1)
+        assert not run("kubectl", "exec", name, "--", "ls", "/var/lib/raftd")
+
+
 def test_nothing_is_lost_and_no_call_fails(kubernetes, tmp_path):
     run("kubectl", "label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")
     run("kubectl", "create", "secret", "generic", "ann", "--from-literal=password=a 'secret'")
