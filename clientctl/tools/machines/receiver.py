@@ -291,7 +291,9 @@ class Receiver:
         if not self._node or not files or (_NO_DATA in files and _FORMER_MEMBER not in files):
             return EMPTY
         status = self._systemd.show(self._node, "StatusText") if self._systemd.is_running(self._node) else ""
-        return next((state for state in (FORMING, JOINING) if status.startswith(state)), MEMBER)
+        state = next((state for state in (FORMING, JOINING) if status.startswith(state)), MEMBER)
+        # A node that forms a cluster, and would have marked an empty directory, has been restored.
+        return MEMBER if state == FORMING and _knows_new_cluster_file() else state
 
     def _run_unit(self, verb: str, unit: str) -> None:
         if unit == BACKUP_UNIT:

@@ -191,3 +191,14 @@ def test_a_folder_that_is_installed_by_hand_founds_no_second_cluster(made, tmp_p
     (made / receiver.FOUNDED_FILE).touch()
     assert run(["setup", f"--dir={made}"]) == 0
     assert not may_found("second")
+
+
+def test_a_restored_node_that_waits_for_the_others_has_data(made, tmp_path, monkeypatch):
+    (data := tmp_path / "var/lib/raftd/n1").mkdir(parents=True)
+    (data / "data.mdb").touch()
+    shown = {"ActiveState": "active", "StatusText": "forming the cluster: waiting for n3"}
+    monkeypatch.setattr(receiver.Systemd, "show", lambda _self, _unit, name: shown.get(name, ""))
+    machine = receiver.Receiver(receiver.read_folder(made / "n1"), str(tmp_path))
+    assert machine.answer("stop", "n1")["node"] == receiver.MEMBER
+    (data / "NO-DATA").touch()
+    assert machine.answer("stop", "n1")["node"] == receiver.EMPTY
