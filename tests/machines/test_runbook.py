@@ -21,6 +21,8 @@ pytestmark = ON_MACHINES
 
 ADDRESSES = {"admin": 5, "n1": 11, "n2": 12, "n3": 13, "p1": 10, "app": 20}
 SERVERS = ("n1", "n2", "n3", "p1")
+IN_CI = ("majority-lost", "volumes-empty", "old-image", "deleted")
+"""Each case takes half a minute or more, so CI types only these, and only quickly."""
 PAUSE_S = 6
 """Long enough for an election, for a waiting node to join and vote, and for systemd to restart a service."""
 NOTHING_LEFT = "clientctl undelete"
@@ -121,9 +123,13 @@ def test_each_section_has_its_trouble():
     assert {heading for trouble in TROUBLES.values() for heading in trouble.headings} == RUNBOOK.keys()
 
 
-@pytest.mark.parametrize("name", TROUBLES)
 @pytest.mark.parametrize(
-    "pace", [quickly, *(pytest.param(slow, marks=pytest.mark.on_demand) for slow in (with_pauses, twice))]
+    ("pace", "name"),
+    [
+        pytest.param(pace, name, marks=() if pace is quickly and name in IN_CI else pytest.mark.on_demand)
+        for pace in (quickly, with_pauses, twice)
+        for name in TROUBLES
+    ],
 )
 def test_the_runbook_ends_the_trouble(site, pace, name):
     trouble = TROUBLES[name]
