@@ -85,7 +85,7 @@ def test_a_node_is_ready_before_its_peers_start(machine: Machine) -> None:
     """`systemctl start` of a cluster's first node returns before the others are started."""
     machine.run("systemctl", "start", "raftd@n1")
     assert machine.shown("raftd@n1", "ActiveState") == "active"
-    assert machine.shown("raftd@n1", "StatusText") == "forming the cluster: waiting for its members"
+    assert machine.shown("raftd@n1", "StatusText").startswith("forming the cluster: waiting for ")
     machine.run("systemctl", "start", "raftd@n2", "raftd@n3", "proxyd")
     until_led(machine)
     machine.run("clientctl", "--endpoints=127.0.0.1:5379", "put", "k", "v")

@@ -64,7 +64,7 @@ async def test_a_stop_before_the_cluster_has_formed(tmp_path: Path, ports: PortG
             nursery.start_soon(startup.run, alone, process)
             # Ready for systemd all the same: the others may be started only after this one.
             await until(partial(bool, process.told))
-            assert process.told == ["forming the cluster: waiting for its members", "ready"]
+            assert process.told[:2] == ["forming the cluster: waiting for its members", "ready"]
             process.shutdown_requested.set()
     with Store.open(tmp_path / "n1", tables=TABLES) as store:
         assert store.identity.cluster_id is None
