@@ -15,7 +15,7 @@ from bench.results.document import heading, write_document
 from bench.results.publish import JSON_OPTION
 from bench.results.statistics import summarize_ns
 from bench.results.tables import aligned, number
-from bench.server_options import SERVERS, take_tls
+from bench.server_options import SERVERS, take_credentials
 from clientctl.cli.options import combined
 from raftd.shared.errors import Status
 
@@ -45,9 +45,9 @@ def kubernetes(json_path: Path | None, timeout: float, endpoints: tuple[str, ...
     Leases are renewed and pods are changed by transactions, everything is watched, and all pods are listed in
     pages. Latencies are measured from the time at which an operation was due.
     """
-    tls = take_tls({**flags, "endpoints": endpoints})
+    credentials = take_credentials({**flags, "endpoints": endpoints})
     size = Size(**{name: flags[name] for name in Size.__dataclass_fields__})
-    simulation = Simulation(endpoints, tls, size, timeout)
+    simulation = Simulation(endpoints, credentials, size, timeout)
     failure = None
     try:
         load_s = trio.run(_run, simulation)
@@ -58,7 +58,7 @@ def kubernetes(json_path: Path | None, timeout: float, endpoints: tuple[str, ...
     figures = {name: _figures(recording) for name, recording in simulation.recordings.items()}
     click.echo(_table(figures), err=str(json_path) == "-")
     if json_path is not None:
-        given = {"endpoints": endpoints, "timeout": timeout, **flags}
+        given = {"endpoints": endpoints, "timeout": timeout, **flags, "user": credentials.user}
         write_document(
             json_path, heading("kubernetes", given, None) | {"load_s": load_s, "operations": figures}
         )

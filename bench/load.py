@@ -21,7 +21,7 @@ from bench.results.plots import plot_load
 from bench.results.progress import Progress
 from bench.results.publish import JSON_OPTION, PLOT_OPTION
 from bench.results.tables import number
-from bench.server_options import SERVERS, take_tls
+from bench.server_options import SERVERS, take_credentials
 from bench.signals import stop_at_signal
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.cli.options import combined
@@ -196,10 +196,10 @@ def _run(
         raise click.UsageError(
             f"--connections {connections} is not between --processes {processes} and --clients {clients}"
         )
-    tls = take_tls(flags)
+    credentials = take_credentials(flags)
     workload = Workload(
         operation=operation,
-        tls=tls,
+        **credentials._asdict(),
         connections=connections,
         seconds=seconds,
         total=total,

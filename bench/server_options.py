@@ -1,10 +1,13 @@
-"""The options for the servers' endpoints and TLS."""
+"""The options for the servers' endpoints, TLS and the user."""
 
+import os
+import sys
 from typing import Any, Final
 
 import click
 
-from clientctl.arguments.flags_and_toml import parse_endpoints
+from bench.generator.credentials import Credentials
+from clientctl.arguments.flags_and_toml import parse_endpoints, parse_user
 from clientctl.connection.link import dialling
 from clientctl.tls import Tls, check_transport
 
@@ -33,15 +36,27 @@ SERVERS: Final = (
             ("key", "Its key."),
         )
     ),
+    click.option(
+        "--user",
+        type=parse_user,
+        default="",
+        metavar="NAME[:PASSWORD]",
+        help="Sign in as this user. Without a password, CLIENTCTL_PASSWORD has it, or it is asked for.",
+    ),
 )
 
 
-def take_tls(flags: dict[str, Any]) -> Tls | None:
-    """Remove the TLS options from `flags`, and return them validated. Raises UsageError."""
+def take_credentials(flags: dict[str, Any]) -> Credentials:
+    """Remove the options for TLS and the user from `flags`, and return them validated. Raises UsageError."""
     tls = Tls(*(flags.pop(name) or "" for name in ("cacert", "cert", "key"))) or None
     try:
         check_transport(flags["endpoints"], tls)
         dialling(tls)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
-    return tls
+    user, _, password = flags.pop("user").partition(":")
+    if user and not (password := password or os.environ.get("CLIENTCTL_PASSWORD", "")):
+        if not sys.stdin.isatty():
+            raise click.UsageError(f"--user {user} needs a password: set CLIENTCTL_PASSWORD")
+        password = click.prompt(f"Password of {user}", hide_input=True, err=True)
+    return Credentials(tls, user, password if user else "")

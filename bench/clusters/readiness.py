@@ -12,13 +12,14 @@ from google.protobuf.message import Message
 
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.connection.link import Dial, dial
-from raftd.shared.errors import Status
+from raftd.shared.errors import PERMISSION_DENIED_ERROR, SIGN_IN_NEEDED, Status
 from raftd.shared.pb import health_pb2, rpc_pb2
 
 CALL_TIMEOUT_S = 1.0
 RETRY_DELAY_S = 0.05
 LISTEN_RETRY_S = 0.005
 
+_NEEDS_USER = (*SIGN_IN_NEEDED, PERMISSION_DENIED_ERROR)
 _CHECK = health_pb2.DESCRIPTOR.services_by_name["Health"].methods_by_name["Check"]
 _RANGE = rpc_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name["Range"]
 _STATUS = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name["Status"]
@@ -26,11 +27,14 @@ _STATUS = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name["St
 
 async def until_leader_known(url: str, dial: Dial = dial) -> None:
     """Wait until the node at `url` answers and knows a leader."""
-    await _until(url, dial, _STATUS, rpc_pb2.StatusRequest(), lambda reply: bool(reply.leader))
+    try:
+        await _until(url, dial, _STATUS, rpc_pb2.StatusRequest(), lambda reply: bool(reply.leader))
+    except Status:  # authentication is on, and only the health check needs no user
+        await until_healthy(url, dial)
 
 
 async def until_healthy(url: str, dial: Dial = dial) -> None:
-    """Wait until the proxy at `url` reports SERVING."""
+    """Wait until the server at `url` reports SERVING."""
     serving = health_pb2.HealthCheckResponse.SERVING
     await _until(
         url, dial, _CHECK, health_pb2.HealthCheckRequest(), lambda reply: bool(reply.status == serving)
@@ -45,8 +49,9 @@ async def _until(
             try:
                 if good(await channel.unary(method, request, timeout=CALL_TIMEOUT_S)):
                     return
-            except Status:
-                pass  # not up yet, or restarting; retry
+            except Status as status:  # otherwise it is not up yet, or restarting
+                if (status.code, status.text) in _NEEDS_USER:
+                    raise
             await trio.sleep(RETRY_DELAY_S)
 
 

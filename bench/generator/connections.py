@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 import trio
 from google.protobuf.descriptor import MethodDescriptor
@@ -18,7 +18,7 @@ from bench.generator.keys import KEY_PREFIX, key_at
 from bench.generator.workload import Workload
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.client import Client
-from clientctl.connection.link import KV, Link, dialling
+from clientctl.connection.link import KV, Dial, Link
 from clientctl.errors import KeyValueError, NotDone
 from clientctl.requests import prefix_end, put_request, range_request, txn_request
 from raftd.shared import errors
@@ -177,10 +177,10 @@ def rotated_endpoints(workload: Workload) -> Iterator[tuple[str, ...]]:
 
 def _dial_of(workload: Workload) -> Callable[[str], AbstractAsyncContextManager[Channel]]:
     if workload.protocol != "grpcio":
-        return dialling(workload.tls)
+        return workload.credentials.dialling()
     from bench.generator.grpcio_channel import dial_grpcio  # grpcio's threads would disturb other runs
 
-    return partial(dial_grpcio, workload.tls)
+    return workload.credentials.dialling(cast(Dial, partial(dial_grpcio, workload.tls)))  # it has no streams
 
 
 @asynccontextmanager
@@ -192,7 +192,7 @@ async def open_connections(workload: Workload) -> AsyncIterator[list[Connection]
         for endpoints in rotated_endpoints(workload):
             if workload.protocol == "session":
                 client = await stack.enter_async_context(
-                    Client(endpoints, timeout=workload.timeout_s, tls=workload.tls)
+                    workload.credentials.client(endpoints, workload.timeout_s)
                 )
                 opened.append(SessionConnection(client, workload))
             else:
@@ -235,16 +235,26 @@ async def _probe(endpoint: str, workload: Workload) -> _Probe:
     ask = _probe_session if workload.protocol == "session" else _probe_range
     with trio.move_on_after(PROBE_TIMEOUT_S):
         try:
-            async with dialling(workload.tls)(parse_endpoint(endpoint)) as channel:
+            async with workload.credentials.dialling()(parse_endpoint(endpoint)) as channel:
                 return await ask(endpoint, channel)
         except StreamEnded:
             return _Probe(f"{endpoint} ended the session stream without an answer")
         except Status as status:
+            if status.text.startswith("etcdserver: "):
+                return _refusal(endpoint, status.text)
             return _Probe(f"no raftd, proxyd or etcd server at {endpoint}: {status.text}")
     return _Probe(f"{endpoint} did not answer within {PROBE_TIMEOUT_S:g} s")
 
 
-_PROBE_REQUEST = RangeRequest(key=b"health")
+def _refusal(endpoint: str, text: str) -> _Probe:
+    advice = {
+        errors.USER_EMPTY.text: "; give --user NAME",
+        errors.PERMISSION_DENIED_ERROR.text: "; give a --user who may use the prefix bench/",
+    }
+    return _Probe(f"{endpoint} cannot serve: {text}{advice.get(text, '')}")
+
+
+_PROBE_REQUEST = RangeRequest(key=key_at(0), count_only=True)
 
 
 async def _probe_session(endpoint: str, channel: Link) -> _Probe:
@@ -263,7 +273,7 @@ async def _probe_session(endpoint: str, channel: Link) -> _Probe:
         return _Probe(text, is_wrong_protocol=True)
     for _, code, text, _ in read_results_of(answers[0]):
         if code != errors.OK:
-            return _Probe(f"{endpoint} cannot serve: {text}")
+            return _refusal(endpoint, text)
     return _Probe("")
 
 
@@ -298,7 +308,7 @@ async def fill(workload: Workload, on_written: Callable[[int], None] | None = No
     failure: str | None = None
     try:
         # The client library falls back to etcd's calls automatically.
-        async with Client(workload.endpoints, timeout=workload.timeout_s, tls=workload.tls) as client:
+        async with workload.credentials.client(workload.endpoints, workload.timeout_s) as client:
             if (await client.execute_range(request)).count >= workload.key_space:
                 return 0
             async with trio.open_nursery() as nursery:

@@ -1,7 +1,7 @@
 """A grpcio channel, used as stock Python clients use it: through blocking stubs, with one thread per
 caller."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
@@ -13,6 +13,7 @@ from google.protobuf.descriptor import MethodDescriptor
 
 from bench.config import GRPCIO_THREADS_MAX
 from clientctl.tls import Tls
+from proto.auth_pb2_grpc import AuthStub
 from proto.rpc_pb2_grpc import KVStub
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
 from raftd.shared.transport.call import NOT_SENT_TEXTS, OUTCOME_TRAILER
@@ -24,15 +25,24 @@ _OPTIONS: Final = (
 
 
 class GrpcioChannel:
-    """Calls the methods of etcdserverpb.KV."""
+    """Calls the methods of etcdserverpb.KV, and signs in."""
 
     def __init__(self, channel: grpc.Channel) -> None:
-        self._stub = KVStub(channel)
+        self._methods = {**vars(KVStub(channel)), "Authenticate": AuthStub(channel).Authenticate}
         self._threads = trio.CapacityLimiter(GRPCIO_THREADS_MAX)
 
-    async def unary(self, method: MethodDescriptor, request: Any, *, timeout: float | None = None) -> Any:
+    async def unary(
+        self,
+        method: MethodDescriptor,
+        request: Any,
+        *,
+        timeout: float | None = None,
+        metadata: Mapping[str, str] | None = None,
+    ) -> Any:
         """Call a method on a worker thread. Raises Status."""
-        call = partial(getattr(self._stub, method.name), request, timeout=timeout)
+        call = partial(
+            self._methods[method.name], request, timeout=timeout, metadata=metadata and [*metadata.items()]
+        )
         try:
             return await trio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=self._threads)
         except grpc.RpcError as error:

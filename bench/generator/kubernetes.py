@@ -19,12 +19,11 @@ from bench.config import (
     KUBERNETES_RENEWAL_S,
     KUBERNETES_WRITERS,
 )
+from bench.generator.credentials import Credentials
 from bench.generator.recorder import EVENT, READ, WRITE, Recorder, Recording
 from clientctl.arguments.endpoints import parse_endpoint
-from clientctl.client import Client
-from clientctl.connection.link import KV, Link, dialling
+from clientctl.connection.link import KV, Link
 from clientctl.requests import compare, prefix_end, put_request, range_request, txn_request
-from clientctl.tls import Tls
 from raftd.shared.errors import CODE_NAMES, Status
 from raftd.shared.pb.kv_pb2 import Event
 from raftd.shared.pb.rpc_pb2 import RangeResponse, TxnResponse
@@ -82,9 +81,11 @@ class Objects:
 class Simulation:
     """One run of the simulation. Latencies are measured from the time at which an operation was due."""
 
-    def __init__(self, endpoints: Sequence[str], tls: Tls | None, size: Size, timeout_s: float) -> None:
+    def __init__(
+        self, endpoints: Sequence[str], credentials: Credentials, size: Size, timeout_s: float
+    ) -> None:
         self._endpoints = endpoints
-        self._tls = tls
+        self._credentials = credentials
         self._size = size
         self._timeout_s = timeout_s
         self._links: list[Link] = []
@@ -100,7 +101,7 @@ class Simulation:
     @asynccontextmanager
     async def connected(self) -> AsyncIterator[None]:
         """Keep the simulation's connections open for the block."""
-        dial = dialling(self._tls)
+        dial = self._credentials.dialling()
         async with AsyncExitStack() as stack:
             for number in range(KUBERNETES_CONNECTIONS):
                 address = parse_endpoint(self._endpoints[number % len(self._endpoints)])
@@ -162,7 +163,7 @@ class Simulation:
 
     async def _watch(self, *, task_status: trio.TaskStatus[None]) -> None:
         events = self._recorders["events"]
-        async with Client(self._endpoints, tls=self._tls) as client:
+        async with self._credentials.client(self._endpoints, self._timeout_s) as client:
             async with client.watch(EVERYTHING, prefix=True) as watch:
                 task_status.started()
                 async for event in watch:

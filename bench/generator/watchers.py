@@ -18,7 +18,6 @@ from bench.config import READY_TIMEOUT_S
 from bench.generator.connections import NoServer, OperationFailed, Writer, open_connections, rotated_endpoints
 from bench.generator.recorder import EVENT, Recorder
 from bench.generator.workload import Workload
-from clientctl.client import Client
 from clientctl.errors import KeyValueError
 from clientctl.watch import Watch
 
@@ -156,7 +155,7 @@ async def open_watchers(workload: Workload) -> AsyncIterator[Watchers]:
     """Connect and create all watches. Raises NoServer if they are not all created in time."""
     async with AsyncExitStack() as stack:
         clients = [
-            await stack.enter_async_context(Client(endpoints, timeout=workload.timeout_s, tls=workload.tls))
+            await stack.enter_async_context(workload.credentials.client(endpoints, workload.timeout_s))
             for endpoints in rotated_endpoints(workload)
         ]
         watches = [

@@ -1,9 +1,10 @@
 """The parameters of a load run, built by the command line and sent to the generator processes."""
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Literal, get_args
 
+from bench.generator.credentials import Credentials
 from clientctl.tls import Tls
 
 Operation = Literal["put", "get", "mixed", "watch"]
@@ -43,10 +44,16 @@ class Workload:
     workers: int = 1
     token: str = ""
     tls: Tls | None = None
+    user: str = ""
+    password: str = field(default="", repr=False)
 
     def __post_init__(self) -> None:
         assert (self.seconds is None) != (self.total is None), "either seconds or total"
         assert 0 < self.connections <= self.clients, "a connection without a client"
+
+    @property
+    def credentials(self) -> Credentials:
+        return Credentials(self.tls, self.user, self.password)
 
     @property
     def reads_share(self) -> float:

@@ -51,6 +51,7 @@ def load_document(
 ) -> dict[str, Any]:
     """Return the document of a load run."""
     flags = {**workload.to_json(), "processes": processes}
+    del flags["password"]
     for internal in ("worker", "workers"):
         del flags[internal]
     return heading("load", flags, disk) | {"interrupted": result.interrupted, **load_figures(result)}

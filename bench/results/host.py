@@ -53,7 +53,12 @@ def commit() -> str | None:
 
 
 def command_line() -> list[str]:
-    return ["bench", *sys.argv[1:]]
+    """Return this process's command, without the password of --user."""
+    arguments = sys.argv[1:]
+    for number, argument in enumerate(arguments):
+        if argument.startswith("--user=") or sys.argv[number] == "--user":
+            arguments[number] = argument.partition(":")[0]
+    return ["bench", *arguments]
 
 
 def _memory_bytes() -> int:

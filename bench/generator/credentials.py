@@ -1,0 +1,25 @@
+"""How a load generator identifies itself to the servers."""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from clientctl.client import Client
+from clientctl.connection.link import Dial, dialling
+from clientctl.tls import Tls
+from clientctl.user import User
+
+
+class Credentials(NamedTuple):
+    """The certificates, and the user to sign in as; both are optional."""
+
+    tls: Tls | None = None
+    user: str = ""
+    password: str = ""
+
+    def client(self, endpoints: Sequence[str], timeout_s: float) -> Client:
+        return Client(endpoints, timeout=timeout_s, tls=self.tls, user=self.user, password=self.password)
+
+    def dialling(self, dial: Dial | None = None) -> Dial:
+        """Return a dial function whose connections share one sign-in. `dial` replaces our own transport."""
+        dial = dial or dialling(self.tls)
+        return User(self.user, self.password).dialling(dial) if self.user else dial
