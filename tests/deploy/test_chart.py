@@ -164,7 +164,19 @@ def test_a_rollback_adds_the_members_that_a_failed_upgrade_removed(tmp_path):
     ids=["done", "blocked", "superseded", "upgraded", "uninstalled"],
 )
 def test_a_job_acts_only_while_it_is_that_of_the_release(tmp_path, release, status, calls):
-    (job,) = (it for name, it in pods(rendered()).items() if name.startswith("db-raftd-members-"))
+    assert run_job(tmp_path, "db-raftd-members-", (), release, status) == (status, calls)
+
+
+@pytest.mark.parametrize(("release", "enables"), [(("auth.enabled=true",), True), ((), False), (None, False)])
+def test_a_job_that_was_left_behind_does_not_enable_authentication(tmp_path, release, enables):
+    status, calls = run_job(tmp_path, "db-raftd-users-", ("auth.enabled=true",), release, 0)
+    assert (status, "clientctl auth enable" in calls) == (0, enables)
+
+
+def run_job(tmp_path, prefix, settings, release, status):
+    """Run the script of a Job that `settings` have created, while the release has the settings `release`, and
+    clientctl exits with `status`. Return the script's status and its calls."""
+    (job,) = (it for name, it in pods(rendered(*settings)).items() if name.startswith(prefix))
     (container,) = job["spec"]["containers"]
     maps = {} if release is None else named(rendered(*release), "ConfigMap")
     sources = {it["name"]: it["valueFrom"]["configMapKeyRef"] for it in container["env"] if "valueFrom" in it}
@@ -176,7 +188,7 @@ def test_a_job_acts_only_while_it_is_that_of_the_release(tmp_path, release, stat
     command = [it.replace("$$", "$") for it in container["command"]]
     environment = {"PATH": f"{tmp_path}:/usr/bin:/bin"} | given
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stdout.splitlines()) == (status, calls)
+    return done.returncode, done.stdout.splitlines()
 
 
 @pytest.mark.parametrize(

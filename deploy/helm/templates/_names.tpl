@@ -8,9 +8,19 @@
 {{- $name }}
 {{- end }}
 
-{{/* A Job cannot be changed, so each revision has its own. The hash serves tools that always render revision 1. */}}
+{{/*
+A Job cannot be changed, so each revision has its own. The hash serves tools that always render revision 1. It includes the
+StatefulSet's id, because revisions start at 1 again after a reinstallation, and Helm would adopt a Job that was left behind.
+*/}}
 {{- define "raftd.jobSuffix" -}}
-{{ .Release.Revision }}-{{ list .Values .Chart.Version | toJson | sha256sum | trunc 6 }}
+{{- $installation := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "raftd.name" .) | dig "metadata" "uid" "" -}}
+{{ .Release.Revision }}-{{ list .Values .Chart.Version $installation | toJson | sha256sum | trunc 6 }}
+{{- end }}
+
+{{/* Takes the root, a variable's name and a key of the ConfigMap that describes the current revision. */}}
+{{- define "raftd.currentVariable" -}}
+{{- $source := dict "name" (printf "%s-members" (include "raftd.name" (first .))) "key" (last .) "optional" true -}}
+{{ dict "name" (index . 1) "valueFrom" (dict "configMapKeyRef" $source) | toJson }}
 {{- end }}
 
 {{/* Takes the root and a component. */}}

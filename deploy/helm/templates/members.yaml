@@ -40,8 +40,7 @@ done
 {{- $rollback := merge (dict "restartPolicy" "Never" "script" (include "raftd.addMembers" .)) $pod }}
 {{- $env := list }}
 {{- range $variable, $key := dict "CURRENT_JOB" "job" "MEMBERS" "members" }}
-{{- $source := dict "name" (printf "%s-members" (include "raftd.name" $)) "key" $key "optional" true }}
-{{- $env = append $env (dict "name" $variable "valueFrom" (dict "configMapKeyRef" $source)) }}
+{{- $env = append $env (include "raftd.currentVariable" (list $ $variable $key) | fromJson) }}
 {{- end }}
 {{- $script := include "raftd.applyMembers" (list (include "raftd.jobSuffix" .) $hookSeconds) }}
 {{- $job := dict "restartPolicy" "OnFailure" "script" $script "env" $env }}

@@ -1,5 +1,11 @@
+{{- /*
+Helm deletes no Job of an upgrade that failed, so each attempt checks that the Job is still the release's, as in members.yaml.
+It waits for the cluster only for a while, because the variable is read when the container starts.
+*/}}
 {{- define "raftd.addUsers" }}
-until clientctl member list; do sleep 1; done
+[ "$CURRENT_JOB" = {{ include "raftd.jobSuffix" . }} ] || exit 0
+attempts=0
+until clientctl member list; do [ $((attempts += 1)) -lt 20 ]; sleep 1; done
 clientctl user get root 2>/dev/null || clientctl user add root --no-password
 {{- range $number, $user := .Values.auth.users }}
 clientctl role get {{ .name }} 2>/dev/null || clientctl role add {{ .name }}
@@ -18,7 +24,7 @@ clientctl auth enable
 {{- end }}
 
 {{- if .Values.auth.enabled }}
-{{- $env := list }}
+{{- $env := list (include "raftd.currentVariable" (list . "CURRENT_JOB" "job") | fromJson) }}
 {{- range $number, $user := .Values.auth.users }}
 {{- with .passwordSecret }}
 {{- $env = append $env (dict "name" (printf "PASSWORD_%d" $number) "valueFrom" (dict "secretKeyRef" .)) }}
