@@ -29,6 +29,7 @@ _Value = TypeVar("_Value")
 _Reply = TypeVar("_Reply", bound="Message")
 _Handler = Callable[..., int]
 
+_UNSET: Final = (0, "0", "")
 _NOT_ON_WINDOWS: Final = ("backup", "certs", "deliver", "setup", "snapshot restore")
 """These commands and groups depend on the permissions, file locks or directory syncs of Unix."""
 
@@ -50,9 +51,20 @@ def subcommand(group: click.Group, name: str, **arguments: Any) -> Callable[[_Ha
 
         epilog = "The flags of `clientctl --help` are accepted here as well."
         kind = {"cls": Command, **arguments}
-        return group.command(name, epilog=epilog, **kind)(global_options()(run))
+        command: click.Command = group.command(name, epilog=epilog, **kind)(global_options()(run))
+        for option in command.params:
+            if isinstance(option, click.Option) and _has_notable_default(option):
+                option.show_default = True
+        return command
 
     return decorate
+
+
+def _has_notable_default(option: click.Option) -> bool:
+    """False for a default that only means that the flag is not given, or that the help names already."""
+    if option.is_flag or "default" in (option.help or ""):
+        return False
+    return isinstance(option.default, str | int | float) and option.default not in _UNSET
 
 
 def subgroup(name: str, about: str) -> click.Group:

@@ -14,7 +14,25 @@ from raftd.shared.settings.units import parse_duration, parse_size
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 
 
-INT64 = click.IntRange(0, (1 << 63) - 1)
+class WholeNumber(click.ParamType):  # type: ignore[type-arg]  # not generic in older versions of click
+    """A number from `low` that fits into a signed integer of `bits`. Unlike click's ranges, it keeps that
+    limit out of the help, and out of messages that do not concern it."""
+
+    name = "integer"
+
+    def __init__(self, low: int, bits: int = 64) -> None:
+        self._low, self._high = low, (1 << bits - 1) - 1
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        number: int = click.INT.convert(value, param, ctx)
+        if number < self._low:
+            self.fail(f"{number} is less than {self._low}", param, ctx)
+        if number > self._high:
+            self.fail(f"{number} is more than {self._high}", param, ctx)
+        return number
+
+
+INT64 = WholeNumber(0)
 PREFIX = click.option("--prefix", is_flag=True, help="All keys that start with KEY.")
 FROM_KEY = click.option("--from-key", is_flag=True, help="All keys from KEY on.")
 
@@ -23,13 +41,13 @@ class Quantity(click.ParamType):  # type: ignore[type-arg]  # not generic in old
     """A duration, or a size if `unit` is "B". A bare number, `bounds` and the result are in `unit`. An
     integer range rounds up."""
 
-    def __init__(self, unit: str, bounds: click.IntRange | click.FloatRange) -> None:
+    def __init__(self, unit: str, bounds: WholeNumber | click.IntRange | click.FloatRange) -> None:
         self.name = "size" if unit == "B" else "duration"
         self._parse = parse_size if unit == "B" else partial(parse_duration, unit=unit)
         self._unit, self._bounds = unit, bounds
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        is_whole = isinstance(self._bounds, click.IntRange)
+        is_whole = not isinstance(self._bounds, click.FloatRange)
         with suppress(ValueError):  # unless it is a bare number
             number: Any = int(value) if is_whole else float(value)
             return self._bounds.convert(number, param, ctx)
@@ -42,7 +60,7 @@ class Quantity(click.ParamType):  # type: ignore[type-arg]  # not generic in old
             self.fail(f"{value}: {error.message.rstrip('.')} {self._unit}", param, ctx)
 
 
-TTL = Quantity("s", click.IntRange(1, (1 << 63) - 1))
+TTL = Quantity("s", WholeNumber(1))
 DAYS = Quantity("d", click.FloatRange(min=0, min_open=True))
 
 

@@ -3,14 +3,33 @@ suggestion."""
 
 import difflib
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from clientctl.arguments.flags_and_toml import parse_boolean
 
-_SYNONYMS = {"delete": "del", "set": "put"}
-"""The verbs of other stores. By spelling alone, they would lead to `undelete` and `setup`."""
+if TYPE_CHECKING:
+    from click.shell_completion import CompletionItem
+
+_LIST_KEYS = "get --prefix --keys-only PREFIX"
+_SYNONYMS = {
+    **dict.fromkeys(("delete", "rm"), ("del",)),
+    **dict.fromkeys(("ls", "list", "keys"), ("list", _LIST_KEYS)),
+    "set": ("put",),
+    "status": ("endpoint status",),
+    "health": ("endpoint health",),
+    "members": ("member list",),
+}
+"""What people who know other stores mean by a word: the first of these commands that the group has. By
+spelling alone, `delete` and `set` would lead to `undelete` and `setup`."""
+_FLAG_SYNONYMS = {
+    "--json": "--write-out json",
+    **dict.fromkeys(("-o", "--output", "--format"), "--write-out"),
+    **dict.fromkeys(("-r", "--recursive"), "--prefix"),
+    **dict.fromkeys(("--host", "--url", "--server"), "--endpoints"),
+}
 
 
 class UnknownCommand(click.UsageError):
@@ -25,8 +44,8 @@ class UnknownCommand(click.UsageError):
 class UnknownFlag(click.UsageError):
     """There is no flag `name`."""
 
-    def __init__(self, name: str, nearest: str | None, context: click.Context | None) -> None:
-        super().__init__(f"no such option {name}{_hint(nearest)}", context)
+    def __init__(self, name: str, advice: str, context: click.Context | None) -> None:
+        super().__init__(f"no such option {name}{advice}", context)
         self.name = name
 
 
@@ -35,7 +54,12 @@ class InvalidInput(click.UsageError):
 
 
 class Command(click.Command):
-    """A command whose boolean flags may take a value, such as `--prefix=false`."""
+    """A command whose boolean flags may take a value, such as `--prefix=false`. `dash_advice` is for one
+    whose arguments may begin with a dash, and are then mistaken for flags."""
+
+    def __init__(self, *arguments: Any, dash_advice: str = "", **keywords: Any) -> None:
+        super().__init__(*arguments, **keywords)
+        self._dash_advice = dash_advice
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         rest, switches = self._extract_boolean_values(ctx, args)
@@ -43,7 +67,7 @@ class Command(click.Command):
             left = super().parse_args(ctx, rest)
         except click.NoSuchOption as error:
             name = error.option_name
-            raise UnknownFlag(name, nearest(name, self._visible_flags(ctx)), error.ctx or ctx) from None
+            raise UnknownFlag(name, self._advice_on(name, ctx, args), error.ctx or ctx) from None
         for option, text in switches.items():
             value = option.type_cast_value(ctx, text)
             if option.callback is not None:
@@ -51,6 +75,28 @@ class Command(click.Command):
             if option.expose_value:
                 ctx.params[str(option.name)] = value
         return left
+
+    def _advice_on(self, flag: str, context: click.Context, arguments: Sequence[str]) -> str:
+        """Return what the person may have meant by an unknown flag, as the end of a message."""
+        visible = self._visible_flags(context)
+        synonym = _FLAG_SYNONYMS.get(flag, "")
+        meant = synonym if synonym.partition(" ")[0] in visible else nearest(flag, visible)
+        takes_command = any(parameter.nargs < 0 for parameter in self.params)
+        if self._dash_advice and (takes_command or meant is None):
+            return f"{_hint(meant)}; {self._dash_advice}"
+        return _hint(meant)
+
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> "list[CompletionItem]":
+        """Offer the global flags too, which only the root command lists in its help."""
+        offered = super().shell_complete(ctx, incomplete)
+        if ctx.parent is None or not incomplete.startswith("-"):
+            return offered
+        accepted = {
+            spelling for parameter in self.params if _is_hidden(parameter) for spelling in parameter.opts
+        }
+        root = ctx.find_root()
+        of_root = click.Command.shell_complete(root.command, root, incomplete)
+        return offered + [item for item in of_root if item.value in accepted]
 
     def get_short_help_str(self, limit: int = 0) -> str:
         """Return the whole summary, which a list of commands wraps; click would cut it off at `limit`."""
@@ -98,13 +144,25 @@ class Command(click.Command):
 class CommandGroup(Command, click.Group):
     """A command group. As in etcdctl, any unambiguous prefix selects a command."""
 
+    def _advice_on(self, flag: str, context: click.Context, arguments: Sequence[str]) -> str:
+        command: click.Command = self
+        names = []
+        for argument in arguments:
+            if isinstance(command, click.Group) and (found := command.get_command(context, argument)):
+                command = found
+                names.append(argument)
+        if any(flag in parameter.opts for parameter in command.params):
+            return f" here; give it after the command: {' '.join(names)} {flag}"
+        return super()._advice_on(flag, context, arguments)
+
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         if not ctx.resilient_parsing and self.get_command(ctx, args[0]) is None:
             known = self.list_commands(ctx)
-            if (meant := _SYNONYMS.get(args[0])) in known:
-                raise UnknownCommand(args[0], meant, ctx)
+            for meant in _SYNONYMS.get(args[0], ()):
+                if meant.partition(" ")[0] in known and not meant.startswith(args[0]):
+                    raise UnknownCommand(args[0], meant, ctx)
             matches = [name for name in known if args[0] and name.startswith(args[0])]
             if len(matches) != 1:
                 raise UnknownCommand(args[0], nearest(args[0], known), ctx)
@@ -120,6 +178,10 @@ def summary(command: click.Command) -> str:
 def nearest(word: str, known: Iterable[str]) -> str | None:
     """Return the closest match for `word` among `known`, or None if none is close."""
     return next(iter(difflib.get_close_matches(word, list(known), n=1)), None)
+
+
+def _is_hidden(parameter: click.Parameter) -> bool:
+    return isinstance(parameter, click.Option) and parameter.hidden
 
 
 def _hint(nearest: str | None) -> str:

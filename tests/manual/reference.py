@@ -84,7 +84,7 @@ def argument_of(argument):
 def option_row(option):
     value = option.metavar or "|".join(map(str, getattr(option.type, "choices", ()))) or "VALUE"
     value = option.type.name.upper() if isinstance(option.type, Quantity) else value
-    value = "N" if value == "VALUE" and isinstance(option.type, click.types.IntParamType) else value
+    value = "N" if value == "VALUE" and option.type.name.startswith("integer") else value
     about = text(option.help)
     if "|" in value:
         *others, last = (f"`{it}`" for it in value.split("|"))

@@ -10,6 +10,7 @@ from clientctl.cli.global_flags import settings_of
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.streams import DONE, NEGATIVE, write
 from clientctl.cli.settings import Settings
+from raftd.shared.systems import IS_WINDOWS
 
 if TYPE_CHECKING:
     from raftd.shared.pb.table_pb2 import RevocationList
@@ -40,7 +41,9 @@ def _doctor(settings: Settings, no_backup: bool) -> int:
     from clientctl.tools.members.survey import survey
 
     refuse_formats(settings, "table", "fields", "protobuf")
-    default_file = next((it for it in OWN_SETTINGS if os.access(it, os.R_OK)), "")
+    # On Windows, any user may create a folder \etc.
+    trusted = [file for file in OWN_SETTINGS if not (IS_WINDOWS and file.startswith("/"))]
+    default_file = next((file for file in trusted if os.access(file, os.R_OK)), "")
     settings = settings_of(click.get_current_context(), default_file)
     # Without the user: signing in needs a quorum, or a long wait.
     found = with_client(settings._replace(user="", password=""), survey)

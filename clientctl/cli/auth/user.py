@@ -67,7 +67,9 @@ def _add(
     if new_user_password is not None:
         name, password = user, new_user_password
     elif not separator and not no_password:
-        password = _read_password(name, interactive=interactive)
+        password = _read_password(
+            name, interactive=interactive, or_else=", or --no-password for a user with a certificate"
+        )
     options = {"no_password": no_password}
     return change(settings, "UserAdd", f"User {name} created", name=name, password=password, options=options)
 
@@ -121,14 +123,17 @@ def _revoke_role(settings: Settings, user: str, role: str) -> int:
     )
 
 
-def _read_password(user: str, *, interactive: bool) -> str:
-    """Return the password that the user types, or the first word on standard input. Raises UsageError."""
+def _read_password(user: str, *, interactive: bool, or_else: str = "") -> str:
+    """Return the password that the user types, or the first word on standard input. Raises UsageError, which
+    also offers `or_else` if there is no terminal."""
     if not interactive:
         # Split as bytes, so that only ASCII whitespace separates words.
         words = InputLines(PASSWORD_BYTES_MAX).read().encode("utf-8", "surrogateescape").split()
         password = words[0].decode("utf-8", "surrogateescape") if words else ""
     elif sys.stdin is None or not sys.stdin.isatty():
-        raise click.UsageError("there is no terminal to ask for the password: give --interactive=false")
+        raise click.UsageError(
+            f"there is no terminal to ask for the password: give --interactive=false{or_else}"
+        )
     else:
         password = str(click.prompt(f"Password of {user}", hide_input=True, err=True))
         again = click.prompt(f"Type password of {user} again for confirmation", hide_input=True, err=True)

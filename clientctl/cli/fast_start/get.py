@@ -9,7 +9,7 @@ from clientctl.cli.fast_start.call import call
 from clientctl.cli.fast_start.limits import FAST_START_READ_KEYS_MAX
 from clientctl.cli.fast_start.plain_messages import PlainRange, PlainRangeRequest
 from clientctl.cli.output.ranges import range_output, whole
-from clientctl.cli.output.streams import DONE, NEGATIVE, write
+from clientctl.cli.output.streams import DONE, NEGATIVE, is_read_by_person, write
 
 if TYPE_CHECKING:
     from clientctl.cli.settings import Settings
@@ -52,9 +52,12 @@ def get(arguments: Sequence[str], variables: Mapping[str, str]) -> int | None:
     reply = _read(given.settings, request)
     if reply is None:
         return None
+    is_absent = not request.range_end and reply.count == 0
+    if is_absent and is_read_by_person(as_etcdctl=given.settings.as_etcdctl):
+        return None  # the full client looks for keys with this prefix
     values_only = "--print-value-only" in given.flags
     write(whole(range_output(given.settings, values_only=values_only, count_only=request.count_only), reply))
-    return NEGATIVE if not request.range_end and reply.count == 0 else DONE
+    return NEGATIVE if is_absent else DONE
 
 
 def range_request(given: Arguments) -> PlainRangeRequest | None:

@@ -6,7 +6,7 @@ import click
 
 from clientctl.arguments.key_ranges import key_range
 from clientctl.cli.command import subcommand, with_client
-from clientctl.cli.options import FROM_KEY, PREFIX, check_range, combined, parse_bytes
+from clientctl.cli.options import FROM_KEY, PREFIX, WholeNumber, check_range, combined, parse_bytes
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.ranges import show_as
 from clientctl.cli.output.streams import DONE, say, write
@@ -29,7 +29,7 @@ def add_commands(group: click.Group) -> None:
     """Add `history` to the root command."""
     limit = click.option(
         "--limit",
-        type=click.IntRange(1, (1 << 31) - 1),
+        type=WholeNumber(1, bits=32),
         default=HISTORY_CHANGES,
         help=f"Show at most this many changes, the newest ones; default {HISTORY_CHANGES}.",
     )

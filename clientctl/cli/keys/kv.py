@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -18,7 +19,7 @@ from clientctl.cli.options import (
     parse_lease_id,
 )
 from clientctl.cli.output.formats import write_reply
-from clientctl.cli.output.streams import DONE, say, write
+from clientctl.cli.output.streams import DONE, is_read_by_person, say, write
 from clientctl.cli.parsing import Command
 from clientctl.cli.settings import Settings
 from clientctl.config import VALUE_BYTES_MAX
@@ -186,7 +187,8 @@ def add_commands(group: click.Group) -> None:
     ttl = click.option(
         "--ttl", type=TTL, help="Delete the key after this many seconds, or a duration such as 1h."
     )
-    subcommand(group, "put")(_PUT(ttl(_put)))
+    advice = "a value that begins with a dash must follow two dashes: put KEY -- VALUE"
+    subcommand(group, "put", dash_advice=advice)(_PUT(ttl(_put)))
     subcommand(group, "get")(_GET(_get))
     subcommand(group, "del")(_DEL(_del))
 
@@ -245,8 +247,28 @@ def _get(settings: Settings, **parameters: Any) -> int:
     from clientctl.cli.output.ranges import range_output
 
     output = range_output(settings, values_only=values_only, count_only=request.count_only)
-    count = with_client(settings, lambda client: _show_range(client, request, output))
-    return settings.negative if not request.range_end and count == 0 else DONE
+
+    async def get(client: "Client") -> int:
+        if await _show_range(client, request, output) or request.range_end:
+            return DONE
+        if is_read_by_person(as_etcdctl=settings.as_etcdctl):
+            await _suggest_prefix(client, request)
+        return settings.negative
+
+    return with_client(settings, get)
+
+
+async def _suggest_prefix(client: "Client", absent: "RangeRequest") -> None:
+    """Mention --prefix if keys begin with one that does not exist."""
+    from clientctl.errors import KeyValueError
+    from clientctl.requests import range_request
+
+    request = range_request(absent.key, prefix=True, count_only=True, revision=absent.revision)
+    request.serializable = absent.serializable
+    with suppress(KeyValueError):  # for example, the user may read only this one key
+        if count := (await client.execute_range(request)).count:
+            others = "another key begins" if count == 1 else f"{count:,} keys begin"
+            say(f"There is no such key, but {others} with it: add --prefix.")
 
 
 async def _show_range(client: "Client", request: "RangeRequest", output: "RangeOutput") -> int:

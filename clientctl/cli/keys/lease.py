@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from clientctl.cli.command import subcommand, subgroup, with_client
-from clientctl.cli.options import Quantity, parse_lease_id
+from clientctl.cli.options import Quantity, WholeNumber, parse_lease_id
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE, write
 from clientctl.cli.settings import Settings
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from clientctl.client import Client
     from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader
 
-_SECONDS = Quantity("s", click.IntRange(-(1 << 63), (1 << 63) - 1))
+_SECONDS = Quantity("s", WholeNumber(-(1 << 63)))
 """Any TTL that fits in a request. The server rounds up TTLs that are too short, and rejects those too
 long."""
 _ID = click.argument("lease", callback=parse_lease_id)

@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import click
@@ -9,7 +10,7 @@ import click
 from clientctl.cli.command import run_command, subcommand, until_signal, with_client
 from clientctl.cli.options import TTL, parse_bytes
 from clientctl.cli.output.formats import refuse_formats, write_reply
-from clientctl.cli.output.streams import DONE, Interrupted, say_error
+from clientctl.cli.output.streams import DONE, Interrupted, is_read_by_person, say, say_error
 from clientctl.cli.settings import Settings
 from clientctl.config import ELECTION_TTL_S, LOCK_TTL_S
 
@@ -25,7 +26,8 @@ def add_commands(group: click.Group) -> None:
     name = click.argument("name", callback=parse_bytes)
     command = click.argument("command", nargs=-1, type=click.UNPROCESSED)
     lock_ttl = click.option("--ttl", type=TTL, default=LOCK_TTL_S, help=_TTL_HELP)
-    subcommand(group, "lock")(name(command(lock_ttl(_lock))))
+    advice = "a command with flags must follow two dashes: lock NAME -- COMMAND…"
+    subcommand(group, "lock", dash_advice=advice)(name(command(lock_ttl(_lock))))
     value = click.argument("value", required=False, callback=parse_bytes)
     listen = click.option("-l", "--listen", is_flag=True, help="Show the leaders, without campaigning.")
     ttl = click.option("--ttl", type=TTL, default=ELECTION_TTL_S, help=_TTL_HELP)
@@ -46,6 +48,7 @@ def _lock(settings: Settings, name: bytes, command: Sequence[str], ttl: int) -> 
 
         async def run() -> int:
             nonlocal held
+            await _announce_wait(settings, client, name, "the lock")
             async with client.lock(name, ttl=ttl) as lock:
                 held = True
                 if not command:
@@ -84,6 +87,7 @@ def _elect(settings: Settings, name: bytes, value: bytes | None, listen: bool, t
 
         async def lead() -> None:
             nonlocal won
+            await _announce_wait(settings, client, name, "the leadership")
             async with client.election(name, ttl=ttl).campaign(value or b"") as leadership:
                 won = True
                 _show(settings, await client.get(leadership.key))
@@ -102,6 +106,18 @@ def _elect(settings: Settings, name: bytes, value: bytes | None, listen: bool, t
                 _show(settings, await observation.receive())
 
     return with_client(settings, observe if listen else campaign, writes=not listen)
+
+
+async def _announce_wait(settings: Settings, client: "Client", name: bytes, what: str) -> None:
+    """Tell a person if somebody else is first in line for `what`."""
+    from clientctl.cli.output.quoting import quoted
+    from clientctl.errors import KeyValueError
+
+    if is_read_by_person(as_etcdctl=settings.as_etcdctl):
+        with suppress(KeyValueError):  # taking the lock reports it
+            first = await client.get(name + b"/", prefix=True, sort_by="create", order="ascend", limit=1)
+            for holder in first.kvs:
+                say(f"Waiting for {what}, which {quoted(holder.key)} holds.")
 
 
 def _show(settings: Settings, reply: "RangeResponse") -> None:

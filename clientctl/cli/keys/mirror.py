@@ -8,7 +8,7 @@ import click
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.arguments.flags_and_toml import parse_endpoints
 from clientctl.cli.command import race, subcommand, until_signal, with_client
-from clientctl.cli.options import INT64, combined, parse_bytes
+from clientctl.cli.options import INT64, WholeNumber, combined, parse_bytes
 from clientctl.cli.output.streams import Interrupted, say, say_error, write
 from clientctl.cli.settings import Settings
 from clientctl.config import MIRROR_REPORT_S, MirrorLimits
@@ -35,7 +35,7 @@ def add_commands(group: click.Group) -> None:
         ),
         click.option(
             "--max-txn-ops",
-            type=click.IntRange(1, (1 << 31) - 1),
+            type=WholeNumber(1, bits=32),
             default=operations_max,
             help=f"Changes per transaction; default {operations_max}.",
         ),

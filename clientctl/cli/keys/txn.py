@@ -12,7 +12,7 @@ from clientctl.cli.command import execute_write, subcommand, with_client
 from clientctl.cli.input_lines import InputLines
 from clientctl.cli.keys.kv import TXN_LINES
 from clientctl.cli.output.formats import refuse_formats, write_reply
-from clientctl.cli.output.streams import DONE, say, write
+from clientctl.cli.output.streams import DONE, is_read_by_person, say, write
 from clientctl.cli.parsing import InvalidInput
 from clientctl.cli.settings import Settings
 from clientctl.config import TXN_LINE_BYTES_MAX
@@ -46,6 +46,14 @@ def _txn(settings: Settings, interactive: bool) -> int:
     titles = ("compares:", "success requests (get, put, del):", "failure requests (get, put, del):")
     lines = InputLines(TXN_LINE_BYTES_MAX)
     sections: list[list[str]] = []
+    if (
+        not interactive
+        and is_read_by_person(as_etcdctl=settings.as_etcdctl)
+        and sys.stdin is not None
+        and sys.stdin.isatty()
+    ):
+        say('Type each section, such as value("k") = "v" or put k v, and end it with an empty line.')
+        interactive = True
     try:
         for title in titles:
             if interactive and settings.as_etcdctl:

@@ -13,7 +13,7 @@ import click
 from clientctl.arguments.key_ranges import key_range
 from clientctl.cli.admin import backup
 from clientctl.cli.command import subcommand, with_client
-from clientctl.cli.options import FROM_KEY, INT64, PREFIX, check_range, combined, parse_bytes
+from clientctl.cli.options import FROM_KEY, INT64, PREFIX, WholeNumber, check_range, combined, parse_bytes
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.ranges import show_as
 from clientctl.cli.output.streams import DONE, say, say_error, write
@@ -40,7 +40,7 @@ def add_commands(group: click.Group) -> None:
         FROM_KEY,
         click.option(
             "--deletion",
-            type=click.IntRange(2, (1 << 63) - 1),
+            type=WholeNumber(2),
             metavar="REVISION",
             help="Undo the deletion at this revision.",
         ),

@@ -84,6 +84,12 @@ def say(text: str) -> None:
     print(text, file=sys.stderr)
 
 
+def is_read_by_person(*, as_etcdctl: bool) -> bool:
+    """True if hints are wanted: the output goes to a terminal, and need not be exactly etcdctl's."""
+    streams = (sys.stdout, sys.stderr)
+    return not as_etcdctl and all(stream is not None and stream.isatty() for stream in streams)
+
+
 def plain_reason(text: str) -> str:
     """Shorten a connection error's text, which the library words for the case of many addresses."""
     text = re.sub(_LAST_ERROR, "failed to connect to ", text)
