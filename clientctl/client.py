@@ -198,7 +198,8 @@ class Client(Administration, Keys):
 
         In order of precedence, they come from these arguments, from `CLIENTCTL_…` and `ETCDCTL_…` variables,
         and from a TOML file: `path`, or else the one in `CLIENTCTL_CONFIG_FILE`, or else
-        `/etc/raftd/clientctl.toml` if it exists. Raises ValueError, which names the file or the variable.
+        `/etc/raftd/clientctl.toml` if it exists, except on Windows. Raises ValueError, which names the file
+        or the variable.
         """
         return cls(**arguments_of(path, timeout, user, password))
 

@@ -15,6 +15,7 @@ from clientctl.arguments.flags_and_toml import (
     variables_of,
 )
 from clientctl.tls import Tls
+from raftd.shared.systems import IS_WINDOWS
 
 INSTALLED_FILE: Final = "/etc/raftd/clientctl.toml"
 """Login shells name it in CLIENTCTL_CONFIG_FILE, but services and cron jobs have no such variable."""
@@ -60,6 +61,8 @@ def arguments_of(
 
 
 def _is_installed() -> bool:
+    if IS_WINDOWS:  # where any user may create that path
+        return False
     try:
         os.lstat(INSTALLED_FILE)
     except FileNotFoundError:

@@ -1,5 +1,6 @@
 """Stores a backup's objects in an S3 bucket, with boto3's credential chain and retries."""
 
+import os
 import re
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -34,7 +35,9 @@ class Bucket:
                 self._lister = _connect(session, endpoint, read_timeout=config.S3_LIST_TIMEOUT_S)
                 # Several other servers refuse boto3's trailing checksums. Each upload is read back anyway.
                 is_amazon = _AMAZON.search(urlsplit(self._lister.meta.endpoint_url).hostname or "")
-                checksums = {} if is_amazon else dict.fromkeys(_CHECKSUM_OPTIONS, "when_required")
+                # A bucket with Object Lock needs them all the same, so boto3's variables still count.
+                unset = [name for name in _CHECKSUM_OPTIONS if not os.environ.get(f"AWS_{name.upper()}")]
+                checksums = {} if is_amazon else dict.fromkeys(unset, "when_required")
                 self._client = _connect(session, endpoint, read_timeout=config.S3_READ_TIMEOUT_S, **checksums)
         except ValueError as error:
             raise BackupError(f"{error}; give --s3-endpoint as https://HOST:PORT") from None
