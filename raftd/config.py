@@ -61,8 +61,8 @@ COPY_SYNCED_BYTES: Final = 8 * MIB
 DEFRAGMENT_GAIN_BYTES: Final = 64 * MIB
 """Defragmenting, which restarts the node, is skipped if it would free less than this."""
 PEERS_STABLE_S: Final = 4.0
-"""How long all peers must have been connected before a defragmentation. A stopping node disconnects within
-half of this."""
+"""How long all peers must have been connected before a defragmentation, unless they say that they stay. A
+stopping node disconnects within half of this."""
 
 # Space (raftd.duties.space_alarm, raftd.duties.alarms).
 RESERVED_BYTES: Final = 512 * MIB

@@ -74,17 +74,18 @@ class SpaceReclamation:
                 nursery.start_soon(self._defragment_when_fragmented)
 
     async def answer(self, request: ReclaimRequest) -> ReclaimReply:
-        """Handle a member's request. Does nothing unless this node is the leader."""
+        """Handle a member's request. Only the leader grants anything."""
         node, now = self._node, awake_time()
+        reply = ReclaimReply(is_staying=self._defragmenter.is_staying)
         if not node.leads:
-            return ReclaimReply()
+            return reply
         if request.compact and self._compacts:
             await self._compactor.compact_oldest(request.compacted_revision, request.sender)
         holder, until = self._turn
         if request.defragment and (holder == request.sender or until < now):
             self._turn = request.sender, now + config.DEFRAGMENT_TURN_S
-            return ReclaimReply(may_defragment=True)
-        return ReclaimReply()
+            reply.may_defragment = True
+        return reply
 
     async def _compact_when_short(self) -> None:
         tables = self._node.tables

@@ -567,10 +567,10 @@ class PeerLinks:
         return reply
 
     async def reclaim(
-        self, leader: int, request: peer_pb2.ReclaimRequest, deadline: float
+        self, member: int, request: peer_pb2.ReclaimRequest, deadline: float
     ) -> peer_pb2.ReclaimReply:
-        """Ask the leader to compact, or for a turn to defragment. Raises Status."""
-        reply: peer_pb2.ReclaimReply = await self._call(leader, "Reclaim", request, deadline)
+        """Ask the leader to compact or for a turn to defragment, or any member if it stays. Raises Status."""
+        reply: peer_pb2.ReclaimReply = await self._call(member, "Reclaim", request, deadline)
         return reply
 
     async def hash(self, member: int, request: peer_pb2.HashRequest, deadline: float) -> peer_pb2.HashReply:

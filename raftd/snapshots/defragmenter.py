@@ -14,8 +14,9 @@ from raftd.peers.links import PeerLinks
 from raftd.shared import errors
 from raftd.shared.budgets import STALL_S
 from raftd.shared.errors import Status
-from raftd.shared.limits import POLL_S
+from raftd.shared.limits import ATTEMPT_S, POLL_S, RETRY_S
 from raftd.shared.log import get_logger
+from raftd.shared.pb.peer_pb2 import ReclaimRequest
 from raftd.snapshots.compact_copy import Copy, copy_into, refused_if_full
 from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.store import Store
@@ -105,17 +106,35 @@ class Defragmenter:
             read.min_applied_index = tables.applied_index
             await run_read(self._node.read, read)
 
+    @property
+    def is_staying(self) -> bool:
+        """False if this node is stopping, or may restart soon."""
+        return not (self._working.locked() or self._is_replacing() or self._node.leaving)
+
     async def _until_peers_are_stable(self) -> None:
-        """Wait until all other members have stayed connected for longer than a restart takes to begin, so
-        that defragmenting them one by one never stops two at once. Raises Status."""
+        """Wait until no other member is away or about to restart, so that defragmenting them one by one never
+        stops two at once. A member that does not say that it stays must remain connected for longer than a
+        restart takes to begin. Raises Status."""
         stable_since = trio.current_time()
         with trio.move_on_after(PEERS_WAIT_S):
-            while self._links.connected() and trio.current_time() < stable_since + config.PEERS_STABLE_S:
-                await trio.sleep(POLL_S)
+            while trio.current_time() < stable_since + config.PEERS_STABLE_S:
                 if not all(self._links.connected().values()):
                     stable_since = trio.current_time()
+                elif await self._are_peers_staying():
+                    break
+                await trio.sleep(RETRY_S)
             return
         raise Status(*_AWAY, outcome=errors.NOT_DONE_OUTCOME)
+
+    async def _are_peers_staying(self) -> bool:
+        request, deadline = ReclaimRequest(sender=self._node.raft.node_id), trio.current_time() + ATTEMPT_S
+        try:
+            for member in self._links.connected():
+                if not (await self._links.reclaim(member, request, deadline)).is_staying:
+                    return False
+        except Status:
+            return False
+        return True
 
     def _write_copy(self) -> Copy:
         part = self._store.files / SNAPSHOT_PART_FILE

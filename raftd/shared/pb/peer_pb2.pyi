@@ -556,15 +556,19 @@ class ReclaimReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     MAY_DEFRAGMENT_FIELD_NUMBER: _builtins.int
+    IS_STAYING_FIELD_NUMBER: _builtins.int
     may_defragment: _builtins.bool
+    is_staying: _builtins.bool
+    """The responder is neither stopping nor about to restart with new data. Earlier releases never say so."""
     def __init__(
         self,
         *,
         may_defragment: _builtins.bool = ...,
+        is_staying: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["may_defragment", b"may_defragment"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_staying", b"is_staying", "may_defragment", b"may_defragment"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

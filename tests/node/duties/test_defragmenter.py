@@ -100,3 +100,18 @@ async def test_it_is_refused_while_a_snapshot_is_fetched(
         async with alone.server.duties.fetcher.writing:
             with pytest.raises(Status, match="is already replacing its data"):
                 await alone.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())
+
+
+async def test_a_node_waits_only_for_members_that_may_restart(tmp_path, monkeypatch):
+    monkeypatch.setattr(config, "DEFRAGMENT_GAIN_BYTES", -(1 << 40))
+    monkeypatch.setattr(config, "PEERS_STABLE_S", 10 * BOUND_S)
+    async with serving(tmp_path, 3) as members:
+        await members.leader()
+        first, second = await members.followers()
+        await until(lambda: all(first.server.core.links.connected().values()))
+        async with second.server.duties.fetcher.writing:
+            with monkeypatch.context() as impatient:
+                impatient.setattr("raftd.snapshots.defragmenter.PEERS_WAIT_S", 0.3)
+                with pytest.raises(Status, match="another member is away"):
+                    await first.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())
+        await first.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())
