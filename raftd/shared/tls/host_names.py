@@ -54,10 +54,12 @@ def _address(host: str) -> str | None:
 
 
 def _names_in(certificate: dict[str, Any]) -> tuple[list[str], list[str]]:
-    """Return the IP addresses and the DNS names. As in OpenSSL, the common names count if there is no DNS
-    name, but never as wildcards, which an authority's name constraints would not cover."""
+    """Return the IP addresses and the DNS names. The common names count only if there is no alternative name
+    of any kind (RFC 6125, 6.4.4), and never as wildcards, which an authority's name constraints would not
+    cover."""
     alternatives = certificate.get("subjectAltName", ())
-    subject = [attribute for part in certificate.get("subject", ()) for attribute in part]
+    if not alternatives:
+        subject = [attribute for part in certificate.get("subject", ()) for attribute in part]
+        return [], [value for kind, value in subject if kind == "commonName" and "*" not in value]
     addresses = [value for kind, value in alternatives if kind == "IP Address"]
-    names = [value for kind, value in alternatives if kind == "DNS"]
-    return addresses, names or [value for kind, value in subject if kind == "commonName" and "*" not in value]
+    return addresses, [value for kind, value in alternatives if kind == "DNS"]
