@@ -1,5 +1,6 @@
 """proxyd's flags. Each can also be set in the environment (`PROXYD_…`) or the TOML file."""
 
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -8,13 +9,13 @@ from proxyd.cluster.dial import address_of_url
 from proxyd.cluster.nearest import AUTO, FOLLOWERS, NEAREST
 from proxyd.config import MAX_ENDPOINTS
 from raftd.shared.settings.configuration import (
-    ConfigurationError,
     boolean,
     choice,
     host_port,
     listing,
     option,
     port_if_any,
+    problem_of,
     retired,
 )
 from raftd.shared.settings.unix_urls import socket_path
@@ -24,11 +25,12 @@ from raftd.shared.tls.options import (
     CertificateFiles,
     TlsConfiguration,
     certificate_files,
-    check_metrics_urls,
-    check_urls,
     client_port_files,
+    dialed_url_problems,
     file_option,
     is_loopback,
+    metrics_url_problems,
+    url_problems,
 )
 from raftd.shared.usage.options import audit_log_option, check_audit_log, slow_request_option
 
@@ -88,7 +90,7 @@ class ProxyConfiguration(TlsConfiguration):
     )
 
     cert_file: Path | None = file_option("cert-file", "This proxy's certificate for clients; enables TLS.")
-    key_file: Path | None = file_option("key-file", "The key of --cert-file, readable only by its owner.")
+    key_file: Path | None = file_option("key-file", "The key of --cert-file.")
     trusted_ca_file: Path | None = file_option(
         "trusted-ca-file", "The CAs that must have signed the clients' certificates."
     )
@@ -103,7 +105,7 @@ class ProxyConfiguration(TlsConfiguration):
     cert: Path | None = file_option(
         "cert", "This proxy's certificate for the nodes, with the role of a proxy."
     )
-    key: Path | None = file_option("key", "The key of --cert, readable only by its owner.")
+    key: Path | None = file_option("key", "The key of --cert.")
     cacert: Path | None = file_option("cacert", "The CAs that must have signed the nodes' certificates.")
 
     @property
@@ -129,38 +131,37 @@ class ProxyConfiguration(TlsConfiguration):
         files = certificate_files(CLIENT_TLS, self.cert, self.key, self.cacert)
         return self.restricted(files)
 
-    def check(self) -> None:
-        self._check_addresses()
-        check_audit_log(self.audit_log)
-        self._check_certificates()
+    def problems(self, invalid: Collection[str] = ()) -> Iterator[str]:
+        if "listen-addr" not in invalid:
+            yield from self._address_problems()
+        yield from problem_of(lambda: check_audit_log(self.audit_log))
+        yield from self._certificate_problems()
 
-    def _check_addresses(self) -> None:
+    def _address_problems(self) -> Iterator[str]:
         for address in self.addresses:
             if self.addresses.count(address) > 1:
-                raise ConfigurationError(f"--endpoints names {address} twice; name each node once")
+                yield f"--endpoints names {address} twice; name each node once"
             if address == self.listen_addr:
-                raise ConfigurationError(
-                    f"--endpoints and --listen-addr are both {address}; a proxyd cannot be its own endpoint"
-                )
+                yield f"--endpoints and --listen-addr are both {address}; a proxyd cannot be its own endpoint"
         if self.listen_http_addr == self.listen_addr and not self.listen_addr.endswith(":0"):
-            raise ConfigurationError(
-                f"--listen-http-addr and --listen-addr are both {self.listen_addr}; each needs its own port"
-            )
+            yield f"--listen-http-addr and --listen-addr are both {self.listen_addr}; each needs its own port"
         if len(self.endpoints) > MAX_ENDPOINTS:
-            raise ConfigurationError(
-                f"--endpoints names {len(self.endpoints)} addresses; at most {MAX_ENDPOINTS} are watched"
-            )
+            yield f"--endpoints names {len(self.endpoints)} addresses; at most {MAX_ENDPOINTS} are watched"
 
-    def _check_certificates(self) -> None:
-        serving, calling = self.server_certificates, self.client_certificates
-        scheme = "http" if serving is None else "https"
-        check_urls("listen-addr", [f"{scheme}://{self.listen_addr}"], serving, SERVER_TLS)
-        check_metrics_urls(self.listen_metrics_urls, serving)
+    def _certificate_problems(self) -> Iterator[str]:
+        yield from problem_of(lambda: self.server_certificates)
+        yield from problem_of(lambda: self.client_certificates)
+        serves_tls = any((self.cert_file, self.key_file, self.trusted_ca_file))
+        if not serves_tls:
+            urls = [f"http://{self.listen_addr}"]
+            yield from url_problems("listen-addr", urls, SERVER_TLS, has_certificates=False)
+        yield from metrics_url_problems(self.listen_metrics_urls, has_certificates=serves_tls)
         if self.listen_http_addr and not is_loopback(self.listen_http_addr.rpartition(":")[0]):
-            raise ConfigurationError(
+            yield (
                 f"--listen-http-addr {self.listen_http_addr}: the gateway has no TLS, so it serves on "
                 "loopback addresses only; give 127.0.0.1:PORT"
             )
-        scheme = "http" if calling is None else "https"
-        urls = [it if "://" in it else f"{scheme}://{it}" for it in self.endpoints]
-        check_urls("endpoints", urls, calling, CLIENT_TLS)
+        dials_tls = any((self.cert, self.key, self.cacert))
+        scheme = "https" if dials_tls else "http"
+        urls = [endpoint if "://" in endpoint else f"{scheme}://{endpoint}" for endpoint in self.endpoints]
+        yield from dialed_url_problems("endpoints", urls, CLIENT_TLS, has_certificates=dials_tls)

@@ -99,7 +99,9 @@ async def _serve(
     stopping, streams_max = process.shutdown_requested.is_set, configuration.max_concurrent_streams
     watched = ProxyMonitoring(proxy, lambda: process.why_not_alive(), stopping, configuration)
     monitoring = watched.pages
-    gateway = Gateway(routes(services), monitoring.health, configuration.host_whitelist, streams_max)
+    gateway = Gateway(
+        routes(services), monitoring.health, configuration.host_whitelist, streams_max, watched.traffic
+    )
     async with trio.open_nursery() as nursery:
         async with trio.open_nursery() as serving:
             bind = partial(

@@ -6,19 +6,19 @@ effect is logged; one that would change who may connect, or which cluster a memb
 
 from typing import Final
 
-from raftd.shared.settings.configuration import Foreign
+from raftd.shared.settings.sources import Foreign
 
 ETCD_TOKEN_TTL_S: Final = 300
 """The default of --auth-token-ttl in etcd."""
 
 _OWN_TRANSPORT = "the transport has its own limits"
-_OWN_LOGS = "the log goes to standard output"
+_OWN_LOGS = "the log goes to standard error"
 _OWN_STORE = "the tables are flushed and compacted differently"
 _ALWAYS = "it is always enabled"
 _NO_V2 = "there is no v2 API"
 _RUN_PROXYD = "run proxyd for a proxy"
 _NO_TRACING = "there is no tracing"
-_CERTIFICATES = "make certificates with `clientctl certs`, and give their files"
+_CERTIFICATES = "raftd uses only the certificates whose files are given; `clientctl certs` makes them"
 _NO_DISCOVERY = "give all members with --initial-cluster"
 _NAMES_IN_CERTIFICATES = "the names in the certificates decide who may connect; remove it"
 
@@ -57,11 +57,27 @@ ETCD: Final = Foreign(
         "experimental-corrupt-check-time": "corrupt-check-time",
         "experimental-watch-progress-notify-interval": "watch-progress-notify-interval",
         "experimental-peer-skip-client-san-verification": "peer-skip-client-san-verification",
+        "allowed-hostname": "client-cert-allowed-hostname",
         "peer-allowed-cn": "peer-cert-allowed-cn",
         "peer-allowed-hostname": "peer-cert-allowed-hostname",
         "experimental-initial-corrupt-check": "verify-data",
     },
     sections={"client-transport-security": "", "peer-transport-security": "peer-"},
+    section_keys=frozenset({"cert-file", "key-file", "trusted-ca-file", "client-cert-auth"}),
+    in_nanoseconds=frozenset(
+        {
+            *("corrupt-check-time", "watch-progress-notify-interval"),
+            *("warning-apply-duration", "warning-unary-request-duration"),
+        }
+    ),
+    restrictions=frozenset(
+        {
+            *("client-transport-security", "peer-transport-security"),
+            *("trusted-ca-file", "client-cert-auth", "client-crl-file", "allowed-cn", "allowed-hostname"),
+            *("peer-trusted-ca-file", "peer-crl-file", "peer-allowed-cn", "peer-allowed-hostname"),
+            *("cipher-suites", "tls-min-version", "host-whitelist", "enable-grpc-gateway"),
+        }
+    ),
     without_effect={
         **_ONCE_EXPERIMENTAL,
         **{f"experimental-{name}": reason for name, reason in _ONCE_EXPERIMENTAL.items()},
@@ -92,6 +108,9 @@ ETCD: Final = Foreign(
         "raft-write-timeout": _OWN_TRANSPORT,
         "socket-reuse-address": _OWN_TRANSPORT,
         "socket-reuse-port": _OWN_TRANSPORT,
+        "socket-options": _OWN_TRANSPORT,
+        "auto-tls": _CERTIFICATES,
+        "peer-auto-tls": _CERTIFICATES,
         "client-cert-file": "the JSON gateway needs no connection of its own",
         "client-key-file": "the JSON gateway needs no connection of its own",
         "cors": "cross-origin requests are not supported",
@@ -133,8 +152,7 @@ ETCD: Final = Foreign(
         "discovery-token": _NO_DISCOVERY,
         "discovery-endpoints": _NO_DISCOVERY,
         "proxy": _RUN_PROXYD,
-        "auto-tls": _CERTIFICATES,
-        "peer-auto-tls": _CERTIFICATES,
+        "allowed-cn": _NAMES_IN_CERTIFICATES,
         "client-cert-allowed-hostname": _NAMES_IN_CERTIFICATES,
     },
 )

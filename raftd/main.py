@@ -9,7 +9,7 @@ refuse_on_windows("raftd", SystemExit)  # before the imports that would fail the
 refuse_without_lmdb("raftd", SystemExit)
 
 from raftd.kv.schema.log_entry import NewerFormat
-from raftd.lifecycle import startup
+from raftd.lifecycle import preflight, startup
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import FormationRefused
 from raftd.shared.process import daemon
@@ -31,4 +31,13 @@ EXIT_STATUSES = {
 
 def main() -> None:
     """Run the program and exit with its status; never returns."""
-    sys.exit(daemon.run(NodeConfiguration, "raftd", ABOUT, startup.run, exit_statuses=EXIT_STATUSES))
+    sys.exit(
+        daemon.run(
+            NodeConfiguration,
+            "raftd",
+            ABOUT,
+            startup.run,
+            exit_statuses=EXIT_STATUSES,
+            file_problems=preflight.file_problems,
+        )
+    )

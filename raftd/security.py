@@ -1,11 +1,14 @@
 """A node's certificates, and the access control of its client port and its peer port.
 
-Without certificates, both ports are plaintext and restricted to loopback; `raftd.options` enforces that.
+Plaintext is restricted to loopback; `raftd.options.rules` enforces that.
 """
 
+from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager
+from functools import partial
 
 from raftd.options import NodeConfiguration
+from raftd.shared.settings.configuration import problem_of
 from raftd.shared.tls.access_control import Guard
 from raftd.shared.tls.daemon_certificates import DaemonCertificates
 from raftd.shared.tls.etcd_peers import PeerRules
@@ -17,29 +20,12 @@ from raftd.shared.transport.options import CLIENT_OPTIONS, ClientOptions
 
 
 class Security(DaemonCertificates):
-    """`clients` and `peers` guard the two ports. The constructor reads files, and raises
-    CertificateRefused."""
+    """`clients` and `peers` guard the two ports, and `plaintext_clients` the client URLs without TLS. The
+    constructor reads files, and raises CertificateRefused."""
 
     def __init__(self, configuration: NodeConfiguration) -> None:
-        name, token = configuration.name, configuration.initial_cluster_token
-
-        def objection(identity: Identity) -> str:
-            if identity.role is not Role.NODE or identity.name != name:
-                return f"and this is node {name}; give its own certificate"
-            if identity.cluster != token:
-                return f"and --initial-cluster-token is {token}; correct one of them"
-            return ""
-
-        self._client = Certificates.given(
-            configuration.client_certificates, [Usage.SERVING], objection, needs_identity=False
-        )
-        calling = Certificates.given(
-            configuration.peer_client_certificates, [Usage.CALLING], objection, needs_identity=False
-        )
-        usages = [Usage.SERVING] if calling else [Usage.SERVING, Usage.CALLING]
-        self._peer = Certificates.given(
-            configuration.peer_certificates, usages, objection, needs_identity=False
-        )
+        token = configuration.initial_cluster_token
+        self._client, calling, self._peer = (load() for load in _loaders(configuration))
         self._calling = calling or self._peer
         super().__init__(
             certificate_expires_s=self._client,
@@ -54,6 +40,7 @@ class Security(DaemonCertificates):
             cluster=token,
             names_users=configuration.client_cert_auth,
         )
+        self.plaintext_clients = Guard("clients", None, (), self.refusals)
         rules = PeerRules(
             configuration.peer_allowed_names,
             configuration.peer_allowed_hostnames,
@@ -73,3 +60,28 @@ class Security(DaemonCertificates):
         """Connect to a member, using the current certificates."""
         credentials = None if self._calling is None else self._calling.credentials
         return connect(address, credentials=credentials, options=options, isolated=isolated)
+
+
+def certificate_problems(configuration: NodeConfiguration) -> Iterator[str]:
+    """Yield a line for each set of certificate files that cannot be used. Blocks."""
+    for load in _loaders(configuration):
+        yield from problem_of(load)
+
+
+def _loaders(node: NodeConfiguration) -> tuple[Callable[[], Certificates | None], ...]:
+    """Return the functions that load the certificates for clients, for calling peers and for serving them."""
+
+    def objection(identity: Identity) -> str:
+        if identity.role is not Role.NODE or identity.name != node.name:
+            return f"and this is node {node.name}; give its own certificate"
+        if identity.cluster != node.initial_cluster_token:
+            return f"and --initial-cluster-token is {node.initial_cluster_token}; correct one of them"
+        return ""
+
+    load = partial(Certificates.given, objection=objection, needs_identity=False)
+    peer_usages = [Usage.SERVING] if node.peer_client_cert_file else [Usage.SERVING, Usage.CALLING]
+    return (
+        lambda: load(node.client_certificates, [Usage.SERVING]),
+        lambda: load(node.peer_client_certificates, [Usage.CALLING]),
+        lambda: load(node.peer_certificates, peer_usages),
+    )

@@ -67,10 +67,15 @@ class Server:
 
     async def run(self, daemon: Daemon, monitoring: Monitoring) -> None:
         """Serve until asked to stop, then shut down gracefully."""
-        services = self.services.for_clients
         streams_max = self._config.max_concurrent_streams
-        json_routes = routes(services) if self._config.serves_json else {}
-        gateway = Gateway(json_routes, monitoring.health, self._config.host_whitelist, streams_max)
+        json_routes = routes(self.services.for_clients) if self._config.serves_json else {}
+        gateway = Gateway(
+            json_routes,
+            monitoring.health,
+            self._config.host_whitelist,
+            streams_max,
+            self.services.metrics.traffic,
+        )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.node.run)
             daemon.why_not_alive = lambda: why_not_alive(self.core.store, self.node)
@@ -80,19 +85,7 @@ class Server:
             report_status = partial(self._report_status, daemon)
             start_supervised(nursery, self._track_membership, self._publish_urls, report_status)
             async with trio.open_nursery() as serving:
-                addresses = [address_of(url) for url in self._config.served_client_urls]
-                drained = partial(
-                    serve,
-                    application=ClientPort(gateway, monitoring),
-                    guard=self._security.clients,
-                    admission=self.admission,
-                    grace_s=DRAIN_S,
-                    traffic=self.services.metrics.traffic,
-                    receive_bytes=_receive_bytes(self._config),
-                    streams_max=streams_max,
-                )
-                await serving.start(drained, addresses, services)
-                log.info("serving", name=self._config.name, clients=addresses)
+                await self._serve_clients(serving, ClientPort(gateway, monitoring))
                 daemon.ready()
                 await any_of(
                     daemon.shutdown_requested, self.duties.fetcher.is_ready, self.core.links.is_removed
@@ -109,6 +102,27 @@ class Server:
                 gateway.stop(DRAIN_S)
                 serving.cancel_scope.cancel()  # drains
             nursery.cancel_scope.cancel()
+
+    async def _serve_clients(self, nursery: trio.Nursery, application: ClientPort) -> None:
+        """Start serving the client URLs in `nursery`, which drains them when it is cancelled."""
+        served, plaintext = self._config.served_client_urls, self._config.plaintext_client_urls
+        for guard, urls in (
+            (self._security.clients, [url for url in served if url not in plaintext]),
+            (self._security.plaintext_clients, plaintext),
+        ):
+            drained = partial(
+                serve,
+                application=application,
+                guard=guard,
+                admission=self.admission,
+                grace_s=DRAIN_S,
+                traffic=self.services.metrics.traffic,
+                receive_bytes=_receive_bytes(self._config),
+                streams_max=self._config.max_concurrent_streams,
+            )
+            if urls:
+                await nursery.start(drained, [address_of(url) for url in urls], self.services.for_clients)
+        log.info("serving", name=self._config.name, clients=[address_of(url) for url in served])
 
     @property
     def has_obsolete_data(self) -> bool:

@@ -30,6 +30,7 @@ from raftd.lifecycle.force_new_cluster import (
     is_force_requested,
 )
 from raftd.lifecycle.member_replacement import REJOINING, has_others, may_rejoin, replaced, started_over
+from raftd.lifecycle.preflight import load_security
 from raftd.lifecycle.repair import Damage, members_of, without_others
 from raftd.lifecycle.server import Server
 from raftd.monitoring.endpoints import NodeMonitoring
@@ -78,10 +79,10 @@ async def run(configuration: NodeConfiguration, daemon: Daemon) -> int:
     """Run the node, and return the exit status after a graceful shutdown.
 
     Raises StoreRefused, DiskFull, Fenced, DirectoryReplaced, NewerFormat, FormationRefused,
-    CertificateRefused or AddressInUse. The store is closed only if nothing can still be using it; otherwise
+    ConfigurationError or AddressInUse. The store is closed only if nothing can still be using it; otherwise
     that is left to the process's exit.
     """
-    security = await trio.to_thread.run_sync(Security, configuration)
+    security = await trio.to_thread.run_sync(load_security, configuration)
     security.clients.warn_if_unrestricted()
     for flag, given, taken in configuration.lowered():
         log.warning("an option exceeds the supported maximum", option=flag, given=given, taken=taken)

@@ -38,9 +38,9 @@ class Demo(Configuration):
     )
     verify: bool = option("verify", boolean, "Read all of it at the start.", default=False)
 
-    def check(self) -> None:
+    def problems(self, invalid=()):
         if self.election_timeout_ms < 5 * self.heartbeat_interval_ms:
-            raise ConfigurationError("--election-timeout must be at least five times --heartbeat-interval")
+            yield "--election-timeout must be at least five times --heartbeat-interval"
 
 
 def demo(*arguments: str, **environ: str) -> Demo:
@@ -272,7 +272,7 @@ def test_text_in_yaml_stays_as_it_is_written(tmp_path, name):
 @pytest.mark.parametrize(
     ("name", "content", "cause"),
     [
-        ("raftd.conf", "name: n1", "it looks like YAML, whose name must end in .yaml or .yml"),
+        ("raftd.conf", "# a comment\nname: [n1", "is not valid YAML"),
         ("raftd.yaml", "verify: true\nname:\u00a0n1", "no-break space (U+00A0) in line 2"),
         ("raftd.toml", 'name\u00a0= "n1"', "no-break space (U+00A0) in line 1"),
     ],

@@ -87,9 +87,8 @@ def test_a_retention_of_a_week(text):
     [
         ("--corrupt-check-time=5000000000", "a duration such as"),
         ("--quota-backend-bytes=lots", "a size such as"),
-        ("--quota-backend-bytes=1EiB", r"at most \d+GiB"),
-        ("--max-request-bytes=0kB", "at least 1"),
-        ("--election-timeout=1m", "a duration from 50ms to 50s"),
+        ("--max-request-bytes=-1", "at least 0"),
+        ("--election-timeout=1m", "a duration from 1ms to 50s"),
     ],
 )
 def test_a_node_says_what_to_write(argument, advice):

@@ -24,6 +24,7 @@ from raftd.shared.http2.chunks import Serialized
 from raftd.shared.tls.limits import CERTIFICATES_POLL_S
 from raftd.shared.transport.local_calls import AwaitedCall, log_unexpected
 from raftd.shared.transport.server.asgi import Receive, Scope, Send
+from raftd.shared.transport.server.call_counters import Traffic
 
 HealthPage = Callable[[bytes], Awaitable[tuple[int, str]]]
 """Takes the query string of /health, and returns the HTTP status and body."""
@@ -42,11 +43,18 @@ _STOPPING: Final = (errors.UNAVAILABLE, "the server is stopping")
 
 class Gateway:
     """An ASGI application. `hosts` are the names from --host-whitelist. At most `calls_max` calls
-    run at once, unless that is 0; as in etcd, the others wait."""
+    run at once, unless that is 0; as in etcd, the others wait. `traffic` counts them together with gRPC
+    calls."""
 
     def __init__(
-        self, routes: Mapping[str, Route], health: HealthPage, hosts: Collection[str] = (), calls_max: int = 0
+        self,
+        routes: Mapping[str, Route],
+        health: HealthPage,
+        hosts: Collection[str] = (),
+        calls_max: int = 0,
+        traffic: Traffic | None = None,
     ) -> None:
+        self._traffic = traffic or Traffic()
         self._slots = trio.CapacityLimiter(calls_max) if calls_max else nullcontext()
         self._hosts = hosts
         self._routes = routes
@@ -98,6 +106,22 @@ class Gateway:
         if exchange.method != "POST":
             raise Status(*_WRONG_METHOD)
         exchange.check_site(self._hosts)
+        calls, code = self._traffic.calls_of(route.method), errors.CANCELLED
+        calls.started += 1
+        try:
+            if await self._answer_call(exchange, route):
+                code = errors.OK
+        except ClientLeft:
+            raise
+        except Exception as error:
+            status = status_for(error, partial(log_unexpected, exchange.path))
+            code = status.code
+            raise status from None
+        finally:
+            calls.ended[code] += 1
+
+    async def _answer_call(self, exchange: Exchange, route: Route) -> bool:
+        """Return False if the client has left before the call had ended. Raises Status."""
         call = AwaitedCall(route.method, route.start, tuple(exchange.metadata.items()), exchange.peer)
         try:
             call.identity = exchange.admit(route.method.path)
@@ -105,14 +129,18 @@ class Gateway:
             exchange.account.refused(call, refused)
             raise
         requests = await self._parsed(exchange, route)
+        self._traffic.count_messages(received_bytes=sum(map(len, requests)))
+        has_ended = False
         async with trio.open_nursery() as nursery:
             nursery.start_soon(exchange.watch_for_leaving, nursery.cancel_scope)
             reply = await self._run(exchange, route, requests, call)
+            has_ended = True
             if reply is None:
                 await exchange.end_stream()
             else:
                 await exchange.respond(200, reply)
             nursery.cancel_scope.cancel()
+        return has_ended
 
     async def _parsed(self, exchange: Exchange, route: Route) -> list[bytes]:
         """Read the body, and return its requests in protobuf's encoding. Raises Status."""
@@ -130,6 +158,7 @@ class Gateway:
             exchange.account.count_received(-len(body))
 
     async def _rendered(self, exchange: Exchange, route: Route, reply: Serialized) -> Serialized:
+        self._traffic.count_messages(sent_bytes=len(reply))
         exchange.account.count_unsent(len(reply))
         try:
             return await self._renderer.rendered(reply, route.reply, is_result=route.method.is_stream)

@@ -7,7 +7,7 @@ import gc
 import os
 import signal
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -24,6 +24,7 @@ from raftd.shared.settings.configuration import (
     Answered,
     Configuration,
     ConfigurationError,
+    Refused,
     changed,
     load,
     without_effect,
@@ -87,6 +88,7 @@ def run(
     main: Callable[[_C, Daemon], Awaitable[int]],
     *,
     exit_statuses: Mapping[type[Exception], int] | None = None,
+    file_problems: Callable[[_C], Iterable[str]] = lambda configuration: (),
     arguments: Sequence[str] | None = None,
     environ: Mapping[str, str] = os.environ,
 ) -> int:
@@ -94,6 +96,8 @@ def run(
 
     `exit_statuses` maps expected errors, which are reported by their message alone, to exit statuses.
     `ConfigurationError` and OSError are always included. Any other exception is logged with its traceback.
+    If the configuration is refused, the lines of `file_problems` are printed too, so that one attempt shows
+    all that must change.
     """
     if not __debug__:
         return _print_error(
@@ -110,19 +114,14 @@ def run(
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return EXIT_OK
     except ConfigurationError as error:
-        return _print_error(program, str(error), EXIT_USAGE)
+        return _print_refusal(program, error, file_problems)
     output = set_up_logging(configuration.log_level)
     raise_soft_limit()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     gc.set_threshold(*GC_THRESHOLDS)
     gc.freeze()  # exempts everything imported so far from collection
     keep_freed_memory()
-    structlog.get_logger().info("starting", program=program, pid=os.getpid(), **changed(configuration))
-    for flag, reason in without_effect(configuration).items():
-        structlog.get_logger().warning("an option has no effect", option=flag, reason=reason)
-    for flag, reason in configuration.not_obeyed().items():
-        structlog.get_logger().warning("an option cannot be obeyed as given", option=flag, reason=reason)
-    _warn_of_untested_trio()
+    _log_start(program, configuration)
     known: dict[type[Exception], int] = {ConfigurationError: EXIT_USAGE, OSError: EXIT_FAILURE}
     known.update(exit_statuses or {})
     daemon = Daemon(environ)
@@ -140,7 +139,23 @@ def run(
     return status
 
 
-def _warn_of_untested_trio() -> None:
+def _print_refusal(
+    program: str, error: ConfigurationError, file_problems: Callable[[Any], Iterable[str]]
+) -> int:
+    problems = str(error).splitlines()
+    if isinstance(error, Refused):
+        problems += file_problems(error.configuration)
+    for problem in dict.fromkeys(problems):
+        _print_error(program, problem, EXIT_USAGE)
+    return EXIT_USAGE
+
+
+def _log_start(program: str, configuration: Configuration) -> None:
+    structlog.get_logger().info("starting", program=program, pid=os.getpid(), **changed(configuration))
+    for flag, reason in without_effect(configuration).items():
+        structlog.get_logger().warning("an option has no effect", option=flag, reason=reason)
+    for flag, reason in configuration.not_obeyed().items():
+        structlog.get_logger().warning("an option cannot be obeyed as given", option=flag, reason=reason)
     if version := event_loop.untested_trio():
         structlog.get_logger().warning(
             "the fast event loop is off, because it was not tested with this Trio: calls are slower",
@@ -262,7 +277,8 @@ def _report_error(
         if not kinds:
             structlog.get_logger().critical("unexpected error", exc_info=error)
             return _print_error(program, f"unexpected {type(leaf).__name__}: {leaf}", EXIT_FAILURE, output)
-        statuses.append(_print_error(program, str(leaf), known[kinds[0]], output))
+        problems = str(leaf).splitlines() if isinstance(leaf, ConfigurationError) else [str(leaf)]
+        statuses += [_print_error(program, problem, known[kinds[0]], output) for problem in problems]
     return max(statuses)
 
 

@@ -1,22 +1,30 @@
-"""Loads a program's options from flags, the environment, a TOML file and defaults into a frozen dataclass.
+"""Loads a program's options from flags, the environment, a file and defaults into a frozen dataclass.
 
-The dataclass declares the options: each field is an `option`. Precedence is flag, environment variable, file,
-default. Invalid input raises a `ConfigurationError`: one line that names its source and says how to fix it.
-`raftd.shared.process.daemon` uses this module for both daemons.
+The dataclass declares the options: each field is an `option`. Invalid input raises a `ConfigurationError`
+with one line for each problem, which names its source and says how to fix it. `raftd.shared.process.daemon`
+uses this module for both daemons.
 """
 
 import dataclasses
-import difflib
 import textwrap
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, ClassVar, Final, TypeVar, cast
+from typing import Any, ClassVar, Final, Self, TypeVar, cast
 
 from raftd.shared.limits import BUMP_REVISION_AUTO, BUMP_REVISION_MAX
-from raftd.shared.settings.configuration_files import YAML_ENDINGS, Unquoted, as_written, read_options
 from raftd.shared.settings.configuration_files import ConfigurationError as ConfigurationError
 from raftd.shared.settings.configuration_files import read_toml as read_toml
+from raftd.shared.settings.sources import (
+    NOTHING_FOREIGN,
+    Foreign,
+    Given,
+    Option,
+    Sources,
+    respelled,
+    shortened,
+    variable,
+)
 from raftd.shared.settings.units import format_duration, parse_duration
 from raftd.shared.settings.unix_urls import socket_path
 
@@ -25,13 +33,22 @@ _C = TypeVar("_C", bound="Configuration")
 _Fields = Mapping[str, "dataclasses.Field[Any]"]
 
 LOG_LEVELS: Final = ("debug", "info", "warning", "error")
-_ETCD_LEVELS: Final = {"warn": "warning", "panic": "error", "fatal": "error"}
+_ETCD_LEVELS: Final = {"warn": "warning", "dpanic": "error", "panic": "error", "fatal": "error"}
 HELP_WIDTH: Final = 100
-SHOWN_VALUE_CHARACTERS: Final = 60
+_UNLIMITED: Final = 1 << 62
+"""A limit this high only keeps a number within 64 bits, so messages leave it out."""
 
 
 class Answered(Exception):
     """`--help` or `--version` was given. Print the text and exit."""
+
+
+class Refused(ConfigurationError):
+    """The problems of a configuration. `configuration` has the defaults in place of invalid values."""
+
+    def __init__(self, problems: Iterable[str], configuration: "Configuration") -> None:
+        super().__init__("\n".join(dict.fromkeys(problems)))
+        self.configuration = configuration
 
 
 def option(
@@ -73,9 +90,10 @@ def path(value: str) -> Path:
 
 
 def boolean(value: str) -> bool:
-    if value.lower() not in ("true", "false"):
+    """Parse true or false, in any of the spellings that Go's flags have."""
+    if value.lower() not in ("true", "t", "1", "false", "f", "0"):
         raise ValueError("true or false")
-    return value.lower() == "true"
+    return value.lower() in ("true", "t", "1")
 
 
 def anything(value: str) -> str:
@@ -89,7 +107,8 @@ def integer(low: int, high: int) -> Callable[[str], int]:
     def parse(value: str) -> int:
         digits = value.removeprefix("-")
         if not (digits.isascii() and digits.isdecimal() and len(digits) < 20 and low <= int(value) <= high):
-            raise ValueError(f"a whole number from {low} to {high}")
+            limit = f" to {high}" if high < _UNLIMITED else ""
+            raise ValueError(f"a whole number from {low}{limit}")
         return int(value)
 
     return parse
@@ -169,35 +188,6 @@ def client_url(value: str) -> str:
     return value if socket_path(value) else url(value)
 
 
-@dataclass(frozen=True, slots=True)
-class Foreign:
-    """Describes the options of another program (etcd) whose configuration is also accepted.
-
-    Its environment variables start with `prefix`. `renamed` maps its flags to their names here. Keys in one
-    of its file's `sections` get that section's prefix. Options in `without_effect` are logged with the
-    reason; those in `refused` stop the program with advice. Both are ignored if they are switched off.
-    """
-
-    prefix: str
-    renamed: Mapping[str, str]
-    sections: Mapping[str, str]
-    without_effect: Mapping[str, str]
-    refused: Mapping[str, str]
-    subcommands: Mapping[str, str] = field(default_factory=dict)
-    """Its subcommands, and what to do instead."""
-    lacks: frozenset[str] = frozenset()
-    """Our flags that it lacks. They still apply alongside its configuration file, which overrides all other
-    flags."""
-
-    def __contains__(self, flag: str) -> bool:
-        return flag in self.renamed or flag in self.without_effect or flag in self.refused
-
-
-OVERRULED: Final = "--config-file overrides it, as in etcd"
-NOTHING_FOREIGN: Final = Foreign("", {}, {}, {}, {})
-SWITCHED_OFF: Final = frozenset({"", "false", "off", "0", "0s"})
-
-
 @dataclass(frozen=True, kw_only=True)
 class Configuration:
     """The options common to all daemons. Each program subclasses it and adds fields."""
@@ -206,6 +196,8 @@ class Configuration:
 
     ignored: Mapping[str, str] = field(default_factory=dict)
     """The other program's options that were given but have no effect here, with the reasons."""
+    given: Mapping[str, Given] = field(default_factory=dict, compare=False, repr=False)
+    """The source of each option that was given, by its flag."""
     config_file: Path | None = option("config-file", path, "TOML file to read options from.", default=None)
     log_level: str = option("log-level", log_level, f"One of {', '.join(LOG_LEVELS)}.", default="info")
     listen_metrics_urls: tuple[str, ...] = option(
@@ -233,20 +225,35 @@ class Configuration:
         default=0,
     )
 
+    def completed(self) -> Self:
+        """Return this configuration with the defaults that depend on other options."""
+        return self
+
+    def problems(self, invalid: Collection[str] = ()) -> Iterator[str]:
+        """Yield a line for each way in which options contradict each other. The flags in `invalid` have
+        their defaults in place of what was meant, so nothing may be concluded from them."""
+        yield from ()
+
     def check(self) -> None:
         """Raise `ConfigurationError` when options contradict each other."""
+        if problems := list(self.problems()):
+            raise Refused(map(self.respelled, problems), self)
+
+    def respelled(self, problem: str) -> str:
+        """Return a message with its flags replaced by the variables or keys that set them."""
+        return respelled(problem, self.given, _fields_of(self))
 
     def not_obeyed(self) -> dict[str, str]:
         """Return the flags whose values are tolerated but cannot take effect as given, with the reasons."""
         return {}
 
 
-@dataclass(frozen=True, slots=True)
-class _Given:
-    """An option's text and its source, such as "--name" or "RAFTD_NAME"."""
-
-    value: str
-    where: str
+def problem_of(check: Callable[[], object]) -> Iterator[str]:
+    """Yield the message of the ConfigurationError that `check` raises, if it does."""
+    try:
+        check()
+    except ConfigurationError as error:
+        yield str(error)
 
 
 def load(
@@ -257,79 +264,34 @@ def load(
     arguments: Sequence[str],
     environ: Mapping[str, str],
 ) -> _C:
-    """Load and validate the configuration. Raises `ConfigurationError`, or `Answered` for --help and
-    --version."""
-    fields = {declared.metadata["flag"]: declared for declared in _options_of(kind)}
-    foreign = kind.foreign
-    given = _from_arguments(program, fields, foreign, arguments)
+    """Load and validate the configuration. Raises `ConfigurationError` with all of its problems, or
+    `Answered` for --help and --version."""
+    fields = _fields_of(kind)
+    sources = Sources(program, {flag: _as_option(fields[flag]) for flag in fields}, kind.foreign)
+    sources.read(arguments, environ)
+    given, problems = sources.given, sources.problems
     if "help" in given:
         raise Answered(_help(program, about, fields))
     if "version" in given:
         raise Answered(f"{program} {version}")
-    file_option = {"config-file": fields["config-file"]}
-    _add_from_environment(given, program, fields, foreign, environ)
-    _add_from_environment(given, foreign.prefix, file_option, foreign, environ)
-    overruled: dict[str, str] = {}
-    if "config-file" in given:
-        file: Path = _parsed(fields["config-file"], given["config-file"])
-        if foreign.prefix:
-            overruled = _without_overruled(given, file, fields, foreign, environ)
-        given = _from_file(file, fields, foreign) | given
-    else:
-        others = [*foreign.renamed, *foreign.without_effect, *foreign.refused]
-        _add_from_environment(given, foreign.prefix, (*fields, *others), foreign, environ)
-    _add_from_environment(given, f"{program}_default", fields.keys() - file_option.keys(), foreign, environ)
+    values: dict[str, Any] = {}
     for flag, declared in fields.items():
-        if flag not in given and _is_required(declared):
-            alternatives = f"set {_variable(program, flag)}, or {flag} in the --config-file"
-            raise ConfigurationError(f"--{flag} is missing; give it, or {alternatives}")
-    ignored = _ignored(foreign, {flag: setting for flag, setting in given.items() if flag not in fields})
-    values = {
-        fields[flag].name: _parsed(declared, given[flag])
-        for flag, declared in fields.items()
-        if flag in given
-    }
-    configuration = kind(ignored=ignored | overruled, **values)
-    configuration.check()
+        if flag in given:
+            try:
+                values[declared.name] = declared.metadata["parse"](given[flag].value)
+            except ValueError as error:
+                problems.append(f"{given[flag].where} must be {error}, not {shortened(given[flag].value)}")
+        elif _is_required(declared):
+            alternatives = f"set {variable(program, flag)}, or {flag} in the --config-file"
+            problems.append(f"--{flag} is missing; give it, or {alternatives}")
+    if any(_is_required(declared) and declared.name not in values for declared in fields.values()):
+        raise ConfigurationError("\n".join(problems))
+    configuration = kind(ignored=sources.ignored, given=given, **values).completed()
+    invalid = [flag for flag in given if fields[flag].name not in values]
+    problems += map(configuration.respelled, configuration.problems(invalid))
+    if problems:
+        raise Refused(problems, configuration)
     return configuration
-
-
-def _add_from_environment(
-    given: dict[str, _Given],
-    prefix: str,
-    flags: Iterable[str],
-    foreign: Foreign,
-    environ: Mapping[str, str],
-) -> None:
-    """Add these flags' values from the environment, unless they are already given."""
-    for flag in flags if prefix else ():
-        variable, known = _variable(prefix, flag), foreign.renamed.get(flag, flag)
-        # As in etcd, an empty variable counts as unset.
-        if known not in given and environ.get(variable):
-            given[known] = _Given(environ[variable], variable)
-
-
-def _without_overruled(
-    given: dict[str, _Given], file: Path, fields: _Fields, foreign: Foreign, environ: Mapping[str, str]
-) -> dict[str, str]:
-    """Drop the options that the other program ignores when it has a configuration file: its flags if the file
-    is in its format, and always its variables, which may be leftovers. Return them by source."""
-    is_foreign_format = file.suffix.lower() in YAML_ENDINGS
-    overruled = {}
-    for flag, setting in list(given.items()):
-        if (
-            is_foreign_format
-            and setting.where.startswith("--")
-            and flag != "config-file"
-            and flag not in foreign.lacks
-        ):
-            overruled[setting.where.removeprefix("--")] = OVERRULED
-            del given[flag]
-    for flag in fields:
-        variable = _variable(foreign.prefix, flag)
-        if environ.get(variable) and flag != "config-file":
-            overruled[variable] = OVERRULED
-    return overruled
 
 
 def changed(configuration: Configuration) -> dict[str, str]:
@@ -345,8 +307,8 @@ def changed(configuration: Configuration) -> dict[str, str]:
 def without_effect(configuration: Configuration) -> dict[str, str]:
     """Return the given options that are ignored or deprecated, with the reasons."""
     given = changed(configuration)
-    metadata = {declared.metadata["flag"]: declared.metadata for declared in _options_of(configuration)}
-    retired = {flag: metadata[flag]["retired"] for flag in given if metadata[flag]["retired"]}
+    fields = _fields_of(configuration)
+    retired = {flag: reason for flag in given if (reason := fields[flag].metadata["retired"])}
     return {**retired, **configuration.ignored}
 
 
@@ -354,131 +316,25 @@ def _options_of(configuration: Configuration | type[Configuration]) -> "list[dat
     return [declared for declared in dataclasses.fields(configuration) if "flag" in declared.metadata]
 
 
-def _ignored(foreign: Foreign, given: Mapping[str, _Given]) -> dict[str, str]:
-    """Return the other program's options that have no effect, by source. Raises ConfigurationError for a
-    refused one."""
-    ignored = {}
-    for flag, setting in given.items():
-        if setting.value.lower() in SWITCHED_OFF:
-            continue
-        if flag in foreign.refused:
-            raise ConfigurationError(f"{setting.where} is not available: {foreign.refused[flag]}")
-        ignored[setting.where.removeprefix("--")] = foreign.without_effect[flag]
-    return ignored
+def _fields_of(configuration: Configuration | type[Configuration]) -> _Fields:
+    return {declared.metadata["flag"]: declared for declared in _options_of(configuration)}
 
 
-def _variable(program: str, flag: str) -> str:
-    return f"{program}_{flag}".upper().replace("-", "_")
+def _as_option(declared: "dataclasses.Field[Any]") -> Option:
+    parse = declared.metadata["parse"]
+    return Option(
+        parse,
+        "boolean" if parse is boolean else "optional" if parse is anything else "required",
+        is_retired=bool(declared.metadata["retired"]),
+    )
 
 
 def _is_required(declared: "dataclasses.Field[Any]") -> bool:
     return declared.default is dataclasses.MISSING
 
 
-def _from_arguments(
-    program: str, fields: _Fields, foreign: Foreign, arguments: Sequence[str]
-) -> dict[str, _Given]:
-    given: dict[str, _Given] = {}
-    rest = list(arguments)
-    while rest:
-        argument = rest.pop(0)
-        # Accept a single dash too, as Go programs do.
-        is_flag = argument.startswith("--") or (foreign.prefix and len(argument) > 2 and argument[0] == "-")
-        if not is_flag and argument != "-h":
-            instead = foreign.subcommands.get(argument, f"see {program} --help")
-            raise ConfigurationError(f"unexpected argument {_short(argument)}; {instead}")
-        flag, equals, value = ("help" if argument == "-h" else argument.lstrip("-")).partition("=")
-        if flag in ("help", "version"):
-            return {flag: _Given("", argument)}
-        flag = foreign.renamed.get(flag, flag)
-        if flag not in fields and flag not in foreign:
-            raise ConfigurationError(
-                f"unknown flag --{flag}{_suggestion(flag, fields, '--')}; see {program} --help"
-            )
-        if not equals and flag in foreign:
-            value = rest.pop(0) if rest and not rest[0].startswith("-") else "true"
-        elif not equals and fields[flag].metadata["parse"] is anything:
-            value = rest.pop(0) if rest and not rest[0].startswith("-") else ""
-        elif not equals:
-            value = _next_value(flag, fields[flag].metadata["parse"] is boolean, rest)
-        given[flag] = _Given(value, f"--{flag}")  # as in etcd, the last one counts
-    return given
-
-
-def _next_value(flag: str, is_boolean: bool, rest: list[str]) -> str:
-    if is_boolean:
-        return rest.pop(0) if rest and rest[0].lower() in ("true", "false") else "true"
-    if not rest or rest[0].startswith("--"):
-        raise ConfigurationError(f"--{flag} needs a value")
-    return rest.pop(0)
-
-
-def _from_file(file: Path, fields: _Fields, foreign: Foreign) -> dict[str, _Given]:
-    given = {}
-    for key, value in _flat(read_options(file), foreign.sections):
-        where = f"{key} in {file}"
-        flag = foreign.renamed.get(key, key)
-        if (flag not in fields and flag not in foreign) or flag == "config-file":
-            raise ConfigurationError(
-                f"unknown key {where}{_suggestion(key, fields, '')}; remove or correct it"
-            )
-        if isinstance(value, Unquoted):
-            value = value.text if flag in fields and _accepts(fields[flag], value.text) else value.value
-        given[flag] = _Given(_as_text(value, where), where)
-    return given
-
-
-def _accepts(declared: "dataclasses.Field[Any]", value: str) -> bool:
-    try:
-        declared.metadata["parse"](value)
-    except ValueError:
-        return False
-    return True
-
-
-def _flat(keys: Mapping[str, Any], sections: Mapping[str, str]) -> Iterator[tuple[str, Any]]:
-    """Yield keys and values, flattening the keys within sections into flag names."""
-    for key, value in keys.items():
-        if key in sections and isinstance(value, dict):
-            yield from (
-                (f"{sections[key]}{as_written(inner)}", nested)
-                for inner, nested in value.items()
-                if nested is not None
-            )
-        else:
-            yield key, value
-
-
-def _as_text(value: Any, where: str) -> str:
-    match value:
-        case bool():
-            return "true" if value else "false"
-        case str() | int():
-            return str(value)
-        case list() if value and all(isinstance(part, str | Unquoted) for part in value):
-            return ",".join(map(as_written, value))
-    raise ConfigurationError(f"{where} must be a string, a whole number, true, false or an array of strings")
-
-
-def _parsed(declared: "dataclasses.Field[Any]", given: _Given) -> Any:
-    try:
-        return declared.metadata["parse"](given.value)
-    except ValueError as error:
-        raise ConfigurationError(f"{given.where} must be {error}, not {_short(given.value)}") from None
-
-
 def _without_retired(fields: _Fields) -> _Fields:
     return {flag: declared for flag, declared in fields.items() if not declared.metadata["retired"]}
-
-
-def _suggestion(name: str, fields: _Fields, dashes: str) -> str:
-    close = difflib.get_close_matches(name, _without_retired(fields), n=1)
-    return f" (did you mean {dashes}{close[0]}?)" if close else ""
-
-
-def _short(value: str) -> str:
-    too_long = len(value) > SHOWN_VALUE_CHARACTERS
-    return repr(value[:SHOWN_VALUE_CHARACTERS] + "..." if too_long else value)
 
 
 def _shown(value: Any) -> str:
@@ -499,7 +355,7 @@ def _help(program: str, about: str, fields: _Fields) -> str:
             ending = "required"
         elif declared.default in (None, (), ""):
             ending = "no default"
-        description = f"{declared.metadata['help']} [{ending}; {_variable(program, flag)}]"
+        description = f"{declared.metadata['help']} [{ending}; {variable(program, flag)}]"
         lines += textwrap.wrap(description, HELP_WIDTH, initial_indent=" " * 6, subsequent_indent=" " * 6)
     lines += ["  -h, --help", "      Show this.", "  --version", "      Show the version.", ""]
     alternatives = (
@@ -507,6 +363,6 @@ def _help(program: str, about: str, fields: _Fields) -> str:
     )
     precedence = (
         "A flag takes precedence over a variable, a variable over the file, the file over the default. "
-        f"A variable such as {_variable(program, 'default-log-level')} changes only the default."
+        f"A variable such as {variable(program, 'default-log-level')} changes only the default."
     )
     return "\n".join([*lines, *textwrap.wrap(f"{alternatives} {precedence}", HELP_WIDTH)])

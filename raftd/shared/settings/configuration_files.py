@@ -11,7 +11,10 @@ from raftd.shared.encoding.text_files import decode_text
 YAML_ENDINGS: Final = (".yaml", ".yml")
 _PARSER_ERRORS: Final = (ValueError, LookupError, AttributeError, RecursionError)
 """What the parsers raise besides their own errors, for example for an impossible date."""
-_YAML_LINE: Final = re.compile(r"^[\w-]+:( |$)", re.MULTILINE)
+_YAML_START: Final = re.compile(r"""(?:\s|#.*\n)*+(?:---|\{|["']?[\w-]+["']? *:)""")
+"""Matches the first line of YAML, or of JSON, which YAML includes."""
+_EXPONENT: Final = re.compile(r"\d+(?:\.\d*)?[eE][-+]?\d+$")
+"""A number for etcd's parser; PyYAML insists on a point and a sign."""
 _QUOTES_AND_COMMENTS: Final = re.compile(r""""(?:[^"\\]|\\.)*"|'[^']*'|(?:^|(?<=[ \t]))#.*""")
 _INVISIBLE: Final = re.compile("[\u00a0\u2000-\u200d\u202f\u205f\u2060\u3000\ufeff]")
 """Invisible characters that replace spaces in text copied from a web page or a word processor."""
@@ -26,22 +29,19 @@ class Unquoted(NamedTuple):
 
 
 class ConfigurationError(Exception):
-    """The options are invalid. The one-line message says what is wrong, where, and how to fix it."""
+    """The options are invalid. Each line of the message says what is wrong, where, and how to fix it."""
 
 
-def read_options(file: Path) -> dict[str, Any]:
-    """Read the `--config-file` as YAML if its extension says so, otherwise as TOML. Raises
-    ConfigurationError."""
-    if file.suffix.lower() in YAML_ENDINGS:
-        return read_yaml(file)
-    try:
-        return read_toml(file)
-    except ConfigurationError as error:
-        if _YAML_LINE.search(_text(file)):
-            raise ConfigurationError(
-                f"{error}; it looks like YAML, whose name must end in .yaml or .yml"
-            ) from None
-        raise
+def read_options(file: Path) -> tuple[dict[str, Any], bool]:
+    """Return the keys of the `--config-file`, and True if it is YAML rather than TOML. etcd's file may have
+    any name, so the content decides unless the extension does. Raises ConfigurationError."""
+    if file.suffix.lower() not in YAML_ENDINGS:
+        try:
+            return read_toml(file), False
+        except ConfigurationError:
+            if not _YAML_START.match(_text(file)):
+                raise
+    return read_yaml(file), True
 
 
 def read_toml(file: Path) -> dict[str, Any]:
@@ -66,6 +66,7 @@ def read_yaml(file: Path) -> dict[str, Any]:
 
     for kind in ("bool", "int", "float", "timestamp"):
         Loader.add_constructor(f"tag:yaml.org,2002:{kind}", unquoted)
+    Loader.add_implicit_resolver("tag:yaml.org,2002:float", _EXPONENT, list("0123456789"))
     text = _text(file)
     _refuse_invisible(file, text)  # YAML would treat them as part of a key or value
     try:

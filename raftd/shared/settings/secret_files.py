@@ -11,25 +11,19 @@ from pathlib import Path
 from raftd.shared.systems import IS_WINDOWS
 
 
-def foreign_owner(file: int) -> int | None:
-    """Return the user id of an open file's owner, or None if that is this user or root."""
-    owner = os.fstat(file).st_uid
-    return None if IS_WINDOWS or owner in (os.geteuid(), 0) else owner
-
-
-def mode_if_exposed(file: int) -> str:
+def mode_if_exposed(file: int, *, trusts_group: bool = False) -> str:
     """Return the mode of an open file, such as "0644", if users other than its owner have access; otherwise
     "".
 
-    A file owned by root may be group-readable, as with systemd's LoadCredential and as PostgreSQL allows.
-    Files on a read-only file system, such as Kubernetes secrets, always pass, because their mode cannot be
-    changed here.
+    With `trusts_group` its group may read it. So it may if root owns it, as with systemd's LoadCredential and
+    as PostgreSQL allows. Files on a read-only file system, such as Kubernetes secrets, always pass, because
+    their mode cannot be changed here.
     """
     if IS_WINDOWS:
         return ""
     status = os.fstat(file)
     mode = stat.S_IMODE(status.st_mode)
-    is_open = mode & (0o037 if status.st_uid == 0 else 0o077)
+    is_open = mode & (0o037 if trusts_group or status.st_uid == 0 else 0o077)
     return f"{mode:04o}" if is_open and not os.fstatvfs(file).f_flag & os.ST_RDONLY else ""
 
 

@@ -1,7 +1,11 @@
 """All certificates of one daemon."""
 
+from contextlib import suppress
+
 import trio
 
+from raftd.shared.log import get_logger
+from raftd.shared.settings.secret_files import is_in_private_directory, mode_if_exposed
 from raftd.shared.tasks.containment import start_supervised
 from raftd.shared.tls.loader import ListVersion
 from raftd.shared.tls.refusal_log import RefusalLog
@@ -15,6 +19,11 @@ class DaemonCertificates:
     def __init__(self, **by_counter: Certificates | None) -> None:
         self._in_use = {counter: it for counter, it in by_counter.items() if it is not None}
         self.refusals = RefusalLog()
+        for key in dict.fromkeys(certificates.key_file for certificates in self._in_use.values()):
+            # A key that cannot be opened has come from systemd, which keeps its copy private.
+            with suppress(OSError), key.open("rb") as file:
+                if (mode := mode_if_exposed(file.fileno())) and not is_in_private_directory(key):
+                    get_logger().warning("a private key is readable by its group", file=str(key), mode=mode)
 
     async def run(self) -> None:
         """Reload the files when they change, until cancelled."""

@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from raftd.shared.settings.configuration import ConfigurationError
-from raftd.shared.settings.secret_files import foreign_owner, is_in_private_directory, mode_if_exposed
+from raftd.shared.settings.secret_files import is_in_private_directory, mode_if_exposed
 from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.handshake_errors import explained
@@ -266,14 +266,12 @@ def _read_key(path: Path, *, trusts_directory: bool = False) -> bytes:
 
 
 def _read_private(path: Path, *, trusts_directory: bool) -> bytes:
-    """Read a private key, refusing one that anyone but its owner can read. With `trusts_directory`, a private
-    directory is enough, as many installations of etcd have. If we cannot read the key at all, systemd may
-    have provided a copy."""
+    """Read a private key, refusing one that anyone but its owner and its group can read. With
+    `trusts_directory`, a private directory is enough, as many installations of etcd have. If we cannot read
+    the key at all, systemd may have provided a copy."""
     try:
         with path.open("rb") as file:
-            if (owner := foreign_owner(file.fileno())) is not None:
-                raise CertificateRefused(f"key file {path} belongs to user {owner}, not to us; chown it")
-            mode = mode_if_exposed(file.fileno())
+            mode = mode_if_exposed(file.fileno(), trusts_group=True)
             if mode and not (trusts_directory and is_in_private_directory(path)):
                 raise CertificateRefused(
                     f"key file {path} is accessible to others (mode {mode}); chmod 600 it, or take a "

@@ -1,10 +1,10 @@
 """A daemon's certificate flags, named as in etcd, and the rules for combining them. Shared by raftd and
 proxyd.
 
-A listener with certificates speaks only TLS; plaintext is allowed only on loopback.
+The scheme of a URL says whether it speaks TLS; plaintext is allowed only on loopback.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -16,6 +16,7 @@ from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.tls.protocols import DEFAULT_PROTOCOLS, Protocols, protocols_of
 
 CLIENT_PORT_TLS: Final = ("cert-file", "key-file", "trusted-ca-file")
+_HOW_TO_MAKE: Final = "(clientctl certs init makes the certificates)"
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,42 +113,50 @@ def client_port_files(
     )
 
 
-def check_required(flag: str, required: bool) -> None:
-    """Raise ConfigurationError if the flag is false, because certificates are the only way to identify the
-    other side."""
-    if not required:
-        raise ConfigurationError(
-            f"--{flag} false is not supported: the other side is known by its certificate alone; leave it out"
-        )
+def is_secure(url: str) -> bool:
+    """True if the URL speaks TLS."""
+    return url.startswith(("https://", "unixs://"))
 
 
-def check_urls(
-    flag: str, urls: Iterable[str], files: CertificateFiles | None, needed: tuple[str, ...]
-) -> None:
-    """Require https if there are certificates, and otherwise http on loopback. `needed` are the flags that
-    supply certificates. Raises ConfigurationError."""
+def url_problems(
+    flag: str, urls: Sequence[str], needed: tuple[str, ...], *, has_certificates: bool
+) -> Iterator[str]:
+    """Yield a line for the https URLs if there are no certificates, and one for the http URLs beyond
+    loopback. `needed` are the flags that supply certificates."""
+    together = ", ".join(f"--{name}" for name in needed)
+    if not has_certificates and (secure := ",".join(filter(is_secure, urls))):
+        yield f"--{flag} has {secure}, which needs certificates; give {together} {_HOW_TO_MAKE}"
+    if exposed := [url for url in urls if not is_secure(url) and not _is_local(url)]:
+        remedy = f"write {_secured(exposed)}"
+        if not has_certificates:
+            remedy = f"give {together} and an https:// address {_HOW_TO_MAKE}"
+        yield f"--{flag} has {','.join(exposed)}: plaintext is for loopback addresses only; {remedy}"
+
+
+def dialed_url_problems(
+    flag: str, urls: Sequence[str], needed: tuple[str, ...], *, has_certificates: bool
+) -> Iterator[str]:
+    """Like `url_problems`, for URLs that are all dialed alike: with TLS if there are certificates."""
+    if not has_certificates:
+        yield from url_problems(flag, urls, needed, has_certificates=False)
+    elif plaintext := [url for url in urls if not is_secure(url)]:
+        yield f"--{flag} has {','.join(plaintext)}, but --{needed[0]} is given; write {_secured(plaintext)}"
+
+
+def _is_local(url: str) -> bool:
+    return bool(socket_path(url)) or is_loopback(urlsplit(url).hostname or "")
+
+
+def _secured(urls: Iterable[str]) -> str:
+    return ",".join(url.replace("://", "s://", 1) for url in urls)
+
+
+def metrics_url_problems(urls: Iterable[str], *, has_certificates: bool) -> Iterator[str]:
+    """Yield a line for each https URL if the client port has no certificates. Plaintext is allowed on any
+    address, because metrics and health checks expose no keys."""
     for url in urls:
-        together = ", ".join(f"--{name}" for name in needed)
-        if url.startswith(("https://", "unixs://")):
-            if files is None:
-                raise ConfigurationError(f"--{flag} has {url}, which needs certificates; give {together}")
-        elif files is not None:
-            raise ConfigurationError(
-                f"--{flag} has {url}, but --{needed[0]} is given; write {url.replace('://', 's://', 1)}"
-            )
-        elif not socket_path(url) and not is_loopback(urlsplit(url).hostname or ""):
-            raise ConfigurationError(
-                f"--{flag} has {url}: plaintext is for loopback addresses only; give {together} and an "
-                "https:// address (clientctl certs init makes the certificates)"
-            )
-
-
-def check_metrics_urls(urls: Iterable[str], files: CertificateFiles | None) -> None:
-    """Raise ConfigurationError if an https URL lacks the client port's certificates. Plaintext is allowed on
-    any address, because metrics and health checks expose no keys."""
-    for url in urls:
-        if url.startswith("https://") and files is None:
-            raise ConfigurationError(
+        if is_secure(url) and not has_certificates:
+            yield (
                 f"--listen-metrics-urls has {url}: client TLS key/cert (--cert-file, --key-file) must be "
                 "provided for metrics secure url"  # etcd's wording
             )

@@ -124,6 +124,10 @@ class Certificates:
         changed.set()
 
     @property
+    def key_file(self) -> Path:
+        return self._files.key
+
+    @property
     def expires_s(self) -> int:
         """The expiry time, in seconds since 1970."""
         return int(self.material.not_after.timestamp())

@@ -211,6 +211,15 @@ def _failed_sync(error: OSError) -> OSError:
     return OSError(errno.EIO, f"a sync failed: {error.strerror}") if error.errno in NO_SPACE else error
 
 
+def refuse_etcd_data(directory: Path) -> None:
+    """Raise `StoreRefused` if an etcd has run in the directory. Raises OSError."""
+    if ETCD_DIRECTORY in os.listdir(directory) and not is_fresh_restore(directory / ETCD_DIRECTORY):
+        raise StoreRefused(
+            f"data directory {directory} holds the data of an etcd: name an empty directory, "
+            "and import the data with --restore and a file from `etcdctl snapshot save`"
+        )
+
+
 def _check_directory(directory: Path) -> None:
     found = directory.lstat()
     if not stat.S_ISDIR(found.st_mode):
@@ -221,11 +230,7 @@ def _check_directory(directory: Path) -> None:
         _check_owner(directory, found)
     names = os.listdir(directory)
     foreign = sorted(set(names) - {*_OWN_FILES, *_IGNORED})
-    if ETCD_DIRECTORY in names and not is_fresh_restore(directory / ETCD_DIRECTORY):
-        raise StoreRefused(
-            f"data directory {directory} holds the data of an etcd: name an empty directory, "
-            "and import the data with --restore and a file from `etcdctl snapshot save`"
-        )
+    refuse_etcd_data(directory)
     if foreign:
         # It may be a home directory or the root of a disk, so leave its permissions alone.
         event = "the data directory contains unrelated files"

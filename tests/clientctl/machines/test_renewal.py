@@ -13,7 +13,7 @@ from cryptography import x509
 
 from clientctl.main import run
 from clientctl.tools.certificates.authority import Period
-from raftd.options import PEER_TLS
+from raftd.options.declarations import PEER_TLS
 from raftd.shared.tls import reloader
 from raftd.shared.tls.loader import Usage
 from raftd.shared.tls.options import CertificateFiles

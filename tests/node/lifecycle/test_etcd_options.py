@@ -80,7 +80,7 @@ def test_flags_as_in_go() -> None:
 @pytest.mark.parametrize(
     ("arguments", "problem"),
     [
-        (["--auto-tls"], "--auto-tls is not available: make certificates with `clientctl certs`"),
+        (["--auto-tls", "--listen-client-urls=https://h:1"], "needs certificates.*clientctl certs"),
         (["--discovery=http://d"], "--discovery=? is not available: give all members"),
         (["--proxy", "on"], "--proxy is not available: run proxyd"),
         (["grpc-proxy", "start"], "unexpected argument 'grpc-proxy'; run proxyd"),
@@ -99,7 +99,7 @@ def test_every_flag_of_etcd_is_known() -> None:
 
 def test_a_broken_file_is_named(tmp_path: Path) -> None:
     file = tmp_path / "etcd.yml"
-    for content, problem in (("name: [", "is not valid YAML"), ("name", "has no keys"), ("nam: a", "name")):
+    for content, problem in (("name: [", "is not valid YAML"), ("name", "has no keys")):
         file.write_text(content)
         with pytest.raises(ConfigurationError, match=problem) as refused:
             configured("--config-file", str(file))

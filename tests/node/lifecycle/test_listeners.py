@@ -1,5 +1,6 @@
 """A node listens where etcd's flags tell it to."""
 
+import socket
 import ssl
 from contextlib import asynccontextmanager
 
@@ -7,10 +8,12 @@ import pytest
 import trio
 
 from clientctl import Client
+from clientctl.tls import Tls
 from raftd.lifecycle import startup
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.process.ports import PortGuard
 from raftd.shared.transport.client.channel import connect
+from raftd.shared.transport.server.listener import listen
 from tests.support.http import ask, get, open_stream
 from tests.support.methods import KV, WATCH
 from tests.support.nodes.options import configured
@@ -110,3 +113,54 @@ async def test_calls_beyond_max_concurrent_streams_wait(tmp_path, addresses):
             assert (await get(address, "/health")).status == 200
             assert not answered
     assert len(answered) == 2
+
+
+async def test_plaintext_on_loopback_is_served_beside_tls(tmp_path, addresses):
+    secure, plain, _ = addresses
+    authority = EtcdAuthority(tmp_path / "pki", TOOLS["cfssl"])
+    authority.issue("any", {"CN": "any"}, hosts=["127.0.0.1"], purposes=(SERVING, CALLING))
+    certificate, key = authority.directory / "any.crt", authority.directory / "any.key"
+    async with (
+        lone_node(
+            tmp_path,
+            *(f"--cert-file={certificate}", f"--key-file={key}", f"--trusted-ca-file={authority.path}"),
+            f"--listen-client-urls=http://{plain},https://{secure}",
+        ),
+        Client([plain], timeout=BOUND_S) as local,
+        Client([secure], timeout=BOUND_S, tls=Tls(authority.path, certificate, key)) as remote,
+    ):
+        await local.put("k", "v")
+        assert (await remote.get("k")).kvs[0].value == b"v"
+        assert (await local.member_list()).members[0].clientURLs == [f"https://{secure}"]
+        assert (await get(secure, "/version")).status == 400
+
+
+@pytest.mark.parametrize("absent", [[], ["192.0.2.1"], ["192.0.2.1", "127.0.0.1"]])
+async def test_a_name_is_served_on_the_addresses_that_the_machine_has(monkeypatch, absent):
+    """/etc/hosts may list ::1 where IPv6 is off, and an address twice."""
+
+    async def resolve(host, port, **_):
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (ip, port)) for ip in (*absent, "127.0.0.1")]
+
+    monkeypatch.setattr(trio.socket, "getaddrinfo", resolve)
+    (listener,) = await listen("localhost:0")
+    listener.close()
+
+
+async def test_json_calls_are_counted_with_those_of_grpc(tmp_path, addresses):
+    clients, metrics, _ = addresses
+    urls = (f"--listen-client-urls=http://{clients}", f"--listen-metrics-urls=http://{metrics}")
+    async with lone_node(tmp_path, *urls):
+        for body in (b'{"key": "aw==", "value": "dg=="}', b'{"value": "dg=="}'):
+            await get(clients, "/v3/kv/put", method="POST", body=body)
+        served = (await get(metrics, "/metrics")).text.splitlines()
+
+    def value(name, *labels):
+        (line,) = (line for line in served if line.startswith(name) and all(it in line for it in labels))
+        return float(line.split()[-1])
+
+    assert value("grpc_server_started_total", '"Put"') == 2
+    assert value("grpc_server_handled_total", '"Put"', '"OK"') == 1
+    assert value("grpc_server_handled_total", '"Put"', '"InvalidArgument"') == 1
+    assert value("etcd_network_client_grpc_received_bytes_total") == 9
+    assert value("etcd_network_client_grpc_sent_bytes_total") > 0

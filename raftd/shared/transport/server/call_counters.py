@@ -59,6 +59,11 @@ class Traffic:
     def methods(self) -> Iterator[tuple[Method, MethodCalls]]:
         yield from self._calls.values()
 
+    def count_messages(self, *, received_bytes: int = 0, sent_bytes: int = 0) -> None:
+        """Count messages that belong to no gRPC connection: those of JSON clients, in protobuf's encoding."""
+        self._received_bytes += received_bytes
+        self._sent_bytes += sent_bytes
+
     def opened(self, connection: Counted) -> None:
         self._open.add(connection)
 
@@ -71,10 +76,10 @@ class Traffic:
 
     @property
     def received_bytes(self) -> int:
-        """The total received from gRPC clients, including HTTP/2 framing."""
+        """The total received from clients, including the HTTP/2 framing of gRPC."""
         return self._received_bytes + sum(it.received_bytes for it in self._open)
 
     @property
     def sent_bytes(self) -> int:
-        """The total sent to gRPC clients."""
+        """The total sent to clients."""
         return self._sent_bytes + sum(it.sent_bytes for it in self._open)

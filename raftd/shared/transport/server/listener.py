@@ -21,6 +21,7 @@ from raftd.shared.transport.server.descriptors import Priority, first_reserved
 ACCEPTS_PER_ROUND: Final = 16
 """Connections accepted before yielding to other tasks; their TLS handshakes take about 20 ms in total."""
 _OUT_OF_RESOURCES: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS)
+_NO_SUCH_ADDRESS: Final = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 
 Handler = Callable[[trio.SocketStream], Awaitable[None]]
 
@@ -157,8 +158,8 @@ async def check_free(address: str) -> None:
 async def listen(
     address: str, priority: Priority = Priority.CLIENTS, evict: Callable[[], bool] = lambda: False
 ) -> list[Listener]:
-    """Listen on a Unix socket's URL, or on "host:port" or "[ipv6]:port": on all the host's addresses with the
-    same port, where 0 picks a free one. Raises AddressInUse or CannotListen."""
+    """Listen on a Unix socket's URL, or on "host:port" or "[ipv6]:port": on each of the host's addresses that
+    this machine has, with the same port, where 0 picks a free one. Raises AddressInUse or CannotListen."""
     listeners: list[Listener] = []
     try:
         if path := socket_path(address):
@@ -169,11 +170,20 @@ async def listen(
             raise OSError(errno.EINVAL, "not of the form host:port")
         host, port = host.strip("[]"), int(port_text)
         found = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-        for family, _, _, _, (ip, _, *rest) in found:
-            # As in etcd, "[::]" also accepts IPv4, and "0.0.0.0" also IPv6.
-            bound = await _bind(family, (ip, port, *rest), is_dual_stack=host == "::")
+        absent: OSError | None = None
+        for family, (ip, _, *rest) in dict.fromkeys((family, where) for family, _, _, _, where in found):
+            try:
+                # As in etcd, "[::]" also accepts IPv4, and "0.0.0.0" also IPv6.
+                bound = await _bind(family, (ip, port, *rest), is_dual_stack=host == "::")
+            except OSError as error:
+                if error.errno not in _NO_SUCH_ADDRESS:
+                    raise
+                absent = error  # /etc/hosts lists ::1 for localhost even where IPv6 is switched off
+                continue
             listeners.append(Listener(bound, priority, evict))
             port = listeners[-1].port
+        if absent is not None and not listeners:
+            raise absent
         if host == "0.0.0.0":
             with suppress(OSError):  # this machine has no IPv6, or another listener has that side
                 listeners.append(Listener(await _bind(socket.AF_INET6, ("::", port)), priority, evict))

@@ -3,20 +3,15 @@
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import ClassVar, Final
-from urllib.parse import urlsplit
+from typing import ClassVar, Final, Self
 
-from raftd import config
 from raftd.duties.retention import Retention, retention
 from raftd.etcd_options import ETCD, ETCD_TOKEN_TTL_S
 from raftd.kv.auth.token_renewals import TOKEN_S
 from raftd.kv.limits import ADMITTED, LIMITS, Limits
-from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.settings.configuration import (
-    SWITCHED_OFF,
-    ConfigurationError,
     anything,
     boolean,
     choice,
@@ -31,30 +26,25 @@ from raftd.shared.settings.configuration import (
     seconds_of,
     text,
 )
+from raftd.shared.settings.sources import SWITCHED_OFF
 from raftd.shared.settings.units import format_duration, parse_duration, parse_size
-from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.settings.watch_options import notify_option
 from raftd.shared.tls.options import (
-    CLIENT_PORT_TLS,
     CertificateFiles,
     TlsConfiguration,
     certificate_files,
-    check_metrics_urls,
-    check_required,
-    check_urls,
     client_port_files,
     file_option,
+    is_secure,
 )
-from raftd.shared.usage.options import audit_log_option, check_audit_log, slow_request_option
+from raftd.shared.usage.options import audit_log_option, slow_request_option
 from raftd.shared.usage.slow_log import APPLY_S
 from raftd.store.limits import KEPT_ENTRIES, MAP_SIZE_BYTES
 
-HEARTBEATS_PER_ELECTION_TIMEOUT: Final = 5
-"""The election timeout must span at least this many heartbeats, as in etcd."""
 PRIORITY_MAX: Final = 1_000
 
 ANY_NUMBER: Final = 1 << 62
-CLIENT_TLS: Final = CLIENT_PORT_TLS
+ELECTION_TIMEOUT_MAX_MS: Final = 50_000
 PEER_TLS: Final = ("peer-cert-file", "peer-key-file", "peer-trusted-ca-file")
 PEER_CLIENT_TLS: Final = ("peer-client-cert-file", "peer-client-key-file", "peer-trusted-ca-file")
 
@@ -65,11 +55,21 @@ def member_urls(value: str) -> tuple[tuple[str, str], ...]:
     Members without a name are skipped; `etcdctl member add` prints them for members that have not started
     yet.
     """
-    parts = [part.strip().partition("=") for part in text(value).split(",")]
+    parts = [part.strip().partition("=") for part in text(value).split(",") if part.strip()]
     if not any(name for name, _, _ in parts) or not all(equals for _, equals, _ in parts):
         raise ValueError("NAME=http://HOST:PORT for each member, separated by commas")
     members = [(name, client_url(address)) for name, _, address in parts]
     return tuple(member for member in members if member[0])
+
+
+def urls(value: str) -> tuple[str, ...]:
+    """Parse comma-separated URLs. As in etcd, one that is repeated counts once."""
+    return tuple(dict.fromkeys(listing(client_url)(value)))
+
+
+def or_default(parse: Callable[[str], int], default: int) -> Callable[[str], int]:
+    """Return a parser for which 0 means the default, as it does in a file that a program has generated."""
+    return lambda value: parse(value) or default
 
 
 def size(low: int, high: int) -> Callable[[str], int]:
@@ -85,7 +85,7 @@ def size(low: int, high: int) -> Callable[[str], int]:
 
 def quota(value: str) -> int:
     """Parse a size. As in etcd, a negative number means no quota."""
-    return max(0, size(-ANY_NUMBER, MAP_SIZE_BYTES)(value))
+    return max(0, size(-ANY_NUMBER, ANY_NUMBER)(value))
 
 
 def milliseconds(low: int, high: int) -> Callable[[str], int]:
@@ -101,36 +101,38 @@ def milliseconds(low: int, high: int) -> Callable[[str], int]:
 
 
 @dataclass(frozen=True, kw_only=True)
-class NodeConfiguration(TlsConfiguration):
-    """The configuration of one node; an etcd member's configuration works too. URLs are http://HOST:PORT."""
+class NodeOptions(TlsConfiguration):
+    """The options of one node, and the values that follow from them. URLs are http://HOST:PORT."""
 
     foreign: ClassVar = ETCD
 
+    corrections: Mapping[str, str] = field(default_factory=dict, compare=False)
+    """The flags whose values `completed` has replaced, with the reasons."""
     name: str = option("name", text, "This member's name in --initial-cluster.", default="default")
     data_dir: Path | None = option(
         "data-dir", path, "Where term, vote, log and data are kept; NAME.raftd if not given.", default=None
     )
     listen_client_urls: tuple[str, ...] = option(
         "listen-client-urls",
-        listing(client_url),
+        urls,
         "Addresses to serve clients and proxies on; unix://PATH is a Unix socket.",
         default=("http://127.0.0.1:2379",),
     )
     listen_client_http_urls: tuple[str, ...] = option(
         "listen-client-http-urls",
-        listing(client_url),
+        urls,
         "Further client addresses, which are not advertised. Every client address serves gRPC and HTTP.",
         default=(),
     )
     advertise_client_urls: tuple[str, ...] = option(
         "advertise-client-urls",
-        listing(client_url),
+        urls,
         "Addresses advertised to clients and proxies; by default the listen addresses.",
         default=(),
     )
     listen_peer_urls: tuple[str, ...] = option(
         "listen-peer-urls",
-        listing(client_url),
+        urls,
         "Addresses to serve the other members on.",
         default=("http://127.0.0.1:2380",),
     )
@@ -142,7 +144,7 @@ class NodeConfiguration(TlsConfiguration):
     )
     initial_advertise_peer_urls: tuple[str, ...] = option(
         "initial-advertise-peer-urls",
-        listing(client_url),
+        urls,
         "Address advertised to the other members; by default the listen address.",
         default=(),
     )
@@ -210,7 +212,7 @@ class NodeConfiguration(TlsConfiguration):
     )
     snapshot_count: int = option(
         "snapshot-count",
-        integer(1, 1_000_000_000),
+        or_default(integer(0, ANY_NUMBER), KEPT_ENTRIES),
         "Entries that the log retains after they are flushed. A member that is further behind "
         "gets a snapshot.",
         default=KEPT_ENTRIES,
@@ -225,14 +227,14 @@ class NodeConfiguration(TlsConfiguration):
     )
     max_txn_operations: int = option(
         "max-txn-ops",
-        integer(1, ANY_NUMBER),
+        or_default(integer(0, ANY_NUMBER), ADMITTED.max_txn_operations),
         f"The maximum number of operations in a transaction; {LIMITS.max_txn_operations} at most.",
         "NUMBER",
         default=ADMITTED.max_txn_operations,
     )
     max_request_bytes: int = option(
         "max-request-bytes",
-        size(1, ANY_NUMBER),
+        or_default(size(0, ANY_NUMBER), ADMITTED.max_request_bytes),
         f"The maximum size of a write request; {LIMITS.max_request_bytes} at most.",
         "SIZE",
         default=ADMITTED.max_request_bytes,
@@ -245,15 +247,16 @@ class NodeConfiguration(TlsConfiguration):
     )
     heartbeat_interval_ms: int = option(
         "heartbeat-interval",
-        milliseconds(config.TICK_MS, 10_000),
+        milliseconds(1, 10_000),
         "Time between a leader's heartbeats; up to twice that while idle. A bare number is milliseconds.",
         "DURATION",
         default=50,
     )
     election_timeout_ms: int = option(
         "election-timeout",
-        milliseconds(10 * config.TICK_MS, 50_000),
-        "Time without a heartbeat until an election, up to twice that. A bare number is milliseconds.",
+        milliseconds(1, ELECTION_TIMEOUT_MAX_MS),
+        "Time without a heartbeat until an election, up to twice that. A bare number is milliseconds. With a "
+        "heartbeat interval above 60ms, the default is ten heartbeats.",
         "DURATION",
         default=300,
     )
@@ -306,7 +309,7 @@ class NodeConfiguration(TlsConfiguration):
     cert_file: Path | None = file_option(
         "cert-file", "This node's certificate for clients and proxies; enables TLS."
     )
-    key_file: Path | None = file_option("key-file", "The key of --cert-file, readable only by its owner.")
+    key_file: Path | None = file_option("key-file", "The key of --cert-file.")
     trusted_ca_file: Path | None = file_option(
         "trusted-ca-file", "The CAs that must have signed client and proxy certificates."
     )
@@ -323,14 +326,12 @@ class NodeConfiguration(TlsConfiguration):
     peer_cert_file: Path | None = file_option(
         "peer-cert-file", "This node's certificate for the other members, on both sides of a connection."
     )
-    peer_key_file: Path | None = file_option(
-        "peer-key-file", "The key of --peer-cert-file, readable only by its owner."
-    )
+    peer_key_file: Path | None = file_option("peer-key-file", "The key of --peer-cert-file.")
     peer_client_cert_file: Path | None = file_option(
         "peer-client-cert-file", "A separate certificate for calling the other members."
     )
     peer_client_key_file: Path | None = file_option(
-        "peer-client-key-file", "The key of --peer-client-cert-file, readable only by its owner."
+        "peer-client-key-file", "The key of --peer-client-cert-file."
     )
     peer_trusted_ca_file: Path | None = file_option(
         "peer-trusted-ca-file", "The CAs that must have signed the other members' certificates."
@@ -406,7 +407,7 @@ class NodeConfiguration(TlsConfiguration):
         return self.enable_grpc_gateway.lower() in ("", "true", "t", "1", "on", "yes")
 
     def not_obeyed(self) -> dict[str, str]:
-        reasons = super().not_obeyed()
+        reasons = super().not_obeyed() | dict(self.corrections)
         if not self.serves_json and self.enable_grpc_gateway.lower() not in ("f", *SWITCHED_OFF):
             reasons["enable-grpc-gateway"] = "it is neither true nor false, so JSON is not served"
         if self.auth_token.startswith("jwt"):
@@ -422,7 +423,7 @@ class NodeConfiguration(TlsConfiguration):
     @property
     def quota_bytes(self) -> int:
         """The quota for the data; by default, the maximum size of the database."""
-        return self.quota_backend_bytes or MAP_SIZE_BYTES
+        return min(self.quota_backend_bytes or MAP_SIZE_BYTES, MAP_SIZE_BYTES)
 
     @property
     def limits(self) -> Limits:
@@ -433,7 +434,7 @@ class NodeConfiguration(TlsConfiguration):
             max_request_bytes=min(self.max_request_bytes, LIMITS.max_request_bytes),
         )
 
-    def with_name(self, name: str) -> "NodeConfiguration":
+    def with_name(self, name: str) -> Self:
         """Return this configuration with the member renamed."""
         if name == self.name:
             return self
@@ -453,6 +454,7 @@ class NodeConfiguration(TlsConfiguration):
         for flag, given, taken in (
             ("max-txn-ops", self.max_txn_operations, self.limits.max_txn_operations),
             ("max-request-bytes", self.max_request_bytes, self.limits.max_request_bytes),
+            ("quota-backend-bytes", self.quota_backend_bytes, self.quota_bytes),
         ):
             if given > taken:
                 yield flag, given, taken
@@ -463,8 +465,15 @@ class NodeConfiguration(TlsConfiguration):
         return tuple(dict.fromkeys((*self.listen_client_urls, *self.listen_client_http_urls)))
 
     @property
+    def plaintext_client_urls(self) -> tuple[str, ...]:
+        """Those of `served_client_urls` that do not speak TLS."""
+        return tuple(url for url in self.served_client_urls if not is_secure(url))
+
+    @property
     def client_urls(self) -> tuple[str, ...]:
-        return self.advertise_client_urls or self.listen_client_urls
+        """The URLs to advertise. Plaintext beside TLS is left out, since it serves only this machine."""
+        given = self.advertise_client_urls or self.listen_client_urls
+        return tuple(filter(is_secure, given)) or given
 
     @property
     def peer_urls(self) -> tuple[str, ...]:
@@ -500,6 +509,11 @@ class NodeConfiguration(TlsConfiguration):
         return self.restricted(files)
 
     @property
+    def has_secure_peers(self) -> bool:
+        """True if any peer URL speaks TLS. Otherwise the peer certificates are not used, as in etcd."""
+        return any(map(is_secure, (*self.listen_peer_urls, *self.peer_urls, *self.members.values())))
+
+    @property
     def peer_certificates(self) -> CertificateFiles | None:
         """The peer port's certificates; None for plaintext."""
         files = certificate_files(
@@ -510,7 +524,7 @@ class NodeConfiguration(TlsConfiguration):
             self.peer_crl_file,
             revoked_flag="peer-crl-file",
         )
-        return self.restricted(files)
+        return self.restricted(files) if self.has_secure_peers else None
 
     @property
     def peer_client_certificates(self) -> CertificateFiles | None:
@@ -519,107 +533,8 @@ class NodeConfiguration(TlsConfiguration):
         if certificate is None and key is None:
             return None
         files = certificate_files(PEER_CLIENT_TLS, certificate, key, self.peer_trusted_ca_file)
-        return self.restricted(files)
+        return self.restricted(files) if self.has_secure_peers else None
 
-    def check(self) -> None:
-        self._check_times()
-        self._check_restore()
-        try:
-            _ = self.retention
-        except ValueError as error:
-            raise ConfigurationError(
-                f"--auto-compaction-retention {self.auto_compaction_retention}: give {error}"
-            ) from error
-        self._check_addresses()
-        check_audit_log(self.audit_log)
-        self._check_members()
-        self._check_certificates()
-
-    def _check_restore(self) -> None:
-        if self.bump_revision != BUMP_REVISION_AUTO and bool(self.bump_revision) != self.mark_compacted:
-            raise ConfigurationError("--bump-revision and --mark-compacted go together; give both or neither")
-        if self.bump_revision and self.restore is None and not self.force_new_cluster:
-            raise ConfigurationError(
-                "--bump-revision is for --restore or --force-new-cluster; give one of them, or remove it"
-            )
-
-    def _check_times(self) -> None:
-        least = HEARTBEATS_PER_ELECTION_TIMEOUT * self.heartbeat_interval_ms
-        if self.election_timeout_ms < least:
-            raise ConfigurationError(
-                f"--election-timeout {self.election_timeout_ms} is not well above --heartbeat-interval "
-                f"{self.heartbeat_interval_ms}; give at least {least}"
-            )
-
-    def _check_addresses(self) -> None:
-        for flag, urls in (
-            ("--listen-client-urls", self.listen_client_urls),
-            ("--listen-peer-urls", self.listen_peer_urls),
-            ("--advertise-client-urls", self.client_urls),
-            ("--initial-advertise-peer-urls", self.peer_urls),
-        ):
-            for address in urls:
-                if urls.count(address) > 1:
-                    raise ConfigurationError(f"{flag} names {address} twice; name it once")
-        for for_clients, for_peers, client_urls, peer_urls in (
-            ("--listen-client-urls", "--listen-peer-urls", self.served_client_urls, self.listen_peer_urls),
-            (
-                "--advertise-client-urls",
-                "--initial-advertise-peer-urls",
-                self.advertise_client_urls,
-                self.peer_urls,
-            ),
-        ):
-            for address in client_urls:
-                if address in peer_urls and urlsplit(address).port:
-                    raise ConfigurationError(
-                        f"{for_clients} and {for_peers} are both {address}; give each its own port"
-                    )
-        for flag, urls in (
-            ("--advertise-client-urls", self.client_urls),
-            ("--initial-advertise-peer-urls", self.peer_urls),
-        ):
-            for address in urls:
-                # Nobody needs to be referred to a lone member, so it may advertise port 0, as in etcd.
-                if socket_path(address) or (len(self.members) == 1 and urlsplit(address).port == 0):
-                    continue
-                if urlsplit(address).hostname in ("0.0.0.0", "::") or not urlsplit(address).port:
-                    raise ConfigurationError(f"{flag}: nobody can reach {address}; give a host and a port")
-
-    def _check_members(self) -> None:
-        names = [name for name, _ in self.initial_cluster]
-        urls = [address for _, address in self.initial_cluster]
-        for name, address in self.initial_cluster:
-            # `member add` prints a name once for each address of its member.
-            if names.count(name) > 1 and self.initial_cluster_state == "new":
-                raise ConfigurationError(
-                    f"--initial-cluster names {name} twice; give each member one address"
-                )
-            if urls.count(address) > 1:
-                raise ConfigurationError(f"--initial-cluster has {address} twice; no two members share one")
-        if self.name not in self.members:
-            raise ConfigurationError(
-                f"--name {self.name} is not in --initial-cluster ({', '.join(names)}); correct one of them"
-            )
-        for name, address in self.initial_cluster:
-            if name == self.name and address not in self.peer_urls:
-                raise ConfigurationError(
-                    f"--initial-cluster has {name} at {address}, but --initial-advertise-peer-urls is "
-                    f"{','.join(self.peer_urls)}; correct one of them"
-                )
-
-    def _check_certificates(self) -> None:
-        clients, peers = self.client_certificates, self.peer_certificates
-        _ = self.peer_client_certificates
-        if peers is None and (self.peer_allowed_names or self.peer_allowed_hostnames):
-            raise ConfigurationError(
-                "--peer-cert-allowed-cn and --peer-cert-allowed-hostname need --peer-cert-file"
-            )
-        check_required("peer-client-cert-auth", self.peer_client_cert_auth or peers is None)
-        check_urls("listen-client-urls", self.listen_client_urls, clients, CLIENT_TLS)
-        check_urls("listen-client-http-urls", self.listen_client_http_urls, clients, CLIENT_TLS)
-        check_urls("advertise-client-urls", self.client_urls, clients, CLIENT_TLS)
-        check_metrics_urls(self.listen_metrics_urls, clients)
-        check_urls("listen-peer-urls", self.listen_peer_urls, peers, PEER_TLS)
-        check_urls("initial-advertise-peer-urls", self.peer_urls, peers, PEER_TLS)
-        check_urls("initial-cluster", self.members.values(), peers, PEER_TLS)
+    def corrected(self, flag: str, reason: str) -> Self:
+        """Return this configuration with a note that a flag does not take effect as given."""
+        return replace(self, corrections={**self.corrections, flag: reason})

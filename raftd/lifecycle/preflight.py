@@ -1,0 +1,33 @@
+"""Finds all that is wrong with the files that a configuration names, so that a refused start can list it at
+once. Nothing here changes a file."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+
+from raftd.options import NodeConfiguration
+from raftd.security import Security, certificate_problems
+from raftd.shared.settings.configuration import Refused
+from raftd.shared.tls.loader import CertificateRefused, NotValidYet
+from raftd.store import StoreRefused
+from raftd.store.files.directory import refuse_etcd_data
+
+
+def file_problems(configuration: NodeConfiguration) -> Iterator[str]:
+    """Yield a line for each problem with the certificates and the data directory. Blocks."""
+    yield from map(configuration.respelled, certificate_problems(configuration))
+    try:
+        with suppress(OSError):  # such a directory is reported once the configuration is valid
+            refuse_etcd_data(configuration.directory)
+    except StoreRefused as refused:
+        yield str(refused)
+
+
+def load_security(configuration: NodeConfiguration) -> Security:
+    """Load the certificates. Raises `NotValidYet`, or `Refused` with all problems. Blocks."""
+    try:
+        return Security(configuration)
+    except NotValidYet:
+        raise
+    except CertificateRefused as refused:
+        problems = [configuration.respelled(str(refused)), *file_problems(configuration)]
+        raise Refused(problems, configuration) from None

@@ -1,0 +1,227 @@
+"""The rules that relate a node's options to each other: the defaults that depend on other options, and the
+contradictions that stop a start.
+
+A configuration that starts etcd starts raftd too, unless that would be unsafe.
+"""
+
+import socket
+from collections.abc import Collection, Iterator
+from dataclasses import replace
+from typing import Final, TypeVar
+from urllib.parse import urlsplit
+
+from raftd import config
+from raftd.options.declarations import ELECTION_TIMEOUT_MAX_MS, PEER_TLS, NodeOptions
+from raftd.shared.limits import BUMP_REVISION_AUTO
+from raftd.shared.settings.configuration import problem_of
+from raftd.shared.settings.unix_urls import socket_path
+from raftd.shared.tls.options import (
+    CLIENT_PORT_TLS,
+    dialed_url_problems,
+    is_secure,
+    metrics_url_problems,
+    url_problems,
+)
+from raftd.shared.usage.options import check_audit_log
+
+_C = TypeVar("_C", bound=NodeOptions)
+
+HEARTBEATS_PER_ELECTION_TIMEOUT: Final = 5
+"""The election timeout must span at least this many heartbeats, as in etcd."""
+DEFAULT_HEARTBEATS_PER_ELECTION_TIMEOUT: Final = 10
+ELECTION_TIMEOUT_MIN_MS: Final = 10 * config.TICK_MS
+
+_ANY_HOST: Final = ("0.0.0.0", "::")
+_MEMBER_FLAGS: Final = {"name", "initial-cluster", "listen-peer-urls", "initial-advertise-peer-urls"}
+
+
+# Defaults and corrections.
+
+
+def completed(node: _C) -> _C:
+    """Return the configuration with its dependent defaults, and with corrections of what etcd tolerates."""
+    return _with_reachable_client_urls(_with_peer_urls(_with_timers(node)))
+
+
+def _with_timers(node: _C) -> _C:
+    heartbeat_ms, timeout_ms = node.heartbeat_interval_ms, node.election_timeout_ms
+    if timeout_ms < HEARTBEATS_PER_ELECTION_TIMEOUT * heartbeat_ms:
+        if "election-timeout" in node.given:
+            return node
+        timeout_ms = min(DEFAULT_HEARTBEATS_PER_ELECTION_TIMEOUT * heartbeat_ms, ELECTION_TIMEOUT_MAX_MS)
+    if heartbeat_ms < config.TICK_MS:
+        node = node.corrected("heartbeat-interval", f"the shortest is {config.TICK_MS}ms")
+    if timeout_ms < ELECTION_TIMEOUT_MIN_MS:
+        node = node.corrected("election-timeout", f"the shortest is {ELECTION_TIMEOUT_MIN_MS}ms")
+    return replace(
+        node,
+        heartbeat_interval_ms=max(heartbeat_ms, config.TICK_MS),
+        election_timeout_ms=max(timeout_ms, ELECTION_TIMEOUT_MIN_MS),
+    )
+
+
+def _with_peer_urls(node: _C) -> _C:
+    secure = tuple(filter(is_secure, node.listen_peer_urls))
+    if secure and secure != node.listen_peer_urls:
+        reason = "any process could pose as a member at its plaintext URLs, so they are not served"
+        node = replace(node.corrected("listen-peer-urls", reason), listen_peer_urls=secure)
+    # As in etcd, --initial-cluster may name this member's address differently, such as by a host name.
+    listed = tuple(url for name, url in node.initial_cluster if name == node.name)
+    own = node.initial_advertise_peer_urls or node.listen_peer_urls
+    if not set(listed) <= set(own) and all(any(_is_same(url, other) for other in own) for url in listed):
+        return replace(node, initial_advertise_peer_urls=listed)
+    return node
+
+
+def _is_same(url: str, other: str) -> bool:
+    """True if two URLs have the same scheme and port, and hosts with an address in common. Blocks."""
+    if socket_path(url) or socket_path(other):
+        return url == other
+    first, second = urlsplit(url), urlsplit(other)
+    if (first.scheme, first.port) != (second.scheme, second.port):
+        return False
+    return url == other or not _addresses_of(first.hostname).isdisjoint(_addresses_of(second.hostname))
+
+
+def _addresses_of(host: str | None) -> set[object]:
+    try:
+        return {address[0] for *_, address in socket.getaddrinfo(host, None)}
+    except (OSError, UnicodeError):
+        return set()
+
+
+def _with_reachable_client_urls(node: _C) -> _C:
+    """Replace 0.0.0.0 in the advertised client URLs, or proxies and clients would dial their own machines."""
+    peer_host = _host_of(node.peer_urls[0])
+    if peer_host in (None, *_ANY_HOST) or all(_host_of(url) not in _ANY_HOST for url in node.client_urls):
+        return node
+    host = urlsplit(node.peer_urls[0]).netloc.rpartition(":")[0]
+    urls = dict.fromkeys(
+        f"{urlsplit(url).scheme}://{host}:{urlsplit(url).port}" if _host_of(url) in _ANY_HOST else url
+        for url in node.client_urls
+    )
+    reason = f"other machines cannot reach its host, so the peer URL's is advertised: {','.join(urls)}"
+    return replace(node.corrected("advertise-client-urls", reason), advertise_client_urls=tuple(urls))
+
+
+def _host_of(url: str) -> str | None:
+    return None if socket_path(url) else urlsplit(url).hostname
+
+
+def unwise(node: NodeOptions) -> dict[str, str]:
+    """Return the flags that are accepted although they probably do not do what was meant, with reasons."""
+    reasons = {}
+    if node.cert_file and node.plaintext_client_urls:
+        urls = ",".join(node.plaintext_client_urls)
+        reasons["cert-file"] = f"every process on this machine can use {urls} without a certificate"
+    if node.peer_cert_file and not node.has_secure_peers:
+        reasons["peer-cert-file"] = "it is not used, because the peer URLs are plaintext"
+    elif node.peer_cert_file and not node.peer_client_cert_auth:
+        reasons["peer-client-cert-auth"] = "members are known by their certificates, so these are required"
+    if any(_host_of(url) in _ANY_HOST for url in node.peer_urls):
+        reasons["initial-advertise-peer-urls"] = "other machines cannot reach its host, so no member can join"
+    return reasons
+
+
+# Contradictions.
+
+
+def problems(node: NodeOptions, invalid: Collection[str]) -> Iterator[str]:
+    """See `Configuration.problems`."""
+    if {"heartbeat-interval", "election-timeout"}.isdisjoint(invalid):
+        least_ms = HEARTBEATS_PER_ELECTION_TIMEOUT * node.heartbeat_interval_ms
+        if node.election_timeout_ms < least_ms:
+            yield (
+                f"--election-timeout {node.election_timeout_ms} is not well above --heartbeat-interval "
+                f"{node.heartbeat_interval_ms}; give at least {least_ms}"
+            )
+    if {"bump-revision", "mark-compacted", "restore", "force-new-cluster"}.isdisjoint(invalid):
+        yield from _restore_problems(node)
+    try:
+        _ = "auto-compaction-mode" in invalid or node.retention
+    except ValueError as error:
+        yield f"--auto-compaction-retention {node.auto_compaction_retention}: give {error}"
+    yield from problem_of(lambda: check_audit_log(node.audit_log))
+    if _MEMBER_FLAGS.isdisjoint(invalid):
+        yield from _address_problems(node)
+        yield from _member_problems(node)
+    yield from _client_tls_problems(node)
+    yield from _peer_tls_problems(node)
+
+
+def _restore_problems(node: NodeOptions) -> Iterator[str]:
+    if node.bump_revision != BUMP_REVISION_AUTO and bool(node.bump_revision) != node.mark_compacted:
+        yield "--bump-revision and --mark-compacted go together; give both or neither"
+    if node.bump_revision and node.restore is None and not node.force_new_cluster:
+        yield "--bump-revision is for --restore or --force-new-cluster; give one of them, or remove it"
+
+
+def _address_problems(node: NodeOptions) -> Iterator[str]:
+    for flags, client_urls, peer_urls in (
+        ("--listen-client-urls and --listen-peer-urls", node.served_client_urls, node.listen_peer_urls),
+        (
+            "--advertise-client-urls and --initial-advertise-peer-urls",
+            node.advertise_client_urls,
+            node.peer_urls,
+        ),
+    ):
+        for url in client_urls:
+            if url in peer_urls and urlsplit(url).port:
+                yield f"{flags} are both {url}; give each its own port"
+    if len(node.members) == 1:
+        return  # nobody needs to be referred to a lone member, so it may advertise anything, as in etcd
+    for flag, urls in (
+        ("--advertise-client-urls", node.client_urls),
+        ("--initial-advertise-peer-urls", node.peer_urls),
+    ):
+        for url in urls:
+            if not socket_path(url) and (_host_of(url) in _ANY_HOST or not urlsplit(url).port):
+                yield f"{flag}: nobody can reach {url}; give a host and a port"
+
+
+def _member_problems(node: NodeOptions) -> Iterator[str]:
+    urls = [url for _, url in node.initial_cluster]
+    if node.name not in node.members:
+        names = ", ".join(node.members)
+        yield f"--name {node.name} is not in --initial-cluster ({names}); correct one of them"
+    for name, url in node.initial_cluster:
+        if urls.count(url) > 1:
+            yield f"--initial-cluster has {url} twice; no two members share one"
+        elif name == node.name and url not in node.peer_urls:
+            yield (
+                f"--initial-cluster has {name} at {url}, but --initial-advertise-peer-urls is "
+                f"{','.join(node.peer_urls)}; correct one of them"
+            )
+
+
+def _client_tls_problems(node: NodeOptions) -> Iterator[str]:
+    yield from problem_of(lambda: node.client_certificates)
+    has_certificates = any((node.cert_file, node.key_file, node.trusted_ca_file))
+    for flag, urls in (
+        ("listen-client-urls", node.listen_client_urls),
+        ("listen-client-http-urls", node.listen_client_http_urls),
+        (
+            "advertise-client-urls",
+            node.advertise_client_urls if "advertise-client-urls" in node.given else (),
+        ),
+    ):
+        yield from url_problems(flag, urls, CLIENT_PORT_TLS, has_certificates=has_certificates)
+    yield from metrics_url_problems(node.listen_metrics_urls, has_certificates=has_certificates)
+
+
+def _peer_tls_problems(node: NodeOptions) -> Iterator[str]:
+    yield from problem_of(lambda: node.peer_certificates)
+    yield from problem_of(lambda: node.peer_client_certificates)
+    has_certificates = any((node.peer_cert_file, node.peer_key_file, node.peer_trusted_ca_file))
+    if (node.peer_allowed_names or node.peer_allowed_hostnames) and not (
+        has_certificates and node.has_secure_peers
+    ):
+        flag = "--peer-cert-allowed-cn" if node.peer_allowed_names else "--peer-cert-allowed-hostname"
+        yield f"{flag} needs --peer-cert-file and https:// peer URLs"
+    url_problems_of = dialed_url_problems if node.has_secure_peers else url_problems
+    for flag, urls in (
+        ("listen-peer-urls", node.listen_peer_urls),
+        ("initial-advertise-peer-urls", node.initial_advertise_peer_urls),
+        ("initial-cluster", [url for _, url in node.initial_cluster]),
+    ):
+        yield from url_problems_of(flag, urls, PEER_TLS, has_certificates=has_certificates)

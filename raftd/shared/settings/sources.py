@@ -1,0 +1,291 @@
+"""Collects the text of each option from flags, the environment and a file, and remembers how it was spelt.
+
+Precedence is flag, environment variable, file. `raftd.shared.settings.configuration` parses the result.
+"""
+
+import difflib
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final, Literal
+
+from raftd.shared.settings.configuration_files import Unquoted, as_written, read_options
+
+OVERRULED: Final = "--config-file overrides it, as in etcd"
+SWITCHED_OFF: Final = frozenset({"", "false", "f", "off", "0", "0s"})
+SHOWN_VALUE_CHARACTERS: Final = 60
+_TYPO_SIMILARITY: Final = 0.85
+
+
+@dataclass(frozen=True, slots=True)
+class Foreign:
+    """Describes the options of another program (etcd) whose configuration is also accepted.
+
+    Its environment variables start with `prefix`. `renamed` maps its flags to their names here. Keys in one
+    of its file's `sections` get that section's prefix. Options in `without_effect` are logged with the
+    reason; those in `refused` stop the program with advice. Both are ignored if they are switched off.
+    """
+
+    prefix: str
+    renamed: Mapping[str, str]
+    sections: Mapping[str, str]
+    without_effect: Mapping[str, str]
+    refused: Mapping[str, str]
+    subcommands: Mapping[str, str] = field(default_factory=dict)
+    """Its subcommands, and what to do instead."""
+    lacks: frozenset[str] = frozenset()
+    """Our flags that it lacks. They still apply alongside its configuration file, which overrides all other
+    flags."""
+    section_keys: frozenset[str] = frozenset()
+    """The keys that its file has in each of the `sections`."""
+    in_nanoseconds: frozenset[str] = frozenset()
+    """The durations that its file gives as bare numbers."""
+    restrictions: frozenset[str] = frozenset()
+    """The flags that limit who may connect. It ignores unknown keys in its file, and so do we, except for a
+    misspelling of one of these."""
+
+    def __contains__(self, flag: str) -> bool:
+        return flag in self.renamed or flag in self.without_effect or flag in self.refused
+
+    def key_of(self, flag: str) -> str:
+        """Return the path of a flag's key in its file, such as `section.key`."""
+        for section, prefix in self.sections.items():
+            if flag.startswith(prefix) and flag.removeprefix(prefix) in self.section_keys:
+                return f"{section}.{flag.removeprefix(prefix)}"
+        return flag
+
+
+NOTHING_FOREIGN: Final = Foreign("", {}, {}, {}, {})
+
+
+@dataclass(frozen=True, slots=True)
+class Option:
+    """What must be known of an option to find its text."""
+
+    parse: Callable[[str], object]
+    value: Literal["required", "boolean", "optional"]
+    is_retired: bool
+
+    def accepts(self, text: str) -> bool:
+        try:
+            self.parse(text)
+        except ValueError:
+            return False
+        return True
+
+
+@dataclass(frozen=True, slots=True)
+class Given:
+    """An option's text and its `name` as the person wrote it, such as "--name" or "RAFTD_NAME". `spell`
+    writes another flag in the same manner."""
+
+    value: str
+    name: str
+    spell: Callable[[str], str] = lambda flag: f"--{flag}"
+    file: Path | None = None
+
+    @property
+    def where(self) -> str:
+        return self.name if self.file is None else f"{self.name} in {self.file}"
+
+
+def respelled(problem: str, given: Mapping[str, Given], flags: Iterable[str]) -> str:
+    """Rewrite the `flags` that a message names as the variables or keys that the person has used. A flag
+    that was not given is spelt like the first one in the message that was."""
+    pattern = rf"--({'|'.join(sorted(set(flags) - {'config-file'}))})(?![\w-])"
+    model = next((given[flag] for flag in re.findall(pattern, problem) if flag in given), None)
+    if model is None:
+        return problem
+    named_files: set[Path | None] = set()
+
+    def spelled(found: re.Match[str]) -> str:
+        setting = given.get(found[1])
+        if setting is None:
+            return model.spell(found[1])
+        is_file_named = setting.file in named_files
+        named_files.add(setting.file)
+        return setting.name if is_file_named else setting.where
+
+    return re.sub(pattern, spelled, problem)
+
+
+class Sources:
+    """Reads the sources of one start. `given` has the text of each option by its flag, `ignored` the reason
+    for each setting without effect, and `problems` a line for each one that is refused."""
+
+    def __init__(self, program: str, options: Mapping[str, Option], foreign: Foreign) -> None:
+        self._program = program
+        self._options = options
+        self._foreign = foreign
+        self.given: dict[str, Given] = {}
+        self.ignored: dict[str, str] = {}
+        self.problems: list[str] = []
+
+    def read(self, arguments: Sequence[str], environ: Mapping[str, str]) -> None:
+        """Read all sources, unless `--help` or `--version` is given. Raises ConfigurationError for a file
+        that cannot be read."""
+        self._read_arguments(list(arguments))
+        if self.given.keys() & {"help", "version"}:
+            return
+        foreign = self._foreign
+        self._read_environment(environ, self._program, self._options)
+        self._read_environment(environ, foreign.prefix, ["config-file"])
+        if file := self.given.get("config-file", Given("", "")).value:
+            self._read_file(Path(file), environ)
+        else:
+            others = [*foreign.renamed, *foreign.without_effect, *foreign.refused]
+            self._read_environment(environ, foreign.prefix, (*self._options, *others))
+        self._drop_foreign_options()
+        self._read_environment(environ, f"{self._program}_default", self._options.keys() - {"config-file"})
+
+    # Flags and variables.
+
+    def _read_arguments(self, rest: list[str]) -> None:
+        foreign = self._foreign
+        while rest:
+            argument = "--help" if rest[0] == "-h" else rest[0]
+            del rest[0]
+            # Accept a single dash too, as Go programs do.
+            has_one_dash = bool(foreign.prefix) and len(argument) > 2 and argument[0] == "-"
+            if not (argument.startswith("--") or has_one_dash):
+                instead = foreign.subcommands.get(argument, f"see {self._program} --help")
+                self.problems.append(f"unexpected argument {shortened(argument)}; {instead}")
+                if argument in foreign.subcommands:
+                    return  # the flags that follow are the subcommand's
+                continue
+            name, equals, value = argument.lstrip("-").partition("=")
+            flag = foreign.renamed.get(name, name)
+            if flag in ("help", "version"):
+                self.given[flag] = Given("", argument)
+                return
+            found = value if equals else self._take_value(flag, rest)
+            if flag not in self._options and flag not in foreign:
+                suggestion = self._suggestion(flag, "--")
+                self.problems.append(f"unknown flag --{flag}{suggestion}; see {self._program} --help")
+            elif found is None:
+                self.problems.append(f"--{name} needs a value")
+            else:
+                self.given[flag] = Given(found, f"--{name}")  # as in etcd, the last one counts
+
+    def _take_value(self, flag: str, rest: list[str]) -> str | None:
+        """Remove the value of a flag from the following arguments. Return None if it is missing."""
+        option = self._options.get(flag)
+        if option is None or option.value == "optional":
+            return rest.pop(0) if rest and not rest[0].startswith("-") else "" if option else "true"
+        if option.value == "boolean":
+            return rest.pop(0) if rest and option.accepts(rest[0]) else "true"
+        return rest.pop(0) if rest and not rest[0].startswith("--") else None
+
+    def _read_environment(self, environ: Mapping[str, str], prefix: str, flags: Iterable[str]) -> None:
+        """Add these flags' values from the environment, unless they are already given."""
+        for flag in flags if prefix else ():
+            name, known = variable(prefix, flag), self._foreign.renamed.get(flag, flag)
+            # As in etcd, an empty variable counts as unset.
+            if known not in self.given and environ.get(name):
+                self.given[known] = Given(environ[name], name, lambda other: variable(prefix, other))
+
+    def _drop_foreign_options(self) -> None:
+        """Take the other program's options that we lack out of `given`, and those that it treats as unset."""
+        foreign = self._foreign
+        for flag, setting in list(self.given.items()):
+            option, source = self._options.get(flag), setting.where.removeprefix("--")
+            if option is None:
+                del self.given[flag]
+                if setting.value.lower() in SWITCHED_OFF:
+                    continue
+                if flag in foreign.refused:
+                    self.problems.append(f"{setting.where} is not available: {foreign.refused[flag]}")
+                else:
+                    self.ignored[source] = foreign.without_effect[flag]
+            elif foreign.prefix and flag not in foreign.lacks and not (setting.value or option.accepts("")):
+                del self.given[flag]
+                self.ignored[source] = "it is empty, so the default applies"
+
+    # The file.
+
+    def _read_file(self, file: Path, environ: Mapping[str, str]) -> None:
+        foreign, (keys, is_yaml) = self._foreign, read_options(file)
+        is_foreign = is_yaml and bool(foreign.prefix)
+        self._drop_overruled(environ, flags_too=is_foreign)
+        spell = foreign.key_of if is_foreign else str
+        in_file: dict[str, Given] = {}
+        for name, key, value in _flat(keys, foreign.sections, ignores_case=is_foreign):
+            flag, where = foreign.renamed.get(key, key), f"{name} in {file}"
+            if (flag not in self._options and flag not in foreign) or flag == "config-file":
+                self._note_unknown_key(key, where, is_foreign=is_foreign)
+            elif (text := self._as_text(flag, value, is_foreign=is_foreign)) is None:
+                self.problems.append(
+                    f"{where} must be a string, a whole number, true, false or an array of strings"
+                )
+            else:
+                in_file[flag] = Given(text, name, spell, file)
+        self.given = in_file | self.given
+
+    def _drop_overruled(self, environ: Mapping[str, str], *, flags_too: bool) -> None:
+        """Drop the options that the other program ignores when it has a configuration file: its variables,
+        which may be leftovers, and with `flags_too` its flags."""
+        foreign = self._foreign
+        for flag, setting in list(self.given.items()) if flags_too else ():
+            if setting.name.startswith("--") and flag != "config-file" and flag not in foreign.lacks:
+                self.ignored[setting.name.removeprefix("--")] = OVERRULED
+                del self.given[flag]
+        for flag in self._options if foreign.prefix else ():
+            if environ.get(name := variable(foreign.prefix, flag)) and flag != "config-file":
+                self.ignored[name] = OVERRULED
+
+    def _note_unknown_key(self, key: str, where: str, *, is_foreign: bool) -> None:
+        restrictions = self._foreign.restrictions
+        if not is_foreign or difflib.get_close_matches(key, restrictions, cutoff=_TYPO_SIMILARITY):
+            self.problems.append(f"unknown key {where}{self._suggestion(key, '')}; remove or correct it")
+        else:
+            self.ignored[where] = f"there is no such key{self._suggestion(key, '')}"
+
+    def _as_text(self, flag: str, value: Any, *, is_foreign: bool) -> str | None:
+        """Return a value of the file as it would be given to the flag, or None if that is impossible."""
+        option = self._options.get(flag)
+        if isinstance(value, Unquoted):
+            value = value.text if option is not None and option.accepts(value.text) else value.value
+            if isinstance(value, float) and value.is_integer():  # templates write large numbers as 8e+09
+                value = int(value)
+        match value:
+            case bool():
+                return "true" if value else "false"
+            case int() if is_foreign and flag in self._foreign.in_nanoseconds:
+                return f"{value}ns"
+            case str() | int():
+                return str(value)
+            case list() if value and all(isinstance(part, str | Unquoted) for part in value):
+                return ",".join(map(as_written, value))
+        return "true" if option is None else None
+
+    def _suggestion(self, name: str, dashes: str) -> str:
+        current = [flag for flag, option in self._options.items() if not option.is_retired]
+        close = difflib.get_close_matches(name, current, n=1)
+        return f" (did you mean {dashes}{close[0]}?)" if close else ""
+
+
+def _flat(
+    keys: Mapping[str, Any], sections: Mapping[str, str], *, ignores_case: bool
+) -> Iterator[tuple[str, str, Any]]:
+    """Yield each setting's path in the file, its name as a flag, and its value."""
+    folded = str.lower if ignores_case else str
+    for key, value in keys.items():
+        prefix = sections.get(folded(key))
+        if prefix is None or not isinstance(value, dict):
+            yield key, folded(key), value
+            continue
+        for inner, nested in value.items():
+            if nested not in (None, []):
+                name = as_written(inner)
+                # Some installers write the flag's whole name, prefix included.
+                yield f"{key}.{name}", prefix + folded(name).removeprefix(prefix), nested
+
+
+def variable(program: str, flag: str) -> str:
+    return f"{program}_{flag}".upper().replace("-", "_")
+
+
+def shortened(value: str) -> str:
+    too_long = len(value) > SHOWN_VALUE_CHARACTERS
+    return repr(value[:SHOWN_VALUE_CHARACTERS] + "..." if too_long else value)
