@@ -34,16 +34,21 @@ class _Campaign:
         elif voter in replica.voters:
             self._granted.add(voter)
 
-    def retry_within(self, ticks: int) -> None:
-        self.deadline = min(self.deadline, self._replica.now + ticks)
-
 
 class PreCandidate(_Campaign):
     """Runs a PreVote without incrementing its term, so that a partitioned node does not depose a healthy
-    leader when it returns."""
+    leader when it returns.
+
+    `election` is this node's election for its current term, if that has timed out. Its votes still count,
+    because voters with slow disks may need longer than any timeout to send them.
+    """
 
     role: Final = Role.PRE_CANDIDATE
-    __slots__ = ()
+    __slots__ = ("election",)
+
+    def __init__(self, replica: Replica, election: "Candidate | None") -> None:
+        super().__init__(replica)
+        self.election = election
 
     def ask_all(self) -> None:
         for peer in self._replica.peers:
@@ -70,6 +75,14 @@ class Candidate(_Campaign):
 
     role: Final = Role.CANDIDATE
     __slots__ = ()
+
+    def retry_within(self, ticks: int) -> None:
+        """Give up after `ticks`, plus the time that the other voters may still need for their syncs."""
+        self.deadline = min(self.deadline, self._replica.now + ticks + self._replica.last_sync_ticks)
+
+    def on_written(self) -> None:
+        """The requests for votes leave only now, and the voters' disks are probably as slow as this one."""
+        self.deadline = max(self.deadline, self._replica.now + 2 * self._replica.last_sync_ticks)
 
     def ask_all(self, leadership_transfer: bool) -> None:
         log = self._replica.log

@@ -169,7 +169,9 @@ class Follower:
     def _on_log_ends(self, message: LogEnds) -> None:
         replica, log = self._replica, self._replica.log
         for node_id, index, term in message.ends:
-            if node_id in replica.peers:
+            if log.rules_out(index, term):
+                replica.ignore(OTHER_HISTORY)
+            elif node_id in replica.peers:
                 replica.known_logs.note(node_id, index, term)
             elif node_id == replica.node_id and (
                 index > log.last_index or log.term_at(index) not in (None, term)
@@ -191,6 +193,11 @@ class Follower:
     def on_read_index_reply(self, sender: int, message: ReadIndexReply) -> None:
         if sender != self.leader:
             self._replica.ignore("read index from another than the leader")
+            return
+        # A leader answers only once it has committed an entry of its own term, so the entry at the read index
+        # is of that term.
+        if not message.refused and self._replica.log.rules_out(message.index, message.term):
+            self._replica.ignore(OTHER_HISTORY)
             return
         tokens = self.forwarded.answered(message.nonce)
         if not tokens:
@@ -233,8 +240,7 @@ class Follower:
 
 
 def _contradicts(message: AppendEntries, log: Log) -> bool:
-    """True if the append conflicts with a committed entry that is still in memory. No correct leader sends
-    such an append."""
+    """True if the append conflicts with the committed entries. No correct leader sends such an append."""
     shared = min(log.commit_index - message.prev_log_index, len(message.entries))
     term = message.entries[shared - 1].term if shared else message.prev_log_term
-    return log.term_at(message.prev_log_index + shared) not in (None, term)
+    return log.rules_out(message.prev_log_index + shared, term)

@@ -77,6 +77,14 @@ class Log:
             return None
         return self.base_term if index == self.base_index else None
 
+    def rules_out(self, index: int, term: int) -> bool:
+        """True if no log that has this log's committed entries can have an entry of `term` at `index`. Terms
+        never decrease along a log, so this needs only the last committed entry to be in memory."""
+        if index > self.commit_index:
+            return False
+        known = self.term_at(index)
+        return term != known if known is not None else term > (self.term_at(self.commit_index) or 0)
+
     def is_up_to_date(self, last_log_index: int, last_log_term: int) -> bool:
         """§5.4.1: True if a log with this last entry is at least as up-to-date as this log."""
         return (last_log_term, last_log_index) >= (self.last_term, self.last_index)

@@ -87,6 +87,9 @@ class Raft:
         """True if this node has led or followed in a term that a second leader has kept."""
         self._announced_change = 0
         """The index of the latest membership change that a peer has applied."""
+        self._is_sick = False
+        self._has_deferred = False
+        """True if this node has let an election pass for being sick, and has known no leader since."""
         self.resignation: str | None = None
         """Why this node last stepped down as leader; None if it never has."""
 
@@ -178,6 +181,15 @@ class Raft:
         """Declare whether this node has reads or watches waiting for entries to be applied. If not, the
         leader may delay its entries when the quorum does not need them."""
         self._replica.is_awaited = is_awaited
+
+    def set_sick(self, is_sick: bool) -> None:
+        """Declare whether this node would make a poor leader. If so, it campaigns only after the others have
+        had their chance. It cannot abstain, because it may have the only log that can win."""
+        self._is_sick = is_sick
+
+    def is_sync_overdue(self) -> bool:
+        """True if the log's sync in progress has lasted an election timeout."""
+        return self._replica.is_sync_overdue()
 
     def awaits_own_disk(self) -> bool:
         """True if the completion of this node's own write could have an immediate effect."""
@@ -281,6 +293,8 @@ class Raft:
         self._replica.finish_write(index, term)
         if isinstance(self._role, Leader):
             self._role.advance_commit()
+        elif isinstance(self._role, Candidate):
+            self._role.on_written()
         self._replica.log.shrink(self._replica.config.log_cache_bytes)
 
     def applied(self, index: int) -> None:
@@ -333,8 +347,11 @@ class Raft:
     def _seek_election_when_due(self, role: Follower | PreCandidate | Candidate) -> None:
         if self._replica.now < role.deadline:
             return
+        if self._is_sick and not self._has_deferred and len(self.voters) > 1:
+            self._has_deferred = True
+            self._become_follower(self._replica.term, None, 2 * self._replica.election_timeout())
         # A node with a hung disk would become a leader that cannot commit.
-        if self._replica.is_voter and not self._replica.is_sync_overdue():
+        elif self._replica.is_voter and not self._replica.is_sync_overdue():
             self._become_pre_candidate()
         elif isinstance(role, Follower) and role.leader is not None:
             # Forget the silent leader as a candidate would, so that clients and proxies go elsewhere.
@@ -367,7 +384,10 @@ class Raft:
     def _become_pre_candidate(self) -> None:
         assert not isinstance(self._role, Leader), f"leader of term {self._replica.term} seeks election"
         self._leave_role()
-        candidate = self._role = PreCandidate(self._replica)
+        role = self._role
+        election = role.election if isinstance(role, PreCandidate) else None
+        candidate = PreCandidate(self._replica, role if isinstance(role, Candidate) else election)
+        self._role = candidate
         if candidate.has_won():
             self._become_candidate(leadership_transfer=False)
         else:
@@ -380,16 +400,15 @@ class Raft:
         replica.set_term_and_vote(replica.term + 1, replica.node_id)
         candidate = self._role = Candidate(replica)
         if candidate.has_won():
-            self._become_leader()
+            self._become_leader(candidate)
         else:
             candidate.ask_all(leadership_transfer)
 
-    def _become_leader(self) -> None:
-        replica, role = self._replica, self._role
-        assert isinstance(role, Candidate), f"{self.role} leads term {replica.term}"
-        assert role.has_won(), f"term {replica.term} is not won"
+    def _become_leader(self, election: Candidate) -> None:
+        replica = self._replica
+        assert election.has_won(), f"term {replica.term} is not won"
         assert replica.hard_state.voted_for == replica.node_id, f"won without its vote: {replica.hard_state}"
-        self._lost_elections = 0
+        self._lost_elections, self._has_deferred = 0, False
         self._known_leader = replica.term, replica.node_id
         self._role = Leader(replica)
 
@@ -448,6 +467,8 @@ class Raft:
                 self._on_pre_vote_reply(candidate, sender, message)
             case Candidate() as candidate, RequestVoteReply(pre_vote=False):
                 self._on_request_vote_reply(candidate, sender, message)
+            case PreCandidate(election=Candidate() as election), RequestVoteReply(granted=True):
+                self._on_request_vote_reply(election, sender, message)
             case Follower(leader=leader_id), TimeoutNow() if leader_id == sender:
                 self._on_timeout_now()
             case _:
@@ -543,7 +564,7 @@ class Raft:
             return
         candidate.on_granted(sender)
         if candidate.has_won():
-            self._become_leader()
+            self._become_leader(candidate)
 
     def _short_wait(self) -> int:
         """Return a random wait for a fast election, doubled with each election lost in a row."""
@@ -579,7 +600,7 @@ class Raft:
             # Another node has won this term, or still leads it (§5.2).
             self._become_follower(self._replica.term, sender)
         assert isinstance(self._role, Follower), f"{self.role} follows {sender}"
-        self._lost_elections = 0
+        self._lost_elections, self._has_deferred = 0, False
         self._role.follow(sender)
         return self._role
 

@@ -56,6 +56,7 @@ class Replica:
         "ignored",
         "is_awaited",
         "known_logs",
+        "last_sync_ticks",
         "log",
         "log_reads",
         "members",
@@ -88,6 +89,8 @@ class Replica:
         self.durable_hard_state = hard_state
         self._writes: deque[_Write] = deque()
         self._sync_started_tick = 0
+        self.last_sync_ticks = 0
+        """How long the last completed sync took."""
         self.syncing_index = 0
         """The last entry of the sync in progress, if there is one."""
         self._messages: list[Envelope] = []
@@ -210,6 +213,7 @@ class Replica:
         assert any(write.index == index and write.term == term for write in self._writes), (
             f"no pending write ends with entry {index} of term {term}"
         )
+        self.last_sync_ticks = self.sync_age_ticks()
         while True:
             write = self._writes.popleft()
             self.log.mark_durable(write.durable_index)

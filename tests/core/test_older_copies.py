@@ -3,7 +3,7 @@ had acknowledged, and that only one other member may have."""
 
 import pytest
 
-from raftd.core.messages import AppendEntries, LogEnds, Message
+from raftd.core.messages import AppendEntries, LogEnds, Message, ReadIndexReply
 from tests.core.cluster import ELECTION_TIMEOUT_TICKS, Cluster, entry, log_of
 
 
@@ -83,3 +83,23 @@ def test_a_member_with_committed_entries_that_the_others_have_lost_knows_it(mess
     assert cluster.ask(2, 3, message) == []
     assert cluster[2].has_other_history
     assert not cluster[2].has_lost_entries
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        pytest.param(AppendEntries(3, 2, 1, 0, (entry(3, 3),)), id="an entry"),
+        pytest.param(AppendEntries(3, 3, 3, 0, ()), id="a probe"),
+        pytest.param(LogEnds(3, ((3, 3, 3),)), id="the leader's end"),
+        pytest.param(ReadIndexReply(3, 1, 3, refused=False), id="a read index"),
+    ],
+)
+def test_a_newer_term_below_the_commit_index_is_proof_even_without_the_entries(message: Message) -> None:
+    """After a restart, a member has no applied entry in memory."""
+    cluster = cluster_of(3)
+    cluster.nodes[2].disk.trim()
+    cluster.crash(2)
+    cluster.ask(2, 3, AppendEntries(3, 2, 1, 0, ()))
+    assert not cluster[2].has_other_history
+    assert cluster.ask(2, 3, message) == []
+    assert cluster[2].has_other_history

@@ -173,3 +173,23 @@ def test_a_slow_follower_is_not_sent_everything_again_and_again() -> None:
     cluster.nodes[3].disk.is_held = False
     cluster.stabilize()
     assert cluster[3].commit_index == 21
+
+
+@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("sync_ticks", [(140, 140, 140), (400, 400, 400), (1, 160, 160), (50, 50, 50)])
+def test_slow_disks_elect_a_leader(sync_ticks: tuple[int, ...], seed: int) -> None:
+    """An election takes two syncs in a row, which may be longer than any election timeout."""
+    cluster = Cluster(3, seed)
+    hung(cluster, *cluster.voters)
+    waited = dict.fromkeys(cluster.voters, 0)
+    for _ in range(10 * max(sync_ticks) + 5 * ELECTION_TIMEOUT_TICKS):
+        cluster.tick(1)
+        for (node_id, node), needed in zip(cluster.nodes.items(), sync_ticks, strict=True):
+            writes = any(ready.entries or ready.hard_state for ready in node.disk.queue)
+            waited[node_id] += writes
+            if waited[node_id] >= needed or not writes:
+                waited[node_id], node.disk.is_held = 0, False
+                cluster.wire += [(node_id, envelope) for envelope in node.sync()]
+                node.disk.is_held = True
+    assert cluster[cluster.leader()].commit_index > 0
+    assert cluster[cluster.leader()].term <= 3

@@ -25,7 +25,7 @@ TWICE = {"_replica", "_voters", "_send_delay", "_timeout_ticks"}
 """Stands elsewhere too, or follows from the settings."""
 LEFT_OUT = CONSTANT | TOLD | READS | TWICE
 
-WAITS = {"deadline", "_lost_elections"}
+WAITS = {"deadline", "_lost_elections", "last_sync_ticks"}
 """How long a node that does not lead waits. A search lets any time pass before any step, so this matters only
 to the age of a write in flight."""
 SYNC = {"_sync_started_tick", "syncing_index"}

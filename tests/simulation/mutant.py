@@ -52,8 +52,8 @@ class Mutant(Raft):
         super()._become_follower(term, leader, wait_ticks)
         self._role.__class__ = self.follower_class
 
-    def _become_leader(self) -> None:
-        super()._become_leader()
+    def _become_leader(self, election) -> None:
+        super()._become_leader(election)
         assert isinstance(self._role, Leader)
         self._role.__class__ = self.leader_class
         for progress in self._role.progress.values():

@@ -68,7 +68,7 @@ def test_a_history_replays_as_a_script(seed: int) -> None:
 
 def test_a_history_with_snapshots_replays_as_a_script() -> None:
     focus = {"log_kept": 0, "fetch_max": 100, "faults": ("needless snapshot", "crash one")}
-    simulation = run_seed(60, 400, node_count=3, focus=focus, whole_journal=True)
+    simulation = run_seed(82, 400, node_count=3, focus=focus, whole_journal=True)
     for mark in ("logs kept by a snapshot", "logs replaced by a snapshot", "log starts sent"):
         assert simulation.marks[mark], f"choose another seed: no {mark}"
     replay = Script()
@@ -109,7 +109,9 @@ def test_a_broken_core_is_caught(mutant: type[Mutant]) -> None:
 
 
 @pytest.mark.sample(first=1)
-@pytest.mark.parametrize("seed", [5047404, 5048795, 5056068, 5064038, 5066077])
+@pytest.mark.parametrize("seed", [30, 54, 236])
 def test_a_late_transfer_is_not_blamed_on_removed_nodes(seed: int) -> None:
-    simulation = run_seed(seed, 1500, None)  # as long as in a campaign
+    changes = {"change_gap": 300, "newcomers": 12, "client_gap": 800}
+    transfers = {"faults": ("transfer",), "fault_gap": 300, "stragglers": 0.1}
+    simulation = run_seed(seed, 1500, 3, focus=changes | transfers)
     assert simulation.terms_handed_over
