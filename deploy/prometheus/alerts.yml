@@ -63,7 +63,7 @@ groups:
         labels: {severity: critical}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#mvcc-database-space-exceeded
-          summary: "{{ $labels.instance }} lacks space: the cluster takes no new data."
+          summary: "{{ $labels.instance }} lacks space: it serves no clients, or the cluster takes no new data."
       - alert: RaftdCorrupt
         expr: raftd_corrupt == 1
         labels: {severity: critical}

@@ -27,7 +27,7 @@ tests:
           - exp_labels: {severity: critical, instance: n1}
             exp_annotations:
               runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#mvcc-database-space-exceeded
-              summary: "n1 lacks space: the cluster takes no new data."
+              summary: "n1 lacks space: it serves no clients, or the cluster takes no new data."
       - {eval_time: 5m, alertname: RaftdCorrupt, exp_alerts: []}
       - eval_time: 6m
         alertname: RaftdCorrupt

@@ -4,7 +4,7 @@ all writes while it is unknown which members' data is correct (`raftd.duties.cor
 Each member monitors its own disk and reports to the leader periodically, and at once on a change. The reply
 lists all members with alarms, so that every node can show them and is prepared to become leader. Alarms are
 not in the log: they are local conditions, and applying an entry must not depend on them. Releases that lack
-this call have no alarms.
+this call have no alarms. The same call carries the members' health (`raftd.node.health`).
 
 As in etcd, an operator may also raise NOSPACE for member 0. This *cluster-wide* alarm is held by the member
 that received the request.
@@ -21,6 +21,7 @@ from raftd.duties.compactor import has_old_versions
 from raftd.duties.corrupt_alarm import CorruptAlarm
 from raftd.duties.space_alarm import SpaceAlarm
 from raftd.kv.applied import Applied
+from raftd.node.health import Ailment
 from raftd.node.node import Node
 from raftd.node.read import Read, read_nothing, run_read
 from raftd.peers.links import PeerLinks
@@ -58,7 +59,7 @@ class Alarms:
         self._store = store
         self._exchanging = trio.Lock()
         """One call at a time, or an older reply could overwrite a newer one."""
-        self._was_raised = False
+        self._was_raised = self._was_dispensable = False
         self._others: dict[int, float] = {}
         """Other members' NOSPACE alarms, with their expiry times."""
         self._others_reclaiming: dict[int, float] = {}
@@ -99,6 +100,8 @@ class Alarms:
             space = await trio.to_thread.run_sync(self._store.space)
             self._check_space(space)
             await self.exchange()
+            if self.own.is_disk_full and self._was_dispensable != self._is_dispensable():
+                continue  # the reply has changed whether the alarm is due
             with trio.move_on_after(self.own.check_after_s(space)):
                 await changed.wait()
 
@@ -152,6 +155,7 @@ class Alarms:
             self._others = {member: until for member in reply.raised if member != own_id}
             self._others_corrupt = {member: until for member in reply.corrupt if member != own_id}
             self._others_cluster_wide = {}
+            self._node.health.note_leaders_view(reply.healthy, dict(reply.ailments))
 
     def _own_alarms(self) -> peer_pb2.AlarmRequest:
         return peer_pb2.AlarmRequest(
@@ -161,6 +165,7 @@ class Alarms:
             is_reclaiming=self.own.is_reclaiming,
             verdict=self.own_data.verdict,
             keeps_common=self._holds_cluster_wide,
+            ailment=self._node.health.ailment,
         )
 
     async def take(self, request: peer_pb2.AlarmRequest) -> peer_pb2.AlarmReply:
@@ -179,6 +184,7 @@ class Alarms:
         elif not self._node.leads:
             return peer_pb2.AlarmReply(not_leader=True)
         else:
+            self._node.health.note_report(request.sender, request.ailment)
             until = awake_time() + config.ALARM_TTL_S
             for alarms, is_raised in (
                 (self._others, request.is_raised),
@@ -191,7 +197,13 @@ class Alarms:
                 if is_raised:
                     alarms[request.sender] = until
         self._publish()
-        return peer_pb2.AlarmReply(raised=self.raised(), corrupt=self.corrupt())
+        health = self._node.health
+        return peer_pb2.AlarmReply(
+            raised=self.raised(),
+            corrupt=self.corrupt(),
+            healthy=health.healthy_voters(),
+            ailments=health.ailments(),
+        )
 
     async def judge(self, member: int, verdict: peer_pb2.Verdict.ValueType, deadline: float) -> None:
         """Deliver a verdict on its data to a member, possibly this one, which raises or clears its CORRUPT
@@ -270,8 +282,18 @@ class Alarms:
         self.own.write_refused(space, trio.current_time())
         self._check_space(space)
 
+    def _is_dispensable(self) -> bool:
+        return self._node.health.is_dispensable(self._node.raft.node_id)
+
     def _check_space(self, space: Space) -> None:
-        self.own.update(space, trio.current_time(), can_compact=self.can_compact(space))
+        self._was_dispensable = self._is_dispensable()
+        self.own.update(
+            space,
+            trio.current_time(),
+            can_compact=self.can_compact(space),
+            is_dispensable=self._was_dispensable,
+        )
+        self._node.health.note(Ailment.FULL_DISK, self.own.is_disk_full)
         self._publish()
         if self.own.is_raised is not self._was_raised:
             self._was_raised = self.own.is_raised

@@ -52,7 +52,7 @@ class Compactor:
         self._wakeup = trio.Event()
         self._halving = trio.Lock()
         self._halved_at = 0
-        node.applied.append(self._on_applied)
+        node.follow(self._on_applied)
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:

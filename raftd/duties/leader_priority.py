@@ -85,18 +85,21 @@ class LeaderPriority:
                 await self._hand_over(max(better, key=priorities.__getitem__))
 
     def successor(self) -> int | None:
-        """Return the member to which a stopping leader should hand over; None if priorities do not matter."""
+        """Return the member to which a stopping or sick leader should hand over; None if any will do."""
         priorities = self._links.priorities()
         ready = {it: priorities[it] for it in self._caught_up() if it in priorities}
-        return max(ready, key=ready.__getitem__) if len(set(ready.values())) > 1 else None
+        is_choice = len(set(ready.values())) > 1 or self._node.health.ailments().keys() & priorities.keys()
+        return max(ready, key=ready.__getitem__) if ready and is_choice else None
 
     def _caught_up(self) -> list[int]:
-        """Return the voters that are in contact with this leader, and have what was committed a check ago."""
-        raft = self._node.raft
+        """Return the healthy voters that are in contact with this leader, and have what was committed a check
+        ago."""
+        raft, sick = self._node.raft, self._node.health.ailments()
         return [
             follower.node_id
             for follower in raft.status().followers
             if follower.node_id in raft.voters
+            and follower.node_id not in sick
             and follower.state is ProgressState.REPLICATE
             and follower.ticks_since_contact < self._election_timeout_ticks
             and follower.match_index >= self._commit_index

@@ -29,6 +29,9 @@ class LeaseCountdown:
     def __init__(self, leases: Iterable[Lease], now_ms: int, grace_ms: int) -> None:
         """Give each lease its full TTL plus `grace_ms`."""
         self._countdowns = {lease.id: _Countdown(lease, now_ms + _ms(lease) + grace_ms) for lease in leases}
+        self._build_heap()
+
+    def _build_heap(self) -> None:
         self._heap = [
             (countdown.deadline_ms, lease_id, countdown.lease.grant)
             for lease_id, countdown in self._countdowns.items()
@@ -37,6 +40,15 @@ class LeaseCountdown:
 
     def __len__(self) -> int:
         return len(self._countdowns)
+
+    def inherit(self, earlier: "LeaseCountdown") -> None:
+        """Take over the deadlines from an earlier countdown of the same term, however inconsistent it is
+        otherwise. Only that one knows whose revocation may have been proposed."""
+        for lease_id, countdown in self._countdowns.items():
+            known = earlier._countdowns.get(lease_id)
+            if known is not None and known.lease.grant == countdown.lease.grant:
+                countdown.deadline_ms, countdown.is_expired = known.deadline_ms, known.is_expired
+        self._build_heap()
 
     def postpone(self, by_ms: int) -> None:
         """Extend all deadlines by `by_ms`."""

@@ -34,19 +34,26 @@ MAX_EXPIRED_LEASES: Final = 256
 
 class Leases:
     """`_clock` is the countdown for `_term`. Changes applied between the term's no-op and the end of loading
-    are buffered in `_buffered` and replayed afterwards; a change that was also loaded is harmless."""
+    are buffered in `_buffered` and replayed afterwards; a change that was also loaded is harmless.
+
+    After an unexpected error the countdown is loaded again, and inherits from the `_discarded` one.
+    """
 
     def __init__(self, node: Node, election_timeout_ms: int) -> None:
         self._node = node
         self._grace_ms = election_timeout_ms
         self._term = 0
         self._clock: LeaseCountdown | None = None
+        self._discarded: LeaseCountdown | None = None
+        self._loads = 0
+        """Counts the requests for loading, so that a load which began before the last one is not used."""
         self._buffered: list[LeaseChange] = []
         self._changed = trio.Event()
-        node.applied.append(self._on_applied)
+        node.follow(self._on_applied, self._rebuild)
 
     async def run(self) -> None:
         """Run until cancelled. Store errors propagate and stop the node."""
+        self._load_again()  # a failure may have left the countdown half changed
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._load_when_leading)
             nursery.start_soon(self._expire_when_leading)
@@ -87,16 +94,34 @@ class Leases:
 
     def _on_applied(self, entry: Entry, applied: Applied) -> None:
         node = self._node
-        if entry.kind is EntryKind.NOOP and node.leads and entry.term == node.raft.term:
-            self._term = entry.term
-            self._clock = None
-            self._buffered = []
-            self._notify()
+        if self._is_own_noop(entry):
+            self._begin_term(entry.term)
         elif applied.lease_changes and self._term == node.raft.term and node.leads:
             if self._clock is None:
                 self._buffered += applied.lease_changes
             else:
                 self._apply_changes(self._clock, applied.lease_changes)
+
+    def _rebuild(self, entry: Entry, applied: Applied) -> None:
+        if self._is_own_noop(entry):
+            self._begin_term(entry.term)
+        else:
+            self._load_again()
+
+    def _is_own_noop(self, entry: Entry) -> bool:
+        return entry.kind is EntryKind.NOOP and self._node.leads and entry.term == self._node.raft.term
+
+    def _begin_term(self, term: int) -> None:
+        self._term = term
+        self._clock = self._discarded = None
+        self._load_again()
+
+    def _load_again(self) -> None:
+        if self._clock is not None:
+            self._clock, self._discarded = None, self._clock
+        self._buffered = []
+        self._loads += 1
+        self._notify()
 
     def _apply_changes(self, clock: LeaseCountdown, changes: Sequence[LeaseChange]) -> None:
         due_ms = clock.due_at_ms()
@@ -111,32 +136,29 @@ class Leases:
         changed.set()
 
     async def _load_when_leading(self) -> None:
-        # After a restart the countdown stays: only it knows whose revocation has been proposed.
-        loaded_term = 0 if self._clock is None else self._term
+        node = self._node
         while True:
-            changed = self._changed
-            term = self._term
-            if term == loaded_term:
+            changed, loads = self._changed, self._loads
+            if self._clock is not None or not (node.leads and node.raft.term == self._term):
                 await changed.wait()
                 continue
             clock = await self._load()
-            if clock is None:
-                continue
-            loaded_term = term
-            if self._term == term:
+            if clock is not None and loads == self._loads:
                 self._apply_changes(clock, self._buffered)
-                self._buffered = []
-                self._clock = clock
+                self._clock, self._discarded, self._buffered = clock, None, []
                 self._notify()
 
     async def _load(self) -> LeaseCountdown | None:
         """Load all leases into a countdown, from a state that includes this term's no-op. Return None on
         failure."""
         loaded: list[LeaseCountdown] = []
-        now_ms = self._node.cluster_time_ms()
+        now_ms, discarded = self._node.cluster_time_ms(), self._discarded
 
         def load(reader: Reader, budget: Budget) -> bytes:
-            loaded.append(LeaseCountdown(self._node.state_machine.leases(reader), now_ms, self._grace_ms))
+            clock = LeaseCountdown(self._node.state_machine.leases(reader), now_ms, self._grace_ms)
+            if discarded is not None:
+                clock.inherit(discarded)
+            loaded.append(clock)
             return b""
 
         try:

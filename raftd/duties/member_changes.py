@@ -68,7 +68,7 @@ class MemberChanges:
         """When the command of that declaration began. If another leader has recorded it: when this node
         applied it, unless that was in its log at the start."""
         self._first_new_index = node.raft.last_index + 1
-        node.applied.append(self._note_declaration)
+        node.follow(self._note_declaration)
 
     def _note_declaration(self, entry: Entry, applied: Applied) -> None:
         if entry.kind is EntryKind.MEMBERSHIP and self._membership.cluster.declaration != self._declaration:
@@ -230,17 +230,21 @@ class MemberChanges:
             silent_ms,
             self._replace_after_ms,
             self._alarms.corrupt(),
-            self._alarms.raised(),
+            self._unfit(),
             moving={member: change for member, (_, change) in self._announced.items()},
         )
 
+    def _unfit(self) -> list[int]:
+        """Return the members that are out of space, or sick."""
+        return [*self._alarms.raised(), *self._node.health.ailments()]
+
     def _caught_up(self) -> list[int]:
-        status = self._node.raft.status()
+        status, unfit = self._node.raft.status(), self._unfit()
         return [
             follower.node_id
             for follower in status.followers
             if follower.state is ProgressState.REPLICATE
-            and follower.node_id not in self._alarms.raised()
+            and follower.node_id not in unfit
             and follower.ticks_since_contact < self._election_timeout_ticks
             and status.commit_index - follower.match_index < CAUGHT_UP_ENTRIES
         ]

@@ -40,7 +40,7 @@ class Situation:
     corrupt: Collection[int] = ()
     """The members that have a CORRUPT alarm."""
     out_of_space: Collection[int] = ()
-    """The members that have a NOSPACE alarm."""
+    """The members that have a NOSPACE alarm, or are sick."""
     moving: Mapping[int, MemberChange] = field(default_factory=dict)
     """The new URLs that members have lately announced for themselves, and that are not recorded yet."""
 
@@ -271,7 +271,7 @@ def removal_refusal(
         declared = dict(cluster.declaration.members) if is_strict and cluster.declaration else {}
         if not (unfit := [it for it in unfit if it.name in declared]):
             return None
-    ailment = "has an alarm" if unfit[0].id in writers else "does not write to its disk"
+    ailment = "has an alarm or is sick" if unfit[0].id in writers else "does not write to its disk"
     text = f"raftd: the cluster would depend on {unfit[0].name}, which {ailment}: repair or remove that first"
     return _refused(errors.FAILED_PRECONDITION, text)
 

@@ -32,8 +32,9 @@ AMPLE_SPACE_BYTES: Final = 2 * config.RESERVED_BYTES
 
 
 class SpaceAlarm:
-    """One member's NOSPACE alarm. It is raised when the quota is exceeded or the disk is nearly full, and
-    cleared with hysteresis. An alarm raised by an operator can only be cleared by an operator.
+    """One member's NOSPACE alarm. It is raised when the quota is exceeded, or when the disk is nearly full
+    and the cluster cannot do without this member. It is cleared with hysteresis. An alarm raised by an
+    operator can only be cleared by an operator.
 
     If compaction may make room, the member first *reclaims* for a few seconds: writes are stalled, and the
     alarm is raised only if space is still lacking then.
@@ -46,6 +47,8 @@ class SpaceAlarm:
         self.wanted_bytes = 0
         """The size of the writes that wait for room within the quota."""
         self.is_reclaiming = False
+        self.is_disk_full = False
+        """True if less than the reserve is left on the disk."""
         self._tolerated_bytes = 0
         """The size at which an operator has cleared the alarm. Only more data raise it again."""
         self._held_until = -math.inf
@@ -58,9 +61,12 @@ class SpaceAlarm:
     def is_raised(self) -> bool:
         return self._is_raised_manually or self._is_held or (self._lacks_space and not self.is_reclaiming)
 
-    def update(self, space: Space, now: float = 0.0, *, can_compact: bool = False) -> None:
+    def update(
+        self, space: Space, now: float = 0.0, *, can_compact: bool = False, is_dispensable: bool = False
+    ) -> None:
         """Update the alarm from the disk usage at the time `now`. `can_compact` means that there is history
-        which is compacted automatically."""
+        which is compacted automatically, and `is_dispensable` that a healthy majority exists without this
+        member."""
         was_raised = self._lacks_space and not self.is_reclaiming
         if not self._lacks_space:
             self._lacking_since = now
@@ -68,11 +74,10 @@ class SpaceAlarm:
         self.used_bytes = space.used_bytes
         is_over_quota = space.used_bytes > max(share * self.quota_bytes, self._tolerated_bytes)
         self._tolerated_bytes = 0 if is_over_quota else min(self._tolerated_bytes, space.used_bytes)
-        self._lacks_space = (
-            is_over_quota
-            or share * space.available_bytes < _reserved_bytes(space)
-            or share * space.free_bytes < _spare_disk_bytes(space)
-        )
+        share = SPACE_REGAINED_SHARE if self.is_disk_full else 1.0
+        has_reserve = share * space.available_bytes >= _reserved_bytes(space)
+        self.is_disk_full = not has_reserve or share * space.free_bytes < _spare_disk_bytes(space)
+        self._lacks_space = is_over_quota or (self.is_disk_full and not is_dispensable)
         may_help = can_compact and not was_raised and space.free_bytes >= _spare_disk_bytes(space)
         self.is_reclaiming = self._lacks_space and may_help and now < self._lacking_since + WRITE_STALL_S
         if is_over_quota and not (was_raised or self.is_reclaiming):
@@ -98,6 +103,8 @@ class SpaceAlarm:
         """
         if space.free_bytes < _spare_disk_bytes(space):
             return False  # freed pages do not return to the disk, so compacting would not help
+        if not self._lacks_space and space.available_bytes + space.used_bytes < _reserved_bytes(space):
+            return False  # the others would lose their history, and this member would stay sick
         if self.wanted_bytes and space.used_bytes + self.wanted_bytes > self.quota_bytes:
             return True
         is_short = (

@@ -9,41 +9,27 @@ from raftd import config
 from raftd.lifecycle.assembly.core import build_core
 from raftd.lifecycle.assembly.duties import build_duties
 from raftd.lifecycle.assembly.services import build_services
+from raftd.lifecycle.client_ports import ClientPorts
 from raftd.lifecycle.first_start import warn_if_members_unlisted
 from raftd.monitoring.liveness import why_not_alive
 from raftd.options import NodeConfiguration
-from raftd.peers.bootstrap import address_of
 from raftd.peers.links import FORKS_LEVEL
 from raftd.security import Security
 from raftd.services.peer import PeerService
 from raftd.shared.errors import Status
-from raftd.shared.gateway.application import Gateway
-from raftd.shared.gateway.client_port import ClientPort
-from raftd.shared.gateway.routes import routes
-from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX, MIB, REQUEST_TIMEOUT_S, SHUTDOWN_STEP_S
+from raftd.shared.limits import REQUEST_TIMEOUT_S, SHUTDOWN_STEP_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.process.daemon import Daemon
 from raftd.shared.process.monitoring import Monitoring
-from raftd.shared.tasks.containment import start_supervised
+from raftd.shared.tasks.containment import start_supervised, task_owner
 from raftd.shared.tasks.events import any_of
-from raftd.shared.transport.options import RECEIVE_BYTES
-from raftd.shared.transport.server.grpc_server import serve
 from raftd.store import Recovered, Store, is_fatal_store_error
 
 log = get_logger()
 
 HANDOVER_S: Final = SHUTDOWN_STEP_S
-WATCH_HANDOVER_S: Final = SHUTDOWN_STEP_S / 4
-DRAIN_S: Final = 2 * SHUTDOWN_STEP_S
-"""How long a stopping node waits for a successor, then for watchers to be told where to resume, and then for
-unary calls to finish."""
-
-
-def _receive_bytes(configuration: NodeConfiguration) -> int:
-    """Return the largest message that clients may send. A request that only just exceeds --max-request-bytes
-    must arrive, to get etcd's error."""
-    return max(RECEIVE_BYTES, min(configuration.max_request_bytes, LARGE_MESSAGE_BYTES_MAX) + MIB)
+"""How long a stopping leader waits for a successor."""
 
 
 class Server:
@@ -58,24 +44,16 @@ class Server:
         peer_service: PeerService,
     ) -> None:
         self._config = configuration
-        self._security = security
         self._peer_service = peer_service
         self.core = build_core(configuration, security, store, recovered)
         self.duties = build_duties(self.core, security.dial)
         self.services = build_services(self.core, self.duties, security)
+        self._ports = ClientPorts(self.core, self.services, security)
         self.node, self.membership, self.admission = self.core.node, self.core.membership, self.core.admission
 
     async def run(self, daemon: Daemon, monitoring: Monitoring) -> None:
         """Serve until asked to stop, then shut down gracefully."""
-        streams_max = self._config.max_concurrent_streams
-        json_routes = routes(self.services.for_clients) if self._config.serves_json else {}
-        gateway = Gateway(
-            json_routes,
-            monitoring.health,
-            self._config.host_whitelist,
-            streams_max,
-            self.services.metrics.traffic,
-        )
+        task_owner.set(self.node)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.node.run)
             daemon.why_not_alive = lambda: why_not_alive(self.core.store, self.node)
@@ -85,7 +63,7 @@ class Server:
             report_status = partial(self._report_status, daemon)
             start_supervised(nursery, self._track_membership, self._publish_urls, report_status)
             async with trio.open_nursery() as serving:
-                await self._serve_clients(serving, ClientPort(gateway, monitoring))
+                await serving.start(self._ports.run, monitoring)
                 daemon.ready()
                 await any_of(
                     daemon.shutdown_requested, self.duties.fetcher.is_ready, self.core.links.is_removed
@@ -99,30 +77,8 @@ class Server:
                 else:
                     self.node.is_removed = True
                     await trio.sleep(config.SHUTDOWN_SETTLE_S)  # let the removal's reply go out
-                gateway.stop(DRAIN_S)
                 serving.cancel_scope.cancel()  # drains
             nursery.cancel_scope.cancel()
-
-    async def _serve_clients(self, nursery: trio.Nursery, application: ClientPort) -> None:
-        """Start serving the client URLs in `nursery`, which drains them when it is cancelled."""
-        served, plaintext = self._config.served_client_urls, self._config.plaintext_client_urls
-        for guard, urls in (
-            (self._security.clients, [url for url in served if url not in plaintext]),
-            (self._security.plaintext_clients, plaintext),
-        ):
-            drained = partial(
-                serve,
-                application=application,
-                guard=guard,
-                admission=self.admission,
-                grace_s=DRAIN_S,
-                traffic=self.services.metrics.traffic,
-                receive_bytes=_receive_bytes(self._config),
-                streams_max=self._config.max_concurrent_streams,
-            )
-            if urls:
-                await nursery.start(drained, [address_of(url) for url in urls], self.services.for_clients)
-        log.info("serving", name=self._config.name, clients=[address_of(url) for url in served])
 
     @property
     def has_obsolete_data(self) -> bool:
@@ -173,8 +129,7 @@ class Server:
                     await self.node.attempt_transfer(successor)
                     successor = None  # the preferred member may have stalled, so a retry takes any
             await trio.sleep(config.SHUTDOWN_SETTLE_S)
-        with trio.move_on_after(WATCH_HANDOVER_S):
-            await self.services.watch.hand_over()
+        await self._ports.hand_over_watches()
 
     async def _report_status(self, daemon: Daemon) -> None:
         while True:
@@ -182,5 +137,6 @@ class Server:
             state = self.node.soft_state
             leader = self.membership.name_of(state.leader) if state.leader else "none"
             leaving = ", leaving" if self.node.leaving else ""
-            daemon.status(f"{state.role.value}, term {state.term}, leader {leader}{leaving}")
+            sick = f", {self.node.health.ailment}" if self.node.health.ailment else ""
+            daemon.status(f"{state.role.value}, term {state.term}, leader {leader}{leaving}{sick}")
             await changed.wait()

@@ -34,6 +34,7 @@ class NodeMonitoring:
                 "linearizable_read": self._linearizable_read,
                 "data_corruption": self._data_corruption,
                 "joined": self._joined,
+                "not_standing_aside": self._not_standing_aside,
                 "not_stopping": self._not_stopping,
             },
             collect=self._collect,
@@ -77,6 +78,10 @@ class NodeMonitoring:
         """Fail until a new or replaced member votes, so that a rolling operation waits for that."""
         me = self._membership and self._membership.cluster.member(self._store.identity.member_id)
         return "the member does not vote yet" if me and me.role is MemberRole.JOINING else ""
+
+    async def _not_standing_aside(self) -> str:
+        node = self._node
+        return f"the member {node.health.ailment}" if node and node.stands_aside else ""
 
     async def _not_stopping(self) -> str:
         return "the node is about to stop" if self._node and self._node.leaving else ""

@@ -192,8 +192,8 @@ class NodeMetrics:
         yield gauge("etcd_debugging_mvcc_compact_revision", "History goes back to this.", compacted)
         about = "The maximum size of the data."
         yield gauge("etcd_server_quota_backend_bytes", about, self._alarms.own.quota_bytes)
-        about = "Whether this member has the alarm NOSPACE, so that the cluster takes no new data."
-        yield gauge("raftd_nospace", about, self._alarms.own.is_raised)
+        about = "Whether this member has the alarm NOSPACE, or a disk that is nearly full."
+        yield gauge("raftd_nospace", about, self._alarms.own.is_raised or self._alarms.own.is_disk_full)
         about = "Whether this member has the alarm CORRUPT: its data differ from the others'."
         yield gauge("raftd_corrupt", about, self._alarms.own_data.is_raised)
         yield gauge("raftd_leases", "Leases.", checksums["leases"].keys)

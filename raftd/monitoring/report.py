@@ -95,11 +95,16 @@ class Reporter:
             last_term=status.last_term,
             last_index=status.last_index,
             syncing_ms=0 if sync_began_s is None else max(0, int((time.monotonic() - sync_began_s) * 1000)),
-            contradictions=self._node.raft.contradictions,
+            contradictions=self._contradictions(),
             declared=dict(cluster.declaration.members) if cluster.declaration else None,
+            ailments=self._node.health.ailments(),
             absent=self._absent.clusters(),
             revision_times_s={revision: time_s for revision, time_s in times_s.items() if time_s},
         )
+
+    def _contradictions(self) -> list[str]:
+        cloned = map(self._membership.name_of, self._links.running_twice())
+        return [*self._node.raft.contradictions, *(f"two nodes run as {name}" for name in cloned)]
 
     def _count_syncs(self) -> list[int]:
         return [count for _, count in self._store.log.commits.cumulative()]

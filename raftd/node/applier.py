@@ -123,6 +123,11 @@ class Applier:
         return not self.is_lent and self._state.is_stalled
 
     @property
+    def flush(self) -> FlushJob | None:
+        """The flush that the flush thread has yet to report."""
+        return None if self._has_flush_ended else self._state.flush
+
+    @property
     def is_readable(self) -> bool:
         """True if the event loop can read `tables` now without blocking."""
         return self.is_in_memory and not self.is_lent

@@ -31,6 +31,7 @@ from raftd.node.apply_progress import ApplyProgress
 from raftd.node.clocks import ClusterClock, QuorumWatch, TurnClock
 from raftd.node.contradictions import Contradictions
 from raftd.node.formats import Formats
+from raftd.node.health import Health
 from raftd.node.policy_replay import PolicyReplay
 from raftd.node.proposals import Proposals, Submission
 from raftd.node.read import Read
@@ -47,6 +48,7 @@ from raftd.store import Logged, Recovered, Store, Trimmed, WriteJob, is_fatal_st
 log = get_logger()
 
 REPLICAS_POLL_S: Final = 0.002
+OnApplied = Callable[[Entry, Applied], None]
 
 
 class Links(Protocol):
@@ -69,6 +71,7 @@ class Node:
     """True if this node was removed from the cluster."""
     is_watched = False
     """True if there are watchers; entries are then applied as soon as they are committed."""
+    _wants_to_stand_aside = False
     _settled_term = 0
     """The term of the last applied no-op. Until its own is applied, a leader knows neither the revision nor
     the leases."""
@@ -100,7 +103,7 @@ class Node:
         self._log = log.bind(node=f"{raft_config.node_id:x}")
         self.soft_state = SoftState(self.raft.role, self.raft.term, self.raft.leader)
         self.soft_state_changed = trio.Event()
-        """Set, and replaced, whenever role, term, leader or `leaving` changes."""
+        """Set, and replaced, whenever role, term, leader, health or `leaving` changes."""
 
         with store.read() as reader:
             self.tables = ApplyProgress(recovered.applied_index, recovered.base_term, state_machine, reader)
@@ -108,6 +111,7 @@ class Node:
             self.policy = state_machine.policy(reader)
             """Users, roles and permissions, as of the last applied entry."""
         self.gates = WriteGates()
+        self.health = Health(self.raft, raft_config.election_timeout_ticks, self.announce)
         self.formats = Formats(lambda: self.policy, lambda: links.payload_format)
         self._contradictions = Contradictions(self.raft, self._log)
         self.policy_replay = PolicyReplay(recovered.entries)
@@ -128,8 +132,9 @@ class Node:
         self.reads = ReadScheduler(
             store, self.applier, self.tables, self._clock.wake, slow_work, unsent or UnsentBytes()
         )
-        self.applied: list[Callable[[Entry, Applied], None]] = [self._log_if_slow]
-        """Called on the Trio thread after each entry is applied. Only a store error ends the node."""
+        self.applied: list[OnApplied] = [self._log_if_slow]
+        """Called on the Trio thread after each entry is applied. Use `follow` for one that keeps state."""
+        self.rebuilds: dict[OnApplied, OnApplied] = {}
 
         self.needs_snapshot: Callable[[int], None] = void
         """Called repeatedly with the leader's id while its log no longer has the entries that this node
@@ -156,6 +161,13 @@ class Node:
         """Report a new data stream to `peer`; messages on the old one may have been lost."""
         self._arrived.append(partial(self.raft.stream_restored, peer))
         self._clock.wake()
+
+    def follow(self, on_applied: OnApplied, rebuild: OnApplied | None = None) -> None:
+        """Maintain state from the applied entries. If `on_applied` fails, `rebuild` must make that state
+        right again, or else the node ends. By default it is a second attempt, which suits a callback that is
+        idempotent."""
+        self.applied.append(on_applied)
+        self.rebuilds[on_applied] = rebuild or on_applied
 
     def submit(self, submission: Submission) -> None:
         """Submit commands for the log. `done` is called in a later turn, or at once if they are refused."""
@@ -237,6 +249,17 @@ class Node:
         self.leaving = True
         self.announce()
 
+    def stand_aside(self, is_wanted: bool) -> None:
+        """Begin or end leaving the clients to the other members. It takes effect only on a follower."""
+        if is_wanted != self._wants_to_stand_aside:
+            self._wants_to_stand_aside = is_wanted
+            self.announce()
+
+    @property
+    def stands_aside(self) -> bool:
+        """True while this member is sick, and leaves its clients to the others (`raftd.node.health`)."""
+        return self._wants_to_stand_aside and not self.leads
+
     @property
     def writer_hangs(self) -> bool:
         """True if a sync was still hanging when `run` ended."""
@@ -263,7 +286,7 @@ class Node:
         return self.soft_state.leader is not None
 
     async def wait_change(self) -> None:
-        """Wait until role, term, leader or `leaving` may have changed."""
+        """Wait until role, term, leader, health or `leaving` may have changed."""
         await self.soft_state_changed.wait()
 
     @property
@@ -307,6 +330,7 @@ class Node:
         failure, this node must not restart."""
         self._clock.start()
         self._cluster_clock.start()
+        self.health.start()
         self.quorum.note(has_leader=self.has_leader)
         self._writer.start()
         try:
@@ -453,6 +477,8 @@ class Node:
                 if is_fatal_store_error(error):
                     raise
                 containment.report("callback", error, function=containment.name_of(follow))
+                if follow in self.rebuilds:
+                    self.rebuilds[follow](entry, applied)
         self.proposals.applied(entry, applied, is_trusted=not self.has_wrong_data)
         self.raft.applied(entry.index)
 

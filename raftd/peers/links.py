@@ -69,6 +69,8 @@ FORKS_LEVEL: Final = 8
 _PRIORITY_KEY = "raftd-priority"
 """The sender's --leader-priority. If absent, it is 0."""
 
+_RUNS_TWICE_EVENT = "two nodes seem to run as one member: stop the one with a copy of the data directory"
+
 _PEER = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name
 COMMANDS = _PEER["Commands"]
 
@@ -99,6 +101,16 @@ class PeerTraffic:
     round_trips: Histogram = field(default_factory=lambda: Histogram(ROUND_TRIP_BOUNDS_S))
 
 
+@dataclass(slots=True, eq=False)
+class _Accepted:
+    """An open stream that a peer has dialed. `process` is the random id of the process that did so."""
+
+    plane: Plane
+    call: Call
+    process: str
+    opened_at: float
+
+
 @dataclass(slots=True)
 class _Peer:
     """The streams to and from one peer. A stream is None while it is down."""
@@ -115,6 +127,11 @@ class _Peer:
     """The address that the peer announced; used only until a membership entry provides one."""
     dialled: dict[Plane, MessageStream] = field(default_factory=dict)
     accepted: dict[Plane, MessageStream] = field(default_factory=dict)
+    """For each plane, the one of `all_accepted` that was opened or used last."""
+    all_accepted: list[_Accepted] = field(default_factory=list)
+    """A plane has several if the peer's machine has crashed and left a stream behind, or has a clone."""
+    runs_twice: bool = False
+    """True while streams are open from two processes that have been seen to be alive at the same time."""
     channel: Channel | None = None
     """The data stream's channel. It also carries forwarded commands, which are bulk traffic."""
     data_stream: MessageStream | None = None
@@ -124,8 +141,6 @@ class _Peer:
     """The peer's last reason for refusing this node, so that retries do not log it again."""
     scopes: set[trio.CancelScope] = field(default_factory=set)
     """Cancelled when the peer is removed or changes its address."""
-    process: str = ""
-    """The random id of the process that dialed last, to detect two processes with the same identity."""
     knows_changes: bool = True
     """False if the peer's release does not support membership changes."""
     round_trip_s: float | None = None
@@ -140,6 +155,16 @@ class _Peer:
     """False if the peer's release does not send `_FORKS_KEY`."""
     payload_format: int | None = None
     """The newest entry format that the peer can read; None until it has connected."""
+
+    def note_alive(self, process: str) -> None:
+        """Record a sign of life of one of the processes that claim to be this peer."""
+        first_opened_at = {stream.process: stream.opened_at for stream in reversed(self.all_accepted)}
+        own_opened_at = first_opened_at.get(process, math.inf)
+        # The last messages of a process that has crashed may arrive just after its successor's first.
+        latest = trio.current_time() - CHECK_S
+        if not self.runs_twice and any(own_opened_at < at < latest for at in first_opened_at.values()):
+            self.runs_twice = True
+            log.warning(_RUNS_TWICE_EVENT, member=self.name or f"{self.node_id:x}")
 
     @contextlib.contextmanager
     def while_known(self) -> Iterator[None]:
@@ -242,6 +267,14 @@ class PeerLinks:
             for peer in self._peers.values()
             if peer.address
         }
+
+    def reaches(self, member: int) -> bool:
+        """True if the control stream that this node dials to a peer is open."""
+        return member in self._peers and Plane.CONTROL in self._peers[member].dialled
+
+    def running_twice(self) -> list[int]:
+        """Return the peers as which two processes are running."""
+        return [peer.node_id for peer in self._peers.values() if peer.runs_twice]
 
     def traffic(self) -> dict[int, PeerTraffic]:
         return {peer.node_id: peer.traffic for peer in self._peers.values()}
@@ -424,12 +457,9 @@ class PeerLinks:
     async def accept(self, plane: Plane, call: Call) -> None:
         """Serve a stream that a peer has dialed, until it ends. Raises Status for a non-member."""
         peer = self._check_sender(call)
-        process = call.metadata.get(_PROCESS_KEY, "")
-        if plane in peer.accepted and process != peer.process:
-            # After a crash, the old stream would have been closed long ago.
-            text = "two nodes seem to run as one member: stop the one with a copy of the data directory"
-            log.warning(text, member=peer.name or f"{peer.node_id:x}", newer=call.peer)
-        peer.process, peer.announced_address = process, call.metadata.get(_ADDRESS_KEY, "")
+        stream = _Accepted(plane, call, call.metadata.get(_PROCESS_KEY, ""), trio.current_time())
+        peer.announced_address = call.metadata.get(_ADDRESS_KEY, "")
+        peer.all_accepted.append(stream)
         peer.accepted[plane] = call
         self._note_data_stream(peer)
         appeared, peer.appeared = peer.appeared, trio.Event()
@@ -442,17 +472,26 @@ class PeerLinks:
             log.info("peer up", peer=f"{peer.node_id:x}", name=peer.name)
         try:
             with peer.while_known():
-                await call.pass_all(partial(self._deliver, peer))
+                await call.pass_all(partial(self._deliver_requests, peer, stream))
             self._check_sender(call)  # it may have been removed
         except StreamEnded:
             return
         finally:
-            if peer.accepted.get(plane) is call:
-                del peer.accepted[plane]
-                self._note_data_stream(peer)
-                if plane is Plane.CONTROL:
-                    log.info("peer down", peer=f"{peer.node_id:x}", name=peer.name)
-                    self._broken(peer.node_id)
+            self._forget_accepted(peer, stream)
+
+    def _forget_accepted(self, peer: _Peer, ended: _Accepted) -> None:
+        peer.all_accepted.remove(ended)
+        peer.runs_twice &= len({stream.process for stream in peer.all_accepted}) > 1
+        if peer.accepted.get(ended.plane) is not ended.call:
+            return
+        del peer.accepted[ended.plane]
+        for stream in peer.all_accepted:
+            if stream.plane is ended.plane:
+                peer.accepted[ended.plane] = stream.call
+        self._note_data_stream(peer)
+        if ended.plane is Plane.CONTROL:
+            log.info("peer down", peer=f"{peer.node_id:x}", name=peer.name)
+            self._broken(peer.node_id)
 
     def _check_sender(self, call: Call) -> _Peer:
         """Return the calling peer. Raises Status unless it is a member of this cluster and addresses this
@@ -485,6 +524,7 @@ class PeerLinks:
         peer.payload_format = int(payload_format) if payload_format.isdecimal() else COMMANDS_FORMAT
         if call.identity is not None and peer.name and call.identity.name != peer.name:
             raise self._refuse(f"{call.identity} cannot speak for node {peer.name}")
+        peer.note_alive(metadata.get(_PROCESS_KEY, ""))
         if members_index.isdecimal() and int(members_index) > max(self._members_index, BOOTSTRAP_INDEX):
             self._ahead(int(members_index))
         return peer
@@ -512,6 +552,13 @@ class PeerLinks:
         """Deliver messages from a stream that this node dialed. They show that the peer no longer refuses
         it."""
         peer.refusal = None
+        self._deliver(peer, batches)
+
+    def _deliver_requests(self, peer: _Peer, stream: _Accepted, batches: Sequence[bytes]) -> None:
+        """Deliver messages from a stream that a peer has dialed, and make their replies return on it."""
+        if len(peer.all_accepted) > len(peer.accepted):
+            peer.accepted[stream.plane] = stream.call
+            peer.note_alive(stream.process)
         self._deliver(peer, batches)
 
     def _deliver(self, peer: _Peer, batches: Sequence[bytes]) -> None:

@@ -64,7 +64,7 @@ class LeaderTable(TableFrontend):
             commit_index=self._node.raft.commit_index,
             applied_index=self._node.tables.applied_index,
             revision=self._node.revision,
-            leaving=self._node.leaving,
+            leaving=self._node.leaving or self._node.stands_aside,
             election_timeout_ms=self._election_timeout_ms,
             compacted_revision=self._node.tables.compacted_revision,
             policy=policy.revision if policy.enabled else 0,

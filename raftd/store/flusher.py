@@ -8,8 +8,10 @@ Invariants:
 
 import queue
 import time
+from collections.abc import Callable
 from functools import partial
 
+from raftd.shared.bulk import give_way
 from raftd.shared.log import get_logger
 from raftd.shared.tasks.priority import LoopPriority
 from raftd.store.errors import DiskFull
@@ -60,22 +62,22 @@ class Flusher:
         if not self._log_progress.wait(log_jobs):
             return False
         try:
-            self._write(job)
+            self._write(job, partial(self._end_step, job, time.monotonic() + FLUSH_YIELD_S))
         except DiskFull as full:
             log.warning("the disk is full: the latest data stays in memory and in the log", reason=full.text)
             self._repeat(job)
         self._reports.report([Flushed(job.applied_index)])
         return True
 
-    def _write(self, job: FlushJob) -> None:
-        pause = partial(self._yield_to_loop, job, time.monotonic() + FLUSH_YIELD_S)
+    def _write(self, job: FlushJob, pause: Callable[[], None]) -> None:
         with self._store.storage_errors:
             for changes in job.changes:
                 self._store.write(changes, pause)
             if not self._reports.has_failed:
                 self._store.flush(job.applied_index)
 
-    def _yield_to_loop(self, job: FlushJob, deadline: float) -> None:
+    def _end_step(self, job: FlushJob, deadline: float) -> None:
+        job.steps += 1
         self._priority.yield_until(0.0 if job.is_urgent else deadline)
 
     def _repeat(self, job: FlushJob) -> None:
@@ -88,7 +90,7 @@ class Flusher:
             try:
                 with self._store.storage_errors:
                     self._store.undo_flush()
-                self._write(job)
+                self._write(job, give_way)
                 log.info("the disk has space again: the tables are flushed")
                 return
             except DiskFull:

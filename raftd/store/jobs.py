@@ -26,6 +26,8 @@ class FlushJob:
     """True once somebody waits for this flush. Until then it yields to the event loop."""
     blocks_applying: threading.Event = field(default_factory=threading.Event)
     """Set once no further entry can be applied without this flush."""
+    steps: int = 0
+    """Grows as the first attempt makes progress."""
 
 
 @dataclass(slots=True)

@@ -5,6 +5,7 @@ seen.
 """
 
 from collections import deque
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -24,6 +25,8 @@ from raftd.watch.hub import EventBatch, Hub
 MAX_KEPT_BATCHES: Final = 4
 """Batches that are read just before a compaction, for watchers that have not received them yet."""
 WATCH_CHANGE_OVERHEAD_BYTES: Final = 200
+HUGE_BATCH_CHANGES: Final = 100_000
+"""Only a single revision, such as a large deletion, makes a larger batch."""
 
 
 class Gap(NamedTuple):
@@ -220,10 +223,11 @@ def read_batch(
     only: EventFilter | None = None,
     *,
     is_large: bool = False,
+    on_huge: Callable[[], object] = tuple,
 ) -> EventBatch:
     """Read the events from `first` on, in whole revisions, up to `last` or the size limit. Compacted
     revisions are skipped. Changes that do not match `only` may be omitted. With `is_large`, the limits of a
-    first read apply."""
+    first read apply. `on_huge` is called once the batch has `HUGE_BATCH_CHANGES`."""
     large_before = first + config.WATCH_FIRST_READ_REVISIONS if is_large else 0
     changes: list[Change] = []
     batch_bytes = 0
@@ -236,7 +240,9 @@ def read_batch(
                 return EventBatch(first, changes[-1].revision, changes)
             changes.append(change)
             batch_bytes += size_bytes(change)
+            if len(changes) == HUGE_BATCH_CHANGES:
+                on_huge()
     except Compacted as compacted:
-        kept = read_batch(reader, compacted.revision, last, wants_prev, only)
+        kept = read_batch(reader, compacted.revision, last, wants_prev, only, on_huge=on_huge)
         return replace(kept, first=first, compacted_revision=compacted.revision)
     return EventBatch(first, last, changes)

@@ -4,7 +4,9 @@ One task publishes the events of newly applied entries to the synced watchers. A
 watchers from the history, at their own pace, and never delays the first.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import ExitStack
+from functools import partial
 from typing import Final, Protocol
 
 import trio
@@ -20,14 +22,14 @@ from raftd.shared.bulk import no_full_collections
 from raftd.shared.errors import unexpected
 from raftd.shared.tasks.containment import start_supervised
 from raftd.store import FATAL_STORE_ERRORS, is_fatal_store_error
-from raftd.watch.event_buffer import EventBuffer, log_failure, read_batch
+from raftd.watch.event_buffer import HUGE_BATCH_CHANGES, EventBuffer, log_failure, read_batch
 from raftd.watch.hub import CHANGES_PER_TURN, CatchUp, EventBatch, Hub, Limits
 
 WATCH_SLICE_WATCHERS: Final = 200
 """Deliveries between two yields to the event loop: about a millisecond."""
 WATCH_CATCH_UP_WATCHERS: Final = 512
-LARGE_BATCH_CHANGES: Final = 100_000
-"""Only a single revision, such as a large deletion, makes a larger batch."""
+
+_ReadEvents = Callable[[int, int, bool], Awaitable[EventBatch]]
 
 SERVED_FROM_HISTORY = "each watch reads these events from the history"
 
@@ -44,10 +46,11 @@ class WatchedNode(Protocol):
     tables: ApplyProgress
     is_watched: bool
     applier: Applier
-    applied: list[Callable[[Entry, Applied], None]]
 
     @property
     def revision(self) -> int: ...
+
+    def follow(self, on_applied: Callable[[Entry, Applied], None]) -> None: ...
 
 
 class Publisher:
@@ -64,7 +67,7 @@ class Publisher:
         self._applied = EventBuffer(self.hub)
         node.applier.before_compaction.append(self._applied.keep_before)
         node.applier.after_apply.append(self._applied.add)
-        node.applied.append(self._entry_applied)
+        node.follow(self._entry_applied)
         self._arrived = trio.Event()
         """Set when there are events to publish."""
         self._lagging = trio.Event()
@@ -92,19 +95,21 @@ class Publisher:
     async def _publish(self) -> None:
         hub, tables = self.hub, self._node.tables
         limiter = trio.CapacityLimiter(1)
+        if hub.complete_revision < hub.revision:  # this task has failed in the middle of a delivery
+            await _in_slices(hub.publish_failed(EventBatch(hub.complete_revision + 1, hub.revision, ())))
         while True:
             first, last = hub.revision + 1, tables.applied_revision
             if first > last or not hub.is_watched:
                 await self._arrived.wait()
                 self._arrived = trio.Event()
                 continue
-            with no_full_collections:
-                await self._publish_from(first, last, limiter)
+            with ExitStack() as holding:
+                await self._publish_from(first, last, partial(self._read, limiter, holding))
 
-    async def _publish_from(self, first: int, last: int, limiter: trio.CapacityLimiter) -> None:
+    async def _publish_from(self, first: int, last: int, read: _ReadEvents) -> None:
         hub = self.hub
         try:
-            batch = await self._next_events(first, last, limiter)
+            batch = await self._next_events(first, last, read)
         except FATAL_STORE_ERRORS:
             raise
         except Exception as error:
@@ -116,14 +121,14 @@ class Publisher:
             except Exception as error:
                 log_failure(SERVED_FROM_HISTORY, error)
                 await _in_slices(hub.publish_failed(batch))
-        await _free_if_large(batch)
+        await _free_if_huge(batch)
 
-    async def _next_events(self, first: int, last: int, limiter: trio.CapacityLimiter) -> EventBatch:
+    async def _next_events(self, first: int, last: int, read: _ReadEvents) -> EventBatch:
         """Return the events from revision `first` on, from memory or from the tables."""
         batch = self._applied.take(first, last)
         if batch is None:
             last = self._applied.gap_end(first, last)
-            batch = await self._read(first, last, self.hub.prev_kv_count > 0, limiter)
+            batch = await read(first, last, self.hub.prev_kv_count > 0)
             if batch.compacted_revision > first:
                 batch = self._applied.kept(first) or batch
         return batch
@@ -131,6 +136,7 @@ class Publisher:
     async def _catch_up(self) -> None:
         hub = self.hub
         limiter = trio.CapacityLimiter(1)
+        self.wake_catch_up()  # after a failure, watchers may be waiting
         while True:
             await self._lagging.wait()
             self._lagging = trio.Event()
@@ -151,37 +157,43 @@ class Publisher:
                 await trio.lowlevel.checkpoint()
 
     async def _serve_from_history(self, wanted: CatchUp, limiter: trio.CapacityLimiter) -> None:
-        with no_full_collections:
+        with ExitStack() as holding:
             is_large = wanted.watchers[0].wants_large_read
             batch = await self._read(
-                wanted.first, wanted.last, wanted.wants_prev, limiter, wanted.only, is_large=is_large
+                limiter, holding, wanted.first, wanted.last, wanted.wants_prev, wanted.only, is_large=is_large
             )
             await _in_slices(self.hub.caught_up(wanted, batch))
-            await _free_if_large(batch)
+            await _free_if_huge(batch)
 
     async def _read(
         self,
+        limiter: trio.CapacityLimiter,
+        holding: ExitStack,
         first: int,
         last: int,
         wants_prev: bool,
-        limiter: trio.CapacityLimiter,
         only: EventFilter | None = None,
         *,
         is_large: bool = False,
     ) -> EventBatch:
         """Read events from the tables, from `first` up to `last` or the size limit. Changes that do not match
-        `only` may be omitted. For `is_large`, see `read_batch`."""
+        `only` may be omitted. For `is_large`, see `read_batch`.
+
+        A huge batch suspends full garbage collections until `holding` is closed. No other batch may, because
+        busy watches always have one in progress.
+        """
+        on_huge = partial(holding.enter_context, no_full_collections)
 
         def read(reader: Reader) -> EventBatch:
-            return read_batch(reader, first, last, wants_prev, only, is_large=is_large)
+            return read_batch(reader, first, last, wants_prev, only, is_large=is_large, on_huge=on_huge)
 
         return await self._node.applier.read(read, limiter)
 
 
-async def _free_if_large(batch: EventBatch) -> None:
-    """Free the events of a large batch in slices."""
+async def _free_if_huge(batch: EventBatch) -> None:
+    """Free the events of a huge batch in slices."""
     changes = batch.changes
-    if len(changes) > LARGE_BATCH_CHANGES and isinstance(changes, list):
+    if len(changes) > HUGE_BATCH_CHANGES and isinstance(changes, list):
         while changes:
             del changes[-CHANGES_PER_TURN:]
             await trio.lowlevel.checkpoint()

@@ -13,8 +13,11 @@ import structlog
 import trio
 import trio.testing
 
+from clientctl.client import Client
+from clientctl.connection.link import WATCH
 from raftd.shared.errors import Status
-from raftd.shared.pb import table_pb2
+from raftd.shared.pb import auth_pb2, rpc_pb2, table_pb2
+from raftd.shared.pb.kv_pb2 import Event
 from raftd.shared.process import daemon
 from raftd.shared.tasks import containment
 from raftd.shared.tasks.containment import Contained, contained_errors, failing_tasks, supervise
@@ -24,7 +27,7 @@ from tests.support import http
 from tests.support.bugs import Bug, Bugs
 from tests.support.nodes.every_call import CALLS, TABLE, made
 from tests.support.nodes.serving import serving
-from tests.support.nodes.users import with_users
+from tests.support.nodes.users import responses_until, with_users
 from tests.support.tls import client_ports
 from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
 from tests.support.waiting import until
@@ -35,9 +38,11 @@ FATAL = {
     # Raft and the store.
     "raftd/node/node.py:Node.run",
     "raftd/node/node.py:Node._load_log",
-    "raftd/node/read_scheduler.py:ReadScheduler._serve",
+    "raftd/node/applier.py:Applier.run",
+    "raftd/node/read_scheduler.py:ReadScheduler._serve_on_worker",
     # The main sequences, which only wait for the order to stop.
     "proxyd/server.py:run",
+    "raftd/lifecycle/client_ports.py:ClientPorts.run",
     "raftd/shared/tasks/events.py:any_of.<locals>.wait",
 }
 ESSENTIAL = ("put", "get", "get here", "range", "watch", "lease", "session", "JSON")
@@ -115,7 +120,9 @@ async def succeeds(call, explain):
 async def test_servers_outlast_a_bug_in_any_task_or_callback(tmp_path, bugs, setting, folder, expected):
     async with setting(tmp_path) as (nodes, calls):
         for node in nodes:
-            node.applied[:] = map(bugs.faulty, node.applied)
+            faulty = {follow: bugs.faulty(follow) for follow in node.applied}
+            node.applied[:] = faulty.values()
+            node.rebuilds = {faulty[follow]: rebuild for follow, rebuild in node.rebuilds.items()}
         for bugs.doing, call in calls.items():
             await succeeds(call, f"{bugs.doing}, at first")
         bugs.found.clear()  # some tasks run only at the start
@@ -144,6 +151,47 @@ async def test_servers_outlast_a_bug_in_any_task_or_callback(tmp_path, bugs, set
             await succeeds(call, f"{kind}, at the end")
         trio.lowlevel.remove_instrument(bugs)
     assert len(struck) >= expected
+
+
+@pytest.mark.slow
+async def test_leases_and_watches_work_despite_a_bug_in_any_callback_for_entries(tmp_path):
+    """Each of them misses every entry in turn, in a member that has no other to hand over to."""
+    async with serving(tmp_path, 1) as members, Client([members.all[0].address]) as client:
+        node = members.all[0].node
+
+        def fail(entry, applied):
+            raise Bug
+
+        await client.put("k", "")
+        for number, follow in enumerate(list(node.applied)):
+            node.applied[number] = fail
+            node.rebuilds.pop(fail, None)
+            if follow in node.rebuilds:
+                node.rebuilds[fail] = node.rebuilds[follow]
+            async with client.watch("k") as events:
+                put = await client.put("k", "", lease=(await client.lease_grant(600)).ID)
+                await until(
+                    lambda put=put: node.advance_clock(600_000) or node.revision > put.header.revision
+                )
+                seen = [await anext(events), await anext(events)]
+            assert [event.type for event in seen] == [Event.PUT, Event.DELETE], follow
+            node.applied[number] = follow
+
+
+async def test_a_watch_loses_its_permission_despite_a_bug_in_following_the_policy(
+    tmp_path, bugs, monkeypatch
+):
+    async with (
+        with_users(tmp_path, "node") as (call, channel, tokens),
+        channel.stream(WATCH["Watch"], metadata={"token": tokens["ann"]}) as stream,
+    ):
+        await stream.send(rpc_pb2.WatchRequest(create_request={"key": b"a/"}))
+        await responses_until(stream, lambda response: response.created)
+        monkeypatch.setattr(channel.node, "announce", bugs.faulty(channel.node.announce))
+        bugs.arm("Node.announce")
+        await call("root", auth_pb2.AuthUserRevokeRoleRequest(name="ann", role="a"))
+        await responses_until(stream, lambda response: response.canceled)
+        assert bugs.has_struck
 
 
 async def test_a_daemon_outlasts_a_bug_in_its_own_tasks_and_in_a_reload(bugs, nursery):

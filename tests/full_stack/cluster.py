@@ -13,7 +13,7 @@ from raftd.lifecycle import startup as raftd
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import FormationRefused
 from raftd.shared.process.daemon import SHUTDOWN_S, Daemon
-from raftd.store import ClusterIdentity, StoreRefused
+from raftd.store import ClusterIdentity, DiskFull, StoreRefused
 from tests.full_stack.addresses import NODE_NAMES, endpoint_of, host_of, peer_url_of
 from tests.full_stack.story import Story
 from tests.full_stack.system.disks import Disks, hand_on
@@ -27,6 +27,8 @@ SPARE_NODES = 2
 """So many can be added in one history."""
 KEPT_ENTRIES = 4
 NOTIFY_S = 1.0
+RESTART_S = 5.0
+"""The pause before systemd restarts a node that has exited for a full disk."""
 REPLACE_AFTER_S = 0.4
 """Shorter than many faults, so that nodes that are only slow or cut off are silent for that long."""
 SHAPE = {"nodes": 3, "proxies": 2, "users": 0, "busy_ms": 0, "priorities": 0, "recoveries": 0}
@@ -190,6 +192,8 @@ class Server:
         hand_on(directory, self._directory)
 
     def kill(self, *, loses_power: bool = False) -> None:
+        if self.process is None:
+            return
         self.process.is_alive = False
         self.at_end()
         self._cluster.network.close_all(self.host, silently=loses_power)
@@ -238,7 +242,9 @@ class Server:
         story.tell(f"{self.name} has ended")
         if isinstance(result, outcome.Error):
             _, others = BaseExceptionGroup("", [result.error]).split((StoreRefused, FormationRefused))
-            if not others and self._has_old_data:
+            if others and self.host in self._cluster.disks.full and not others.split(DiskFull)[1]:
+                self._cluster.world.after(RESTART_S, self.start)
+            elif not others and self._has_old_data:
                 story.tell(f"{self.name} is refused with its old disk")
                 self.lose_data()
                 self.start()

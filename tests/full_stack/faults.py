@@ -3,12 +3,15 @@
 from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import product
+from pathlib import Path
 
-from tests.full_stack.addresses import CLIENTS, MACHINES, NODE_NAMES, UPLOADER, host_of
+from raftd.duties.lease_countdown import LeaseCountdown
+from raftd.watch.publisher import Publisher
+from tests.full_stack.addresses import CLIENTS, MACHINES, NODE_NAMES, UPLOADER, host_of, peer_url_of
 from tests.full_stack.cluster import Cluster, Server
 from tests.full_stack.lost_disks import LostDisks
 from tests.full_stack.system.network import Link
-from tests.full_stack.vocabulary import PROXIES, means
+from tests.full_stack.vocabulary import PROXIES, SCRIPTED, means
 from tests.histories.records import Jump
 
 GROUPS = {"all": MACHINES, "nodes": NODE_NAMES, "proxies": PROXIES, "clients": CLIENTS}
@@ -31,6 +34,7 @@ class Faults:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self.lost_disks = LostDisks(cluster)
+        self._copies: dict[str, Path] = {}
         self._cures: list[Callable[[], object]] = []
 
     def names(self, who: str) -> Iterable[str]:
@@ -115,6 +119,48 @@ class Faults:
     @means("runs {thread} {ms} ms late for {seconds} s", 3)
     def delay_thread(self, server: Server, thread: str, ms: int, seconds: float) -> None:
         self._delay(server.process.thread_delays_s, thread, ms / 1000, seconds)
+
+    @means("has a full disk for {seconds} s", feature=SCRIPTED)
+    def fill_disk(self, server: Server, seconds: float) -> None:
+        self._cluster.disks.full.add(server.host)
+        self._cure_after(seconds, partial(self._cluster.disks.full.discard, server.host))
+
+    @means("has duties that fail for {seconds} s", feature=SCRIPTED)
+    def break_duties(self, server: Server, seconds: float) -> None:
+        """It neither publishes events nor expires leases."""
+
+        def fail_there(real: Callable[..., object], *arguments: object) -> object:
+            if self._cluster.world.running.host == server.host:
+                raise MemoryError
+            return real(*arguments)
+
+        self._cluster.story.expected_errors += ("unexpected error in a task",)
+        for kind, name in ((Publisher, "_publish_from"), (LeaseCountdown, "take_due")):
+            real = getattr(kind, name)
+            setattr(kind, name, lambda *arguments, real=real: fail_there(real, *arguments))
+            self._cure_after(seconds, partial(setattr, kind, name, real))
+
+    @means("has its disk copied", feature=SCRIPTED)
+    def copy_disk(self, server: Server) -> None:
+        self._copies[server.name] = server.save_image()
+
+    @means("is rolled back to that copy", feature=SCRIPTED)
+    def roll_back(self, server: Server) -> None:
+        self._cluster.story.expected_errors += ("data are damaged",)
+        server.put_back(self._copies[server.name], server.options)
+        server.start()
+
+    @means("has a clone from that copy for {seconds} s", feature=SCRIPTED)
+    def clone(self, server: Server, seconds: float) -> None:
+        cluster, machine = self._cluster, NODE_NAMES[-1]
+        clone = cluster.servers[machine] = Server(cluster, machine)
+        urls = {name: peer_url_of(name) for name in cluster.first_nodes} | {server.name: peer_url_of(machine)}
+        clone.is_stray = True
+        clone.put_back(
+            self._copies[server.name], {"name": server.name, "initial_cluster": tuple(urls.items())}
+        )
+        clone.start()
+        self._cure_after(seconds, lambda: cluster.servers.pop(machine).kill())
 
     def _delay(self, delays_s: dict[str, float], what: str, delay_s: float, seconds: float) -> None:
         delays_s[what] = delay_s

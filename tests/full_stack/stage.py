@@ -19,8 +19,8 @@ from tests.full_stack.addresses import (
 from tests.full_stack.bounds import ALWAYS, OTHERS, SHORT_LOG
 from tests.full_stack.clients import Knowledge
 from tests.full_stack.cluster import SHAPE, Cluster
-from tests.full_stack.coordination import CoordinatingClient
 from tests.full_stack.declarations import Declarer
+from tests.full_stack.demands import DemandingClient
 from tests.full_stack.faults import GROUPS, Faults, Time
 from tests.full_stack.lags import Lags
 from tests.full_stack.ledger import Ledger
@@ -43,7 +43,7 @@ SUBJECTS = {
     UPLOADER: BackupService,
     TIME: Time,
 }
-SUBJECTS |= dict.fromkeys(CLIENTS, CoordinatingClient)
+SUBJECTS |= dict.fromkeys(CLIENTS, DemandingClient)
 """The class with the sentences of each subject. The steps of all others are `Faults`."""
 
 
@@ -81,7 +81,7 @@ class Stage:
         self.user_admin, self.operator = UserAdmin(cluster), Operator(cluster)
         self.administrator = Declarer(cluster)
         self.member_checks = MemberChecks(cluster)
-        self.clients: dict[str, CoordinatingClient] = {}
+        self.clients: dict[str, DemandingClient] = {}
         self.uploader: BackupService | None = None
         self.image: tuple[int, Path] | None = None
         """If the cluster begins with one member: its id, and its directory at that time."""
@@ -105,9 +105,9 @@ class Stage:
         self.story.began = cluster.world.now
         self.story.tell(f"{cluster.leader} leads")
 
-    def client(self, name: str) -> CoordinatingClient:
+    def client(self, name: str) -> DemandingClient:
         if name not in self.clients:
-            self.clients[name] = CoordinatingClient(name, self.cluster, self.known)
+            self.clients[name] = DemandingClient(name, self.cluster, self.known)
         return self.clients[name]
 
     def take(self, step: Step) -> None:

@@ -1,10 +1,7 @@
 """A few histories in every run, and new ones in campaigns. They fork, so they run outside of pytest."""
 
 import json
-import os
 import re
-import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 from random import SystemRandom
@@ -13,24 +10,16 @@ import pytest
 
 from tests.full_stack.bugs import BUGS
 from tests.full_stack.generation import script_of
+from tests.full_stack.running import simulate
 from tests.full_stack.script import Script
 from tests.full_stack.shrinking import shrink
 from tests.full_stack.stage import check
 from tests.full_stack.story import TOLD_EVENTS
 from tests.support.seeds import SEEDS
 
-ROOT = Path(__file__).parents[2]
 STORIES = Path(__file__).parent / "stories"
 
 Record = Callable[[str, object], None]
-
-
-def simulate(*arguments: object, status: int = 0, hash_seed: str = "random") -> str:
-    command = [sys.executable, "-m", "tests.full_stack", *map(str, arguments)]
-    environment = os.environ | {"PYTHONHASHSEED": hash_seed}
-    done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stderr) == (status, ""), done.stdout + done.stderr
-    return done.stdout
 
 
 @pytest.mark.slow

@@ -17,6 +17,8 @@ USERS = ("ann", "bob")
 QUEUES = ("LOCK", "ELECTION")
 SCHEDULE = "SCHEDULE"
 COORDINATED = ("LIST", "SEMAPHORE", "QUEUE", "RESULT")
+SCRIPTED = "scripted"
+"""A feature that no seed draws."""
 BLANKS = {
     "key": KEYS,
     "other_key": KEYS,

@@ -30,7 +30,7 @@ from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.stream import StreamEnded
 from raftd.store import Member
-from tests.support.waiting import BOUND_S
+from tests.support.waiting import BOUND_S, until
 
 CLUSTER = 77
 PEER = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name
@@ -131,16 +131,25 @@ async def test_a_peer_that_has_moved_is_reached_by_the_streams_that_it_dials() -
 
 
 async def test_two_nodes_with_one_identity_are_noticed() -> None:
-    """Such as a copied machine beside its original: answers would go to the wrong one."""
+    """Such as a copied machine beside its original. Each gets the replies to its own requests."""
     one, two, copied = Peer(1), Peer(2), Peer(2)
     with capture_logs() as logs:
         async with linked(one, two) as addresses, trio.open_nursery() as nursery:
             await two.say_until_heard(one, RequestVote(5, 1, 0, False, False))
-            assert not [it for it in logs if "two nodes" in it["event"]]
+            await until(lambda: one.links.connected()[2])
             copied.join({1: addresses[1]})
             nursery.start_soon(copied.links.run)
-            await copied.say_until_heard(one, RequestVote(6, 1, 0, False, False))
+            for number, asker in enumerate((copied, two, copied, two), 1):
+                await asker.say_until_heard(one, Heartbeat(5, 0, number))
+                assert not one.links.running_twice() or number > 1
+                one.links.send([Envelope(2, HeartbeatReply(5, number))])
+                await asker.node.until_heard((number + 1) // 2)
+            await until(
+                lambda: two.links.send([Envelope(1, Heartbeat(5, 0, 0))]) or one.links.running_twice()
+            )
             nursery.cancel_scope.cancel()
+            with trio.CancelScope(shield=True):
+                await until(lambda: not one.links.running_twice() and one.links.connected()[2])
     assert [it for it in logs if "two nodes" in it["event"]]
 
 

@@ -39,6 +39,7 @@ class Diagnosis(NamedTuple):
 _STOP_STRANGER: Final = (
     'stop the nodes of the cluster that you do not want; see "belongs to another cluster" in the runbook'
 )
+_CURE: Final = 'read its log, and see "Sick members" in the guide to operating'
 _NO_NODE: Final = Problem(
     "cluster",
     "no node serves, so all are down or waiting",
@@ -56,7 +57,9 @@ def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
     view = (survey.leader or newest).node
     voters = [it.id for it in survey.members if it.id not in view.learners]
     voting = [it for it in voters if _takes_part(survey, it)]
-    healthy = [it for it in voting if (it, rpc_pb2.NOSPACE) not in _raised(survey)]
+    healthy = [
+        it for it in voting if (it, rpc_pb2.NOSPACE) not in _raised(survey) and not survey.ailment_of(it)
+    ]
     has_leader = survey.leader is not None or any(it.table.leader for it in survey.nodes.values())
     tolerated = max(-1, len(voting) - (len(voters) // 2 + 1)) if has_leader else -1
     problems += _quorum(survey, voters, tolerated, has_leader=has_leader)
@@ -91,7 +94,8 @@ def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
 def _takes_part(survey: Survey, member_id: int) -> bool:
     """True if the quorum can count on this member."""
     leader = survey.leader
-    if survey.has_hung_disk(member_id) or (member_id, rpc_pb2.CORRUPT) in _raised(survey):
+    is_corrupt = (member_id, rpc_pb2.CORRUPT) in _raised(survey)
+    if is_corrupt or survey.has_hung_disk(member_id) or survey.stands_aside(member_id):
         return False
     if leader is not None and leader.HasField("node") and leader.table.member_id != member_id:
         return leader.node.entries_behind.get(member_id, LAGGING_ENTRIES) < LAGGING_ENTRIES
@@ -182,6 +186,8 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
         yield Problem(name, "was added, but has not started", remedy)
     elif member.id in view.joining:
         yield Problem(name, "is joining, and does not vote yet", "wait; if this lasts, read its log")
+    elif survey.stands_aside(member.id):
+        yield Problem(name, f"{survey.ailment_of(member.id)}, so it serves no clients", _CURE)
     elif report is None and behind is not None:
         yield Problem(
             name, "replicates, but does not answer clients", "check its client port and certificate"
@@ -191,6 +197,8 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
     elif survey.has_hung_disk(member.id):
         problem = f"has a disk that hangs: a sync has been running for {report.node.syncing_ms // 1000} s"
         yield Problem(name, problem, "check its disk; if that is dead, replace the machine")
+    elif survey.ailment_of(member.id) and all(member.id != alarmed for alarmed, _ in _raised(survey)):
+        yield Problem(name, survey.ailment_of(member.id), _CURE)
     elif leader is not None and not report.table.leader:
         yield Problem(name, "is cut off from the leader", "check its peer port, peer certificate and clock")
     elif behind is not None and behind >= LAGGING_ENTRIES:

@@ -99,7 +99,7 @@ def build_core(
         admission.unsent,
         membership.name_of,
     )
-    node.applied.append(membership.applied)
+    node.follow(membership.applied)
     writes = Writes(node, links, configuration.election_timeout_ms, configuration.limits)
     headers = Headers(node, membership.cluster_id, node_id)
     core = Core(

@@ -5,6 +5,7 @@ from typing import NamedTuple
 from raftd.duties.alarms import Alarms
 from raftd.duties.compactor import Compactor
 from raftd.duties.corruption_check import CorruptionCheck
+from raftd.duties.health_check import HealthCheck
 from raftd.duties.leader_priority import LeaderPriority
 from raftd.duties.leases import Leases
 from raftd.duties.member_changes import MemberChanges
@@ -45,6 +46,7 @@ class Duties(NamedTuple):
     reporter: Reporter
     reclamation: SpaceReclamation
     priority: LeaderPriority
+    health_check: HealthCheck
     timer_advice: TimerAdvice
 
 
@@ -61,6 +63,7 @@ def build_duties(core: Core, dial: Dial) -> Duties:
     space_alarm = SpaceAlarm(min(configuration.quota_bytes, store.capacity_bytes))
     alarms = Alarms(node, links, store, space_alarm, compacts=compacts)
     absent, times = AbsentNodes(configuration, core.membership, links, dial), RevisionTimes(node)
+    priority = LeaderPriority(node, links, configuration.leader_priority, timeout_ms)
     return Duties(
         compactor=compactor,
         leases=leases,
@@ -89,6 +92,7 @@ def build_duties(core: Core, dial: Dial) -> Duties:
             compacts=compacts,
             defragment_after_s=configuration.auto_defrag_after_s,
         ),
-        priority=LeaderPriority(node, links, configuration.leader_priority, timeout_ms),
+        priority=priority,
+        health_check=HealthCheck(node, links, alarms, priority),
         timer_advice=TimerAdvice(links, store.log.commits, timeout_ms),
     )

@@ -91,8 +91,9 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
         Auth(node, authenticator, calls.unary, duties.token_renewals, headers, backup_age).service(),
     ]
     guarded = [service.wrapped(authenticator.guarded) for service in unguarded]
+    health = Health(node, guarded, lambda: node.leaving or node.stands_aside)
     return Services(
-        for_clients=with_reflection([*guarded, Health(node, guarded, lambda: node.leaving).service()]),
+        for_clients=with_reflection([*guarded, health.service()]),
         for_peers=MemberParts(
             core.links,
             core.writes,

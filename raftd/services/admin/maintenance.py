@@ -148,6 +148,9 @@ class Maintenance:
             raise Status(*errors.BAD_LEADER_TRANSFEREE)
         if request.targetID == self._node.soft_state.leader:
             return rpc_pb2.MoveLeaderResponse()
+        health = self._node.health
+        if request.targetID in health.ailments() and health.is_dispensable(request.targetID):
+            raise Status(*errors.BAD_LEADER_TRANSFEREE)  # it would hand the leadership on at once
         with trio.move_on_at(self._writes.deadline(call.deadline)):
             while self._node.soft_state.leader != request.targetID:
                 await self._node.attempt_transfer(request.targetID)

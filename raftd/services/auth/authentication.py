@@ -148,7 +148,7 @@ class Authenticator:
         """The open streams and other long-running calls, each with its method's requirement."""
         self._tokens: dict[str, _Token] = {}
         self._policy_changed = policy_changed
-        node.applied.append(self._applied)
+        node.follow(self._applied)
 
     def guarded(self, method: Method, start: Start) -> Start:
         """Return an implementation that runs `start` only for permitted callers, with the user in
@@ -271,11 +271,11 @@ class Authenticator:
                     for call in self._long_calls:
                         self._user_of(before, call)  # an open stream keeps its token alive
         if policy is not None and policy is not before:
-            self._policy = policy
             if _generation(policy) != _generation(before):
                 self._policy_changed()
                 self._node.announce()  # proxies depend on it
                 self._recheck_streams(was_enabled=before.enabled)
+            self._policy = policy  # last, so that a second attempt after an error repeats all of this
 
     def _recheck_streams(self, *, was_enabled: bool) -> None:
         """End the streams whose user is no longer valid, and make the others recheck their watches."""
@@ -286,7 +286,7 @@ class Authenticator:
                 call.fail(error)
 
     def _recheck(self, call: Call, need: Need, was_enabled: bool) -> None:
-        policy = self._policy
+        policy = self._node.policy
         current_user = self._user_of(policy, call) if policy.enabled else call.user
         is_anonymous = policy.enabled and not current_user and (not was_enabled or need is not Need.KEYS)
         if current_user != call.user or is_anonymous:

@@ -39,7 +39,7 @@ class TokenRenewals:
         self._added = trio.Event()
         self._renewed_until_s: dict[bytes, int] = {}
         """With a short lifetime: the expiries by digest, earliest first."""
-        node.applied.append(self._applied)
+        node.follow(self._applied)
 
     def renewed_until_s(self, token: str, stored_s: int) -> int:
         """Return the expiry that a token's last renewal gave it. `stored_s` is the one in the tables."""

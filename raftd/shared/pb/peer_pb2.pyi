@@ -456,6 +456,7 @@ class AlarmRequest(_message.Message):
     KEEPS_COMMON_FIELD_NUMBER: _builtins.int
     ENDS_COMMON_FIELD_NUMBER: _builtins.int
     IS_RECLAIMING_FIELD_NUMBER: _builtins.int
+    AILMENT_FIELD_NUMBER: _builtins.int
     action: Global___AlarmRequest.Action.ValueType
     sender: _builtins.int
     is_raised: _builtins.bool
@@ -469,6 +470,8 @@ class AlarmRequest(_message.Message):
     """With TELL, to any member: clear the cluster-wide alarm if it holds it."""
     is_reclaiming: _builtins.bool
     """With TELL: the sender is out of space, and raises its alarm unless compaction helps soon. Writes wait meanwhile."""
+    ailment: _builtins.str
+    """With TELL: why the sender cannot do all of its job. Empty if it is healthy, and from earlier releases."""
     def __init__(
         self,
         *,
@@ -479,10 +482,11 @@ class AlarmRequest(_message.Message):
         keeps_common: _builtins.bool = ...,
         ends_common: _builtins.bool = ...,
         is_reclaiming: _builtins.bool = ...,
+        ailment: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "ends_common", b"ends_common", "is_raised", b"is_raised", "is_reclaiming", b"is_reclaiming", "keeps_common", b"keeps_common", "sender", b"sender", "verdict", b"verdict"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "ailment", b"ailment", "ends_common", b"ends_common", "is_raised", b"is_raised", "is_reclaiming", b"is_reclaiming", "keeps_common", b"keeps_common", "sender", b"sender", "verdict", b"verdict"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -492,9 +496,31 @@ Global___AlarmRequest: _TypeAlias = AlarmRequest  # noqa: Y015
 class AlarmReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class AilmentsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     NOT_LEADER_FIELD_NUMBER: _builtins.int
     RAISED_FIELD_NUMBER: _builtins.int
     CORRUPT_FIELD_NUMBER: _builtins.int
+    HEALTHY_FIELD_NUMBER: _builtins.int
+    AILMENTS_FIELD_NUMBER: _builtins.int
     not_leader: _builtins.bool
     """The request had no effect."""
     @_builtins.property
@@ -505,16 +531,26 @@ class AlarmReply(_message.Message):
     def corrupt(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The same for the CORRUPT alarm."""
 
+    @_builtins.property
+    def healthy(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The voters that are in contact with the leader, and not sick. Empty from earlier releases."""
+
+    @_builtins.property
+    def ailments(self) -> _containers.ScalarMap[_builtins.int, _builtins.str]:
+        """The ailment of each sick member."""
+
     def __init__(
         self,
         *,
         not_leader: _builtins.bool = ...,
         raised: _abc.Iterable[_builtins.int] | None = ...,
         corrupt: _abc.Iterable[_builtins.int] | None = ...,
+        healthy: _abc.Iterable[_builtins.int] | None = ...,
+        ailments: _abc.Mapping[_builtins.int, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["corrupt", b"corrupt", "not_leader", b"not_leader", "raised", b"raised"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ailments", b"ailments", "corrupt", b"corrupt", "healthy", b"healthy", "not_leader", b"not_leader", "raised", b"raised"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -192,7 +192,7 @@ class TableUpdate(_message.Message):
     applied_index: _builtins.int
     revision: _builtins.int
     leaving: _builtins.bool
-    """The node is shutting down: expect no further service."""
+    """The node is shutting down, or is sick and closes its client ports: expect no further service."""
     election_timeout_ms: _builtins.int
     compacted_revision: _builtins.int
     """No history below this revision can be read or watched; -1 if nothing was ever compacted."""
@@ -536,6 +536,26 @@ class NodeReport(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class AilmentsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     LEARNERS_FIELD_NUMBER: _builtins.int
     JOINING_FIELD_NUMBER: _builtins.int
     DISCONNECTED_FIELD_NUMBER: _builtins.int
@@ -557,6 +577,7 @@ class NodeReport(_message.Message):
     DECLARED_FIELD_NUMBER: _builtins.int
     ABSENT_FIELD_NUMBER: _builtins.int
     REVISION_TIMES_S_FIELD_NUMBER: _builtins.int
+    AILMENTS_FIELD_NUMBER: _builtins.int
     round_trip_us: _builtins.int
     """To the farthest member."""
     sync_us: _builtins.int
@@ -614,6 +635,10 @@ class NodeReport(_message.Message):
     def revision_times_s(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
         """When this node first saw the requested revisions, in seconds since 1970, as far as it knows."""
 
+    @_builtins.property
+    def ailments(self) -> _containers.ScalarMap[_builtins.int, _builtins.str]:
+        """Why each sick member that this node knows of cannot do all of its job, as the rest of a sentence about it."""
+
     def __init__(
         self,
         *,
@@ -638,10 +663,11 @@ class NodeReport(_message.Message):
         declared: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         absent: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         revision_times_s: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
+        ailments: _abc.Mapping[_builtins.int, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent", b"absent", "advised_election_timeout_ms", b"advised_election_timeout_ms", "advised_heartbeat_ms", b"advised_heartbeat_ms", "compacts_when_short", b"compacts_when_short", "contradictions", b"contradictions", "declared", b"declared", "disconnected", b"disconnected", "entries_behind", b"entries_behind", "growth_bytes_per_day", b"growth_bytes_per_day", "headroom_bytes", b"headroom_bytes", "joining", b"joining", "last_index", b"last_index", "last_term", b"last_term", "learners", b"learners", "missing_for_copy_bytes", b"missing_for_copy_bytes", "revision_times_s", b"revision_times_s", "round_trip_us", b"round_trip_us", "sync_us", b"sync_us", "syncing_ms", b"syncing_ms", "unlisted", b"unlisted", "used_bytes", b"used_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent", b"absent", "advised_election_timeout_ms", b"advised_election_timeout_ms", "advised_heartbeat_ms", b"advised_heartbeat_ms", "ailments", b"ailments", "compacts_when_short", b"compacts_when_short", "contradictions", b"contradictions", "declared", b"declared", "disconnected", b"disconnected", "entries_behind", b"entries_behind", "growth_bytes_per_day", b"growth_bytes_per_day", "headroom_bytes", b"headroom_bytes", "joining", b"joining", "last_index", b"last_index", "last_term", b"last_term", "learners", b"learners", "missing_for_copy_bytes", b"missing_for_copy_bytes", "revision_times_s", b"revision_times_s", "round_trip_us", b"round_trip_us", "sync_us", b"sync_us", "syncing_ms", b"syncing_ms", "unlisted", b"unlisted", "used_bytes", b"used_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

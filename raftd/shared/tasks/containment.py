@@ -7,6 +7,7 @@ all. Each task and callback of a server, except those of Raft and the store, the
 
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
 from functools import partial
 from typing import Final, Literal
 
@@ -29,6 +30,8 @@ REPEATED_WITHIN_S: Final = 24 * 3600.0
 
 contained_errors: Final[Counter[str]] = Counter()
 """The number of unexpected errors in this process, by piece."""
+task_owner: Final[ContextVar[object]] = ContextVar("task_owner", default=None)
+"""Whom the supervised tasks that start in this context work for. Tests run several servers in one process."""
 _failing: Final[dict["_Failures", None]] = {}
 
 
@@ -129,6 +132,7 @@ class _Failures:
 
     def __init__(self, task: str) -> None:
         self.task = task
+        self.owner = task_owner.get()
         self.last_error = ""
         self._times: deque[float] = deque(maxlen=REPEATED_FAILURES)
 
@@ -144,10 +148,21 @@ class _Failures:
         is_repeated = len(self._times) == REPEATED_FAILURES and last - first <= REPEATED_WITHIN_S
         return is_repeated and trio.current_time() - last <= max(STABLE_S, last - first)
 
+    def is_broken(self) -> bool:
+        """True if the task has failed repeatedly without recovering in between, and has only just done so."""
+        first, last = self._times[0], self._times[-1]
+        is_repeated = len(self._times) == REPEATED_FAILURES and last - first <= STABLE_S
+        return is_repeated and trio.current_time() - last <= 2 * BACKOFF_MAX_S
+
 
 def failing_tasks() -> dict[str, str]:
     """Return the tasks of this process that keep failing, each with the type of its last error."""
     return {failures.task: failures.last_error for failures in list(_failing) if failures.continues()}
+
+
+def has_broken_task(owner: object) -> bool:
+    """True if a task of this `task_owner` fails whenever it is restarted."""
+    return any(failures.owner is owner and failures.is_broken() for failures in list(_failing))
 
 
 def name_of(function: object) -> str:

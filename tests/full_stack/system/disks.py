@@ -1,5 +1,6 @@
 """Disks: real files and a real LMDB, whose syncs take simulated time and never reach the real disk."""
 
+import errno
 import os
 import shutil
 import tempfile
@@ -17,7 +18,8 @@ from tests.full_stack.system.world import World
 SYNC_S = (0.000_2, 0.003)
 BLOCK_BYTES, BLOCKS, NAME_BYTES = 4096, 1 << 24, 255
 SPACE = os.statvfs_result((BLOCK_BYTES, BLOCK_BYTES, *[BLOCKS] * 6, 0, NAME_BYTES))
-"""Every disk is large and empty, whatever the real one is."""
+"""Every disk is large and empty, whatever the real one is, unless it is among `Disks.full`."""
+NO_SPACE = os.statvfs_result((BLOCK_BYTES, BLOCK_BYTES, BLOCKS, 0, 0, *[BLOCKS] * 3, 0, NAME_BYTES))
 MAP_BYTES = 1 << 33
 """The databases of killed processes stay open, and all must have addresses."""
 
@@ -33,6 +35,8 @@ class Disks:
         """By machine, how much longer a sync takes."""
         self.hung_at: dict[str, float] = {}
         """By machine, when its disk last began to hang."""
+        self.full: set[str] = set()
+        """The machines on which no database can commit. The journal has its blocks already."""
         self._world = world
         self._unsynced: defaultdict[int, list[_Overwritten]] = defaultdict(list)
         """By inode."""
@@ -41,6 +45,14 @@ class Disks:
         """Return for how long the machine's disk has certainly completed no new sync."""
         since_s = self._world.now - self.hung_at.get(host, self._world.now)
         return since_s if since_s < self.delays_s.get(host, 0.0) else 0.0
+
+    def space(self, _path: object) -> os.statvfs_result:
+        """`os.statvfs`."""
+        return NO_SPACE if self._world.running.host in self.full else SPACE
+
+    def check_space(self) -> None:
+        if self._world.running.host in self.full:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     def wait(self) -> None:
         """Sleep for the duration of a sync."""

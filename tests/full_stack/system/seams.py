@@ -31,7 +31,7 @@ from raftd.store.files.directory import sync_data
 from raftd.store.files.environment import Environment
 from raftd.store.log import journal
 from tests.full_stack.system import threads
-from tests.full_stack.system.disks import SPACE, Database, Disks, pipe
+from tests.full_stack.system.disks import Database, Disks, pipe
 from tests.full_stack.system.network import Network, Socket
 from tests.full_stack.system.readiness import Epoll
 from tests.full_stack.system.world import World
@@ -122,6 +122,7 @@ def _install_disks(disks: Disks) -> None:
 
     def commit_slowly(environment: Environment) -> None:
         disks.wait()
+        disks.check_space()
         commit(environment)
         threads.sleep(0)
 
@@ -129,6 +130,6 @@ def _install_disks(disks: Disks) -> None:
     lmdb.open = Database
     _replace(sync_data, disks.sync)
     os.fsync, os.pipe = disks.sync, pipe
-    os.statvfs = lambda _: SPACE
+    os.statvfs = disks.space
     journal.os = ModuleType("os")
     vars(journal.os).update(vars(os), pwrite=disks.write)

@@ -12,6 +12,7 @@ import trio
 from trio.testing import MockClock
 
 from raftd.core.messages import Entry
+from raftd.duties.lease_countdown import LeaseCountdown
 from raftd.duties.leases import Leases
 from raftd.kv.applied import Applied
 from raftd.kv.schema.log_entry import Result
@@ -21,6 +22,7 @@ from raftd.node.read import Read, run_read
 from raftd.shared import errors
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.messages import Kind
+from raftd.shared.tasks.containment import supervise
 from tests.node.harness import Nodes, running_nodes, submit
 from tests.support.waiting import until
 
@@ -93,7 +95,7 @@ async def cluster_of(directory: Path) -> AsyncIterator[Cluster]:
     async with running_nodes(directory) as nodes, trio.open_nursery() as nursery:
         leases = {node: Leases(node, ELECTION_TIMEOUT_MS) for node in nodes.all}
         for each in leases.values():
-            nursery.start_soon(each.run)
+            nursery.start_soon(supervise, each.run)
         assert not any(node.leads for node in nodes.all)  # so they will see the no-op of the first term
         yield Cluster(nodes, leases)
         nursery.cancel_scope.cancel()
@@ -208,3 +210,30 @@ async def test_the_time_that_a_new_leader_takes_to_read_the_leases_does_not_coun
             may_read.set()
             for lease_id in (1, 2):
                 assert await cluster.end_of(lease_id) - started >= TTL_S
+
+
+@pytest.mark.injects_bugs
+@pytest.mark.parametrize("is_after_its_work", [False, True])
+@pytest.mark.parametrize("method", ["follow", "due_at_ms", "take_due", "put_back"])
+async def test_leases_expire_on_time_after_an_error_in_the_countdown(
+    tmp_path: Path, autojump_clock: MockClock, monkeypatch, method: str, is_after_its_work: bool
+) -> None:
+    real = getattr(LeaseCountdown, method)
+
+    def fail_once(*arguments):
+        monkeypatch.setattr(LeaseCountdown, method, real)
+        if is_after_its_work:
+            real(*arguments)
+        raise MemoryError
+
+    async with cluster_of(tmp_path) as cluster:
+        await cluster.grant(1)
+        began = {1: trio.current_time() - 0.1}
+        await trio.sleep(TTL_S - 1)
+        monkeypatch.setattr(LeaseCountdown, method, fail_once)
+        began[2] = trio.current_time() - 0.1
+        await cluster.grant(2)
+        await trio.sleep(2 * TTL_S)
+        assert getattr(LeaseCountdown, method) is real, "the error has struck"
+        for lease_id, began_at in began.items():
+            assert TTL_S <= await cluster.end_of(lease_id) - began_at < TTL_S + 2

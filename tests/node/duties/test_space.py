@@ -13,6 +13,7 @@ from raftd.core.ready import Role, SoftState
 from raftd.duties.alarms import Alarms
 from raftd.duties.space_alarm import QUOTA_ALARM_MIN_S, SPACE_CHECK_S, SpaceAlarm
 from raftd.kv.schema.log_entry import Command, Group
+from raftd.node.health import Health
 from raftd.node.write_gates import WriteGates
 from raftd.services.request_decoding import adds_data, without_new_data
 from raftd.shared import errors
@@ -34,6 +35,7 @@ from tests.support.waiting import until
 QUOTA_BYTES = 1000 * MIB
 PLENTY = Space(used_bytes=MIB, size_bytes=MIB, free_bytes=10_000 * MIB)
 FULL = Space(used_bytes=QUOTA_BYTES, size_bytes=QUOTA_BYTES, free_bytes=100 * MIB)
+OVER_QUOTA = Space(2 * MAP_SIZE_BYTES, 2 * MAP_SIZE_BYTES, free_bytes=10_000 * MIB)
 
 PUT = rpc_pb2.PutRequest(key=b"k", value=b"v")
 DELETE = rpc_pb2.DeleteRangeRequest(key=b"old")
@@ -123,6 +125,7 @@ def disks(monkeypatch: pytest.MonkeyPatch) -> dict[str, Space]:
     spaces: dict[str, Space] = {}
     monkeypatch.setattr(Store, "space", lambda store: spaces.get(store.directory.name, PLENTY))
     monkeypatch.setattr("raftd.duties.space_alarm.SPACE_CHECK_S", 0.02)
+    monkeypatch.setattr("raftd.duties.space_alarm.QUOTA_ALARM_MIN_S", 0.0)
     return spaces
 
 
@@ -131,14 +134,16 @@ async def until_known(members: Members, *, lacks_space: bool) -> None:
 
 
 @pytest.mark.slow
-async def test_new_data_are_refused_while_a_follower_is_full(tmp_path: Path, disks: dict[str, Space]) -> None:
+async def test_new_data_are_refused_while_a_follower_is_over_quota(
+    tmp_path: Path, disks: dict[str, Space]
+) -> None:
     """At every node, by unary calls and by sessions. Everything else continues."""
     async with serving(tmp_path, 3) as members:
         leader, full = await members.leader(), (await members.followers())[0]
         for key in (b"old", b"older"):
             await leader.put(key, b"v")
         granted = await leader.call(LEASE["LeaseGrant"], rpc_pb2.LeaseGrantRequest(TTL=60))
-        disks[full.configuration.name] = FULL
+        disks[full.configuration.name] = OVER_QUOTA
         await until_known(members, lacks_space=True)
         for member in members.all:
             assert await refused(member, KV["Put"], PUT) == NO_SPACE
@@ -162,10 +167,10 @@ async def test_new_data_are_refused_while_a_follower_is_full(tmp_path: Path, dis
         await full.put(b"k", b"v")
 
 
-async def test_a_new_leader_knows_who_is_full(tmp_path: Path, disks: dict[str, Space]) -> None:
+async def test_a_new_leader_knows_who_is_over_quota(tmp_path: Path, disks: dict[str, Space]) -> None:
     async with serving(tmp_path, 3) as members:
         leader, (full, next_leader) = await members.leader(), await members.followers()
-        disks[full.configuration.name] = FULL
+        disks[full.configuration.name] = OVER_QUOTA
         await until_known(members, lacks_space=True)
         move = rpc_pb2.MoveLeaderRequest(targetID=next_leader.node.raft.node_id)
         await leader.call(MAINTENANCE["MoveLeader"], move)
@@ -179,6 +184,7 @@ def a_follower():
         gates=WriteGates(),
         applier=SimpleNamespace(after_apply=[]),
         reads=SimpleNamespace(),
+        health=Health(raft, 1, tuple),
         raft=raft,
     )
 
@@ -207,7 +213,7 @@ async def test_a_member_that_is_gone_holds_up_nobody(
     monkeypatch.setattr(config, "ALARM_TTL_S", 0.5)
     async with serving(tmp_path, 3) as members:
         leader, full = await members.leader(), (await members.followers())[0]
-        disks[full.configuration.name] = FULL
+        disks[full.configuration.name] = OVER_QUOTA
         await until(lambda: leader.node.gates.lacks_space)
         await full.stop()
         await until(lambda: not leader.node.gates.lacks_space)
@@ -226,8 +232,8 @@ async def test_an_operator_raises_and_clears_alarms(tmp_path: Path, disks: dict[
             assert await alarms(member, action=Alarm.DEACTIVATE, **of_other) == [other.node.raft.node_id]
             assert await alarms(member, action=Alarm.DEACTIVATE, **of_other) == []
             await leader.put(b"k", b"v")
-        disks[one.configuration.name] = FULL
-        await until(lambda: leader.node.gates.lacks_space)
+        disks[one.configuration.name] = disks[other.configuration.name] = FULL
+        await until(lambda: len(leader.server.duties.alarms.raised()) == 2)
         of_one = {"memberID": one.node.raft.node_id, "alarm": rpc_pb2.NOSPACE}
         assert await alarms(leader, action=Alarm.DEACTIVATE, **of_one) == [], "its disk is still full"
         assert await refused(leader, KV["Put"], PUT) == NO_SPACE

@@ -1,5 +1,5 @@
-"""A disk that fills up under load: the cluster takes no new data, nobody dies, and deleting frees space again
-(hazard 64).
+"""A disk that fills up under load while another member is down: the cluster takes no new data, nobody dies,
+and deleting frees space again (hazard 64).
 
 One follower has its data on a small file system in memory. It is mounted in a namespace of that process, and
 so goes with it. That member keeps a short log, which would take half of the disk otherwise.
@@ -90,8 +90,9 @@ async def until_taken(client: Client, key: str) -> None:
 async def test_a_disk_fills_up_under_load(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         leader = await cluster.leader()
-        small = next(name for name in cluster.names if name != leader)
+        small, down = (name for name in cluster.names if name != leader)
         await move_to_small_disk(cluster, small)
+        await cluster.kill(down)
         pids = [process.pid for process in cluster.record.processes]
         async with cluster.client("p1") as client:
             await until_taken(client, "kept")
@@ -108,4 +109,4 @@ async def test_a_disk_fills_up_under_load(tmp_path: Path) -> None:
                 await client.compact(deleted.header.revision)
                 await until_taken(client, "again")
         assert [process.pid for process in cluster.record.processes] == pids
-        assert [await cluster.terminate(name) for name in cluster.names] == [0, 0, 0]
+        assert [await cluster.terminate(name) for name in (leader, small)] == [0, 0]

@@ -240,8 +240,8 @@ async def serving(
                     await made.leader()
             yield made
             # All members stop at once, so the leader must not wait for a successor.
-            for name in ("HANDOVER_S", "WATCH_HANDOVER_S"):
-                patch.setattr(f"raftd.lifecycle.server.{name}", 0.0)
+            for name in ("server.HANDOVER_S", "client_ports.WATCH_HANDOVER_S"):
+                patch.setattr(f"raftd.lifecycle.{name}", 0.0)
             patch.setattr(config, "SHUTDOWN_SETTLE_S", 0.0)
             for member in members[:started]:
                 member.kept_back.clear()

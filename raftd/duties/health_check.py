@@ -1,0 +1,114 @@
+"""Looks for this member's ailments, and makes it stand aside while it is sick and the others can do without
+it (`raftd.node.health`). `raftd.duties.alarms` notes a full disk.
+
+Time is counted in samples, so that a pause of the process is no ailment.
+"""
+
+from collections import deque
+from typing import Final
+
+import trio
+
+from raftd.duties.alarms import Alarms
+from raftd.duties.leader_priority import LeaderPriority
+from raftd.node.health import Ailment
+from raftd.node.node import Node
+from raftd.peers.links import PeerLinks
+from raftd.shared.limits import CHECK_S
+from raftd.shared.log import get_logger
+from raftd.shared.tasks.containment import has_broken_task
+from raftd.store import FlushJob
+
+log = get_logger()
+
+SAMPLE_S: Final = CHECK_S / 2
+SYNC_SAMPLES: Final = 12
+OVERDUE_SAMPLES: Final = 4
+"""The disk is slow once so many of the last `SYNC_SAMPLES` have found a sync of the log that had lasted an
+election timeout, and until none has."""
+STUCK_FLUSH_SAMPLES: Final = 12
+"""A flush that somebody waits for is stuck once it has made no progress for so many samples."""
+ONE_WAY_SAMPLES: Final = 3
+"""The link is one-way once so many samples have found new messages from a leader that cannot be dialed."""
+GRACE_S: Final = 2 * CHECK_S
+"""A sick member waits this long before it stands aside, to learn whether the others share its ailment."""
+
+
+class HealthCheck:
+    def __init__(self, node: Node, links: PeerLinks, alarms: Alarms, priority: LeaderPriority) -> None:
+        self._node = node
+        self._links = links
+        self._alarms = alarms
+        self._priority = priority
+        self._overdue_syncs: deque[bool] = deque(maxlen=SYNC_SAMPLES)
+        self._is_disk_slow = False
+        self._flush_progress: tuple[FlushJob, int] | None = None
+        self._stuck_samples = self._one_way_samples = self._leaders_bytes = 0
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._examine)
+            nursery.start_soon(self._stand_aside_when_sick)
+
+    async def _examine(self) -> None:
+        node = self._node
+        while True:
+            await trio.sleep(SAMPLE_S)
+            node.health.note(Ailment.WRONG_DATA, node.has_wrong_data)
+            node.health.note(Ailment.SLOW_DISK, self._sample_disk())
+            node.health.note(Ailment.STUCK_FLUSH, self._sample_flush())
+            node.health.note(Ailment.ONE_WAY_LINK, self._sample_link())
+            node.health.note(Ailment.FAILING_DUTY, has_broken_task(node))
+
+    def _sample_disk(self) -> bool:
+        """Return True if the disk is slow."""
+        self._overdue_syncs.append(self._node.raft.is_sync_overdue())
+        self._is_disk_slow = sum(self._overdue_syncs) >= (1 if self._is_disk_slow else OVERDUE_SAMPLES)
+        return self._is_disk_slow
+
+    def _sample_flush(self) -> bool:
+        """Return True if the flush is stuck."""
+        flush, before = self._node.applier.flush, self._flush_progress
+        self._flush_progress = (flush, flush.steps) if flush is not None and flush.is_urgent else None
+        is_unchanged = before is not None and before == self._flush_progress
+        self._stuck_samples = self._stuck_samples + 1 if is_unchanged else 0
+        return self._stuck_samples >= STUCK_FLUSH_SAMPLES
+
+    def _sample_link(self) -> bool:
+        """Return True if this member hears a leader that it cannot reach. Clients would wait here, because it
+        seems to have one."""
+        node, leader = self._node, self._node.soft_state.leader
+        if node.leads or node.quorum.is_lost or (leader is not None and self._links.reaches(leader)):
+            self._one_way_samples = 0
+        elif leader is not None and (traffic := self._links.traffic().get(leader)) is not None:
+            self._one_way_samples += traffic.received_bytes != self._leaders_bytes
+            self._leaders_bytes = traffic.received_bytes
+        return self._one_way_samples >= ONE_WAY_SAMPLES
+
+    async def _stand_aside_when_sick(self) -> None:
+        node, health = self._node, self._node.health
+        while True:
+            while not health.ailment:
+                await node.wait_change()
+            log.warning("this member is sick", reason=f"it {health.ailment}")
+            try:
+                await self._alarms.exchange()
+                await trio.sleep(GRACE_S)
+                while health.ailment:
+                    await self._follow_the_majority()
+                    await trio.sleep(CHECK_S)
+            finally:
+                node.stand_aside(False)
+            log.info("this member is healthy again")
+            await self._alarms.exchange()
+
+    async def _follow_the_majority(self) -> None:
+        node = self._node
+        await self._alarms.exchange()
+        # A leader that cannot be asked still shows by its messages that it has a quorum.
+        is_one_way = self._one_way_samples >= ONE_WAY_SAMPLES
+        is_dispensable = is_one_way or node.health.is_dispensable(node.raft.node_id)
+        node.stand_aside(is_dispensable)
+        if is_dispensable and node.leads:
+            node.transfer_leadership(self._priority.successor())

@@ -1,0 +1,103 @@
+"""Serves a node's clients, except while it stands aside (`raftd.node.health`).
+
+The ports are then closed, as those of a dead member are. Refusing each call would not do: gRPC's load
+balancing keeps sending calls to a server for as long as it accepts connections, and stock clients do not
+retry writes.
+"""
+
+from functools import partial
+from typing import Final
+
+import trio
+
+from raftd import config
+from raftd.lifecycle.assembly.core import Core
+from raftd.lifecycle.assembly.services import Services
+from raftd.options import NodeConfiguration
+from raftd.peers.bootstrap import address_of
+from raftd.security import Security
+from raftd.shared.gateway.application import Gateway
+from raftd.shared.gateway.client_port import ClientPort
+from raftd.shared.gateway.routes import routes
+from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX, MIB, SHUTDOWN_STEP_S
+from raftd.shared.log import get_logger
+from raftd.shared.process.monitoring import Monitoring
+from raftd.shared.transport.options import RECEIVE_BYTES
+from raftd.shared.transport.server.grpc_server import serve
+
+log = get_logger()
+
+WATCH_HANDOVER_S: Final = SHUTDOWN_STEP_S / 4
+DRAIN_S: Final = 2 * SHUTDOWN_STEP_S
+"""How long a node that closes its ports waits for watchers to be told where to resume, and then for unary
+calls to finish."""
+
+
+class ClientPorts:
+    def __init__(self, core: Core, services: Services, security: Security) -> None:
+        self._core = core
+        self._services = services
+        self._security = security
+
+    async def run(
+        self, monitoring: Monitoring, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> None:
+        """Serve until cancelled, and then drain. Raises AddressInUse or CannotListen."""
+        node = self._core.node
+        while True:
+            async with trio.open_nursery() as serving:
+                gateway = await self._open(serving, monitoring)
+                task_status.started()
+                task_status = trio.TASK_STATUS_IGNORED
+                try:
+                    while not node.stands_aside:
+                        await node.wait_change()
+                    log.warning("standing aside: the client ports are closed while the others are healthy")
+                    await trio.sleep(config.SHUTDOWN_SETTLE_S)
+                    await self.hand_over_watches()
+                finally:
+                    gateway.stop(DRAIN_S)
+                serving.cancel_scope.cancel()  # drains
+            while node.stands_aside:
+                await node.wait_change()
+
+    async def hand_over_watches(self) -> None:
+        """Let watchers know where to resume."""
+        with trio.move_on_after(WATCH_HANDOVER_S):
+            await self._services.watch.hand_over()
+
+    async def _open(self, serving: trio.Nursery, monitoring: Monitoring) -> Gateway:
+        configuration, security, services = (
+            self._core.configuration,
+            self._security,
+            self._services.for_clients,
+        )
+        streams_max, traffic = configuration.max_concurrent_streams, self._services.metrics.traffic
+        json_routes = routes(services) if configuration.serves_json else {}
+        gateway = Gateway(json_routes, monitoring.health, configuration.host_whitelist, streams_max, traffic)
+        application = ClientPort(gateway, monitoring)
+        served, plaintext = configuration.served_client_urls, configuration.plaintext_client_urls
+        for guard, urls in (
+            (security.clients, [url for url in served if url not in plaintext]),
+            (security.plaintext_clients, plaintext),
+        ):
+            drained = partial(
+                serve,
+                application=application,
+                guard=guard,
+                admission=self._core.admission,
+                grace_s=DRAIN_S,
+                traffic=traffic,
+                receive_bytes=_receive_bytes(configuration),
+                streams_max=streams_max,
+            )
+            if urls:
+                await serving.start(drained, [address_of(url) for url in urls], services)
+        log.info("serving", name=configuration.name, clients=[address_of(url) for url in served])
+        return gateway
+
+
+def _receive_bytes(configuration: NodeConfiguration) -> int:
+    """Return the largest message that clients may send. A request that only just exceeds --max-request-bytes
+    must arrive, to get etcd's error."""
+    return max(RECEIVE_BYTES, min(configuration.max_request_bytes, LARGE_MESSAGE_BYTES_MAX) + MIB)

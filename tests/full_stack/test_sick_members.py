@@ -1,0 +1,38 @@
+"""A sick member is never worse than a dead one: with each ailment, clients are held to the bounds that a
+dead member meets (`tests.full_stack.demands`, which has the kinds of call)."""
+
+import pytest
+
+from tests.full_stack.running import simulate
+
+AILMENTS = {
+    "full disk": "has a full disk for 14 s",
+    "dead": "loses power for 14 s",
+    "hung disk": "has a disk that hangs for 14 s",
+    "slow disk": "takes 700 ms for a sync for 14 s",
+    "stuck flush": "runs store-flush 14000 ms late for 14 s",
+    "failing duty": "has duties that fail for 14 s",
+    "rolled back": "is rolled back to that copy",
+    "cloned": "has a clone from that copy for 14 s",
+    "not heard": "is not heard by nodes for 14 s",
+    "not hearing": "does not hear nodes for 14 s",
+}
+STORY = """
+set proxies 1
+set MAX_UNFLUSHED_ROWS 20
+0.0 administrator lets {leader} lead
+0.5 n1 has its disk copied
+0.5 clientctl-at-n1 demands service for 13 s
+0.5 plain-at-p1 demands service for 13 s
+1.5 n1 {ailment}
+15.5 plain-at-p1 reads a
+"""
+
+
+@pytest.mark.sample(first=1)
+@pytest.mark.parametrize("leader", ["n1", "n3"], ids=["leader", "follower"])
+@pytest.mark.parametrize("ailment", AILMENTS)
+def test_all_calls_go_on(tmp_path, ailment, leader):
+    (tmp_path / "story").write_text(STORY.format(leader=leader, ailment=AILMENTS[ailment]))
+    story = simulate("--replay", tmp_path / "story")
+    assert story.count("the longest wait") == 12

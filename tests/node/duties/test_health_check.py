@@ -1,0 +1,112 @@
+"""A sick member stands aside while a healthy majority exists, and serves while it is needed.
+`tests/full_stack/test_sick_members.py` has all ailments, as clients see them."""
+
+import pytest
+
+from clientctl.cli.admin.diagnosis import diagnose
+from clientctl.client import Client
+from clientctl.tools.members.survey import survey
+from raftd.duties.space_alarm import SpaceAlarm
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.limits import MIB
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.transport.client.channel import connect
+from raftd.store import Store
+from tests.support.http import get
+from tests.support.methods import KV, MAINTENANCE
+from tests.support.nodes.calls import refused
+from tests.support.nodes.monitoring import metrics, pages
+from tests.support.nodes.serving import FAST, serving
+from tests.support.nodes.space import NO_SPACE, alarms, mib
+from tests.support.waiting import BOUND_S, until
+
+PUT = rpc_pb2.PutRequest(key=b"k", value=b"v")
+
+
+@pytest.fixture
+def full(monkeypatch):
+    """The members whose disks another program has filled."""
+    members = set()
+
+    def space(store):
+        return mib(1, 0 if store.directory.name in {it.configuration.name for it in members} else 10_000)
+
+    monkeypatch.setattr(Store, "space", space)
+    monkeypatch.setattr("raftd.duties.space_alarm.SPACE_CHECK_S", 0.02)
+    for name in ("GRACE_S", "CHECK_S"):
+        monkeypatch.setattr(f"raftd.duties.health_check.{name}", 0.05)
+    return members
+
+
+async def is_open(member):
+    try:
+        async with connect(member.address, isolated=True) as channel:
+            await channel.unary(MAINTENANCE["Status"], rpc_pb2.StatusRequest(), timeout=BOUND_S)
+    except Status:
+        return False
+    return True
+
+
+async def until_closed(member):
+    async def is_closed():
+        return not await is_open(member)
+
+    await until(is_closed)
+
+
+async def test_a_sick_leader_stands_aside_until_it_has_recovered(tmp_path, full):
+    async with serving(tmp_path, 3) as members, pages(sick := await members.leader()) as monitoring:
+        full.add(sick)
+        await until_closed(sick)
+        leader = await members.leader()
+        await leader.put(b"k", b"v")
+        assert await alarms(leader) == []
+        ready = await get(monitoring, "/readyz")
+        assert (ready.status, "has a disk that is full" in ready.text) == (503, True)
+        assert (await get(monitoring, "/livez")).status == 200
+        assert (await metrics(monitoring))["raftd_nospace"] == 1
+        move = rpc_pb2.MoveLeaderRequest(targetID=sick.node.raft.node_id)
+        assert (await refused(leader, MAINTENANCE["MoveLeader"], move))[:2] == errors.BAD_LEADER_TRANSFEREE
+        async with Client([leader.address]) as client:
+            diagnosis = diagnose(await survey(client), expects_backup=False)
+        assert diagnosis.summary.startswith("2 of 3 voters are healthy")
+        problems = {it.subject: it.problem for it in diagnosis.problems}
+        assert problems[sick.configuration.name].startswith("has a disk that is full")
+        full.clear()
+        await until(lambda: is_open(sick))
+        assert await sick.get(b"k") == b"v"
+        assert (await get(monitoring, "/readyz")).status == 200
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("trouble", ["sick", "dead"])
+async def test_a_sick_member_serves_what_it_can_without_a_healthy_majority(tmp_path, full, trouble):
+    async with serving(tmp_path, 3, **FAST) as members:
+        sick, second = await members.followers()
+        await sick.put(b"old", b"v")
+        full.add(sick)
+        await until_closed(sick)
+        if trouble == "sick":
+            full.add(second)
+        else:
+            await second.stop()
+        await until(lambda: is_open(sick))
+        await until(lambda: any(it.node.leads and it.node.gates.lacks_space for it in members.all))
+        assert await refused(sick, KV["Put"], PUT) == NO_SPACE
+        assert await sick.get(b"old") == b"v"
+        assert (await sick.call(KV["DeleteRange"], rpc_pb2.DeleteRangeRequest(key=b"old"))).deleted == 1
+
+
+def test_a_dispensable_member_raises_the_alarm_only_for_its_quota():
+    for space, is_raised in ((mib(1, 0), False), (mib(1001, 0), True)):
+        alarm = SpaceAlarm(1000 * MIB)
+        alarm.update(space, is_dispensable=True)
+        assert (alarm.is_disk_full, alarm.is_raised) == (True, is_raised)
+
+
+def test_a_dispensable_member_has_history_compacted_only_if_that_can_cure_it():
+    for space, may_cure in ((mib(10, 200), False), (mib(900, 200), True)):
+        alarm = SpaceAlarm(10_000 * MIB)
+        alarm.update(space, is_dispensable=True)
+        assert alarm.needs_compaction(space, 0) is may_cure
