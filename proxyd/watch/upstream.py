@@ -22,7 +22,7 @@ from proxyd.routing.deadlines import timeout_error
 from proxyd.watch.events import Fragments
 from proxyd.watch.feed import Feed
 from raftd.shared import errors
-from raftd.shared.budgets import STALL_S
+from raftd.shared.budgets import SMALL_BYTES, STALL_S
 from raftd.shared.errors import Status
 from raftd.shared.etcd.version import API_VERSION
 from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, EventOptions, refusal_of
@@ -270,11 +270,19 @@ class Upstream:
         with suppress(StreamEnded, Status):
             while True:
                 self._work = trio.Event()
-                request = self._next_request()
-                if request is None:
-                    await self._work.wait()
+                if requests := self._next_requests():
+                    await stream.send_all(requests)
                 else:
-                    await stream.send(request)
+                    await self._work.wait()
+
+    def _next_requests(self) -> list[WatchRequest]:
+        """Return the requests to send together. They share a system call here, and a read at the node."""
+        requests: list[WatchRequest] = []
+        size_bytes = 0
+        while size_bytes < SMALL_BYTES and (request := self._next_request()) is not None:
+            requests.append(request)
+            size_bytes += request.ByteSize()
+        return requests
 
     def _next_request(self) -> WatchRequest | None:
         if self._to_cancel:
