@@ -5,7 +5,7 @@ sockets are served in one round, and the resulting output is sent at the end of 
 """
 
 import select
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from functools import partial
 from time import perf_counter
 from typing import Final, Protocol
@@ -29,7 +29,7 @@ class Watched(Protocol):
     def fileno(self) -> int: ...
 
 
-_Ready = Callable[[Iterable[tuple[int, int]]], None]
+_Ready = Callable[[Sequence[tuple[int, int]]], None]
 """Receives the readable sockets as (file descriptor, events) pairs, as epoll returns them."""
 
 
@@ -97,6 +97,7 @@ class Poller:
         """Each with the number of its failed attempts."""
         self._later = trio.Event()
         self._is_in_round = False
+        self._has_more_sockets = False
         self._idle: trio.lowlevel.Task | None = None
         self._sockets = (_EpollWaiter if hasattr(select, "epoll") else _TaskWaiter)(self._read)
 
@@ -134,6 +135,16 @@ class Poller:
             idle, self._idle = self._idle, None
             trio.lowlevel.reschedule(idle)
 
+    @classmethod
+    def defer_if_busy(cls, function: Callable[[], object]) -> bool:
+        """If a round is running and has further sockets to serve, call a function at its end and return
+        True."""
+        poller = cls._current.get()
+        if poller is None or not poller._has_more_sockets:
+            return False
+        poller.call_soon(function)
+        return True
+
     def call_later(self, function: Callable[[], None]) -> None:
         """Like `call_soon`, within `POLL_S`. Repeated requests are coalesced."""
         self._due_later[function] = 0
@@ -153,9 +164,10 @@ class Poller:
             self._due_later[function] = failures + 1
             self._later.set()
 
-    def _read(self, found: Iterable[tuple[int, int]]) -> None:
+    def _read(self, found: Sequence[tuple[int, int]]) -> None:
         self._is_in_round = True
-        for number, _ in found:
+        for position, (number, _) in enumerate(found, 1):
+            self._has_more_sockets = position < len(found)
             # One callback may close another's socket.
             if (readable := self._readers.get(number)) is not None:
                 _call(readable)
