@@ -218,7 +218,7 @@ class Sources:
                 self.problems.append(
                     f"{where} must be a string, a whole number, true, false or an array of strings"
                 )
-            else:
+            elif text or flag not in in_file:  # an empty value must not lift a restriction
                 in_file[flag] = Given(text, name, spell, file)
         self.given = in_file | self.given
 
@@ -268,9 +268,10 @@ class Sources:
 def _flat(
     keys: Mapping[str, Any], sections: Mapping[str, str], *, ignores_case: bool
 ) -> Iterator[tuple[str, str, Any]]:
-    """Yield each setting's path in the file, its name as a flag, and its value."""
+    """Yield each setting's path in the file, its name as a flag, and its value. Those in sections come last,
+    so that they prevail over a namesake at the top level, which etcd ignores."""
     folded = str.lower if ignores_case else str
-    for key, value in keys.items():
+    for key, value in sorted(keys.items(), key=lambda item: folded(item[0]) in sections):
         prefix = sections.get(folded(key))
         if prefix is None or not isinstance(value, dict):
             yield key, folded(key), value

@@ -136,6 +136,25 @@ async def test_the_corrections(addresses):
     assert accepted("yaml", {"experimental-corrupt-check-time": 90 * 10**9}, addresses).corrupt_check_s == 90
 
 
+@pytest.mark.parametrize("is_first", [True, False])
+@pytest.mark.parametrize(
+    "stray",
+    ["trusted-ca-file: ''", "trusted-ca-file: other.crt", "client-cert-auth: no", "peer-allowed-cn: ''"],
+)
+def test_a_key_outside_its_section_lifts_no_restriction(tmp_path, stray, is_first):
+    files = "cert-file: m.crt, key-file: m.key, trusted-ca-file: ca.crt"
+    lines = [
+        "listen-peer-urls: https://127.0.0.1:2380",
+        f"client-transport-security: {{{files}, client-cert-auth: true}}",
+        f"peer-transport-security: {{{files}, allowed-cn: [m]}}",
+    ]
+    file = tmp_path / "etcd.yaml"
+    file.write_text("\n".join([stray, *lines] if is_first else [*lines, stray]))
+    node = load(NodeConfiguration, "raftd", "", ABOUT, ["--config-file", str(file)], {})
+    assert (node.trusted_ca_file, node.client_cert_auth) == (Path("ca.crt"), True)
+    assert list(node.peer_allowed_names) == ["m"]
+
+
 @pytest.mark.parametrize(
     ("settings", "problem"),
     [
