@@ -167,7 +167,8 @@ class Proposals:
     def propose(self, raft: Raft, cluster_time_ms: int, *, logs_write_sets: bool) -> None:
         """Propose the waiting commands, in as few entries as the limits allow. They keep waiting while Raft
         has too much in flight. `logs_write_sets` means that all members can read write sets."""
-        while self.waiting:
+        self._evaluator.begin_turn()
+        while self.waiting and self._evaluator.has_capacity:  # else the new entry's commit brings a turn
             batch = self._next_batch()
             refusal = raft.refusal(sum(submission.size_bytes for submission in batch))
             if refusal is not None:
@@ -229,7 +230,7 @@ class Proposals:
             proposed.evaluated.append(submission)
             proposed.results.append(results)
             size_bytes += write_set.size_bytes
-            if size_bytes > config.MAX_ENTRY_BYTES:
+            if size_bytes > config.MAX_ENTRY_BYTES or not evaluator.has_capacity:
                 break
         return proposed
 

@@ -15,7 +15,7 @@ from raftd.core.ready import Role
 from raftd.kv import TABLES, StateMachine
 from raftd.kv.evaluate.evaluator import Evaluator
 from raftd.kv.evaluate.on_leader import COPIED_BYTES_MAX
-from raftd.kv.evaluate.proposed_state import ProposedState
+from raftd.kv.evaluate.proposed_state import TURN_READ_BYTES_MAX, ProposedState
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc.store import View
 from raftd.kv.schema.log_entry import (
@@ -325,6 +325,29 @@ def test_the_log_does_not_carry_earlier_values_without_bound() -> None:
         assert evaluated is not None
         assert evaluated.size_bytes <= COPIED_BYTES_MAX + 1000
         assert len(evaluated.sequences) in (3, 9)
+
+
+@pytest.mark.parametrize(("commands_per_group", "evaluated", "waiting"), [(1, 9, 41), (50, 17, 0)])
+def test_the_lookups_of_a_turn_are_bounded(commands_per_group, evaluated, waiting) -> None:
+    """Each of these small commands reads a large value, on the leader's event loop."""
+    large = bytes(TURN_READ_BYTES_MAX // 16)
+    replica = Replica()
+    replica.call(rpc_pb2.PutRequest(key=b"k", value=large))
+    decisions = Evaluator(LIMITS, ProposedState(lambda: replica.machine.view(replica.transaction)))
+    decisions.on_elected()
+    request = rpc_pb2.TxnRequest(compare=[rpc_pb2.Compare(key=b"k")], success=[op_put(b"k")])
+    group = Group.of(0, 0, [Command(Kind.TXN, 0, request.SerializeToString())] * commands_per_group)
+    proposals, log = Proposals(decisions, 1, 2), Log(Random(0))
+    for _ in range(2):  # each turn has its own budget
+        decisions.revision = 2
+        log.entries.clear()
+        for _ in range(50 // commands_per_group):
+            proposals.add(Submission(group, 100, lambda _: None))
+        proposals.propose(cast(Raft, log), 0, logs_write_sets=True)
+        write_sets = [each for entry in log.entries for each in decode_payload(entry.payload).write_sets]
+        assert len(proposals.waiting) == waiting
+        assert sum(len(write_set.sequences) for write_set in write_sets) == evaluated
+        proposals.waiting.clear()
 
 
 @pytest.mark.parametrize(

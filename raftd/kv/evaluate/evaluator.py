@@ -146,6 +146,15 @@ class Evaluator:
 
     # Groups that are about to be proposed.
 
+    def begin_turn(self) -> None:
+        """Renew the budget for lookups, which keeps many small commands from holding up the event loop."""
+        self._keys.begin_turn()
+
+    @property
+    def has_capacity(self) -> bool:
+        """False if further groups should wait for the next turn."""
+        return self._keys.has_capacity
+
     def uses_new_numbers(self, cluster_time_ms: int, group: Group, user: str = "") -> bool:
         """Return True if the group's session certainly exists and none of its commands is a retry."""
         if not group.session:

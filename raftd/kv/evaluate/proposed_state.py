@@ -14,6 +14,10 @@ from raftd.kv.mvcc.store import View
 from raftd.kv.schema.version_rows import Version, version_of
 from raftd.kv.schema.write_set import Change
 
+TURN_READ_BYTES_MAX: Final = 16 * 1024 * 1024
+"""Bytes of applied values that the leader looks up in one turn: about 5 ms. After half of them, further
+groups wait for the next turn. If one group uses up the other half too, the rest of it is deferred."""
+
 _ABSENT: Final = Version()
 _revision_of: Final[Callable[[Change], int]] = attrgetter("revision")
 
@@ -30,6 +34,16 @@ class ProposedState:
         self._indexed: deque[Change] = deque()
         self._unindexed: list[Change] = []
         """The changes since the last lookup. Plain puts need none, so they are never indexed."""
+        self._read_bytes = 0
+
+    def begin_turn(self) -> None:
+        """Renew the budget for lookups."""
+        self._read_bytes = 0
+
+    @property
+    def has_capacity(self) -> bool:
+        """True if the turn's budget suffices for another group."""
+        return self._read_bytes <= TURN_READ_BYTES_MAX // 2
 
     def add(self, changes: list[Change]) -> None:
         """Add the write set of an evaluated command."""
@@ -49,7 +63,9 @@ class ProposedState:
         self._unindexed.clear()
 
     def begin_lookups(self) -> bool:
-        """Return True if `version` and `has_lease` may be called, which holds until `end_lookups`."""
+        """Return True if `version` and `has_lease` may be called now. `end_lookups` must follow."""
+        if self._read_bytes > TURN_READ_BYTES_MAX:
+            return False
         if self._view is None:
             self._view = self._applied_view()
         return self._view is not None
@@ -66,7 +82,11 @@ class ProposedState:
         if version is not None:
             return version
         key_value = self._view.get(key)
-        return _ABSENT if key_value is None else version_of(key_value)
+        if key_value is None:
+            return _ABSENT
+        version = version_of(key_value)
+        self._read_bytes += len(version.value)
+        return version
 
     def has_lease(self, lease: int) -> bool:
         """Return True if a lease certainly exists. False may be stale while its grant is in flight."""
