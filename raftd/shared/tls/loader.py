@@ -149,6 +149,15 @@ def load(
     )
 
 
+def load_revocations(files: CertificateFiles, in_use: Material) -> Revocations:
+    """Load only the revocation lists, for the authorities in use. Raises CertificateRefused."""
+    if files.revoked is None or files.authorities is None:
+        return in_use.revocations
+    return _revocations(
+        files.revoked, _certificates(files.authorities, in_use.credentials.authorities or b"")
+    )
+
+
 def load_caller(authorities: Path | None, certificate: Path | None, key: Path | None) -> TlsCredentials:
     """Load a client's credentials for any etcd-compatible server; no raftd identity is required. Raises
     CertificateRefused."""

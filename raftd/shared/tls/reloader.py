@@ -6,6 +6,8 @@ the old certificate stays in use.
 """
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -17,7 +19,15 @@ from raftd.shared.tasks.containment import report
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.identity import Identity
 from raftd.shared.tls.limits import CERTIFICATES_POLL_S, NOT_RELOADED, RENEWAL_DUE
-from raftd.shared.tls.loader import CertificateRefused, Material, NotValidYet, Usage, as_text, load
+from raftd.shared.tls.loader import (
+    CertificateRefused,
+    Material,
+    NotValidYet,
+    Usage,
+    as_text,
+    load,
+    load_revocations,
+)
 from raftd.shared.tls.options import CertificateFiles
 from raftd.shared.tls.steady_clock import SteadyWallClock
 
@@ -101,17 +111,27 @@ class Certificates:
             log.error(f"{NOT_RELOADED}: the old ones stay in use", reason=self._refusal)
             if isinstance(refused, NotValidYet):  # the issuer's clock is ahead: the same files will do soon
                 self._stamps = ()
+            await self._reload_revocations()
             return
         except Exception as error:
             self._refusal = f"unexpected {type(error).__name__} in {', '.join(map(str, self._files.all))}"
             report("reload", error, reason=self._refusal)
             return
         self._refusal = ""
+        self._use(material)
+
+    async def _reload_revocations(self) -> None:
+        """Take the revocation lists by themselves, so that a refused certificate does not hold them up."""
+        with suppress(CertificateRefused):  # the refusal of the whole has been logged
+            revocations = await trio.to_thread.run_sync(load_revocations, self._files, self.material)
+            self._use(replace(self.material, revocations=revocations), "revocation lists reloaded")
+
+    def _use(self, material: Material, event: str = "certificates reloaded") -> None:
         if material == self.material:
             return
         self.material = material
         log.info(
-            "certificates reloaded",
+            event,
             certificate=str(self._files.certificate),
             identity=str(material.identity or ""),
             expires=as_text(material.not_after),

@@ -11,6 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
 from clientctl.tools.certificates.issuing import Authority
+from raftd.shared.errors import Status
 from raftd.shared.tls import reloader
 from raftd.shared.tls.loader import CertificateRefused, Usage, load_caller
 from raftd.shared.tls.reloader import Certificates
@@ -116,6 +117,19 @@ async def test_no_revocation_list_is_skipped(listener, between):
     assert len(start(listener.files).material.revocations.serials) == 1
     path.write_bytes(first + b"\n" + second.partition(b"\n")[2])
     await assert_refused(listener, path, "block 2 has no beginning")
+
+
+@pytest.mark.parametrize("file", ["certificate", "key", "authorities"])
+async def test_a_refused_file_does_not_hold_up_a_revocation(listener, file):
+    getattr(listener.files, file).write_bytes(b"damaged")
+    revoked = issue(listener.callers)
+    listener.files.revoked.write_bytes(list_pem(listener.callers, revoked))
+    await listener.certificates.reload()
+    assert listener.certificates.warnings
+    async with listener.running():
+        assert await listener.put(issue(listener.callers))
+        with pytest.raises(Status, match="revoked"):
+            await listener.put(revoked)
 
 
 def test_correcting_the_mode_of_a_key_counts_as_a_change(listener):
