@@ -75,7 +75,7 @@ class Volume:
 
 @contextmanager
 def mounted(parent: Path, kind: str, size_mib: int) -> Iterator[Volume]:
-    """A new tmpfs or ext4 below `parent`."""
+    """A new tmpfs, ext4, btrfs or xfs below `parent`."""
     path, image = parent / kind, parent / f"{kind}.image"
     path.mkdir()
     if kind == "tmpfs":
@@ -83,7 +83,8 @@ def mounted(parent: Path, kind: str, size_mib: int) -> Iterator[Volume]:
     else:
         with image.open("wb") as file:
             file.truncate(size_mib << 20)
-        _run("mkfs.ext4", "-q", "-m", 0, "-b", BLOCK_BYTES, "-N", INODES, "-E", "nodiscard", image)
+        options = ("-m", 0, "-b", BLOCK_BYTES, "-N", INODES, "-E", "nodiscard") if kind == "ext4" else ()
+        _run(f"mkfs.{kind}", "-q", *options, image)
         _run("mount", "-o", "loop", image, path)
     try:
         yield Volume(path)

@@ -9,10 +9,13 @@ undo the last commit, and a vote with it. `lib_version` pins the 0.9 file format
 variable LMDB_DEFAULT_LIB_VERSION could otherwise change.
 """
 
+import fcntl
 import os
+import struct
 import threading
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -41,22 +44,45 @@ DAMAGE = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError, lmdb.V
 _LIB_VERSION_0_9 = 0
 _READERS_FILE_BYTES = 64 * (MAX_READERS + 4)
 """A cache line for each reader, and at most four for the header."""
+_STAT_BLOCK_BYTES = 512
+# From linux/fs.h.
+_FS_IOC_GETFLAGS, _FS_IOC_SETFLAGS, _FS_NOCOW_FL = 0x80086601, 0x40086602, 0x00800000
 
 
 def _allocate_readers_file(directory: Path, file: str) -> None:
     """Give LMDB's reader table its blocks. LMDB would leave the file sparse and write it through a memory
-    map, which on a full disk kills the process with SIGBUS."""
+    map, which on a full disk kills the process with SIGBUS. So would copy-on-write, which needs a new block
+    for each write."""
     with refused_on_error(directory):
         flags = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
         descriptor = os.open(directory / (file + READERS_SUFFIX), flags, 0o600)
         try:
-            if hasattr(os, "posix_fallocate"):
+            _write_in_place(descriptor)
+            # XFS refuses on a full disk even if there is nothing to allocate.
+            is_allocated = os.fstat(descriptor).st_blocks * _STAT_BLOCK_BYTES >= _READERS_FILE_BYTES
+            if hasattr(os, "posix_fallocate") and not is_allocated:
                 os.posix_fallocate(descriptor, 0, _READERS_FILE_BYTES)
         except OSError as error:
             if error.errno in NO_SPACE:  # not every file system can allocate
                 raise
         finally:
             os.close(descriptor)
+
+
+def _write_in_place(descriptor: int) -> None:
+    """Turn off copy-on-write for a reader table, like `chattr +C`, if its file system has that."""
+
+    def flags() -> int:
+        return int(struct.unpack("i", fcntl.ioctl(descriptor, _FS_IOC_GETFLAGS, bytes(4)))[0])
+
+    with suppress(OSError):
+        wanted = struct.pack("i", flags() | _FS_NOCOW_FL)
+        fcntl.ioctl(descriptor, _FS_IOC_SETFLAGS, wanted)
+        if not flags() & _FS_NOCOW_FL:
+            # Btrfs obeys only for an empty file. The lock fails if another process has the database open.
+            fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            os.ftruncate(descriptor, 0)
+            fcntl.ioctl(descriptor, _FS_IOC_SETFLAGS, wanted)
 
 
 def _bytes_of(found: "_StatDict") -> int:
