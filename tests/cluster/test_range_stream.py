@@ -1,12 +1,15 @@
 """RangeStream at a node and through a proxy: its chunks, merged, are the reply to Range."""
 
 import pytest
+import trio
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.frontend import range_stream
 from raftd.shared.frontend.range_stream import PAGE_BYTES
 from raftd.shared.pb.rpc_pb2 import CompactionRequest, PutRequest, RangeRequest, RangeResponse, TxnRequest
 from raftd.shared.transport.client.channel import connect
+from raftd.shared.transport.server.active_calls import Calls
 from raftd.shared.transport.stream import StreamEnded
 from tests.support.methods import KV
 from tests.support.nodes.serving import proxy_of, serving
@@ -82,3 +85,27 @@ async def test_a_large_range_is_read_at_one_revision_as_the_client_takes_it(tmp_
         assert (chunks[-1].header.revision, chunks[-1].kvs[-1].mod_revision) == (61, 61)
         with pytest.raises(Status, match="compacted"):
             await chunks_of(node.channel, RangeRequest(**ALL), compact)
+
+
+async def test_a_graceful_stop_lets_it_finish(tmp_path, monkeypatch):
+    """etcd's client would not retry it."""
+    monkeypatch.setattr("raftd.lifecycle.client_ports.DRAIN_S", BOUND_S)
+    has_begun, is_draining, invoke, stop = trio.Event(), trio.Event(), range_stream.invoke, Calls.stop
+
+    async def invoke_late(*arguments):
+        has_begun.set()
+        await is_draining.wait()
+        return await invoke(*arguments)
+
+    async def stop_node():
+        await has_begun.wait()
+        await node.stop()
+
+    monkeypatch.setattr(range_stream, "invoke", invoke_late)
+    monkeypatch.setattr(Calls, "stop", lambda calls, **options: stop(calls, **options) or is_draining.set())
+    async with serving(tmp_path, 1) as members, trio.open_nursery() as nursery:
+        (node,) = members.all
+        puts = [{"request_put": PutRequest(key=b"k%03d" % it, value=b"v")} for it in range(100)]
+        await node.call(KV["Txn"], TxnRequest(success=puts))
+        nursery.start_soon(stop_node)
+        assert sum(len(it.kvs) for it in await chunks_of(node.channel, RangeRequest(**ALL))) == 100

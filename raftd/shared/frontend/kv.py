@@ -32,7 +32,9 @@ class KV:
             "Compact": partial(self._backend.write, Kind.COMPACT),
         }
         descriptor = rpc_pb2.DESCRIPTOR.services_by_name["KV"]
-        return Service(descriptor, {"RangeStream": partial(stream_range, self.range)}, starts, starts)
+        streams = {"RangeStream": partial(stream_range, self.range)}
+        # etcd's client does not retry RangeStream, so a graceful stop has to wait for it.
+        return Service(descriptor, streams, starts, starts, finite=streams)
 
     def put(self, request: bytes, call: Call) -> None:
         self._backend.write(Kind.PUT, request, call)

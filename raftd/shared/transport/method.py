@@ -29,9 +29,18 @@ class Method:
     """The last part of the path, such as Put."""
     is_long: bool = False
     """True for a stream, and for a method that `waits` without a bound."""
+    is_finite: bool = False
+    """True for a stream that ends soon by itself, like a unary call."""
+
+    @property
+    def is_open_ended(self) -> bool:
+        """True for a stream that a graceful stop does not wait for."""
+        return self.is_stream and not self.is_finite
 
     @classmethod
-    def of(cls, descriptor: MethodDescriptor, *, raw: bool, waits: bool = False) -> "Method":
+    def of(
+        cls, descriptor: MethodDescriptor, *, raw: bool, waits: bool = False, is_finite: bool = False
+    ) -> "Method":
         """Build a method from its descriptor. With `raw`, requests and replies are serialized bytes instead
         of message objects."""
         request, reply = GetMessageClass(descriptor.input_type), GetMessageClass(descriptor.output_type)
@@ -47,6 +56,7 @@ class Method:
             is_stream,
             descriptor.name,
             is_stream or waits,
+            is_finite,
         )
 
     @classmethod

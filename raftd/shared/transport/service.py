@@ -23,7 +23,7 @@ class Service:
 
     The frequent calls are in `starts`, and need no task. Each of the `handlers` runs in a task. Other methods
     return UNIMPLEMENTED. Methods named in `raw` take and return serialized bytes. Those in `waiting` may wait
-    without a bound, as for a lock.
+    without a bound, as for a lock. Streams in `finite` end soon by themselves.
     """
 
     def __init__(
@@ -33,18 +33,20 @@ class Service:
         raw: Collection[str] = (),
         starts: Mapping[str, Start] | None = None,
         waiting: Collection[str] = (),
+        finite: Collection[str] = (),
     ) -> None:
         assert not handlers.keys() & (starts or {}).keys(), "a method has one implementation"
         starts = {name: in_task(handler) for name, handler in handlers.items()} | dict(starts or {})
-        unknown = {*starts, *raw, *waiting}.difference(descriptor.methods_by_name)
+        unknown = {*starts, *raw, *waiting, *finite}.difference(descriptor.methods_by_name)
         assert not unknown, f"{descriptor.full_name} has no {unknown}"
         self._descriptor = descriptor
         self._raw = raw
         self._waiting = waiting
+        self._finite = finite
         self.name = descriptor.full_name
         self.methods: dict[str, tuple[Method, Start]] = {
             method.name: (
-                _method_of(method, method.name in raw, method.name in waiting),
+                _method_of(method, method.name in raw, method.name in waiting, method.name in finite),
                 starts.get(method.name, unimplemented),
             )
             for method in descriptor.methods
@@ -57,7 +59,7 @@ class Service:
             for name, (method, start) in self.methods.items()
             if start is not unimplemented
         }
-        return Service(self._descriptor, {}, self._raw, starts, self._waiting)
+        return Service(self._descriptor, {}, self._raw, starts, self._waiting, self._finite)
 
 
 def in_task(handler: Handler) -> Start:
@@ -74,6 +76,6 @@ def _spawn(handler: Handler, request: Any, call: Call) -> None:
 
 
 @cache
-def _method_of(descriptor: MethodDescriptor, raw: bool, waits: bool) -> Method:
+def _method_of(descriptor: MethodDescriptor, raw: bool, waits: bool, is_finite: bool) -> Method:
     """Cached, because a proxy builds its services once for each user."""
-    return Method.of(descriptor, raw=raw, waits=waits)
+    return Method.of(descriptor, raw=raw, waits=waits, is_finite=is_finite)

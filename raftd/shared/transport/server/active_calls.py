@@ -26,7 +26,7 @@ class Calls:
     def stop(self, *, streams_only: bool = False) -> None:
         """End the calls, because the server is stopping."""
         for call in list(self.in_flight):
-            if not streams_only or call.method.is_stream:
+            if not streams_only or call.method.is_open_ended:
                 call.end(stopping())
 
     async def expel(self) -> None:

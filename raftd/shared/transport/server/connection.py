@@ -267,7 +267,7 @@ class ServedConnection:
                 call.identity = port.guard.admit(request.path, self.certificate, request.metadata)
             if not grpc.is_compression(request.compression):
                 raise Status(UNIMPLEMENTED, f"no compression {request.compression!r} here")
-            if port.refuses_all or (port.refuses_streams and route.method.is_stream):
+            if port.refuses_all or (port.refuses_streams and route.method.is_open_ended):
                 raise stopping()
         except Status as refused:
             route.calls.ended[refused.code] += 1
@@ -419,7 +419,7 @@ class ServedConnection:
             self.send_goaway()
         for stream in list(self._http2.streams.values()):
             call: ServedCall | None = stream.call
-            if call is not None and call.has_begun and (ends_all or call.method.is_stream):
+            if call is not None and call.has_begun and (ends_all or call.method.is_open_ended):
                 call.end(Status(UNAVAILABLE, "the client's certificate is about to expire: reconnect"))
 
     def _finish_if_idle(self) -> None:

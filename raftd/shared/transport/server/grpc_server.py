@@ -60,8 +60,8 @@ async def serve(
     priority: Priority = Priority.CLIENTS,
     task_status: trio.TaskStatus[list[int]] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve until cancelled, then drain: streams end with UNAVAILABLE, and unary calls get `grace_s` to
-    finish.
+    """Serve until cancelled, then drain: streams end with UNAVAILABLE, and unary calls and finite streams
+    get `grace_s` to finish.
 
     `addresses` are "host:port" or "[ipv6]:port", with port 0 for any; `task_status` receives the ports. A
     handler that raises `Status` ends its call with it. Any other exception is sent as INTERNAL and passed to
