@@ -89,6 +89,9 @@ WATCH_FIRST_READ_REVISIONS: Final = 1000
 """etcd answers a watch from the past with up to 1,000 revisions at once, and Go programs read a key's history
 from that one response. So their first read continues up to these limits. Other clients keep the small
 messages, because gRPC's default limit is 4 MiB."""
+WATCH_REVISION_BYTES: Final = 2 * AFFORDABLE_REPLY_BYTES
+"""A watch is cancelled if its events of one revision are larger. This matters with less than 2 GiB of
+memory."""
 WATCH_ENTRY_BYTES: Final = 4 * MIB
 """A log entry's events are delivered from memory up to this size; larger ones are read from the tables."""
 WATCH_QUEUED_BYTES: Final = max(scaled(16 * MIB), WATCH_ENTRY_BYTES)

@@ -5,7 +5,7 @@ seen.
 """
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -21,12 +21,22 @@ from raftd.shared.pb import rpc_pb2
 from raftd.shared.tasks.containment import report
 from raftd.store import FATAL_STORE_ERRORS
 from raftd.watch.hub import EventBatch, Hub
+from raftd.watch.range_index import KeyRange
+from raftd.watch.runs import in_runs
 
 MAX_KEPT_BATCHES: Final = 4
 """Batches that are read just before a compaction, for watchers that have not received them yet."""
 WATCH_CHANGE_OVERHEAD_BYTES: Final = 200
 HUGE_BATCH_CHANGES: Final = 100_000
 """Only a single revision, such as a large deletion, makes a larger batch."""
+
+
+class RevisionTooLarge(Exception):
+    def __init__(self, revision: int) -> None:
+        super().__init__(
+            f"raftd: the events of revision {revision} exceed this node's memory: watch fewer keys, from a "
+            "later revision, or without prev_kv"
+        )
 
 
 class Gap(NamedTuple):
@@ -223,16 +233,22 @@ def read_batch(
     only: EventFilter | None = None,
     *,
     is_large: bool = False,
+    ranges: Collection[KeyRange] = (),
     on_huge: Callable[[], object] = tuple,
 ) -> EventBatch:
     """Read the events from `first` on, in whole revisions, up to `last` or the size limit. Compacted
     revisions are skipped. Changes that do not match `only` may be omitted. With `is_large`, the limits of a
-    first read apply. `on_huge` is called once the batch has `HUGE_BATCH_CHANGES`."""
+    first read apply. `on_huge` is called once the batch has `HUGE_BATCH_CHANGES`.
+
+    With `ranges`, the batch serves only watchers of those, and large revisions come `in_runs`. Raises
+    `RevisionTooLarge` if one does not fit in memory even so.
+    """
     large_before = first + config.WATCH_FIRST_READ_REVISIONS if is_large else 0
     changes: list[Change] = []
     batch_bytes = 0
     try:
-        for change in read_changes(reader, first, last, wants_prev=wants_prev, wanted=only):
+        found = read_changes(reader, first, last, wants_prev=wants_prev, wanted=only)
+        for change in in_runs(found, ranges) if ranges else found:
             limit_bytes = (
                 config.WATCH_FIRST_READ_BYTES if change.revision < large_before else config.WATCH_READ_BYTES
             )
@@ -242,7 +258,9 @@ def read_batch(
             batch_bytes += size_bytes(change)
             if len(changes) == HUGE_BATCH_CHANGES:
                 on_huge()
+            if ranges and batch_bytes > config.WATCH_REVISION_BYTES:
+                raise RevisionTooLarge(change.revision)
     except Compacted as compacted:
-        kept = read_batch(reader, compacted.revision, last, wants_prev, only, on_huge=on_huge)
+        kept = read_batch(reader, compacted.revision, last, wants_prev, only, ranges=ranges, on_huge=on_huge)
         return replace(kept, first=first, compacted_revision=compacted.revision)
     return EventBatch(first, last, changes)

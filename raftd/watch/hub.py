@@ -362,14 +362,19 @@ class Hub:
                 yield
             if not watcher.wants(change):
                 continue
-            event = event_field(change.with_prev or change.event if watcher.options.prev_kv else change.event)
+            event = change.with_prev or change.event if watcher.options.prev_kv else change.event
+            event = event if change.is_run else event_field(event)
             if part and watcher.options.fragment and size_bytes + len(event) > self._limits.fragment_bytes:
-                parts.append(b"".join(part))
+                parts.append(_message_of(part, joined_pieces))
                 part, size_bytes, joined_pieces = [], 0, 0
             part.append(event)
             size_bytes += len(event)
+            if change.is_run:  # it is not copied, which would double the memory
+                if len(part) > joined_pieces + 2:
+                    part[joined_pieces:-1] = [b"".join(part[joined_pieces:-1])]
+                joined_pieces = len(part)
         if part:
-            parts.append(Chunks(part) if joined_pieces > 1 else b"".join(part))
+            parts.append(_message_of(part, joined_pieces))
         return parts
 
     def _send(self, watcher: Watcher, parts: Sequence[Serialized], last: int) -> None:
@@ -422,6 +427,10 @@ class Hub:
             outbox.shown_revision = self.complete_revision
             outbox.put(control_response(ResponseHeader(revision=self.complete_revision), INVALID_WATCH_ID))
         self._stop_if_idle()
+
+
+def _message_of(pieces: list[bytes], joined_pieces: int) -> Serialized:
+    return Chunks(pieces) if joined_pieces > 1 else b"".join(pieces)
 
 
 def _assign(

@@ -4,7 +4,7 @@ One task publishes the events of newly applied entries to the synced watchers. A
 watchers from the history, at their own pace, and never delays the first.
 """
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import ExitStack
 from functools import partial
 from typing import Final, Protocol
@@ -22,8 +22,15 @@ from raftd.shared.bulk import no_full_collections
 from raftd.shared.errors import unexpected
 from raftd.shared.tasks.containment import start_supervised
 from raftd.store import FATAL_STORE_ERRORS, is_fatal_store_error
-from raftd.watch.event_buffer import HUGE_BATCH_CHANGES, EventBuffer, log_failure, read_batch
+from raftd.watch.event_buffer import (
+    HUGE_BATCH_CHANGES,
+    EventBuffer,
+    RevisionTooLarge,
+    log_failure,
+    read_batch,
+)
 from raftd.watch.hub import CHANGES_PER_TURN, CatchUp, EventBatch, Hub, Limits
+from raftd.watch.range_index import KeyRange
 
 WATCH_SLICE_WATCHERS: Final = 200
 """Deliveries between two yields to the event loop: about a millisecond."""
@@ -145,6 +152,8 @@ class Publisher:
                     await self._serve_from_history(wanted, limiter)
                 except FATAL_STORE_ERRORS:
                     raise
+                except RevisionTooLarge as error:
+                    hub.catch_up_failed(wanted, str(error))
                 except Exception as error:
                     cancelled = hub.catch_up_failed(wanted, unexpected(error).text)
                     log_failure(
@@ -159,8 +168,16 @@ class Publisher:
     async def _serve_from_history(self, wanted: CatchUp, limiter: trio.CapacityLimiter) -> None:
         with ExitStack() as holding:
             is_large = wanted.watchers[0].wants_large_read
+            ranges = {watcher.key_range for watcher in wanted.watchers}
             batch = await self._read(
-                limiter, holding, wanted.first, wanted.last, wanted.wants_prev, wanted.only, is_large=is_large
+                limiter,
+                holding,
+                wanted.first,
+                wanted.last,
+                wanted.wants_prev,
+                wanted.only,
+                is_large=is_large,
+                ranges=ranges,
             )
             await _in_slices(self.hub.caught_up(wanted, batch))
             await _free_if_huge(batch)
@@ -175,9 +192,10 @@ class Publisher:
         only: EventFilter | None = None,
         *,
         is_large: bool = False,
+        ranges: Collection[KeyRange] = (),
     ) -> EventBatch:
         """Read events from the tables, from `first` up to `last` or the size limit. Changes that do not match
-        `only` may be omitted. For `is_large`, see `read_batch`.
+        `only` may be omitted. For `is_large` and `ranges`, see `read_batch`.
 
         A huge batch suspends full garbage collections until `holding` is closed. No other batch may, because
         busy watches always have one in progress.
@@ -185,7 +203,9 @@ class Publisher:
         on_huge = partial(holding.enter_context, no_full_collections)
 
         def read(reader: Reader) -> EventBatch:
-            return read_batch(reader, first, last, wants_prev, only, is_large=is_large, on_huge=on_huge)
+            return read_batch(
+                reader, first, last, wants_prev, only, is_large=is_large, ranges=ranges, on_huge=on_huge
+            )
 
         return await self._node.applier.read(read, limiter)
 

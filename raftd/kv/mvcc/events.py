@@ -49,6 +49,8 @@ class Change(NamedTuple):
     """A serialized mvccpb.Event. For a put it holds the whole version, for a delete only key and
     mod_revision."""
     with_prev: bytes | None
+    is_run: bool = False
+    """True if this stands for many events, each already encoded for a response (`raftd.watch.runs`)."""
 
 
 class EventFilter(NamedTuple):

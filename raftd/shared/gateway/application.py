@@ -4,8 +4,8 @@ A request's body is read completely before it is handled. A stream's replies are
 line.
 """
 
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Final
 
@@ -16,9 +16,9 @@ from raftd.shared.budgets import SMALL_BYTES
 from raftd.shared.errors import Status, status_for
 from raftd.shared.etcd.version import CLUSTER_VERSION, ETCD_VERSION
 from raftd.shared.gateway.calls import call_stream
-from raftd.shared.gateway.encoding import compact, parse
+from raftd.shared.gateway.encoding import compact, parse, render
 from raftd.shared.gateway.exchange import ClientLeft, Exchange
-from raftd.shared.gateway.rendering import Renderer
+from raftd.shared.gateway.rendering import SLICE_BYTES, Renderer, contiguous
 from raftd.shared.gateway.routes import Route
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.tls.limits import CERTIFICATES_POLL_S
@@ -133,12 +133,12 @@ class Gateway:
         has_ended = False
         async with trio.open_nursery() as nursery:
             nursery.start_soon(exchange.watch_for_leaving, nursery.cancel_scope)
-            reply = await self._run(exchange, route, requests, call)
+            await self._run(exchange, route, requests, call)
             has_ended = True
-            if reply is None:
+            if route.method.is_stream:
                 await exchange.end_stream()
             else:
-                await exchange.respond(200, reply)
+                await self._send_reply(exchange, route, call)
             nursery.cancel_scope.cancel()
         return has_ended
 
@@ -157,22 +157,35 @@ class Gateway:
         finally:
             exchange.account.count_received(-len(body))
 
-    async def _rendered(self, exchange: Exchange, route: Route, reply: Serialized) -> Serialized:
-        self._traffic.count_messages(sent_bytes=len(reply))
-        exchange.account.count_unsent(len(reply))
+    @contextmanager
+    def _sending(self, exchange: Exchange, size_bytes: int) -> Iterator[None]:
+        self._traffic.count_messages(sent_bytes=size_bytes)
+        exchange.account.count_unsent(size_bytes)
         try:
-            return await self._renderer.rendered(reply, route.reply, is_result=route.method.is_stream)
+            yield
         finally:
-            exchange.account.count_unsent(-len(reply))
+            exchange.account.count_unsent(-size_bytes)
 
     async def _send_result(self, exchange: Exchange, route: Route, reply: Serialized) -> None:
-        await exchange.send_result(await self._rendered(exchange, route, reply))
+        with self._sending(exchange, len(reply)):
+            line = await self._renderer.result_line(reply, route.reply)
+        await exchange.send_result(line)
+
+    async def _send_reply(self, exchange: Exchange, route: Route, call: AwaitedCall) -> None:
+        """Send a unary call's reply. A large one is rendered only as fast as the client reads, and is in
+        memory just once."""
+        with self._sending(exchange, len(call.reply or b"")):
+            data, call.reply = await contiguous(call.reply or b""), None
+            if len(data) <= SLICE_BYTES:
+                await exchange.respond(200, render(route.reply.FromString(data)))
+            else:
+                await self._renderer.render(data, route.reply, exchange.send_result)
+                await exchange.end_stream()
 
     async def _run(
         self, exchange: Exchange, route: Route, requests: Sequence[bytes], call: AwaitedCall
-    ) -> Serialized | None:
-        """Run the call. Return the reply in JSON, or None for a streaming method."""
-        reply = None
+    ) -> None:
+        """Run the call, and send the results of a streaming method. Raises Status."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._end_on_shutdown, route)
             if call.identity is not None:
@@ -183,14 +196,12 @@ class Gateway:
                     await call_stream(route, requests, call, exchange.account, send)
                 else:
                     call.request = requests[0]
-                    reply = await self._rendered(exchange, route, await call.result(exchange.account))
-                    call.reply = None  # it may be large, and the client slow
+                    await call.result(exchange.account)
             nursery.cancel_scope.cancel()
-        return reply
 
     async def _end_on_shutdown(self, route: Route) -> None:
         await self._stopping.wait()
-        if not route.method.is_stream:
+        if not route.method.is_open_ended:
             await trio.sleep(self._grace_s)
         raise Status(*_STOPPING)
 

@@ -131,7 +131,8 @@ class Exchange:
         )
 
     async def send_result(self, line: Serialized) -> None:
-        """Send a line of a stream. It is one HTTP chunk, as in etcd: etcd3gw parses chunks, not lines."""
+        """Send a line of a stream, or a piece of a large reply. It is one HTTP chunk, as in etcd: etcd3gw
+        parses the chunks of a stream, not its lines."""
         if not self._streams:
             await self._start(200)
             self._streams = True

@@ -1,7 +1,7 @@
 """Renders serialized replies as JSON: large ones in slices, between which the event loop runs."""
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Any, Final
 
 import trio
@@ -27,29 +27,41 @@ class Renderer:
     def __init__(self) -> None:
         self._turn = trio.StrictFIFOLock()
 
-    async def rendered(
-        self, reply: Serialized, kind: type[Message], *, is_result: bool = False
-    ) -> Serialized:
-        """Return a reply's JSON; with `is_result`, as a line of a stream."""
-        before, after = ('{"result":', "}\n") if is_result else ("", "")
+    async def result_line(self, reply: Serialized, kind: type[Message]) -> Serialized:
+        """Return a reply's JSON as a line of a stream."""
         if len(reply) <= SLICE_BYTES:
-            return f"{before}{render(kind.FromString(bytes(reply)))}{after}".encode()
-        if isinstance(reply, bytes) or len(reply) <= JOINED_INLINE_BYTES:
-            data = bytes(reply)
-        else:
-            data = await trio.to_thread.run_sync(bytes, reply)
-        pieces, piece = [], bytearray(before.encode())
-        slices = json_slices(data, 0, len(data), kind)
+            return f'{{"result":{render(kind.FromString(bytes(reply)))}}}\n'.encode()
+        pieces = [b'{"result":']
+
+        async def keep(piece: bytes) -> None:
+            pieces.append(piece)
+
+        await self.render(await contiguous(reply), kind, keep)
+        return joined([*pieces, b"}\n"])
+
+    async def render(
+        self, data: bytes, kind: type[Message], take: Callable[[bytes], Awaitable[None]]
+    ) -> None:
+        """Pass a reply's JSON to `take`, piece by piece."""
+        piece, slices = bytearray(), json_slices(data, 0, len(data), kind)
         while True:
             async with self._turn:
                 await trio.lowlevel.cancel_shielded_checkpoint()  # so that the others queue behind this one
                 text = next(slices, None)
-            piece += (after if text is None else text).encode()
-            if len(piece) >= PIECE_BYTES or text is None:
-                pieces.append(bytes(piece))
-                piece.clear()
             if text is None:
-                return joined(pieces)
+                break
+            if len(piece) >= PIECE_BYTES:
+                await take(bytes(piece))
+                piece.clear()
+            piece += text.encode()
+        await take(bytes(piece))
+
+
+async def contiguous(reply: Serialized) -> bytes:
+    """Join a reply's chunks without blocking the event loop."""
+    if isinstance(reply, bytes) or len(reply) <= JOINED_INLINE_BYTES:
+        return bytes(reply)
+    return await trio.to_thread.run_sync(bytes, reply)
 
 
 def json_slices(data: bytes, start: int, end: int, kind: type[Message]) -> Iterator[str]:

@@ -55,7 +55,7 @@ def test_slices_make_up_the_whole(kind, data, slice_bytes):
 
 async def test_a_large_reply_in_chunks_becomes_one_line():
     piece = rpc.RangeResponse(kvs=[{"key": b"k", "value": bytes(100_000)}]).SerializeToString()
-    line = bytes(await rendering.Renderer().rendered(Chunks([piece] * 50), rpc.RangeResponse, is_result=True))
+    line = bytes(await rendering.Renderer().result_line(Chunks([piece] * 50), rpc.RangeResponse))
     assert (len(json.loads(line)["result"]["kvs"]), line.count(b"\n"), line[-1:]) == (50, 1, b"\n")
 
 
