@@ -1,8 +1,8 @@
 """Serves a node's clients, except while it stands aside (`raftd.node.health`).
 
-The ports are then closed, as those of a dead member are. Refusing each call would not do: gRPC's load
-balancing keeps sending calls to a server for as long as it accepts connections, and stock clients do not
-retry writes.
+The ports then speak only HTTP/1.1, for health checks and metrics, and refuse JSON calls. To gRPC they are
+closed, as those of a dead member are. Refusing each call would not do: gRPC's load balancing keeps sending
+calls to a server for as long as it accepts connections, and stock clients do not retry writes.
 """
 
 from functools import partial
@@ -16,12 +16,14 @@ from raftd.lifecycle.assembly.services import Services
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import address_of
 from raftd.security import Security
+from raftd.shared.errors import NOT_DONE_OUTCOME, UNAVAILABLE, Status
 from raftd.shared.gateway.application import Gateway
 from raftd.shared.gateway.client_port import ClientPort
 from raftd.shared.gateway.routes import routes
 from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX, MIB, SHUTDOWN_STEP_S
 from raftd.shared.log import get_logger
 from raftd.shared.process.monitoring import Monitoring
+from raftd.shared.transport.call import Call
 from raftd.shared.transport.options import RECEIVE_BYTES
 from raftd.shared.transport.server.grpc_server import serve
 
@@ -45,33 +47,35 @@ class ClientPorts:
         """Serve until cancelled, and then drain. Raises AddressInUse or CannotListen."""
         node = self._core.node
         while True:
+            is_aside = node.stands_aside
             async with trio.open_nursery() as serving:
-                gateway = await self._open(serving, monitoring)
+                gateway = await self._open(serving, monitoring, is_aside=is_aside)
                 task_status.started()
                 task_status = trio.TASK_STATUS_IGNORED
                 try:
-                    while not node.stands_aside:
+                    while node.stands_aside == is_aside:
                         await node.wait_change()
-                    log.warning("standing aside: the client ports are closed while the others are healthy")
-                    await trio.sleep(config.SHUTDOWN_SETTLE_S)
-                    await self.hand_over_watches()
+                    if not is_aside:
+                        log.warning("standing aside: clients are refused while the other members are healthy")
+                        await trio.sleep(config.SHUTDOWN_SETTLE_S)
+                        await self.hand_over_watches()
                 finally:
                     gateway.stop(DRAIN_S)
                 serving.cancel_scope.cancel()  # drains
-            while node.stands_aside:
-                await node.wait_change()
 
     async def hand_over_watches(self) -> None:
         """Let watchers know where to resume."""
         with trio.move_on_after(WATCH_HANDOVER_S):
             await self._services.watch.hand_over()
 
-    async def _open(self, serving: trio.Nursery, monitoring: Monitoring) -> Gateway:
+    async def _open(self, serving: trio.Nursery, monitoring: Monitoring, *, is_aside: bool) -> Gateway:
         configuration, security, services = (
             self._core.configuration,
             self._security,
             self._services.for_clients,
         )
+        if is_aside:
+            services = [service.wrapped(lambda method, start: self._refuse) for service in services]
         streams_max, traffic = configuration.max_concurrent_streams, self._services.metrics.traffic
         json_routes = routes(services) if configuration.serves_json else {}
         gateway = Gateway(json_routes, monitoring.health, configuration.host_whitelist, streams_max, traffic)
@@ -90,11 +94,17 @@ class ClientPorts:
                 traffic=traffic,
                 receive_bytes=_receive_bytes(configuration),
                 streams_max=streams_max,
+                serves_http2=not is_aside,
             )
             if urls:
                 await serving.start(drained, [address_of(url) for url in urls], services)
-        log.info("serving", name=configuration.name, clients=[address_of(url) for url in served])
+        if not is_aside:
+            log.info("serving", name=configuration.name, clients=[address_of(url) for url in served])
         return gateway
+
+    def _refuse(self, request: object, call: Call) -> None:
+        text = f"raftd: this member {self._core.node.health.ailment or 'was sick'}: use another one"
+        raise Status(UNAVAILABLE, text, NOT_DONE_OUTCOME)
 
 
 def _receive_bytes(configuration: NodeConfiguration) -> int:

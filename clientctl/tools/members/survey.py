@@ -63,7 +63,7 @@ class Survey:
         return "" if report is None else report.node.ailments.get(member_id, "")
 
     def stands_aside(self, member_id: int) -> bool:
-        """True if the member is sick, and has closed its client ports."""
+        """True if the member is sick, and turns its clients away."""
         return member_id not in self.nodes and bool(self.ailment_of(member_id))
 
     def absent(self) -> dict[str, int]:

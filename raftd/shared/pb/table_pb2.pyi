@@ -192,7 +192,7 @@ class TableUpdate(_message.Message):
     applied_index: _builtins.int
     revision: _builtins.int
     leaving: _builtins.bool
-    """The node is shutting down, or is sick and closes its client ports: expect no further service."""
+    """The node is shutting down, or is sick and turns its clients away: expect no further service."""
     election_timeout_ms: _builtins.int
     compacted_revision: _builtins.int
     """No history below this revision can be read or watched; -1 if nothing was ever compacted."""

@@ -1,7 +1,9 @@
 """A sick member stands aside while a healthy majority exists, and serves while it is needed.
 `tests/full_stack/test_sick_members.py` has all ailments, as clients see them."""
 
+import h11
 import pytest
+import trio
 
 from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.client import Client
@@ -16,7 +18,7 @@ from raftd.store import Store
 from tests.support.http import get
 from tests.support.methods import KV, MAINTENANCE
 from tests.support.nodes.calls import refused
-from tests.support.nodes.monitoring import metrics, pages
+from tests.support.nodes.monitoring import metrics
 from tests.support.nodes.serving import FAST, serving
 from tests.support.nodes.space import NO_SPACE, alarms, mib
 from tests.support.waiting import BOUND_S, until
@@ -48,6 +50,13 @@ async def is_open(member):
     return True
 
 
+async def answers(address):
+    try:
+        return await get(address, "/livez")
+    except (OSError, trio.BrokenResourceError, h11.RemoteProtocolError):
+        return None
+
+
 async def until_closed(member):
     async def is_closed():
         return not await is_open(member)
@@ -56,9 +65,14 @@ async def until_closed(member):
 
 
 async def test_a_sick_leader_stands_aside_until_it_has_recovered(tmp_path, full):
-    async with serving(tmp_path, 3) as members, pages(sick := await members.leader()) as monitoring:
-        full.add(sick)
+    async with serving(tmp_path, 3) as members:
+        full.add(sick := await members.leader())
         await until_closed(sick)
+        monitoring = sick.address
+        await until(lambda: answers(monitoring))
+        put = await get(monitoring, "/v3/kv/put", method="POST", body=b'{"key":"aw=="}')
+        assert (put.status, "use another one" in put.text) == (503, True)
+        assert not await is_open(sick)
         leader = await members.leader()
         await leader.put(b"k", b"v")
         assert await alarms(leader) == []

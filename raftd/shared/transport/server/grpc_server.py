@@ -56,6 +56,7 @@ async def serve(
     admission: Admission | None = None,
     receive_bytes: int = options.RECEIVE_BYTES,
     streams_max: int = 0,
+    serves_http2: bool = True,
     traffic: Traffic | None = None,
     priority: Priority = Priority.CLIENTS,
     task_status: trio.TaskStatus[list[int]] = trio.TASK_STATUS_IGNORED,
@@ -69,7 +70,8 @@ async def serve(
     provides TLS, if it has certificates, and access control; without one, all calls are served. `admission`
     decides when each call runs, by default at once. `traffic` counts calls and bytes.
     Messages are limited to `receive_bytes`, connections by `priority`, and the calls of each by
-    `streams_max`, unless that is 0. Raises `AddressInUse` or `CannotListen`.
+    `streams_max`, unless that is 0. Without `serves_http2`, such connections are closed before they
+    are established. Raises `AddressInUse` or `CannotListen`.
     """
     admission = admission or Admission()
     listeners: list[Listener] = []
@@ -92,7 +94,7 @@ async def serve(
             admission,
             streams_max,
         )
-        server = GrpcServer(port)
+        server = GrpcServer(port, serves_http2)
         async with trio.open_nursery() as port.tasks:
             try:
                 async with trio.open_nursery() as accepting:
@@ -113,8 +115,9 @@ async def serve(
 class GrpcServer:
     """Accepts the connections of a port, watches over them, and drains them."""
 
-    def __init__(self, port: Port) -> None:
+    def __init__(self, port: Port, serves_http2: bool = True) -> None:
         self._port = port
+        self._serves_http2 = serves_http2
         self._numbers = itertools.count(1)
         self.connections: set[ServedConnection] = set()
         self._web_connections: dict[Http1Connection, bytes] = {}
@@ -188,6 +191,8 @@ class GrpcServer:
                 raise ConnectionResetError
             self._silent.discard(opening)
             if data[:1] == PREFACE[:1] and not is_http1(data):
+                if not self._serves_http2:
+                    raise ConnectionResetError
                 if reason := self._port.why_not(certificate):
                     self._port.handshake_failed(reason, peer)  # its calls fail with the same reason
                 connection = served = ServedConnection(
