@@ -30,9 +30,19 @@ from clientctl import client as trio_client
 from clientctl.arguments.configured_client import arguments_of
 from clientctl.arguments.durations import Duration
 from clientctl.arguments.endpoints import listed
-from clientctl.config import ELECTION_TTL_S, LEAD_TTL_S, LOCK_TTL_S, STALE_AFTER_S, TIMEOUT_S, LeaseLimits
-from clientctl.errors import ClientClosed, KeyValueError, WaitTimeout
+from clientctl.config import (
+    ELECTION_TTL_S,
+    JOB_RETRY_DELAY_MAX_S,
+    JOB_RETRY_DELAY_S,
+    LEAD_TTL_S,
+    LOCK_TTL_S,
+    STALE_AFTER_S,
+    TIMEOUT_S,
+    LeaseLimits,
+)
+from clientctl.errors import ClientClosed, KeyValueError
 from clientctl.job_queue import Job
+from clientctl.recipes.callers import Caller
 from clientctl.recipes.leading import Term
 from clientctl.recipes.update import Update
 from clientctl.requests import Consistency, Data, to_bytes
@@ -259,7 +269,8 @@ class Client:
 
         In order of precedence, they come from these arguments, from `CLIENTCTL_…` and `ETCDCTL_…` variables,
         and from a TOML file: `path`, or else the one in `CLIENTCTL_CONFIG_FILE`, or else
-        `/etc/raftd/clientctl.toml` if it exists. Raises ValueError, which names the file or the variable.
+        `/etc/raftd/clientctl.toml` if it exists, except on Windows. Raises ValueError, which names the file
+        or the variable.
         """
         return cls(**arguments_of(path, timeout, user, password))
 
@@ -366,8 +377,15 @@ class Client:
         return Semaphore(to_bytes(name), limit, new_permit, _current_task)
 
     @documented_as(trio_client.Client.queue, returns="Queue")
-    def queue(self, name: Data, *, ttl: Duration = LOCK_TTL_S) -> "Queue":
-        return Queue(self, name, ttl)
+    def queue(
+        self,
+        name: Data,
+        *,
+        ttl: Duration = LOCK_TTL_S,
+        retry_delay: Duration = JOB_RETRY_DELAY_S,
+        max_retry_delay: Duration = JOB_RETRY_DELAY_MAX_S,
+    ) -> "Queue":
+        return Queue(self, name, ttl, retry_delay, max_retry_delay)
 
     @documented_as(trio_client.Client.lead)
     async def lead(
@@ -454,20 +472,31 @@ class Mutex(OpenMutex, AsyncContextDecorator):
     ) -> None:
         await self._block.__aexit__(kind, error, traceback)
 
-    async def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> bool:
+    # These two note their caller at once, because `asyncio.wait_for` and `asyncio.shield` may run the
+    # coroutine in another task.
+
+    def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> Coroutine[Any, Any, bool]:
         """Wait for the lock, and return True; or False if it is still taken after `timeout`, which defaults
         to that of `Client.lock`. `blocking=False` does not wait. A loss cancels nothing: check `lost`."""
-        entered = self._attempt(self._wait_s(blocking, timeout))
-        try:
-            self._note(entered, await _enter(entered))
-        except WaitTimeout:
-            return False
-        return True
 
-    async def release(self) -> None:
+        async def acquire(caller: Caller) -> bool:
+            entered = self._attempt(self._wait_s(blocking, timeout))
+            with self._noting_outcome(caller):
+                self._note(entered, await _enter(entered))
+                return True
+            return False
+
+        return acquire(Caller.of_method(_current_task()))
+
+    def release(self) -> Coroutine[Any, Any, None]:
         """Release the lock. Raises `LeaseLost` if it was lost meanwhile, and RuntimeError if it is not
         acquired."""
-        await _result(self._to_release().leave())
+
+        async def release(caller: Caller) -> None:
+            self._check_release(caller)
+            await _result(self._to_release().leave())
+
+        return release(Caller.of_method(_current_task()))
 
 
 class Semaphore(BaseSemaphore[Lease, Mutex], AsyncContextDecorator):
@@ -475,35 +504,48 @@ class Semaphore(BaseSemaphore[Lease, Mutex], AsyncContextDecorator):
     share it: each takes a permit of its own, which `lost`, `held` and the other attributes then describe."""
 
     async def __aenter__(self) -> Lock:
-        permit = self.new_permit()
-        lock = await permit.__aenter__()
-        self._note(permit, has_block=True)
-        return lock
+        with self._taking(Caller.of_method(self._runner()), has_block=True) as permit:
+            return await permit.__aenter__()
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        await self._to_release(has_block=True).__aexit__(kind, error, traceback)
+        await self._to_release(Caller.of_method(self._runner()), has_block=True).__aexit__(
+            kind, error, traceback
+        )
 
-    async def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> bool:
+    def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> Coroutine[Any, Any, bool]:
         """Wait for a permit. The arguments and the result are those of `Mutex.acquire`."""
-        permit = self.new_permit()
-        if is_acquired := await permit.acquire(blocking, timeout):
-            self._note(permit, has_block=False)
-        return is_acquired
 
-    async def release(self) -> None:
+        async def acquire(caller: Caller) -> bool:
+            with self._taking(caller, has_block=False) as permit:
+                return await permit.acquire(blocking, timeout)
+
+        return acquire(Caller.of_method(self._runner()))
+
+    def release(self) -> Coroutine[Any, Any, None]:
         """Release a permit. Raises `LeaseLost` if it was lost meanwhile, and RuntimeError if `acquire`
         has taken none."""
-        await self._to_release(has_block=False).release()
+
+        async def release(caller: Caller) -> None:
+            await self._to_release(caller, has_block=False).release()
+
+        return release(Caller.of_method(self._runner()))
 
 
 class Queue(OpenQueue):
     """Returned by `Client.queue`. Any number of tasks may share it."""
 
     @documented_as(job_queue.Queue.put)
-    async def put(self, value: Data, *, timeout: Duration | None = None) -> str:
-        return await _wait(self._client.thread, partial(self._queue.put, value, timeout=timeout))
+    async def put(
+        self, value: Data, *, delay: Duration = 0, id: str | None = None, timeout: Duration | None = None
+    ) -> str:
+        put = partial(self._queue.put, value, delay=delay, id=id, timeout=timeout)
+        return await _wait(self._client.thread, put)
+
+    @documented_as(job_queue.Queue.length)
+    async def length(self, *, timeout: Duration | None = None) -> int:
+        return await _wait(self._client.thread, partial(self._queue.length, timeout=timeout))
 
     @documented_as(job_queue.Queue.take)
     @asynccontextmanager

@@ -12,6 +12,7 @@ from functools import partial
 from os import PathLike
 from types import TracebackType
 from typing import Self, TypeVar, overload
+from weakref import WeakValueDictionary
 
 import trio
 from google.protobuf.message import Message
@@ -23,6 +24,8 @@ from clientctl.arguments.endpoints import parse_endpoints
 from clientctl.cache import Cache
 from clientctl.config import (
     ELECTION_TTL_S,
+    JOB_RETRY_DELAY_MAX_S,
+    JOB_RETRY_DELAY_S,
     LEAD_TTL_S,
     LOCK_TTL_S,
     STALE_AFTER_S,
@@ -46,6 +49,8 @@ from clientctl.errors import NotDone
 from clientctl.job_queue import Queue
 from clientctl.keys import Keys
 from clientctl.leases import Lease, LeaseKeeper, renew_once
+from clientctl.recipes.job_dispatcher import JobDispatcher
+from clientctl.recipes.job_keys import JobKeys
 from clientctl.recipes.leading import Term
 from clientctl.recipes.outages import Outages
 from clientctl.recipes.revocations import Revocations
@@ -120,9 +125,9 @@ class Client(Administration, Keys):
     `dial_timeout` fails pending operations after that many seconds without any connection. By default they
     wait for their own timeouts.
 
-    Whatever waits without a timeout, such as a lock or a watch, keeps waiting through an outage. It raises
-    `NotDone` only after `dial_timeout`, or if the client has never reached any server; `lead` does not even
-    then.
+    Whatever waits without a timeout, such as a lock or a watch, keeps waiting through an outage or a
+    lack of space. It raises `NotDone` only after `dial_timeout`, or if the client has never reached any
+    server; `lead` does not even then.
 
     Invalid arguments, here and in every operation, raise ValueError or TypeError.
 
@@ -179,6 +184,8 @@ class Client(Administration, Keys):
         self._stack = AsyncExitStack()
         self._lifetime = Lifetime()
         self.queue_entries = QueueEntries(self._open_nursery)
+        # A dispatcher is dropped when its task has ended and no worker has a job from it.
+        self._dispatchers: WeakValueDictionary[tuple[bytes, int], JobDispatcher] = WeakValueDictionary()
         self.outages = Outages(self._is_worth_waiting, self._lease_limits)
         self.revocations = Revocations(self.lease_revoke, self._open_nursery, self._lease_limits)
 
@@ -413,8 +420,9 @@ class Client(Administration, Keys):
 
         If another writer comes in between, the function is called again, so it should have no side effects.
         An exception from it changes nothing. The update is applied exactly once, or at most once if it raises
-        `OutcomeUnknown`. `timeout` bounds all attempts together; by default, each call to a server has the
-        client's timeout, and `NotDone` is raised after about two minutes of conflicts.
+        `OutcomeUnknown`. `timeout` bounds all attempts together, and `WaitTimeout` is raised if the function
+        and conflicts use it up. By default, each call to a server has the client's timeout, and `NotDone` is
+        raised after about two minutes of conflicts.
         """
         update = Update(self, key, timeout)
         while not await update.write(function(await update.read())):
@@ -600,10 +608,29 @@ class Client(Administration, Keys):
         key, ttl_s, limits = to_bytes(name), ttl_of(ttl), self._lease_limits
         return Semaphore(key, limit, partial(locks.Mutex, self, key, ttl_s, None, limits, timeout, limit))
 
-    def queue(self, name: Data, *, ttl: Duration = LOCK_TTL_S) -> Queue:
-        """Return the durable job queue `name`, whose keys are below `name/`. Jobs are taken in the order in
-        which they were put. If a worker crashes, its job returns to the queue after `ttl`."""
-        return Queue(self, to_bytes(name), ttl_of(ttl), self._lease_limits)
+    def queue(
+        self,
+        name: Data,
+        *,
+        ttl: Duration = LOCK_TTL_S,
+        retry_delay: Duration = JOB_RETRY_DELAY_S,
+        max_retry_delay: Duration = JOB_RETRY_DELAY_MAX_S,
+    ) -> Queue:
+        """Return the durable job queue `name`, whose keys are below `name/`. The oldest jobs are taken first.
+
+        If a worker crashes, its job returns to the queue after `ttl`. A job that fails waits for
+        `retry_delay`, which doubles with each further attempt, up to `max_retry_delay`.
+        """
+        key, ttl_s = to_bytes(name), ttl_of(ttl)
+        dispatcher = partial(self._dispatcher_of, key, ttl_s)
+        return Queue(self, key, ttl_s, dispatcher, retry_delay, max_retry_delay)
+
+    def _dispatcher_of(self, name: bytes, ttl: int) -> JobDispatcher:
+        nursery, dispatcher = self._open_nursery(), self._dispatchers.get((name, ttl))
+        if dispatcher is None:
+            dispatcher = JobDispatcher(self, JobKeys(name), ttl, self._lease_limits, nursery)
+            self._dispatchers[name, ttl] = dispatcher
+        return dispatcher
 
     async def lead(
         self,
@@ -618,8 +645,8 @@ class Client(Administration, Keys):
 
         If the leadership is lost, an asynchronous function is cancelled; a blocking one must return once
         `leadership.lost` is true. The client then campaigns again, as it does if the function fails for lack
-        of a server. If the function returns while it leads, or raises anything else, the client resigns and
-        passes that on.
+        of a server or of space. If the function returns while it leads, or raises anything else, the client
+        resigns and passes that on.
         """
         election = self.election(name, ttl=ttl)
         while True:

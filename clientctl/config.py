@@ -203,15 +203,40 @@ UPDATE_PAUSE_MIN_S: Final = 0.004
 UPDATE_PAUSE_MAX_S: Final = 0.25
 """After a conflict, an update pauses for a random time below a bound that doubles between these two."""
 
+LOCK_FAILURES_KEPT: Final = 64
+"""A held lock remembers this many callers who have failed to acquire it, to refuse their `release`."""
+
+UPDATE_FAIR_SHARE: Final = 0.1
+"""An update blames a server only for a call that had at least this fraction of the timeout."""
+
 UPDATE_CONFLICTS_MAX: Final = 1000
 """An update gives up after this many conflicts, which take about two minutes."""
 
-JOBS_READ_AHEAD: Final = 8
-"""A worker reads this many more jobs than it expects to need."""
+JOB_RETRY_DELAY_S: Final = 1
+JOB_RETRY_DELAY_MAX_S: Final = 600
+"""By default, a failed job waits for a time that doubles with each attempt, between these two."""
 
-JOBS_WINDOW_REVISIONS: Final = 256
-"""In a long queue, a worker reads only the jobs that were put up to this many revisions after the first
-ones."""
+JOB_DELAY_MAX_S: Final = 100 * 366 * 24 * 3600
+"""The longest delay of a job."""
+
+JOBS_PER_PAGE: Final = 512
+"""A client reads the keys of this many jobs at once."""
+
+JOBS_KNOWN_MAX: Final = 4096
+"""A client that knows this many free jobs ignores newer ones until it needs them."""
+
+JOBS_SPREAD_MAX: Final = 512
+"""A client that meets conflicts picks a job at random from at most this many of the oldest free ones."""
+
+JOBS_PAUSE_MAX_S: Final = 0.05
+"""If there are fewer, it pauses for a random time instead, up to this long."""
+
+JOBS_WATCH_LAG_S: Final = 0.5
+"""A wait for a job that is shorter than this reads the queue before it times out, and does not rely on the
+watch alone."""
+
+JOBS_LINGER_S: Final = 10.0
+"""A client keeps its lease and its watch on a queue for this long after its last worker has left."""
 
 WATCH_LINE_BYTES_MAX: Final = 1 << 20
 """The longest input line of an interactive watch."""

@@ -16,6 +16,7 @@ __all__ = [
     "InvalidRequest",
     "KeyValueError",
     "LeaseLost",
+    "NoSpace",
     "NotDone",
     "OutcomeUnknown",
     "WaitTimeout",
@@ -54,6 +55,10 @@ class KeyValueError(Exception):
 
 class NotDone(KeyValueError):
     """The operation had no effect. It is safe to retry."""
+
+
+class NoSpace(NotDone):
+    """The write was refused because the cluster has the NOSPACE alarm. Reads and deletions still work."""
 
 
 class InvalidRequest(NotDone):
@@ -98,7 +103,7 @@ class LeaseLost(NotDone):
 
 
 class WaitTimeout(NotDone, TimeoutError):
-    """A wait for a lock, an election, an event or a revision exceeded the caller's `timeout`."""
+    """A wait, such as for a lock, a job or an event, exceeded the caller's `timeout`."""
 
     @classmethod
     def of(cls, what: str, timeout: float | None) -> "WaitTimeout":
@@ -153,6 +158,8 @@ def names_no_leader(status: Status) -> bool:
 
 def not_done(code: int, text: str) -> NotDone:
     """Return the exception for an operation that had no effect."""
+    if (code, text) == errors.NO_SPACE:
+        return NoSpace(code, text)
     return InvalidRequest(code, text) if code in _INVALID else NotDone(code, text)
 
 

@@ -1,29 +1,29 @@
-"""A durable queue of jobs, first in, first out. A worker claims a job under a lease, and removes it when the
-job is done."""
+"""A durable queue of jobs, oldest first. A worker claims a job under a lease, and removes it when the job is
+done."""
 
-from collections.abc import AsyncIterator
+import math
+import os
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from functools import partial
-from typing import NamedTuple
 
-import trio
-
-from clientctl.arguments.durations import Duration, timeout_of
-from clientctl.config import LeaseLimits
-from clientctl.errors import KeyValueError, LeaseLost, OutcomeUnknown, WaitTimeout
-from clientctl.leases import Lease
+from clientctl.arguments.durations import Duration, seconds_of, timeout_of
+from clientctl.config import JOB_DELAY_MAX_S, JOB_RETRY_DELAY_MAX_S, JOB_RETRY_DELAY_S
+from clientctl.leases import Lease, lease_lost
 from clientctl.recipes.client_interface import RecipeClient
-from clientctl.recipes.job_keys import JobKeys
-from clientctl.recipes.job_line import JobLine
-from clientctl.recipes.outages import is_outage
-from clientctl.requests import Data, Operation, put_request, range_request, txn_request
-from raftd.shared import errors
-from raftd.shared.cluster_history import differ
-from raftd.shared.etcd.lock_recipe import is_held, quoted
-from raftd.shared.pb.kv_pb2 import KeyValue
-from raftd.shared.pb.rpc_pb2 import Compare, LeaseGrantResponse
+from clientctl.recipes.job_dispatcher import JobDispatcher, now_ms
+from clientctl.recipes.job_keys import Attempts, Claim, JobKeys, new_position
+from clientctl.requests import Data, Operation, range_request, to_bytes, txn_request
+from raftd.shared.etcd.lock_recipe import quoted
+from raftd.shared.pb.rpc_pb2 import Compare
 
 __all__ = ["Job", "Queue"]
+
+
+def _delay_of(delay: Duration, name: str) -> float:
+    """Return the seconds of a delay. Raises TypeError or ValueError."""
+    if not 0 <= (delay_s := seconds_of(delay, name)) <= JOB_DELAY_MAX_S:
+        raise ValueError(f"{name} must be between 0 and a hundred years, but is {delay_s:g} s")
+    return delay_s
 
 
 class Job:
@@ -33,16 +33,19 @@ class Job:
     been taken, so it is 1 the first time.
     """
 
-    def __init__(self, job_id: str, job: KeyValue, claim: KeyValue, lease: Lease) -> None:
-        self.id = job_id
-        self.value = job.value
-        self.attempts = job.version - 1
+    def __init__(self, claim: Claim, lease: Lease) -> None:
+        self.id = (claim.attempts.name or claim.position).decode(errors="backslashreplace")
+        self.value = claim.job.value
+        # Workers of the development versions count their attempts by rewriting the job.
+        self.attempts = claim.attempts.begun + claim.job.version - 1
         # The rest is for the queue.
-        self.key = job.key
+        self.key = claim.job.key
         self.lease = lease
         self.operations: list[Operation] = []
-        self.is_done = False
-        self._held = is_held(claim.key, claim.create_revision)
+        self.is_done = self.has_ended = False
+        self.retry_delay_s: float | None = None
+        self._held = claim.held
+        self._process_id = os.getpid()
 
     def __repr__(self) -> str:
         return f"<Job {self.id}, attempt {self.attempts}, {len(self.value)} bytes>"
@@ -55,8 +58,8 @@ class Job:
     @property
     def lost(self) -> bool:
         """True if the block has ended or its lease is lost. It turns true before another worker gets the
-        job."""
-        return self.lease.lost
+        job. Always true in a forked child, because the job belongs to the parent."""
+        return self.has_ended or os.getpid() != self._process_id or self.lease.lost
 
     def on_success(self, *operations: Operation) -> None:
         """Add writes, built with `clientctl.requests`, to the transaction that removes the job when its block
@@ -64,50 +67,85 @@ class Job:
 
         Raises `LeaseLost` if the job is lost.
         """
-        self.lease.check()
+        self._check()
         txn_request([], operations)  # a wrong argument raises here, not at the end of the block
         self.operations += operations
 
+    def retry_after(self, delay: Duration) -> None:
+        """Return the job to the queue when its block ends, with or without an exception, and have it wait
+        for `delay`. The writes of `on_success` are dropped. Raises `LeaseLost` if the job is lost."""
+        self._check()
+        self.retry_delay_s = _delay_of(delay, "delay")
 
-class _Grant(NamedTuple):
-    reply: LeaseGrantResponse
-    requested_at: float
+    def _check(self) -> None:
+        if self.lost:
+            raise lease_lost(self.lease.id)
 
 
 class Queue:
     """Returned by `Client.queue`. Any number of tasks may share it."""
 
-    def __init__(self, client: RecipeClient, name: bytes, ttl: int, limits: LeaseLimits) -> None:
+    def __init__(
+        self,
+        client: RecipeClient,
+        name: bytes,
+        ttl: int,
+        dispatcher: Callable[[], JobDispatcher],
+        retry_delay: Duration = JOB_RETRY_DELAY_S,
+        max_retry_delay: Duration = JOB_RETRY_DELAY_MAX_S,
+    ) -> None:
         self.name = name
         self.ttl = ttl
         self._client = client
-        self._limits = limits
         self._keys = JobKeys(name)
-        self._line = JobLine(client, self._keys, limits)
-        # The leases of finished jobs have no keys. Reusing one saves two writes, and the others just expire.
-        self._spare: list[_Grant] = []
+        self._dispatcher = dispatcher
+        self._first_delay_s = _delay_of(retry_delay, "retry_delay")
+        self._longest_delay_s = max(self._first_delay_s, _delay_of(max_retry_delay, "max_retry_delay"))
 
     def __repr__(self) -> str:
         return f"<Queue {quoted(self.name)}>"
 
-    async def put(self, value: Data, *, timeout: Duration | None = None) -> str:
-        """Add a job to the end of the queue, and return its id. It may raise `OutcomeUnknown`, like any
-        write."""
-        request = put_request(self._keys.jobs, value)
-        now = await self._client.execute_range(range_request(self._keys.jobs), timeout=timeout)
-        request.key = self._keys.new_job(now.header.revision)
-        await self._client.execute_put(request, timeout=timeout)
-        return self._keys.id_of(request.key)
+    async def put(
+        self, value: Data, *, delay: Duration = 0, id: str | None = None, timeout: Duration | None = None
+    ) -> str:
+        """Add a job to the end of the queue, and return its id. No worker gets it before `delay` has passed.
+
+        If you choose an `id`, nothing is added while the queue has a job with that id, so the call is safe to
+        repeat. It may raise `OutcomeUnknown`, like any write.
+        """
+        keys, value, delay_s = self._keys, to_bytes(value), _delay_of(delay, "delay")
+        if id is not None and not (isinstance(id, str) and id):
+            raise (ValueError if id == "" else TypeError)("id must be a string that is not empty")
+        name = (id or "").encode()
+        while True:
+            named = await self._client.execute_range(range_request(keys.names + name), timeout=timeout)
+            if id and named.kvs:  # the name outlives a job that was deleted by other means
+                job = range_request(keys.jobs + named.kvs[0].value, count_only=True)
+                if (await self._client.execute_range(job, timeout=timeout)).count:
+                    return id
+            due_ms = now_ms(named.header.cluster_id) + math.ceil(delay_s * 1000) if delay_s else 0
+            position, name_revision = new_position(named.header.revision), 0
+            if named.kvs:
+                name_revision = named.kvs[0].mod_revision
+            request = keys.put(position, value, Attempts(0, due_ms, name), name_revision)
+            if (await self._client.execute_txn(request, timeout=timeout)).succeeded:
+                return id or position.decode()
+
+    async def length(self, *, timeout: Duration | None = None) -> int:
+        """Return the number of unfinished jobs, including those that are delayed or being worked on."""
+        request = range_request(self._keys.jobs, prefix=True, count_only=True)
+        return (await self._client.execute_range(request, timeout=timeout)).count
 
     @asynccontextmanager
     async def take(self, *, timeout: Duration | None = None) -> AsyncIterator[Job]:
-        """Wait for the oldest free job, and claim it while the block runs. Raises `WaitTimeout` if there is
-        none after `timeout`.
+        """Wait for a free job, and claim it while the block runs. Raises `WaitTimeout` if there is none after
+        `timeout`.
 
-        If the block ends without an exception, the job is removed. If it raises, or the worker dies, the job
-        returns to its place in the queue. If the claim is lost, an asynchronous block is cancelled, and
-        leaving the block raises `LeaseLost`. Leaving it raises `OutcomeUnknown` if no server confirms the
-        removal; the job is then either removed, with its writes, or it returns.
+        If the block ends without an exception, the job is removed. If it raises, the job returns to its place
+        in the queue after the retry delay; if the worker dies, after the `ttl`. If the claim is lost, an
+        asynchronous block is cancelled, and leaving the block raises `LeaseLost`. Leaving it raises
+        `OutcomeUnknown` if no server confirms the removal; the job is then either removed, with its writes,
+        or it returns.
         """
         async with self.claim(timeout) as job:
             yield job
@@ -119,65 +157,25 @@ class Queue:
 
         :meta private:
         """
-        timeout_s = timeout_of(timeout)
-        deadline = trio.current_time() + timeout_s
-        attempt = partial(self._claim_under_one_lease, deadline, timeout_s)
-        async with self._client.outages.rejoining(attempt, deadline) as job:
-            yield job
-
-    @asynccontextmanager
-    async def _claim_under_one_lease(self, deadline: float, timeout_s: float) -> AsyncIterator[Job]:
-        grant = await self._client.outages.outlast(self._grant, deadline)
-        lease_id, is_finished = grant.reply.ID, False
+        timeout_s, dispatcher = timeout_of(timeout), self._dispatcher()
+        claim, lease = await dispatcher.wait(timeout_s)
+        job, is_finished = Job(claim, lease), False
         try:
-            async with self._client.keep_lease(
-                lease_id, grant.reply.TTL, granted_at=grant.requested_at
-            ) as lease:
-                lease.confirm(grant.reply.header)
-                if (claimed := await self._line.claim(lease, deadline)) is None:
-                    raise WaitTimeout.of(f"a job in {quoted(self.name)}", timeout_s)
-                job = Job(self._keys.id_of(claimed[0].key), *claimed, lease)
+            with lease.guard():
                 yield job
-                claimed_until = trio.current_time() + lease.remaining_s
-            # Outside the lease's block, whose `LeaseLost` would wrongly say that nothing has been written.
-            if job.is_done:
-                await self._finish(job, grant.reply, claimed_until)
+            job.has_ended = True
+            # Outside the guard, whose `LeaseLost` would wrongly say that nothing has been written.
+            if job.is_done and job.retry_delay_s is None:
+                await dispatcher.claims.finish(claim, lease, job.operations, job.id)
                 is_finished = True
         finally:
+            job.has_ended = True
             if is_finished:
-                self._spare.append(grant)
+                dispatcher.on_finished(claim.position)
             else:
-                self._spare.clear()  # whatever has ended this lease may have ended those
-                await self._client.revocations.give_up(lease_id)
+                await dispatcher.release(claim, lease, self._retry_delay_s(job))
 
-    async def _grant(self) -> _Grant:
-        """Return a lease whose first renewal is not due yet."""
-        now = trio.current_time()
-        while self._spare:
-            if now < (spare := self._spare.pop()).requested_at + spare.reply.TTL / 3:
-                return spare
-        return _Grant(await self._client.lease_grant(self.ttl), now)
-
-    async def _finish(self, job: Job, grant: LeaseGrantResponse, claimed_until: float) -> None:
-        """Remove the job and run its operations, retrying for as long as the claim lasts."""
-        request, is_uncertain = self._keys.finish(job.key, job.held, job.operations), False
-        with trio.move_on_at(claimed_until):
-            while True:
-                try:
-                    reply = await self._client.execute_txn(request)
-                    if reply.succeeded:
-                        return
-                    if not is_uncertain or reply.responses[0].response_range.count:
-                        raise LeaseLost(errors.NOT_FOUND, f"the claim on job {job.id} has ended")
-                    # The job is gone. If the lease has outlived it, no other worker has had it, so an
-                    # unanswered attempt has removed it.
-                    lease = await self._client.lease_time_to_live(grant.ID)
-                    if lease.TTL > 0 and not differ(lease.header.cluster_id, grant.header.cluster_id):
-                        return
-                    break
-                except KeyValueError as error:
-                    if isinstance(error, LeaseLost) or not (is_uncertain or is_outage(error)):
-                        raise
-                    is_uncertain |= isinstance(error, OutcomeUnknown)
-                await trio.sleep(self._limits.renewal_pause_min_s)
-        raise OutcomeUnknown(errors.UNAVAILABLE, f"no server has confirmed the removal of job {job.id}")
+    def _retry_delay_s(self, job: Job) -> float:
+        if job.retry_delay_s is not None:
+            return job.retry_delay_s
+        return min(self._first_delay_s * 2.0 ** min(job.attempts - 1, 64), self._longest_delay_s)

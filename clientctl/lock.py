@@ -1,8 +1,9 @@
 """Named locks, using etcd's recipe: the client with the oldest key in the queue holds the lock."""
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, AsyncContextDecorator, asynccontextmanager
+from collections import deque
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AbstractAsyncContextManager, AsyncContextDecorator, asynccontextmanager, contextmanager
 from functools import partial
 from types import TracebackType
 from typing import Final, Generic, Protocol, TypeVar
@@ -10,9 +11,10 @@ from typing import Final, Generic, Protocol, TypeVar
 import trio
 
 from clientctl.arguments.durations import Duration, seconds_of, timeout_of
-from clientctl.config import LeaseLimits
+from clientctl.config import LOCK_FAILURES_KEPT, LeaseLimits
 from clientctl.errors import WaitTimeout
 from clientctl.leases import Lease
+from clientctl.recipes.callers import Caller
 from clientctl.recipes.wait_queue import KeyQueue, QueueClient, QueueEntry
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.rpc_pb2 import Compare
@@ -20,6 +22,7 @@ from raftd.shared.pb.rpc_pb2 import Compare
 __all__ = ["Lock", "Mutex"]
 
 NOT_ACQUIRED: Final = "the lock is not acquired"
+NOT_THE_CALLERS: Final = f"{NOT_ACQUIRED} by this caller, and others must release what they have acquired"
 
 _Lease_co = TypeVar("_Lease_co", covariant=True)
 
@@ -98,6 +101,8 @@ class BaseMutex(ABC, Generic[_Lease_co]):
     def __init__(self, timeout: Duration | None, name: bytes = b"") -> None:
         self.name = name
         self._timeout_s = timeout_of(timeout)
+        self._acquirer: object = None
+        self._turned_away: deque[Caller] = deque(maxlen=LOCK_FAILURES_KEPT)
 
     def __repr__(self) -> str:
         state = "not acquired" if not self.locked() else "lost" if self.lost else "held"
@@ -141,6 +146,26 @@ class BaseMutex(ABC, Generic[_Lease_co]):
         if (lock := self._current()) is None:
             raise RuntimeError(NOT_ACQUIRED)
         return lock
+
+    @contextmanager
+    def _noting_outcome(self, caller: Caller) -> Iterator[None]:
+        """Run a block that acquires the lock or raises. Suppress `WaitTimeout`."""
+        try:
+            yield
+        except BaseException as error:
+            if self.locked() and caller.runner != self._acquirer:
+                self._turned_away.append(caller.to_keep())
+            if not isinstance(error, WaitTimeout):
+                raise
+        else:
+            self._acquirer = caller.runner
+            self._turned_away.clear()
+
+    def _check_release(self, caller: Caller) -> None:
+        """As with `threading.Lock`, anybody may release the lock for its holder, but not a caller who has
+        just failed to acquire it, and releases it in a `finally` block."""
+        if any(map(caller.likeness, self._turned_away.copy())):
+            raise RuntimeError(NOT_THE_CALLERS)
 
     def _wait_s(self, blocking: bool, timeout: Duration | None) -> float:
         """Return how long `acquire` waits. The arguments are those of `threading.Lock.acquire`."""
@@ -207,21 +232,21 @@ class Mutex(BaseMutex[Lease], AsyncContextDecorator):
     async def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> bool:
         """Wait for the lock, and return True; or False if it is still taken after `timeout`, which defaults
         to that of `Client.lock`. `blocking=False` does not wait. A loss cancels nothing: check `lost`."""
-        try:
+        with self._noting_outcome(Caller.of_method(trio.lowlevel.current_task())):
             keeper = _Keeper(await self._take_turn(self._wait_s(blocking, timeout)))
             try:
                 self._lock = await self._client.queue_entries.nursery().start(keeper.run)
             except BaseException:
                 self._end_turn()
                 raise
-        except WaitTimeout:
-            return False
-        self._keeper = keeper
-        return True
+            self._keeper = keeper
+            return True
+        return False
 
     async def release(self) -> None:
         """Release what `acquire` has taken, even if the caller is being cancelled. Raises `LeaseLost` if the
         lock was lost meanwhile, and RuntimeError if it is not acquired."""
+        self._check_release(Caller.of_method(trio.lowlevel.current_task()))
         keeper, self._keeper = self._keeper, None
         if keeper is None:
             raise RuntimeError(NOT_ACQUIRED if self._block is None else "only its block releases this lock")

@@ -1,7 +1,7 @@
 """Named semaphores. They use the queue of a lock, in which the oldest `limit` keys are the holders."""
 
 from collections.abc import Callable, Iterator
-from contextlib import AsyncContextDecorator
+from contextlib import AsyncContextDecorator, contextmanager
 from types import TracebackType
 from typing import Any, Generic, NamedTuple, TypeVar
 
@@ -9,7 +9,8 @@ import trio
 
 from clientctl.arguments.durations import Duration
 from clientctl.leases import Lease
-from clientctl.lock import NOT_ACQUIRED, BaseMutex, Held, Lock, Mutex
+from clientctl.lock import NOT_ACQUIRED, NOT_THE_CALLERS, BaseMutex, Held, Lock, Mutex
+from clientctl.recipes.callers import Caller
 from raftd.shared.etcd.lock_recipe import quoted
 
 __all__ = ["Semaphore"]
@@ -28,7 +29,7 @@ def checked_limit(limit: int) -> int:
 
 
 class _Holder(NamedTuple):
-    caller: object
+    caller: Caller
     has_block: bool
 
 
@@ -42,33 +43,50 @@ class BaseSemaphore(BaseMutex[_Lease_co], Generic[_Lease_co, _Permit]):
         super().__init__(None, name)
         self.limit = checked_limit(limit)
         self.new_permit = new_permit
-        self._caller = caller
+        self._runner = caller
         self._holders: dict[_Permit, _Holder] = {}
+        self._acquiring: dict[_Permit, Caller] = {}
+        self._is_shared = False
+        """True once different callers have used this object at the same time."""
         new_permit()  # a wrong argument raises here, not at the first use
 
     def __repr__(self) -> str:
         return f"<Semaphore {quoted(self.name)}, {len(self._holders)} of {self.limit} held by this object>"
 
     def _current(self) -> Held[_Lease_co] | None:
-        return next((permit._current() for permit in self._permits()), None)
+        permits = self._permits(Caller.of_method(self._runner()))
+        return next((permit._current() for permit in permits if permit.locked()), None)
 
-    def _permits(self) -> Iterator[_Permit]:
-        """Yield the caller's permits, the latest first. Then yield the others, because a permit may be
-        released by another task or thread than the one that acquired it."""
-        holders, caller = self._holders.copy(), self._caller()
-        held = [permit for permit in holders if permit.locked()]  # a forked child holds none
-        yield from (permit for permit in reversed(held) if holders[permit].caller == caller)
-        yield from held
+    def _permits(self, caller: Caller) -> list[_Permit]:
+        """Return a caller's permits, the likeliest first. While this object has had one user at a time,
+        anybody may stand in for that user."""
+        holders = reversed(self._holders.copy().items())
+        ranks = {permit: caller.likeness(holder.caller) for permit, holder in holders}
+        permits = [permit for permit, rank in ranks.items() if rank or not self._is_shared]
+        return sorted(permits, key=ranks.__getitem__, reverse=True)
 
-    def _note(self, permit: _Permit, *, has_block: bool) -> None:
-        self._holders[permit] = _Holder(self._caller(), has_block)
+    @contextmanager
+    def _taking(self, caller: Caller, *, has_block: bool) -> Iterator[_Permit]:
+        """Yield a new permit. If the block acquires it, it belongs to `caller`."""
+        permit = self.new_permit()
+        self._acquiring[permit] = caller
+        users = [*self._acquiring.copy().values(), *(held.caller for held in self._holders.copy().values())]
+        self._is_shared = self._is_shared or any(user.runner != caller.runner for user in users)
+        try:
+            yield permit
+            if permit.locked():
+                self._holders[permit] = _Holder(caller.to_keep(), has_block)
+        finally:
+            del self._acquiring[permit]
 
-    def _to_release(self, *, has_block: bool) -> _Permit:
-        for permit in self._permits():
+    def _to_release(self, caller: Caller, *, has_block: bool) -> _Permit:
+        for permit in self._permits(caller):
             holder = self._holders.get(permit)  # another thread may be releasing the same one
-            if holder and holder.has_block == has_block and self._holders.pop(permit, None):
+            # A forked child holds no permit, but it still leaves its parent's blocks.
+            is_match = holder and holder.has_block == has_block and (has_block or permit.locked())
+            if is_match and self._holders.pop(permit, None):
                 return permit
-        raise RuntimeError(NOT_ACQUIRED)
+        raise RuntimeError(NOT_THE_CALLERS if self._is_shared and self._holders else NOT_ACQUIRED)
 
 
 def _current_task() -> object:
@@ -83,24 +101,22 @@ class Semaphore(BaseSemaphore[Lease, Mutex], AsyncContextDecorator):
         super().__init__(name, limit, new_permit, _current_task)
 
     async def __aenter__(self) -> Lock:
-        permit = self.new_permit()
-        lock = await permit.__aenter__()
-        self._note(permit, has_block=True)
-        return lock
+        with self._taking(Caller.of_method(self._runner()), has_block=True) as permit:
+            return await permit.__aenter__()
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> bool | None:
-        return await self._to_release(has_block=True).__aexit__(kind, error, traceback)
+        return await self._to_release(Caller.of_method(self._runner()), has_block=True).__aexit__(
+            kind, error, traceback
+        )
 
     async def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> bool:
         """Wait for a permit. The arguments and the result are those of `Mutex.acquire`."""
-        permit = self.new_permit()
-        if is_acquired := await permit.acquire(blocking, timeout):
-            self._note(permit, has_block=False)
-        return is_acquired
+        with self._taking(Caller.of_method(self._runner()), has_block=False) as permit:
+            return await permit.acquire(blocking, timeout)
 
     async def release(self) -> None:
         """Release a permit. Raises `LeaseLost` if it was lost meanwhile, and RuntimeError if `acquire`
         has taken none."""
-        await self._to_release(has_block=False).release()
+        await self._to_release(Caller.of_method(self._runner()), has_block=False).release()

@@ -31,9 +31,19 @@ from clientctl import cache, job_queue
 from clientctl import client as trio_client
 from clientctl.arguments.configured_client import arguments_of
 from clientctl.arguments.durations import Duration
-from clientctl.config import ELECTION_TTL_S, LEAD_TTL_S, LOCK_TTL_S, STALE_AFTER_S, TIMEOUT_S, LeaseLimits
-from clientctl.errors import ClientClosed, KeyValueError, WaitTimeout
+from clientctl.config import (
+    ELECTION_TTL_S,
+    JOB_RETRY_DELAY_MAX_S,
+    JOB_RETRY_DELAY_S,
+    LEAD_TTL_S,
+    LOCK_TTL_S,
+    STALE_AFTER_S,
+    TIMEOUT_S,
+    LeaseLimits,
+)
+from clientctl.errors import ClientClosed, KeyValueError
 from clientctl.job_queue import Job
+from clientctl.recipes.callers import Caller
 from clientctl.recipes.leading import Term
 from clientctl.recipes.update import Update
 from clientctl.requests import Consistency, Data, to_bytes
@@ -214,7 +224,8 @@ class Client:
 
         In order of precedence, they come from these arguments, from `CLIENTCTL_…` and `ETCDCTL_…` variables,
         and from a TOML file: `path`, or else the one in `CLIENTCTL_CONFIG_FILE`, or else
-        `/etc/raftd/clientctl.toml` if it exists. Raises ValueError, which names the file or the variable.
+        `/etc/raftd/clientctl.toml` if it exists, except on Windows. Raises ValueError, which names the file
+        or the variable.
         """
         return cls(**arguments_of(path, timeout, user, password))
 
@@ -310,8 +321,15 @@ class Client:
         return Semaphore(to_bytes(name), limit, new_permit, threading.get_ident)
 
     @documented_as(trio_client.Client.queue, returns="Queue")
-    def queue(self, name: Data, *, ttl: Duration = LOCK_TTL_S) -> "Queue":
-        return Queue(self, name, ttl)
+    def queue(
+        self,
+        name: Data,
+        *,
+        ttl: Duration = LOCK_TTL_S,
+        retry_delay: Duration = JOB_RETRY_DELAY_S,
+        max_retry_delay: Duration = JOB_RETRY_DELAY_MAX_S,
+    ) -> "Queue":
+        return Queue(self, name, ttl, retry_delay, max_retry_delay)
 
     @documented_as(trio_client.Client.lead)
     def lead(
@@ -397,9 +415,9 @@ class Mutex(OpenMutex, ContextDecorator):
         to that of `Client.lock`. `blocking=False` does not wait."""
         entered = self._attempt(self._wait_s(blocking, timeout))
         try:
-            self._note(entered, entered.enter().result())
-            return True
-        except WaitTimeout:
+            with self._noting_outcome(Caller.of_method(threading.get_ident())):
+                self._note(entered, entered.enter().result())
+                return True
             return False
         except BaseException:
             entered.abandon()
@@ -408,6 +426,7 @@ class Mutex(OpenMutex, ContextDecorator):
     def release(self) -> None:
         """Release the lock. Raises `LeaseLost` if it was lost meanwhile, and RuntimeError if it is not
         acquired."""
+        self._check_release(Caller.of_method(None))  # a pool's thread may have worked for somebody else
         _leave(self._to_release())
 
 
@@ -416,33 +435,36 @@ class Semaphore(BaseSemaphore[Lease, Mutex], ContextDecorator):
     it: each takes a permit of its own, which `lost`, `held` and the other attributes then describe."""
 
     def __enter__(self) -> Lock:
-        permit = self.new_permit()
-        lock = permit.__enter__()
-        self._note(permit, has_block=True)
-        return lock
+        with self._taking(Caller.of_method(self._runner()), has_block=True) as permit:
+            return permit.__enter__()
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        self._to_release(has_block=True).__exit__(kind)
+        self._to_release(Caller.of_method(self._runner()), has_block=True).__exit__(kind)
 
     def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> bool:
         """Wait for a permit. The arguments and the result are those of `Mutex.acquire`."""
-        permit = self.new_permit()
-        if is_acquired := permit.acquire(blocking, timeout):
-            self._note(permit, has_block=False)
-        return is_acquired
+        with self._taking(Caller.of_method(self._runner()), has_block=False) as permit:
+            return permit.acquire(blocking, timeout)
 
     def release(self) -> None:
         """Release a permit. Raises `LeaseLost` if it was lost meanwhile, and RuntimeError if `acquire`
         has taken none."""
-        self._to_release(has_block=False).release()
+        self._to_release(Caller.of_method(self._runner()), has_block=False).release()
 
 
 class Queue(OpenQueue):
     """Returned by `Client.queue`. Any number of threads may share it."""
 
     @documented_as(job_queue.Queue.put)
-    def put(self, value: Data, *, timeout: Duration | None = None) -> str:
-        return self._client.thread.wait(partial(self._queue.put, value, timeout=timeout))
+    def put(
+        self, value: Data, *, delay: Duration = 0, id: str | None = None, timeout: Duration | None = None
+    ) -> str:
+        put = partial(self._queue.put, value, delay=delay, id=id, timeout=timeout)
+        return self._client.thread.wait(put)
+
+    @documented_as(job_queue.Queue.length)
+    def length(self, *, timeout: Duration | None = None) -> int:
+        return self._client.thread.wait(partial(self._queue.length, timeout=timeout))
 
     @documented_as(job_queue.Queue.take)
     @contextmanager

@@ -15,10 +15,7 @@ from raftd.shared.pb.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,
     DeleteRangeResponse,
-    LeaseGrantResponse,
     LeaseTimeToLiveResponse,
-    PutRequest,
-    PutResponse,
     RangeRequest,
     RangeResponse,
     TxnRequest,
@@ -51,19 +48,13 @@ class RecipeClient(Protocol):
 
     def lease(self, ttl: int) -> AbstractAsyncContextManager[Lease]: ...
 
-    async def lease_grant(self, ttl: int) -> LeaseGrantResponse: ...
-
     async def lease_time_to_live(self, lease_id: int) -> LeaseTimeToLiveResponse: ...
-
-    def keep_lease(
-        self, lease_id: int, ttl: int, *, granted_at: float
-    ) -> AbstractAsyncContextManager[Lease]: ...
-
-    async def execute_put(self, request: PutRequest, *, timeout: Duration | None = ...) -> PutResponse: ...
 
     async def execute_range(
         self, request: RangeRequest, *, timeout: Duration | None = ...
     ) -> RangeResponse: ...
+
+    def execute_range_pages(self, request: RangeRequest) -> AsyncIterator[RangeResponse]: ...
 
     async def execute_delete(self, request: DeleteRangeRequest) -> DeleteRangeResponse: ...
 

@@ -1,7 +1,11 @@
 """The keys of a job queue, and the requests on them. docs/reference/formats.md describes the layout.
 
-A job's key stays in place until the job is finished. A claim is a second key under the worker's lease, so the
-job of a dead worker is free again without anybody's help.
+A job's key is written once, and stays in place until the job is finished. A claim is a second key under a
+lease, so the job of a dead worker is free again without anybody's help. A third, small key counts the
+attempts, and says when the next one is due.
+
+The writes for each job name only single keys, because a leader can evaluate such a transaction by itself.
+One condition on a range would almost triple what a job costs the cluster.
 """
 
 import re
@@ -22,20 +26,49 @@ from clientctl.requests import (
 )
 from raftd.shared import errors
 from raftd.shared.etcd.lock_recipe import quoted
-from raftd.shared.pb.kv_pb2 import Event, KeyValue
-from raftd.shared.pb.rpc_pb2 import Compare, TxnRequest, TxnResponse, WatchCreateRequest, WatchResponse
+from raftd.shared.pb.kv_pb2 import KeyValue
+from raftd.shared.pb.rpc_pb2 import Compare, TxnRequest, WatchCreateRequest
 
-_ID: Final = re.compile(rb"\d{20}-[0-9a-f]{16}")
+_POSITION: Final = rb"\d{20}-[0-9a-f]{16}"
+"""The end of a job's key, by which jobs are ordered."""
+_RECORD: Final = re.compile(rb"(\d{1,19}) (\d{1,19}) (.*)", re.DOTALL)
 
 
-class Survey(NamedTuple):
-    """A queue at one revision, without values. `workers` are waiting, in order of arrival. `free` are the
-    oldest jobs without a claim. `last` is the last job that was read, if more jobs follow it."""
+class Attempts(NamedTuple):
+    """A job's record. `due_ms` is the time since 1970 before which it is not taken, and `name` is the id that
+    its producer has chosen, if any. `revision` is that of the record's key, or 0 if there is none."""
 
-    workers: list[KeyValue]
-    claims: int
-    free: list[KeyValue]
-    last: KeyValue | None
+    begun: int = 0
+    due_ms: int = 0
+    name: bytes = b""
+    revision: int = 0
+
+    @classmethod
+    def of(cls, found: KeyValue) -> "Attempts":
+        if fields := _RECORD.fullmatch(found.value):
+            return cls(int(fields[1]), int(fields[2]), fields[3], found.mod_revision)
+        return cls(revision=found.mod_revision)
+
+    def encoded(self) -> bytes:
+        return b"%d %d %b" % (self.begun, self.due_ms, self.name)
+
+
+class FreeJob(NamedTuple):
+    """A job that has no claim, with the revisions of its key and of a leftover claim without a lease."""
+
+    position: bytes
+    revision: int
+    claim_revision: int
+    attempts: Attempts
+
+
+class Claim(NamedTuple):
+    """A job that this client holds. `attempts` includes this one, and `held` is true while it lasts."""
+
+    position: bytes
+    job: KeyValue
+    attempts: Attempts
+    held: Compare
 
 
 class JobKeys:
@@ -43,90 +76,102 @@ class JobKeys:
 
     def __init__(self, name: bytes) -> None:
         self.name = name
-        self.jobs, self.claims, self.workers = (
-            name + part for part in (b"/jobs/", b"/claims/", b"/workers/")
+        self.attempts, self.claims, self.jobs, self.names, self.workers = (
+            name + part for part in (b"/attempts/", b"/claims/", b"/jobs/", b"/names/", b"/workers/")
         )
-
-    def new_job(self, revision: int) -> bytes:
-        """Return a key that sorts after those of all jobs that were put up to `revision`."""
-        return self.jobs_from(revision) + b"-" + secrets.token_hex(8).encode()
-
-    def jobs_from(self, revision: int) -> bytes:
-        """Return the lower bound of the keys that `new_job` returns for `revision`."""
-        return b"%b%020d" % (self.jobs, revision)
-
-    def id_of(self, job: bytes) -> str:
-        return job.removeprefix(self.jobs).decode(errors="backslashreplace")
-
-    def check(self, job: bytes) -> None:
-        """Raise `InvalidRequest` unless `new_job` has made this key. Taking it would delete it."""
-        if not _ID.fullmatch(job, len(self.jobs)):
-            text = (
-                f"{quoted(job)} is no job of the queue {quoted(self.name)}: move the key, or rename the queue"
-            )
-            raise InvalidRequest(errors.FAILED_PRECONDITION, text)
-
-    def claim_of(self, job: bytes) -> bytes:
-        return self.claims + job.removeprefix(self.jobs)
-
-    def worker_of(self, lease: int) -> bytes:
-        return b"%b%x" % (self.workers, lease)
-
-    def join(self, lease: int) -> TxnRequest:
-        """Return a transaction that adds a worker to the line, unless it is there already."""
-        key = self.worker_of(lease)
-        return txn_request([compare(key, "create", "=", 0)], [put_request(key, lease=lease)])
-
-    def survey(self, limit: int, end: bytes | None) -> TxnRequest:
-        """Return a read of all workers and claims, and of the first `limit` jobs before the key `end`."""
-        workers = range_request(self.workers, prefix=True, keys_only=True)
-        claims = range_request(self.claims, prefix=True, keys_only=True)
-        jobs = range_request(self.jobs, end or prefix_end(self.jobs), limit=limit, keys_only=True)
-        return txn_request([], [workers, claims, jobs])
-
-    def surveyed(self, reply: TxnResponse) -> Survey:
-        """Interpret the reply to `survey`."""
-        workers, claims, jobs = (response.response_range for response in reply.responses)
-        claimed = {claim.key for claim in claims.kvs}
-        return Survey(
-            sorted(workers.kvs, key=lambda worker: worker.create_revision),
-            len(claimed),
-            [job for job in jobs.kvs if self.claim_of(job.key) not in claimed],
-            jobs.kvs[-1] if jobs.more else None,
-        )
-
-    def claim(self, job: KeyValue, worker: KeyValue, lease: int) -> TxnRequest:
-        """Return a transaction that takes a worker out of the line, and claims a free job for it. Either
-        branch ends by reading the job and its claim.
-
-        The job gets a new version, which counts the attempt, and fails every rival's transaction.
-        """
-        self.check(job.key)
-        claim = self.claim_of(job.key)
-        is_free = compare(job.key, "mod", "=", job.mod_revision)
-        is_in_line = compare(worker.key, "create", "=", worker.create_revision)
-        writes: list[Operation] = [
-            put_request(job.key, ignore_value=True),
-            put_request(claim, lease=lease),
-            delete_request(worker.key),
-        ]
-        reads = [range_request(job.key), range_request(claim)]
-        return txn_request([is_free, is_in_line], [*writes, *reads], reads)
-
-    def finish(self, job: bytes, held: Compare, operations: Sequence[Operation]) -> TxnRequest:
-        """Return a transaction that removes a job and runs `operations` if the claim is `held`, and otherwise
-        counts whether the job still exists."""
-        removal = [delete_request(job), delete_request(self.claim_of(job))]
-        return txn_request([held], [*removal, *operations], [range_request(job, count_only=True)])
+        self.pattern = re.compile(rb"%b/(attempts|claims|jobs)/(%b)" % (re.escape(name), _POSITION))
+        """Splits a key of a job into its kind and its position."""
 
     def changes(self, start_revision: int) -> WatchCreateRequest:
-        """Return a watch on the claims and the jobs, which are adjacent."""
-        return watch_request(self.claims, prefix_end(self.jobs), start_revision=start_revision)
+        """Return a watch on all keys of the queue."""
+        return watch_request(self.attempts, prefix_end(self.workers), start_revision=start_revision)
 
-    def frees_a_job(self, response: WatchResponse) -> bool:
-        """True if these `changes` add a job, or end the claim of one that is not finished."""
-        deleted = {event.kv.key for event in response.events if event.type == Event.DELETE}
-        finished = {self.claim_of(key) for key in deleted if key.startswith(self.jobs)}
-        return any(key.startswith(self.claims) for key in deleted - finished) or any(
-            event.kv.version == 1 and event.kv.key.startswith(self.jobs) for event in response.events
+    def refusal_of(self, key: bytes) -> InvalidRequest:
+        """Return the error for a key among the jobs that no producer has put. Taking it would delete it."""
+        text = f"{quoted(key)} is no job of the queue {quoted(self.name)}: move the key, or rename the queue"
+        return InvalidRequest(errors.FAILED_PRECONDITION, text)
+
+    # Producers.
+
+    def put(self, position: bytes, value: bytes, attempts: Attempts, name_revision: int) -> TxnRequest:
+        """Return a transaction that adds a job. If the job has a name, the key of that name must be unchanged
+        since `name_revision`."""
+        writes = [put_request(self.jobs + position, value)]
+        if attempts != Attempts():
+            writes.append(put_request(self.attempts + position, attempts.encoded()))
+        if not attempts.name:
+            return txn_request([], writes)
+        name = self.names + attempts.name
+        return txn_request([compare(name, "mod", "=", name_revision)], [*writes, put_request(name, position)])
+
+    # Workers.
+
+    def claim(self, job: FreeJob, lease: int) -> TxnRequest:
+        """Return a transaction that claims and reads a job, unless anything about it has changed. It changes
+        the record itself, so neither a rival's transaction nor a late copy can succeed after it."""
+        claim, attempts = self.claims + job.position, self.attempts + job.position
+        is_unchanged = [
+            compare(self.jobs + job.position, "mod", "=", job.revision),
+            compare(claim, "mod", "=", job.claim_revision),
+            compare(attempts, "mod", "=", job.attempts.revision),
+        ]
+        counted = job.attempts._replace(begun=job.attempts.begun + 1)
+        writes = put_request(claim, lease=lease), put_request(attempts, counted.encoded())
+        return txn_request(is_unchanged, [*writes, range_request(self.jobs + job.position)])
+
+    def held(self, position: bytes, revision: int) -> Compare:
+        """Return a condition that is true while the claim that was made at `revision` lasts."""
+        return compare(self.claims + position, "mod", "=", revision)
+
+    def inspection(self, position: bytes) -> TxnRequest:
+        """Return a read of a job, its claim, and the waiting workers of the development versions."""
+        workers = range_request(self.workers, prefix=True, keys_only=True)
+        return txn_request(
+            [], [range_request(self.jobs + position), range_request(self.claims + position), workers]
         )
+
+    def fence(self, claim: Claim) -> TxnRequest:
+        """Return a transaction that gives a claimed job a new version, once. Workers of the development
+        versions notice a rival's claim only by that. Versions count as attempts, so the record has one less.
+        """
+        job, counted = claim.job, claim.attempts._replace(begun=claim.attempts.begun - 1)
+        return txn_request(
+            [claim.held, compare(job.key, "mod", "=", job.mod_revision)],
+            [
+                put_request(job.key, ignore_value=True),
+                put_request(self.attempts + claim.position, counted.encoded()),
+            ],
+        )
+
+    def release(self, claim: Claim, attempts: Attempts | None) -> TxnRequest:
+        """Return a transaction that returns a job to the queue, with a new record if one is given."""
+        writes: list[Operation] = [delete_request(self.claims + claim.position)]
+        if attempts is not None:
+            writes.append(put_request(self.attempts + claim.position, attempts.encoded()))
+        return txn_request([claim.held], writes)
+
+    def finish(self, claim: Claim, operations: Sequence[Operation]) -> TxnRequest:
+        """Return a transaction that removes a job and runs `operations` if the claim is held, and otherwise
+        reads the job's record, which exists as long as the job."""
+        keys = [prefix + claim.position for prefix in (self.attempts, self.claims, self.jobs)]
+        keys += [self.names + claim.attempts.name] if claim.attempts.name else []
+        return txn_request([claim.held], [*map(delete_request, keys), *operations], [range_request(keys[0])])
+
+    def clean_up(self, position: bytes, attempts: Attempts) -> TxnRequest:
+        """Return a transaction that deletes the record and the name of a job that is gone, because somebody
+        has deleted it or a worker of a development version has finished it."""
+        writes: list[Operation] = [delete_request(self.attempts + position)]
+        if attempts.name:
+            name = self.names + attempts.name
+            writes.append(txn_request([compare(name, "value", "=", position)], [delete_request(name)]))
+        return txn_request([compare(self.jobs + position, "create", "=", 0)], writes)
+
+
+def new_position(revision: int) -> bytes:
+    """Return a position that sorts after those of all jobs that were put up to `revision`."""
+    return first_position(revision) + b"-" + secrets.token_hex(8).encode()
+
+
+def first_position(revision: int) -> bytes:
+    """Return the lower bound of the positions that `new_position` returns for `revision`."""
+    return b"%020d" % revision

@@ -1,14 +1,15 @@
 """Decides when `Client.lead` campaigns again, for all three clients."""
 
 from clientctl.errors import KeyValueError
-from clientctl.recipes.outages import is_loss, is_outage, log
+from clientctl.recipes.outages import is_loss, is_temporary, log
 from clientctl.requests import Data, to_bytes
 from raftd.shared.etcd.lock_recipe import quoted
 
 
 class Term:
-    """A block around a campaign and the leader's function. It logs and suppresses an error that an outage or
-    the loss of the leadership explains, even if the function's own tasks have wrapped that in a group."""
+    """A block around a campaign and the leader's function. It logs and suppresses an error that an outage, a
+    lack of space or the loss of the leadership explains, even if the function's own tasks have wrapped that
+    in a group."""
 
     def __init__(self, name: Data) -> None:
         self._name = to_bytes(name)
@@ -36,4 +37,4 @@ def _interrupt_before(error: BaseException | None) -> BaseException | None:
 def _is_explained(error: BaseException | None) -> bool:
     if isinstance(error, BaseExceptionGroup):
         return all(map(_is_explained, error.exceptions))
-    return isinstance(error, KeyValueError) and (is_loss(error) or is_outage(error))
+    return isinstance(error, KeyValueError) and (is_loss(error) or is_temporary(error))

@@ -1,4 +1,4 @@
-"""Keeps a client's waits going while the cluster has no quorum."""
+"""Keeps a client's waits going while the cluster has no quorum or no space."""
 
 import logging
 import math
@@ -9,7 +9,15 @@ from typing import TypeVar
 import trio
 
 from clientctl.config import TIMEOUT_S, LeaseLimits
-from clientctl.errors import InvalidRequest, KeyValueError, LeaseLost, NotDone, OutcomeUnknown, WaitTimeout
+from clientctl.errors import (
+    InvalidRequest,
+    KeyValueError,
+    LeaseLost,
+    NoSpace,
+    NotDone,
+    OutcomeUnknown,
+    WaitTimeout,
+)
 from raftd.shared import errors
 
 _Value = TypeVar("_Value")
@@ -22,6 +30,19 @@ def is_outage(error: KeyValueError) -> bool:
     if isinstance(error, OutcomeUnknown) or (error.code, error.text) == errors.TOO_MANY_REQUESTS:
         return True
     return error.code in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED) and not isinstance(error, WaitTimeout)
+
+
+def is_temporary(error: KeyValueError) -> bool:
+    """True if an operation may succeed once the cluster has recovered from an outage or a lack of space."""
+    return isinstance(error, NoSpace) or is_outage(error)
+
+
+def timeout_error(trouble: KeyValueError) -> NotDone:
+    """Return the error for a wait whose timeout has passed during a temporary trouble. A lack of space is not
+    reported as a timeout, or a full queue would look empty, and a free lock taken."""
+    if isinstance(trouble, NoSpace):
+        return NoSpace(trouble.code, trouble.text)
+    return WaitTimeout(errors.DEADLINE_EXCEEDED, f"timed out waiting for the cluster: {trouble.text}")
 
 
 def is_loss(error: KeyValueError) -> bool:
@@ -44,24 +65,32 @@ async def retry(operate: Callable[[], Awaitable[_Value]], limits: LeaseLimits) -
 
 
 class Outages:
-    """Repeats the first step of a wait through an outage, for as long as `is_worth_waiting` returns True."""
+    """Repeats the steps of a wait through a temporary trouble, while `is_worth_waiting` returns True."""
 
     def __init__(self, is_worth_waiting: Callable[[], bool], limits: LeaseLimits) -> None:
         self._is_worth_waiting = is_worth_waiting
         self._pause_s = limits.renewal_pause_min_s
 
-    async def outlast(self, operate: Callable[[], Awaitable[_Value]], deadline: float = math.inf) -> _Value:
-        """Repeat a read or the grant of a lease until it is served. Raises `NotDone` after `deadline`."""
+    async def outlast(
+        self,
+        operate: Callable[[], Awaitable[_Value]],
+        deadline: float = math.inf,
+        on_trouble: Callable[[KeyValueError], None] = lambda error: None,
+    ) -> _Value:
+        """Repeat an idempotent operation until it is served, and tell `on_trouble` of each failure. Raises
+        the `timeout_error` after `deadline`, and `NotDone` if waiting cannot help."""
         has_warned = False
         while True:
             try:
                 return await operate()
             except KeyValueError as error:
-                is_in_time = trio.current_time() + self._pause_s < deadline
-                if not (is_outage(error) and is_in_time and self._is_worth_waiting()):
-                    if isinstance(error, OutcomeUnknown):  # at worst an empty lease is left, and expires
+                if not (is_temporary(error) and self._is_worth_waiting()):
+                    if isinstance(error, OutcomeUnknown):  # whatever it has left ends with its lease
                         raise NotDone(error.code, error.text) from error
                     raise
+                if trio.current_time() + self._pause_s >= deadline:
+                    raise timeout_error(error) from error
+                on_trouble(error)
                 if not has_warned:
                     has_warned = True
                     log.warning("waiting for the cluster: %s", error.text)

@@ -6,13 +6,16 @@ thread:
 """
 
 import random
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 import trio
 
 from clientctl.arguments.durations import Duration, seconds_of
-from clientctl.config import UPDATE_CONFLICTS_MAX, UPDATE_PAUSE_MAX_S, UPDATE_PAUSE_MIN_S
-from clientctl.errors import KeyValueError, NotDone, OutcomeUnknown
+from clientctl.config import UPDATE_CONFLICTS_MAX, UPDATE_FAIR_SHARE, UPDATE_PAUSE_MAX_S, UPDATE_PAUSE_MIN_S
+from clientctl.errors import KeyValueError, NotDone, OutcomeUnknown, WaitTimeout
 from clientctl.recipes.client_interface import RecipeClient
+from clientctl.recipes.outages import is_outage
 from clientctl.requests import Data, compare, put_request, range_request, to_bytes, txn_request
 from raftd.shared import errors
 from raftd.shared.etcd.lock_recipe import quoted
@@ -35,7 +38,8 @@ class Update:
 
     async def read(self) -> bytes | None:
         """Return the key's value, or None if there is no such key."""
-        reply = await self._client.execute_range(range_request(self._key), timeout=self._remaining_s())
+        with self._blaming_the_timeout():
+            reply = await self._client.execute_range(range_request(self._key), timeout=self._remaining_s())
         self._found = reply.kvs[0] if reply.kvs else KeyValue()
         return self._found.value if reply.kvs else None
 
@@ -47,10 +51,33 @@ class Update:
         self.value = to_bytes(value)
         unchanged = compare(self._key, "mod", "=", self._found.mod_revision)
         put = put_request(self._key, self.value, ignore_lease=bool(self._found.lease))
-        if await self._transact(txn_request([unchanged], [put])):
-            return True
+        with self._blaming_the_timeout():
+            if await self._transact(txn_request([unchanged], [put])):
+                return True
         await self._back_off()
         return False
+
+    @contextmanager
+    def _blaming_the_timeout(self) -> Iterator[None]:
+        """Raise `WaitTimeout` if the function and the conflicts have left a call no time, or so little that
+        its failure says nothing about the server."""
+        remaining_s, timeout_s = self._remaining_s(), self._timeout_s
+        if remaining_s is None or not timeout_s or remaining_s > timeout_s * UPDATE_FAIR_SHARE:
+            yield
+            return
+        try:
+            if remaining_s:
+                yield
+                return
+        except NotDone as error:
+            if not is_outage(error):
+                raise
+        raise self._timed_out()
+
+    def _timed_out(self) -> WaitTimeout:
+        causes = f"its function and {self._conflicts} conflicts" if self._conflicts else "its function"
+        text = f"the update of {quoted(self._key)} timed out: {causes} used up {self._timeout_s:g} s"
+        return WaitTimeout(errors.ABORTED, text)
 
     async def _transact(self, request: TxnRequest) -> bool:
         try:
@@ -79,7 +106,9 @@ class Update:
     async def _back_off(self) -> None:
         self._conflicts += 1
         pause_s, remaining_s = random.uniform(0, self._pause_s), self._remaining_s()
-        if self._conflicts >= UPDATE_CONFLICTS_MAX or (remaining_s is not None and pause_s >= remaining_s):
+        if remaining_s is not None and pause_s >= remaining_s:
+            raise self._timed_out()
+        if self._conflicts >= UPDATE_CONFLICTS_MAX:
             text = f"the update of {quoted(self._key)} met {self._conflicts} conflicts with other writers"
             raise NotDone(errors.ABORTED, text)
         self._pause_s = min(2 * self._pause_s, UPDATE_PAUSE_MAX_S)

@@ -170,7 +170,7 @@ class KeyQueue:
                 entry = await self._entry_of(lease)
                 entry.users += 1
                 stack.push_async_callback(self._stop_using, entry, owns_lease)
-                if not await self._enter(entry, value):
+                if not await self._enter(entry, value, deadline):
                     await self._wait_for_turn(entry, deadline, waiting)
             if waiting.cancelled_caught:
                 raise WaitTimeout.of(lock_recipe.quoted(self._name), timeout_s)
@@ -209,13 +209,13 @@ class KeyQueue:
         """Read the first key of the queue."""
         return await self._client.execute_range(lock_recipe.first(self._name))
 
-    async def _transact(self, request: TxnRequest) -> TxnResponse:
-        return await retry(lambda: self._client.execute_txn(request), self._limits)
+    async def _transact(self, request: TxnRequest, deadline: float) -> TxnResponse:
+        return await self._client.outages.outlast(lambda: self._client.execute_txn(request), deadline)
 
-    async def _enter(self, entry: QueueEntry, value: bytes) -> bool:
+    async def _enter(self, entry: QueueEntry, value: bytes, deadline: float) -> bool:
         """Create the entry's key, or update its value if it exists. Return whether the key is known to be
         first in the queue."""
-        reply = await self._transact(lock_recipe.entry(self._name, entry.lease.id, value))
+        reply = await self._transact(lock_recipe.entry(self._name, entry.lease.id, value), deadline)
         entry.lease.confirm(reply.header)
         if reply.succeeded:
             entry.revision = reply.header.revision
@@ -223,7 +223,9 @@ class KeyQueue:
         found = reply.responses[0].response_range.kvs[0]
         entry.revision = found.create_revision
         if found.value != value:
-            await self._transact(lock_recipe.change(entry.key, entry.revision, entry.lease.id, value))
+            await self._transact(
+                lock_recipe.change(entry.key, entry.revision, entry.lease.id, value), deadline
+            )
         return False
 
     async def _wait_for_turn(self, entry: QueueEntry, deadline: float, waiting: trio.CancelScope) -> None:

@@ -182,11 +182,13 @@ class OpenLeadership:
 class OpenQueue:
     """A handle to a job queue. In a forked child, it uses the child's own connection of `client`."""
 
-    def __init__(self, client: _Client, name: Data, ttl: Duration) -> None:
+    def __init__(
+        self, client: _Client, name: Data, ttl: Duration, retry_delay: Duration, max_retry_delay: Duration
+    ) -> None:
         self.name = to_bytes(name)
         self._client = client
-        self._ttl = ttl
-        self._bound = client.on_trio, client.on_trio.queue(name, ttl=ttl)
+        self._options = {"ttl": ttl, "retry_delay": retry_delay, "max_retry_delay": max_retry_delay}
+        self._bound = client.on_trio, client.on_trio.queue(name, **self._options)
 
     def __repr__(self) -> str:
         return repr(self._queue)
@@ -196,7 +198,7 @@ class OpenQueue:
         # The Trio client is another one after a fork, and when an asyncio client is entered again.
         bound, current = self._bound, self._client.on_trio
         if bound[0] is not current:
-            bound = self._bound = current, current.queue(self.name, ttl=self._ttl)
+            bound = self._bound = current, current.queue(self.name, **self._options)
         return bound[1]
 
 

@@ -1,4 +1,4 @@
-"""Whatever waits without a limit outlasts an outage, and `lead` campaigns again."""
+"""All recipes treat an outage, a lack of space and a timeout as the table in docs/guides/python.md says."""
 
 import asyncio
 import threading
@@ -11,9 +11,10 @@ import trio
 
 from clientctl import aio, sync
 from clientctl.config import LeaseLimits
-from clientctl.errors import InvalidRequest, KeyValueError, NotDone, OutcomeUnknown
+from clientctl.errors import InvalidRequest, NoSpace, NotDone, OutcomeUnknown, WaitTimeout
 from raftd.services.auth.service import Auth
 from raftd.shared import errors
+from raftd.shared.pb.rpc_pb2 import NOSPACE, AlarmRequest
 from raftd.testing import Cluster
 from tests.clientctl.three_clients import block, done, each_async_client, each_client, following
 from tests.support.waiting import BOUND_S, block_until
@@ -70,10 +71,56 @@ def test_a_wait_that_begins_without_a_quorum_goes_on(count, caplog):
                         or any(wait.done() for wait in waits.values())
                     )
                 )
-                with pytest.raises(KeyValueError, match="no leader"):
-                    client.lock("with a limit").acquire(timeout=SHORT_S)
                 assert [name for name, wait in waits.items() if wait.done()] == []
             assert all(wait.result(BOUND_S) for wait in waits.values())
+
+
+@contextmanager
+def stopped(cluster):
+    cluster.members[0].kill()
+    yield
+    cluster.members[0].begin()
+
+
+@contextmanager
+def without_space(cluster):
+    client = cluster.client(timeout=BOUND_S)
+    # No member has this id, so none clears the alarm by itself.
+    alarm = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=99, alarm=NOSPACE)
+    client.thread.wait(partial(client.on_trio._alarm, alarm, None))
+    yield
+    client.alarm_disarm()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("trouble", "of_a_wait", "of_a_write"),
+    [(stopped, WaitTimeout, NotDone), (without_space, NoSpace, NoSpace)],
+)
+def test_all_recipes_treat_trouble_alike(trouble, of_a_wait, of_a_write):
+    waits = WAITS | {"lead": lambda client: client.lead("lead", lambda _: True)}
+    with ThreadPoolExecutor(2 * len(waits)) as threads, Cluster() as cluster:
+        # A refusal must arrive in time, and an outage ends a call only by its timeout.
+        client, limit = cluster.client(timeout=1 if trouble is stopped else BOUND_S), {"timeout": SHORT_S}
+        for name in ("queue", "timed queue"):
+            client.queue(name).put("job", timeout=BOUND_S)
+        with trouble(cluster):
+            endless = {name: threads.submit(wait, client) for name, wait in waits.items()}
+            timed = [
+                threads.submit(enter, client.lock("timed lock", **limit)),
+                threads.submit(enter, client.semaphore("timed semaphore", 2, **limit)),
+                threads.submit(enter, client.election("timed election").campaign(**limit)),
+                threads.submit(enter, client.queue("timed queue").take(**limit)),
+            ]
+            writes = [
+                threads.submit(client.update, "key", lambda _: "value"),
+                threads.submit(client.queue("queue").put, "another"),
+            ]
+            errors_raised = [type(call.exception(BOUND_S)) for call in timed + writes]
+            assert errors_raised == [of_a_wait] * len(timed) + [of_a_write] * len(writes)
+            need_no_space = {"cache", "watch"} if trouble is without_space else set()
+            assert {name for name, wait in endless.items() if wait.done()} <= need_no_space
+        assert all(wait.result(BOUND_S) for wait in endless.values())
 
 
 @pytest.mark.sample(first=1)
@@ -123,7 +170,7 @@ def test_what_is_given_up_during_an_outage_is_deleted_afterwards(monkeypatch):
         with pytest.raises(ZeroDivisionError):
             fail_in_all_blocks()
         outage.__exit__(None, None, None)
-        block_until(lambda: list(client.get_dict("").values()) == [b"job"])
+        block_until(lambda: [key[:10] for key in client.get_dict("")] == [b"queue/atte", b"queue/jobs"])
 
 
 @pytest.mark.slow

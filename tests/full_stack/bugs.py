@@ -151,8 +151,8 @@ BUGS = {
     "semaphore-admits-one-too-many": Bug(
         "clientctl", "reply.kvs[1:]) < self._holders:", "reply.kvs[2:]) < self._holders:"
     ),
-    "claimed-job-counts-as-free": Bug("clientctl", "if self.claim_of(job.key) not in claimed", ""),
-    "finished-job-drops-its-writes": Bug("clientctl", "[*removal, *operations]", "removal"),
+    "claimed-job-counts-as-free": Bug("clientctl", " and not (claim and claim.lease):", ":"),
+    "finished-job-drops-its-writes": Bug("clientctl", "keys), *operations]", "keys)]"),
     "two-members-replace-themselves-at-once": Bug(
         "raftd.duties", "if joining and old.role is MemberRole.VOTER:", "if False:"
     ),

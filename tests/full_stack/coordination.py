@@ -3,10 +3,12 @@ what they are told in the `Ledger`."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from datetime import UTC, datetime
 
 import trio
 
 from clientctl.errors import KeyValueError, NotDone
+from clientctl.recipes import job_dispatcher
 from clientctl.requests import put_request
 from tests.full_stack.actor import RETRY_S
 from tests.full_stack.clients import TIMEOUT_S
@@ -66,7 +68,7 @@ class CoordinatingClient(RecipeClient):
     @means("works on {size} jobs for {ms} ms", 4, FEATURE)
     async def work(self, size: int, ms: int, fails: bool = False) -> None:
         if isinstance(self.connection, Library):
-            queue = self.connection.queue(QUEUE, ttl=TTL_S)
+            queue = self._queue(QUEUE)
             for _ in range(size):
                 await self._work_on_one(queue, ms / 1000, fails)
 
@@ -75,7 +77,7 @@ class CoordinatingClient(RecipeClient):
         await self.work(1, ms, fails=True)
 
     async def drain_queue(self) -> None:
-        queue = self.connection.queue(QUEUE, ttl=TTL_S)
+        queue = self._queue(QUEUE)
         while self._known.ledger.stored(JOBS):
             await self._work_on_one(queue, 0, fails=False)
             await trio.sleep(RETRY_S)
@@ -90,7 +92,7 @@ class CoordinatingClient(RecipeClient):
                 self.story.tell(f"{self.name} gets a job after the recoveries")
                 tasks.cancel_scope.cancel()
 
-        queue = self.connection.queue(QUEUE + b"-IDLE", ttl=TTL_S)
+        queue = self._queue(QUEUE + b"-IDLE")
         async with trio.open_nursery() as tasks:
             tasks.start_soon(take)
             while self._known.is_loaded:
@@ -101,11 +103,15 @@ class CoordinatingClient(RecipeClient):
                 await trio.sleep(RETRY_S)
             await self.connection.outages.outlast(lambda: queue.put("last"))
 
+    def _queue(self, name: bytes):
+        job_dispatcher.now = lambda: datetime.fromtimestamp(1e9 + self.story.now, UTC)
+        return self.connection.queue(name, ttl=TTL_S, retry_delay=RETRY_S, max_retry_delay=4 * RETRY_S)
+
     async def _work_on_one(self, queue, seconds: float, fails: bool) -> None:
         async with self._write("jobs finished") as token, queue.take(timeout=WAIT_S) as job:
             self.story.tell(f"{self.name} takes the job {job.value.decode()}, attempt {job.attempts}")
             self.story.count("jobs taken again", job.attempts > 1)
-            self._known.ledger.attempts[job.held.create_revision] = job.attempts
+            self._known.ledger.attempts[job.held.mod_revision] = job.attempts
             with self._known.beliefs.held(self.cluster, self.name, b"job " + job.value):
                 await trio.sleep(seconds)
             job.on_success(put_request(RESULT, token))

@@ -12,7 +12,7 @@ from tests.full_stack.vocabulary import COORDINATED
 from tests.histories.revisions import Keys, Revisions, apply
 
 LIST, SEMAPHORE, QUEUE, RESULT = map(str.encode, COORDINATED)
-JOBS, CLAIMS, WORKERS = (QUEUE + part for part in (b"/jobs/", b"/claims/", b"/workers/"))
+JOBS, CLAIMS = QUEUE + b"/jobs/", QUEUE + b"/claims/"
 PERMITS = 2
 CONTENTION = """
 0.000 clientctl-at-p1 appends to the list {size} times at once
@@ -52,6 +52,7 @@ class Ledger:
 
     def problems(self) -> Iterator[str]:
         revisions, written, claims = Revisions(self._events()), Counter[bytes](), Counter[bytes]()
+        taken = Counter[bytes]()
         for revision, changes in revisions.changes.items():
             before = revisions.keys[revision - 1]
             for pair in (event.kv for event in changes):
@@ -60,14 +61,18 @@ class Ledger:
                     written[last] += 1
                     if earlier != before.get(LIST, KeyValue()).value.split():
                         yield f"an update overwrites another: revision {revision}"
-                elif pair.key == RESULT or (pair.key.startswith(JOBS) and pair.version == 1):
+                elif pair.key == RESULT or (pair.key.startswith(JOBS) and pair.version):
                     written[pair.value] += 1
                 elif pair.key.startswith(CLAIMS) and pair.version:
-                    claims[pair.key] += 1
-                    if self.attempts.get(revision, claims[pair.key]) != claims[pair.key]:
-                        yield f"the attempts of a job are miscounted: revision {revision}"
-                    if pair.version > 1 or not _is_its_turn(pair, revisions):
-                        yield f"a job is claimed out of turn: revision {revision}"
+                    position = pair.key.removeprefix(CLAIMS)
+                    if revision in self.attempts:
+                        taken[position] += 1
+                        # A claim also counts if its worker was cut off before it could learn of it.
+                        if not taken[position] <= self.attempts[revision] <= claims[position] + 1:
+                            yield f"the attempts of a job are miscounted: revision {revision}"
+                    claims[position] += 1
+                    if pair.version > 1 or JOBS + position not in before:
+                        yield f"a job is claimed that is not free: revision {revision}"
             removed = sum(event.type == Event.DELETE and event.kv.key.startswith(JOBS) for event in changes)
             if removed != sum(event.kv.key == RESULT for event in changes):
                 yield f"a job and its result do not go together: revision {revision}"
@@ -78,15 +83,3 @@ class Ledger:
 
 def _below(keys: Keys, prefix: bytes) -> list[KeyValue]:
     return [pair for key, pair in keys.items() if key.startswith(prefix)]
-
-
-def _is_its_turn(claim: KeyValue, revisions: Revisions) -> bool:
-    """True if, at some time during the worker's wait, each free job before its own had a worker ahead."""
-    job = JOBS + claim.key.removeprefix(CLAIMS)
-    joined = revisions.keys[claim.mod_revision - 1][b"%b%x" % (WORKERS, claim.lease)].create_revision
-    for keys in (revisions.keys[revision] for revision in range(joined, claim.mod_revision)):
-        free = [pair.key for pair in _below(keys, JOBS) if CLAIMS + pair.key.removeprefix(JOBS) not in keys]
-        ahead = sum(worker.create_revision < joined for worker in _below(keys, WORKERS))
-        if job in free and sum(key < job for key in free) <= ahead:
-            return True
-    return False

@@ -1,19 +1,33 @@
 """A queue loses no job, finishes each once, and does a bounded amount of work for each."""
 
 import asyncio
-from collections import Counter
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
+from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 
 import pytest
 import trio
 
-from clientctl import aio
-from clientctl.config import JOBS_WINDOW_REVISIONS
+from clientctl import Client, aio, config
 from clientctl.errors import InvalidRequest, LeaseLost, OutcomeUnknown, WaitTimeout
-from clientctl.recipes import job_line
-from clientctl.requests import is_read_only, put_request
+from clientctl.recipes import job_dispatcher, job_index
+from clientctl.requests import compare, delete_request, is_read_only, put_request
 from tests.clientctl.three_clients import block, done, each_client, together
 from tests.support.waiting import BOUND_S, until
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    """The time by which jobs are due. It stands still."""
+    clock = SimpleNamespace(now=datetime(2030, 1, 1, tzinfo=UTC))
+    monkeypatch.setattr(job_dispatcher, "now", lambda: clock.now)
+    return clock
+
+
+async def fail(queue):
+    with suppress(ZeroDivisionError):
+        async with block(queue.take(timeout=0)):
+            raise ZeroDivisionError
 
 
 async def drain(queue):
@@ -39,7 +53,7 @@ async def test_first_in_first_out(client, cluster):
 
 @each_client
 async def test_a_job_that_raises_returns_without_its_writes(client, cluster):
-    queue = client.queue("q")
+    queue = client.queue("q", retry_delay=0)
 
     async def attempt(number, is_good):
         async with block(queue.take()) as job:
@@ -48,13 +62,11 @@ async def test_a_job_that_raises_returns_without_its_writes(client, cluster):
             if not is_good:
                 raise ZeroDivisionError
 
-    for value in ("poison", "next"):
-        await done(queue.put(value))
+    await done(queue.put("poison"))
     for number in (1, 2):
         with pytest.raises(ZeroDivisionError):
             await attempt(number, is_good=False)
     await attempt(3, is_good=True)
-    assert await drain(queue) == [(b"next", 1)]
     assert cluster.other.get_dict("") == {b"result 3": b"poison"}
 
 
@@ -75,7 +87,7 @@ async def test_a_worker_that_has_lost_its_job_writes_nothing(client, cluster):
 
 @each_client
 async def test_a_refused_write_returns_the_job(client, cluster):
-    queue = client.queue("q")
+    queue = client.queue("q", retry_delay=0)
     await done(queue.put("job"))
     with pytest.raises(InvalidRequest, match="lease not found"):
         async with block(queue.take()) as job:
@@ -103,10 +115,9 @@ async def test_workers_share_the_jobs(client, cluster):
     assert sorted(finished) == [(number, 1) for number in range(40)]
 
 
-@pytest.mark.parametrize("dead", ["claims", "workers"])
-async def test_a_waiting_worker_gets_the_job_of_a_dead_one(on_trio, dead):
+async def test_a_waiting_worker_gets_the_job_of_a_dead_one(on_trio):
     queue, lease = on_trio.queue("q"), await on_trio.lease_grant(600)
-    await on_trio.put(f"q/{dead}/{await queue.put('job')}", lease=lease)
+    await on_trio.put(f"q/claims/{await queue.put('job')}", lease=lease)
 
     async def expire():
         await until(lambda: on_trio._watches._live)
@@ -118,7 +129,7 @@ async def test_a_waiting_worker_gets_the_job_of_a_dead_one(on_trio, dead):
             assert job.value == b"job"
 
 
-async def test_a_spare_lease_that_has_ended_is_replaced(on_trio):
+async def test_a_lease_that_has_ended_is_replaced(on_trio):
     queue = on_trio.queue("q", ttl=600)
     for value in "ab":
         await queue.put(value)
@@ -129,7 +140,7 @@ async def test_a_spare_lease_that_has_ended_is_replaced(on_trio):
 
 
 @pytest.mark.parametrize("is_applied", [True, False])
-@pytest.mark.parametrize("step", [1, 2, 3], ids=["join", "claim", "finish"])
+@pytest.mark.parametrize("step", [1, 2], ids=["claim", "finish"])
 async def test_a_lost_reply_changes_nothing(on_trio, monkeypatch, step, is_applied):
     execute, writes = on_trio.execute_txn, []
 
@@ -172,15 +183,15 @@ async def test_a_lost_removal_is_not_mistaken_for_success(
 
 
 async def test_a_cancelled_take_loses_no_job(on_trio):
-    """It is cancelled after 1, 2, … steps of its task."""
+    """It is cancelled after 1, 2, … steps of all tasks."""
 
     class Cancel(trio.abc.Instrument):
         def after_task_step(self, task):
-            self.steps -= task is taker
+            self.steps -= 1
             if not self.steps:
                 scope.cancel()
 
-    queue, instrument, taker = on_trio.queue("q", ttl=600), Cancel(), trio.lowlevel.current_task()
+    queue, instrument = on_trio.queue("q", ttl=600, retry_delay=0), Cancel()
     for steps in range(1, 1000):
         await queue.put(str(steps))
         instrument.steps, job = steps, None
@@ -191,64 +202,178 @@ async def test_a_cancelled_take_loses_no_job(on_trio):
         trio.lowlevel.remove_instrument(instrument)
         if job is not None:
             break
-        assert [value for value, _ in await drain(queue)] == [b"%d" % steps]
+        async with queue.take() as job:
+            assert (job.value, job.attempts) == (b"%d" % steps, 1)
     assert steps > 3
 
 
+@pytest.mark.parametrize(
+    ("key", "has_lease"),
+    [("claims/{}", False), ("workers/a", False), ("workers/a", True), ("attempts/{}", False)],
+)
+async def test_no_leftover_key_hides_a_job(on_trio, key, has_lease):
+    """A mirror copies keys without their leases. The one with a lease is a stopped worker's place in line."""
+    queue, lease = on_trio.queue("q"), await on_trio.lease_grant(600) if has_lease else 0
+    await on_trio.put("q/" + key.format(await queue.put("job")), lease=lease)
+    assert await drain(queue) == [(b"job", 1)]
+
+
+async def test_a_failed_job_waits_longer_each_time_while_the_others_go_on(on_trio, clock):
+    queue = on_trio.queue("q", retry_delay=10, max_retry_delay=timedelta(seconds=30))
+    key = "q/jobs/" + await queue.put("bad")
+    for delay_s in (10, 20, 30, 30):
+        await fail(queue)
+        await queue.put("good")
+        clock.now += timedelta(seconds=delay_s - 1)
+        assert await drain(queue) == [(b"good", 1)]
+        clock.now += timedelta(seconds=1)
+    assert (await on_trio.get(key)).kvs[0].version == 1
+    assert await drain(queue) == [(b"bad", 5)]
+
+
+@each_client
+async def test_delays_of_a_put_and_of_a_retry(client, cluster, clock):
+    queue = client.queue("q")
+    await done(queue.put("job", delay=timedelta(hours=1)))
+    for attempt in (1, 2):
+        clock.now += timedelta(minutes=59)
+        assert (await drain(queue), await done(queue.length())) == ([], 1)
+        clock.now += timedelta(minutes=1)
+        async with block(queue.take(timeout=0)) as job:
+            job.on_success(put_request(f"result {job.attempts}"))
+            if attempt == 1:
+                job.retry_after(3600)
+    assert (cluster.other.get_dict(""), await done(queue.length())) == ({b"result 2": b""}, 0)
+
+
+async def test_a_waiting_worker_gets_a_job_when_it_is_due(on_trio):
+    queue = on_trio.queue("q")
+    await queue.put("job", delay=0.05)
+    async with queue.take() as job:
+        assert job.value == b"job"
+
+
+@each_client
+async def test_a_repeated_put_with_an_id_adds_nothing(client, cluster):
+    queue, ids = client.queue("q"), []
+
+    async def put():
+        ids.append(await done(queue.put("first", id="order 1/ü")))
+
+    await together(client, *[put] * 4)
+    async with block(queue.take()) as job:
+        await put()
+        assert (job.id, set(ids), await done(queue.length())) == ("order 1/ü", {"order 1/ü"}, 1)
+    assert cluster.other.get_dict("") == {}
+    await put()
+    cluster.other.delete("q/jobs/", prefix=True)
+    await put()
+    assert await drain(queue) == [(b"first", 1)]
+
+
+@pytest.mark.parametrize("options", [{"id": ""}, {"id": 1}, {"delay": -1}, {"delay": float("inf")}], ids=str)
+async def test_a_bad_option_of_put_is_named(on_trio, options):
+    with pytest.raises((TypeError, ValueError), match=f"^{next(iter(options))} must"):
+        await on_trio.queue("q").put("job", **options)
+
+
 @pytest.mark.slow
-async def test_a_put_does_not_wake_the_whole_line(on_trio, monkeypatch):
-    queue, execute, calls, taken = on_trio.queue("q", ttl=600), on_trio.execute_txn, Counter(), trio.Event()
+@pytest.mark.parametrize(("workers", "backlog"), [(1, 0), (40, 0), (1, 600)])
+async def test_the_cost_of_a_job_is_constant(on_trio, monkeypatch, workers, backlog):
+    queue, execute, requests, jobs = on_trio.queue("q", ttl=600), on_trio.execute_txn, [], 40
+    execute_range, keys_read = on_trio.execute_range, []
 
     async def counted(request):
-        calls[trio.lowlevel.current_task()] += 1
+        requests.append(request)
         return await execute(request)
 
-    async def work():
-        async with queue.take():
-            taken.set()
-            await trio.sleep_forever()
-
-    async with trio.open_nursery() as tasks:
-        for _ in range(20):
-            tasks.start_soon(work)
-        await until(lambda: len(on_trio._watches._live) == 20)
-        monkeypatch.setattr(on_trio, "execute_txn", counted)
-        await queue.put("job")
-        await taken.wait()
-        await until(lambda: len(calls) > 1 and len(on_trio._watches._live) == 19)
-        # One reads the queue and claims the job. The next reads it, and finds that it is first now.
-        assert sorted(calls.values()) == [1, 2]
-        tasks.cancel_scope.cancel()
-
-
-@pytest.mark.slow
-async def test_a_take_reads_only_the_front_of_a_long_queue(on_trio, monkeypatch):
-    queue, execute, ranges = on_trio.queue("q"), on_trio.execute_txn, []
-
-    async def measured(request):
-        reply = await execute(request)
-        ranges.extend([reply.responses[-1].response_range] if is_read_only(request) else ())
+    async def measured(request, **options):
+        reply = await execute_range(request, **options)
+        keys_read.append(reply.count)  # etcd visits all of them
         return reply
 
-    for number in range(3 * JOBS_WINDOW_REVISIONS):
+    async def work():
+        for _ in range(jobs // workers):
+            async with queue.take():
+                pass
+
+    monkeypatch.setattr(config, "JOBS_PER_PAGE", 8)
+    monkeypatch.setattr(config, "JOBS_WATCH_LAG_S", BOUND_S)
+    for number in range(1 + jobs + backlog):
         await queue.put(str(number))
-    monkeypatch.setattr(on_trio, "execute_txn", measured)
-    for _ in range(20):
-        async with queue.take():
-            pass
-    assert max(len(found.kvs) for found in ranges) < 20
-    assert max(found.count for found in ranges[1:]) < JOBS_WINDOW_REVISIONS + 20
+    async with queue.take():
+        monkeypatch.setattr(on_trio, "execute_txn", counted)
+        monkeypatch.setattr(on_trio, "execute_range", measured)
+        await together(on_trio, *[work] * workers)
+    assert len(requests) == 2 * jobs + 1  # a claim and a removal each, and the removal of the first
+    assert sum(keys_read) < 5 * jobs
 
 
-async def test_the_size_of_a_read_hides_no_job(on_trio, monkeypatch):
-    monkeypatch.setattr(job_line, "JOBS_READ_AHEAD", 0)
-    monkeypatch.setattr(job_line, "JOBS_WINDOW_REVISIONS", 0)
+@pytest.mark.parametrize("is_followed", [False, True])
+async def test_the_size_of_a_read_hides_no_job(on_trio, monkeypatch, is_followed):
+    monkeypatch.setattr(config, "JOBS_PER_PAGE", 1)
+    monkeypatch.setattr(job_index, "JOBS_KNOWN_MAX", 1)
     queue = on_trio.queue("q")
+    if is_followed:
+        await drain(queue)
     for number in range(8):
         await queue.put(str(number))
     async with queue.take(), queue.take(), on_trio.queue("q").take() as third:
         assert third.value == b"2"
         assert [int(value) for value, _ in await drain(queue)] == [3, 4, 5, 6, 7]
+
+
+@pytest.mark.slow
+async def test_several_clients_take_each_job_once(cluster):
+    taken = []
+
+    async def work(queue):
+        while True:
+            async with queue.take() as job:
+                taken.append((int(job.value), job.attempts))
+
+    async with AsyncExitStack() as stack:
+        clients = [await stack.enter_async_context(Client(cluster.endpoints, timeout=BOUND_S)) for _ in "abc"]
+        async with trio.open_nursery() as tasks:
+            for client in clients * 5:
+                tasks.start_soon(work, client.queue("q", ttl=600))
+            for number in range(60):
+                await clients[0].queue("q").put(str(number))
+            await until(lambda: len(taken) >= 60)
+            tasks.cancel_scope.cancel()
+    assert sorted(taken) == [(number, 1) for number in range(60)]
+
+
+@pytest.mark.parametrize("joins_late", [False, True])
+@pytest.mark.parametrize("moment", range(4), ids=["claim", "read", "fence", "after all"])
+async def test_a_worker_that_waits_in_line_never_shares_a_job(on_trio, monkeypatch, moment, joins_late):
+    """A worker of the development versions has seen the job free, and claims it before one of our steps."""
+    queue, lease, execute = on_trio.queue("q", ttl=600), await on_trio.lease_grant(600), on_trio.execute_txn
+    position = await queue.put("job")
+    key, steps, outcomes = f"q/jobs/{position}", [], []
+    is_unchanged = compare(key, "mod", "=", (await on_trio.get(key)).kvs[0].mod_revision)
+    writes = [put_request(key, ignore_value=True), put_request(f"q/claims/{position}", lease=lease)]
+
+    async def rival_claims():
+        outcomes.append(
+            (await on_trio.txn([is_unchanged], [*writes, delete_request("q/workers/a")])).succeeded
+        )
+
+    async def interleaved(request, **options):
+        steps.append(request)
+        if joins_late and len(steps) == 1:
+            await on_trio.put("q/workers/a", lease=lease)
+        if len(steps) == moment + 1:
+            await rival_claims()
+        return await execute(request, **options)
+
+    if not joins_late:
+        await on_trio.put("q/workers/a", lease=lease)
+    monkeypatch.setattr(on_trio, "execute_txn", interleaved)
+    taken = await drain(queue)
+    assert (outcomes, taken) == (([True], []) if moment < 3 else ([False], [(b"job", 1)]))
+    await on_trio.lease_revoke(lease)
+    assert len(await drain(queue)) == (moment < 3)
 
 
 @pytest.mark.parametrize("key", ["q/jobs/42", "q/jobs/jobs/" + "0" * 20 + "-" + "a" * 16])
@@ -260,7 +385,7 @@ async def test_other_keys_below_the_name_are_never_taken(on_trio, key):
 
 
 async def test_an_oversized_write_is_no_outage(on_trio):
-    queue = on_trio.queue("q")
+    queue = on_trio.queue("q", retry_delay=0)
     await queue.put("job")
     with pytest.raises(InvalidRequest):
         async with queue.take() as job:

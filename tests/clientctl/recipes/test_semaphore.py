@@ -1,12 +1,14 @@
 """A semaphore has at most `limit` holders, and serves them in order."""
 
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
 from itertools import permutations
 
 import pytest
 import trio
 
 from clientctl.errors import InvalidRequest, LeaseLost, WaitTimeout
-from tests.clientctl.three_clients import block, done, each_client, together
+from tests.clientctl.three_clients import block, done, each_client, together, with_clients
 from tests.support.waiting import until
 
 
@@ -100,3 +102,50 @@ async def test_bad_arguments_and_stray_keys_are_named(client, cluster):
         cluster.other.put(key, "")
     with pytest.raises(InvalidRequest, match="would wait forever for the key 'pool/b'"):
         await done(client.semaphore("pool", 2).acquire())
+
+
+@pytest.mark.parametrize("kind_of_lock", ["lock", "semaphore"])
+@each_client
+async def test_a_caller_who_was_turned_away_releases_nothing(client, cluster, kind_of_lock):
+    shared = client.lock("pool") if kind_of_lock == "lock" else client.semaphore("pool", 1)
+
+    async def careless():
+        assert not await done(shared.acquire(blocking=False))
+        with pytest.raises(RuntimeError, match="not acquired by this caller"):
+            await done(shared.release())
+
+    await done(shared.acquire())
+    await together(client, careless)
+    assert not await done(shared.acquire(blocking=False))
+    assert cluster.other.txn([shared.held]).succeeded
+    await done(shared.release())
+
+
+@with_clients("asyncio")
+async def test_a_permit_belongs_to_the_caller_and_not_to_the_task_of_shield(client, cluster):
+    semaphore = client.semaphore("pool", 2)
+
+    async def quick():
+        await asyncio.shield(semaphore.acquire())
+        await asyncio.shield(semaphore.release())
+
+    await asyncio.shield(semaphore.acquire())
+    key = semaphore.key
+    await together(client, quick)
+    assert list(cluster.other.get_dict("pool/")) == [key]
+
+
+def test_a_block_that_changes_threads_releases_its_own_permit(cluster):
+    """That is how FastAPI runs a dependency."""
+    semaphore = cluster.other.semaphore("pool", 2)
+
+    def dependency():
+        with semaphore as permit:
+            yield permit
+
+    with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as other:
+        first, second = dependency(), dependency()
+        permits = [one.submit(next, first).result(), other.submit(next, second).result()]
+        other.submit(next, first, None).result()
+        assert [permit.lost for permit in permits] == [True, False]
+        one.submit(next, second, None).result()

@@ -1,0 +1,35 @@
+"""Tells the users of a shared lock or semaphore apart, although `release` has no argument.
+
+The task or thread is not enough for that. A generator, such as a dependency of FastAPI, may be resumed by
+another thread, which has meanwhile worked for another user.
+"""
+
+import inspect
+from types import FrameType
+from typing import NamedTuple
+
+
+class Caller(NamedTuple):
+    """`runner` is the task or thread, and `frames` are the function calls in progress, innermost first."""
+
+    runner: object
+    frames: list[FrameType]
+
+    @classmethod
+    def of_method(cls, runner: object) -> "Caller":
+        """Describe the caller of the method that calls this."""
+        frames, frame = [], inspect.currentframe()
+        while frame := frame and frame.f_back:
+            frames.append(frame)
+        return cls(runner, frames[1:])
+
+    def to_keep(self) -> "Caller":
+        """Return it without the outer calls, which may be shared with other users."""
+        return Caller(self.runner, self.frames[:1])
+
+    def likeness(self, kept: "Caller") -> int:
+        """Rank how likely this is the same user as an earlier one: 3 for the same function call, 2 for the
+        same task or thread, 1 for a call within that call, and otherwise 0."""
+        if kept.frames and kept.frames == self.frames[:1]:
+            return 3
+        return 2 if self.runner == kept.runner else any(frame in self.frames for frame in kept.frames)

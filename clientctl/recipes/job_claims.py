@@ -1,0 +1,132 @@
+"""The life of one claim: it is made, and then finished or released.
+
+Every step is idempotent, so it is retried when its outcome is unknown, until the lease is lost.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+
+import trio
+
+from clientctl.config import LeaseLimits
+from clientctl.errors import KeyValueError, LeaseLost, NoSpace, OutcomeUnknown
+from clientctl.leases import Lease
+from clientctl.recipes.client_interface import RecipeClient
+from clientctl.recipes.job_keys import Attempts, Claim, FreeJob, JobKeys
+from clientctl.recipes.outages import is_loss, is_outage, is_temporary, retry
+from clientctl.requests import Operation
+from raftd.shared import errors
+from raftd.shared.pb.kv_pb2 import KeyValue
+from raftd.shared.pb.rpc_pb2 import TxnRequest, TxnResponse
+
+
+class JobClaims:
+    """`on_trouble` is called whenever a step of `claim` has failed and will be retried. `is_undisputed` may
+    spare a new claim a read, if it knows that no worker of a development version can overwrite it."""
+
+    def __init__(
+        self,
+        client: RecipeClient,
+        keys: JobKeys,
+        limits: LeaseLimits,
+        on_trouble: Callable[[KeyValueError], None],
+        is_undisputed: Callable[[Claim], Awaitable[bool]],
+    ) -> None:
+        self._client = client
+        self._keys = keys
+        self._limits = limits
+        self._on_trouble = on_trouble
+        self._is_undisputed = is_undisputed
+
+    async def claim(self, free: FreeJob, lease: Lease) -> Claim | None:
+        """Claim a job, and read it. Return None if a rival was first. Raises `InvalidRequest`."""
+        is_uncertain = False
+
+        async def transact(request: TxnRequest) -> TxnResponse:
+            nonlocal is_uncertain
+            while True:
+                try:
+                    reply = await self._client.execute_txn(request)
+                except KeyValueError as error:
+                    if not (is_temporary(error) or is_uncertain) or is_loss(error):
+                        raise
+                    is_uncertain |= isinstance(error, OutcomeUnknown)
+                    self._on_trouble(error)
+                    await trio.sleep(self._limits.renewal_pause_min_s)
+                else:
+                    lease.confirm(reply.header)
+                    return reply
+
+        reply = await transact(self._keys.claim(free, lease.id))
+        counted = free.attempts._replace(begun=free.attempts.begun + 1)
+        if reply.succeeded:
+            held = self._keys.held(free.position, reply.header.revision)
+            claim = Claim(free.position, reply.responses[-1].response_range.kvs[0], counted, held)
+            if await self._is_undisputed(claim):
+                return claim
+        elif not is_uncertain:
+            return None
+        is_uncertain = True  # from here on, giving up would leave the claim behind
+        while True:
+            reply = await transact(self._keys.inspection(free.position))
+            jobs, claims, workers = (response.response_range.kvs for response in reply.responses)
+            if not (claims and claims[0].lease == lease.id):
+                return None
+            held = self._keys.held(free.position, claims[0].mod_revision)
+            is_fenced = bool(jobs) and jobs[0].mod_revision != free.revision
+            attempts = free.attempts if is_fenced else counted
+            claim = Claim(free.position, jobs[0] if jobs else KeyValue(), attempts, held)
+            if not jobs:  # somebody has just deleted it
+                await transact(self._keys.release(claim, None))
+                return None
+            # A worker of a development version that saw the job free would overwrite the claim. It has a key
+            # in the line from before it looks until it claims, so without such a key, nobody will do that.
+            if is_fenced or not any(worker.lease for worker in workers):
+                return claim
+            await transact(self._keys.fence(claim))
+
+    async def finish(self, claim: Claim, lease: Lease, operations: Sequence[Operation], job_id: str) -> None:
+        """Remove the job and run the operations. Raises `LeaseLost` if the claim has ended, `OutcomeUnknown`
+        if no server answers for as long as it is sure to last, and the refusal of an operation."""
+        request, is_uncertain = self._keys.finish(claim, operations), False
+        with trio.move_on_after(lease.remaining_s):
+            while True:
+                try:
+                    reply = await self._client.execute_txn(request)
+                    if reply.succeeded:
+                        return
+                    if not is_uncertain or reply.responses[0].response_range.count:
+                        raise LeaseLost(errors.NOT_FOUND, f"the claim on job {job_id} has ended")
+                    # The job is gone. If the lease has outlived it, no other worker has had it, so an
+                    # unanswered attempt has removed it.
+                    alive = await self._client.lease_time_to_live(lease.id)
+                    lease.confirm(alive.header)
+                    if alive.TTL > 0 and not lease.lost:
+                        return
+                    break
+                except KeyValueError as error:
+                    if isinstance(error, LeaseLost) or not (is_uncertain or is_outage(error)):
+                        raise
+                    is_uncertain |= isinstance(error, OutcomeUnknown)
+                await trio.sleep(self._limits.renewal_pause_min_s)
+        raise OutcomeUnknown(errors.UNAVAILABLE, f"no server has confirmed the removal of job {job_id}")
+
+    async def release(self, claim: Claim, lease: Lease, attempts: Attempts) -> None:
+        """Return a job to the queue with a new record. If the lease is lost, its end does that."""
+
+        async def attempt() -> None:
+            try:
+                await self._client.execute_txn(self._keys.release(claim, attempts))
+            except NoSpace:  # deletions are still allowed, so only the delay is lost
+                await self._client.execute_txn(self._keys.release(claim, None))
+
+        try:
+            with suppress(trio.ClosedResourceError), lease.guard():
+                await retry(attempt, self._limits)
+        except KeyValueError:
+            lease.refused()  # nothing else would remove the claim
+
+    async def clean_up(self, position: bytes, attempts: Attempts) -> None:
+        """Try once to delete what remains of a job that is gone. The next load of the queue retries."""
+        with suppress(KeyValueError, trio.ClosedResourceError):
+            await self._client.execute_txn(self._keys.clean_up(position, attempts))

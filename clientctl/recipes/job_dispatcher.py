@@ -1,0 +1,371 @@
+"""Claims the jobs of one queue for all workers of one client.
+
+Workers wait here, not in the cluster, so a worker that stops or dies holds up nobody else. One task follows
+the queue with a watch, and starts a claim for each waiting worker. All claims share one lease.
+
+Clients do not coordinate. Two that try the same job waste one transaction, so a client that has met conflicts
+picks at random among the oldest free jobs, from a wider range the more conflicts it meets.
+
+Invariant: once a claim has been started, a task of the client sees it through, whatever happens to the worker
+for which it was meant. The lease outlives the workers, so it would not free a claim that was abandoned.
+"""
+
+import math
+import random
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack, suppress
+from copy import copy
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from functools import partial
+from typing import TypeVar
+
+import trio
+
+from clientctl import config
+from clientctl.config import LeaseLimits
+from clientctl.connection.lifetime import CLOSED
+from clientctl.errors import Compacted, KeyValueError, NotDone, WaitTimeout
+from clientctl.leases import Lease
+from clientctl.recipes import skipped_time
+from clientctl.recipes.client_interface import RecipeClient
+from clientctl.recipes.job_claims import JobClaims
+from clientctl.recipes.job_index import JobIndex
+from clientctl.recipes.job_keys import Attempts, Claim, FreeJob, JobKeys, first_position
+from clientctl.recipes.outages import is_loss, timeout_error
+from clientctl.requests import prefix_end, range_request
+from clientctl.watch import Watch
+from raftd.shared.etcd.lock_recipe import quoted
+from raftd.shared.pb.rpc_pb2 import WatchResponse
+
+_Value = TypeVar("_Value")
+
+
+def now() -> datetime:
+    return datetime.now(UTC)
+
+
+def now_ms(cluster_id: int) -> int:
+    """Return the time by which the jobs of a cluster are due."""
+    return round((now() + skipped_time.of(cluster_id)).timestamp() * 1000)
+
+
+@dataclass(eq=False, slots=True)
+class _Waiter:
+    arrived_at: float
+    timeout_s: float
+    loads: int
+    """How often the dispatcher had begun to load the queue when this worker arrived."""
+    result: tuple[Claim, Lease] | Exception | None = None
+    has_result: trio.Event = field(default_factory=trio.Event)
+
+
+class JobDispatcher:
+    """Its task runs in `nursery`, from the first `wait` until no worker has come for a while."""
+
+    def __init__(
+        self, client: RecipeClient, keys: JobKeys, ttl: int, limits: LeaseLimits, nursery: trio.Nursery
+    ) -> None:
+        self.claims = JobClaims(client, keys, limits, self._on_trouble, self._is_undisputed)
+        self.cluster_id = 0
+        self._client = client
+        self._keys = keys
+        self._ttl = ttl
+        self._limits = limits
+        self._nursery = nursery
+        self._waiters: dict[_Waiter, None] = {}
+        self._in_hand: set[bytes] = set()
+        self._index = JobIndex(keys, self._in_hand)
+        self._has_advanced = trio.Event()
+        """It is set and replaced whenever the index has followed events."""
+        self._page_end: bytes | None = None
+        """Where the next read of jobs ends. This never affects which jobs are found."""
+        self._claims_in_flight = self._loads = 0
+        self._is_running = False
+        self._used_at = -math.inf
+        self._sleeping = trio.CancelScope()
+        self._trouble: KeyValueError | None = None
+        """Why the last call has failed, until another succeeds."""
+        self._spread = 0.0
+        """How many of the oldest free jobs the next one is picked from."""
+        self._turn_at: float | None = None
+        """While there are too few jobs to avoid the rivals: when this client tries next."""
+
+    # For workers.
+
+    async def wait(self, timeout_s: float) -> tuple[Claim, Lease]:
+        """Return a claim, which the caller must `release` or report as `on_finished`. Raises `WaitTimeout`,
+        and whatever has ended the wait of all workers."""
+        waiter = _Waiter(trio.current_time(), timeout_s, self._loads)
+        await trio.lowlevel.checkpoint_if_cancelled()
+        self._waiters[waiter] = None
+        self._sleeping.cancel()
+        if not self._is_running:
+            self._is_running = True
+            self._nursery.start_soon(self._run)
+        try:
+            # The dispatcher ends the wait on time, unless it is itself waiting for a server.
+            with trio.move_on_after(max(timeout_s, 0) + config.TIMEOUT_S):
+                await waiter.has_result.wait()
+        except BaseException:
+            if isinstance(waiter.result, tuple):
+                self._hand_out(*waiter.result)
+            raise
+        finally:
+            self._waiters.pop(waiter, None)
+            self._used_at = trio.current_time()
+        if isinstance(waiter.result, tuple):
+            return waiter.result
+        raise waiter.result or self._timeout_of(waiter)
+
+    def on_finished(self, position: bytes) -> None:
+        self._in_hand.discard(position)
+        self._used_at = trio.current_time()
+
+    async def release(self, claim: Claim, lease: Lease, delay_s: float) -> None:
+        """Return a job to the queue, even if the caller is being cancelled. If no server answers in time,
+        return and continue in the background."""
+        attempts = claim.attempts._replace(due_ms=now_ms(self.cluster_id) + math.ceil(delay_s * 1000))
+        is_released = self._start_release(claim, lease, attempts)
+        with trio.move_on_after(self._limits.release_timeout_s, shield=True):
+            await is_released.wait()
+
+    # The dispatcher's task.
+
+    async def _run(self) -> None:
+        try:
+            with suppress(trio.ClosedResourceError):
+                while self._waiters:
+                    await self._surviving(self._serve_under_one_lease)
+        finally:
+            self._is_running = False
+            self._fail_all(trio.ClosedResourceError(CLOSED))
+
+    async def _surviving(self, serve: Callable[[], Awaitable[None]]) -> None:
+        """Run `serve`. If it fails, tell the workers, unless it only has to start over."""
+        started_at = trio.current_time()
+        try:
+            await serve()
+        except Compacted:
+            pass  # the queue is loaded again
+        except KeyValueError as error:
+            if not is_loss(error):
+                self._fail_all(error)
+            elif trio.current_time() < started_at + self._limits.renewal_pause_min_s:
+                await trio.sleep(self._limits.renewal_pause_min_s)  # every lease may be refused at once
+
+    async def _serve_under_one_lease(self) -> None:
+        async with AsyncExitStack() as stack:
+            lease = await self._outlast(lambda: stack.enter_async_context(self._client.lease(self._ttl)))
+            # Only the loss of the lease may end this block while jobs are in hand.
+            while self._is_in_use:
+                if self._waiters:
+                    await self._surviving(partial(self._follow, lease))
+                else:
+                    with trio.move_on_after(config.JOBS_LINGER_S) as self._sleeping:
+                        await trio.sleep_forever()
+
+    @property
+    def _is_in_use(self) -> bool:
+        return (
+            bool(self._waiters or self._in_hand) or trio.current_time() < self._used_at + config.JOBS_LINGER_S
+        )
+
+    async def _follow(self, lease: Lease) -> None:
+        """Load the queue, and serve the workers. Return if none is left, or one needs a newer load."""
+        self._loads += 1
+        await self._outlast(partial(self._load, lease))
+        watch = self._client.watch_request(self._keys.changes(self._index.revision + 1))
+        try:
+            while self._is_in_use:
+                index = self._index
+                for position, attempts in index.update(now_ms(self.cluster_id)):
+                    self._nursery.start_soon(self.claims.clean_up, position, attempts)
+                if index.frontier is not None and len(index.free) <= len(self._waiters) + self._spread:
+                    await self._outlast(self._read_more_jobs)
+                    continue
+                self._start_claims(lease)
+                if not self._end_futile_waits():
+                    return
+                await self._sleep(watch)
+        finally:
+            watch.close()
+
+    async def _sleep(self, watch: Watch) -> None:
+        """Wait until the queue changes, a worker arrives, or a timer is due."""
+        started_at = trio.current_time()
+        timers = [waiter.arrived_at + waiter.timeout_s for waiter in self._waiters]
+        timers = [at for at in (*timers, self._turn_at or 0) if at > started_at]
+        if (due_ms := self._index.next_due_ms) is not None:
+            timers.append(started_at + (due_ms - now_ms(self.cluster_id)) / 1000)
+        wake_at = min([*timers, started_at + config.JOBS_LINGER_S])
+        with skipped_time.until_a_skip(), trio.move_on_at(wake_at) as self._sleeping:
+            self._note_changes(await watch.receive_all())
+        # Workers may keep cancelling the wait, and the index must not fall behind meanwhile.
+        with suppress(WaitTimeout):
+            self._note_changes(await watch.receive_all(timeout=0))
+        self._sleeping = trio.CancelScope()
+
+    def _note_changes(self, responses: list[WatchResponse]) -> None:
+        for response in responses:
+            self._index.follow(response.events)
+        self._has_advanced.set()
+        self._has_advanced = trio.Event()
+
+    async def _is_undisputed(self, claim: Claim) -> bool:
+        """Ask the index, once it has seen the claim. Compared to a read for each claim, that saves the
+        cluster a third of its work, and the client a quarter."""
+        with trio.move_on_after(config.JOBS_WATCH_LAG_S):
+            while self._index.revision < claim.held.mod_revision:
+                await self._has_advanced.wait()
+        return self._index.is_undisputed(claim)
+
+    # Reading the queue.
+
+    async def _load(self, lease: Lease) -> None:
+        """Replace the index by the records, the claims and the line of one revision."""
+        index, keys = JobIndex(self._keys, self._in_hand), self._keys
+        for first, last in ((keys.attempts, keys.claims), (keys.workers, keys.workers)):
+            request = range_request(first, prefix_end(last), revision=index.revision)
+            async for page in self._client.execute_range_pages(request):
+                lease.confirm(page.header)
+                index.revision = index.revision or page.header.revision
+                index.add_all(page.kvs)
+                self.cluster_id = page.header.cluster_id
+        self._index, self._page_end = index, None
+        self._note_changes([])
+
+    async def _read_more_jobs(self) -> None:
+        """Move the frontier by one page. No events are followed meanwhile, so the page is at least as new as
+        the index, and the events between the two change nothing when they arrive."""
+        index, jobs, end = self._index, self._keys.jobs, self._page_end
+        assert index.frontier is not None, "all jobs are known"
+        request = range_request(
+            jobs + index.frontier,
+            prefix_end(jobs) if end is None else jobs + end,
+            limit=config.JOBS_PER_PAGE,
+            keys_only=True,
+        )
+        reply = await self._client.execute_range(request)
+        index.frontier, self._page_end = end, None
+        if reply.more:
+            first, last = reply.kvs[0], reply.kvs[-1]
+            index.frontier = last.key.removeprefix(jobs) + b"\0"
+            # etcd counts all keys of a range even if it returns few, so end the next one soon after its page.
+            end = first_position(last.create_revision + 4 * (last.create_revision - first.create_revision))
+            self._page_end = end if end > index.frontier else None
+        index.add_all(reply.kvs)
+
+    # Claims.
+
+    def _start_claims(self, lease: Lease) -> None:
+        free = self._index.free
+        wanted = min(len(self._waiters) - self._claims_in_flight, len(free))
+        if wanted <= 0:
+            self._turn_at = None
+            return
+        if self._spread > len(free):
+            # The rivals cannot be avoided by the choice of a job, so let the one with the fewest conflicts go
+            # first. The others then mostly see its claim before they try.
+            pause_s = random.uniform(0, config.JOBS_PAUSE_MAX_S * self._spread / config.JOBS_SPREAD_MAX)
+            self._turn_at = self._turn_at or trio.current_time() + pause_s
+            if trio.current_time() < self._turn_at:
+                return
+        self._turn_at = None
+        for _ in range(wanted):
+            job = self._index.take(int(random.random() * min(self._spread, len(free))))
+            self._claims_in_flight += 1
+            self._nursery.start_soon(self._claim, job, lease)
+
+    async def _claim(self, job: FreeJob, lease: Lease) -> None:
+        claim, is_conflict = None, False
+        try:
+            with lease.guard():
+                claim = await self.claims.claim(job, lease)
+            is_conflict, self._trouble = claim is None, None
+            self._spread = (
+                min(2 * self._spread + 1, config.JOBS_SPREAD_MAX) if is_conflict else 0.9 * self._spread
+            )
+        except (KeyValueError, trio.ClosedResourceError) as error:
+            claim = None  # if it was made, its lease is lost
+            if isinstance(error, KeyValueError) and is_loss(error):
+                lease.refused()
+            else:
+                self._fail_all(error)
+        self._claims_in_flight -= 1
+        self._sleeping.cancel()
+        if claim is not None:
+            self._hand_out(claim, lease)
+        else:
+            self._in_hand.discard(job.position)
+            # After a conflict, the index is behind, and the events that it lacks bring the job back.
+            if not is_conflict or self._index.has_changed(job):
+                self._index.reconsider(job.position)
+
+    def _hand_out(self, claim: Claim, lease: Lease) -> None:
+        """Give a claim to the worker that has waited longest, or return it as if it had not been made."""
+        if self._waiters:
+            self._answer(next(iter(self._waiters)), (claim, lease))
+        else:
+            self._start_release(claim, lease, claim.attempts._replace(begun=max(0, claim.attempts.begun - 1)))
+
+    def _start_release(self, claim: Claim, lease: Lease, attempts: Attempts) -> trio.Event:
+        async def release() -> None:
+            try:
+                await self.claims.release(claim, lease, attempts)
+            finally:
+                self.on_finished(claim.position)
+                self._index.reconsider(claim.position)
+                self._sleeping.cancel()
+                is_released.set()
+
+        is_released = trio.Event()
+        if self._nursery.cancel_scope.cancel_called:  # the client is closed
+            is_released.set()
+        else:
+            self._nursery.start_soon(release)
+        return is_released
+
+    # Ending waits.
+
+    def _end_futile_waits(self) -> bool:
+        """End the waits for which there is no job in time. Return False if the queue must be loaded again to
+        know that: a short wait must find a job that was put before it, which the watch may not show yet."""
+        index, now = self._index, trio.current_time()
+        if index.free or index.frontier is not None:
+            return True
+        for waiter in list(self._waiters)[self._claims_in_flight :]:
+            if index.strangers:
+                self._answer(waiter, self._keys.refusal_of(min(index.strangers)))
+            elif now >= waiter.arrived_at + waiter.timeout_s:
+                if waiter.loads == self._loads and waiter.timeout_s < config.JOBS_WATCH_LAG_S:
+                    return False
+                self._answer(waiter, self._timeout_of(waiter))
+        return True
+
+    async def _outlast(self, operate: Callable[[], Awaitable[_Value]]) -> _Value:
+        value = await self._client.outages.outlast(operate, on_trouble=self._on_trouble)
+        self._trouble = None
+        return value
+
+    def _on_trouble(self, error: KeyValueError) -> None:
+        """End the waits that cannot succeed in time, because a call has failed and is retried later."""
+        self._trouble = error
+        retried_at = trio.current_time() + self._limits.renewal_pause_min_s
+        for waiter in list(self._waiters):
+            if waiter.arrived_at + waiter.timeout_s <= retried_at:
+                self._answer(waiter, self._timeout_of(waiter))
+
+    def _timeout_of(self, waiter: _Waiter) -> NotDone:
+        if self._trouble is not None:
+            return timeout_error(self._trouble)
+        return WaitTimeout.of(f"a job in {quoted(self._keys.name)}", waiter.timeout_s)
+
+    def _fail_all(self, error: Exception) -> None:
+        for waiter in list(self._waiters):
+            self._answer(waiter, copy(error))
+
+    def _answer(self, waiter: _Waiter, result: tuple[Claim, Lease] | Exception) -> None:
+        del self._waiters[waiter]
+        waiter.result = result
+        waiter.has_result.set()
