@@ -16,7 +16,7 @@ SUBCOMMANDS: dict[str, dict[str, str]] = json.loads(SURFACE.read_text())
 
 def command_of(subcommand: str) -> click.Command:
     """Return the command; the last word may also be an argument, such as a shell's name."""
-    context = click.Context(root, info_name="clientctl")
+    context = click.Context(root, info_name="clientctl", **root.context_settings)
     command: click.Command = root
     for word in subcommand.split():
         if isinstance(command, click.Group):

@@ -55,7 +55,7 @@ def test_random_lines(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     chosen = random.Random(seed)
-    context = click.Context(root, info_name="clientctl")
+    context = click.Context(root, info_name="clientctl", **root.context_settings)
     known = list(subcommands(root, context))
     for _ in range(150):
         subcommand = chosen.choice(known)
