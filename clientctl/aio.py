@@ -40,7 +40,7 @@ from clientctl.config import (
     TIMEOUT_S,
     LeaseLimits,
 )
-from clientctl.errors import ClientClosed, KeyValueError
+from clientctl.errors import ClientClosed, KeyValueError, WaitTimeout
 from clientctl.job_queue import Job
 from clientctl.recipes.callers import Caller
 from clientctl.recipes.leading import Term
@@ -481,7 +481,7 @@ class Mutex(OpenMutex, AsyncContextDecorator):
 
         async def acquire(caller: Caller) -> bool:
             entered = self._attempt(self._wait_s(blocking, timeout))
-            with self._noting_outcome(caller):
+            with suppress(WaitTimeout), self._noting_outcome(caller):
                 self._note(entered, await _enter(entered))
                 return True
             return False

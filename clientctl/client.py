@@ -625,11 +625,11 @@ class Client(Administration, Keys):
         dispatcher = partial(self._dispatcher_of, key, ttl_s)
         return Queue(self, key, ttl_s, dispatcher, retry_delay, max_retry_delay)
 
-    def _dispatcher_of(self, name: bytes, ttl: int) -> JobDispatcher:
-        nursery, dispatcher = self._open_nursery(), self._dispatchers.get((name, ttl))
+    def _dispatcher_of(self, name: bytes, ttl_s: int) -> JobDispatcher:
+        nursery, dispatcher = self._open_nursery(), self._dispatchers.get((name, ttl_s))
         if dispatcher is None:
-            dispatcher = JobDispatcher(self, JobKeys(name), ttl, self._lease_limits, nursery)
-            self._dispatchers[name, ttl] = dispatcher
+            dispatcher = JobDispatcher(self, JobKeys(name), ttl_s, self._lease_limits, nursery)
+            self._dispatchers[name, ttl_s] = dispatcher
         return dispatcher
 
     async def lead(

@@ -3,7 +3,13 @@
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import AsyncIterator, Iterator
-from contextlib import AbstractAsyncContextManager, AsyncContextDecorator, asynccontextmanager, contextmanager
+from contextlib import (
+    AbstractAsyncContextManager,
+    AsyncContextDecorator,
+    asynccontextmanager,
+    contextmanager,
+    suppress,
+)
 from functools import partial
 from types import TracebackType
 from typing import Final, Generic, Protocol, TypeVar
@@ -149,14 +155,13 @@ class BaseMutex(ABC, Generic[_Lease_co]):
 
     @contextmanager
     def _noting_outcome(self, caller: Caller) -> Iterator[None]:
-        """Run a block that acquires the lock or raises. Suppress `WaitTimeout`."""
+        """Run a block that acquires the lock or raises."""
         try:
             yield
-        except BaseException as error:
+        except BaseException:
             if self.locked() and caller.runner != self._acquirer:
                 self._turned_away.append(caller.to_keep())
-            if not isinstance(error, WaitTimeout):
-                raise
+            raise
         else:
             self._acquirer = caller.runner
             self._turned_away.clear()
@@ -232,7 +237,7 @@ class Mutex(BaseMutex[Lease], AsyncContextDecorator):
     async def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> bool:
         """Wait for the lock, and return True; or False if it is still taken after `timeout`, which defaults
         to that of `Client.lock`. `blocking=False` does not wait. A loss cancels nothing: check `lost`."""
-        with self._noting_outcome(Caller.of_method(trio.lowlevel.current_task())):
+        with suppress(WaitTimeout), self._noting_outcome(Caller.of_method(trio.lowlevel.current_task())):
             keeper = _Keeper(await self._take_turn(self._wait_s(blocking, timeout)))
             try:
                 self._lock = await self._client.queue_entries.nursery().start(keeper.run)

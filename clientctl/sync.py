@@ -41,7 +41,7 @@ from clientctl.config import (
     TIMEOUT_S,
     LeaseLimits,
 )
-from clientctl.errors import ClientClosed, KeyValueError
+from clientctl.errors import ClientClosed, KeyValueError, WaitTimeout
 from clientctl.job_queue import Job
 from clientctl.recipes.callers import Caller
 from clientctl.recipes.leading import Term
@@ -417,7 +417,8 @@ class Mutex(OpenMutex, ContextDecorator):
         try:
             with self._noting_outcome(Caller.of_method(threading.get_ident())):
                 self._note(entered, entered.enter().result())
-                return True
+            return True
+        except WaitTimeout:
             return False
         except BaseException:
             entered.abandon()

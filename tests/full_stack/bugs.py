@@ -151,7 +151,7 @@ BUGS = {
     "semaphore-admits-one-too-many": Bug(
         "clientctl", "reply.kvs[1:]) < self._holders:", "reply.kvs[2:]) < self._holders:"
     ),
-    "claimed-job-counts-as-free": Bug("clientctl", " and not (claim and claim.lease):", ":"),
+    "claimed-job-counts-as-free": Bug("clientctl", " and not self._is_claimed(position):", ":"),
     "finished-job-drops-its-writes": Bug("clientctl", "keys), *operations]", "keys)]"),
     "two-members-replace-themselves-at-once": Bug(
         "raftd.duties", "if joining and old.role is MemberRole.VOTER:", "if False:"

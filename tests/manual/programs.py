@@ -14,5 +14,5 @@ def programs():
 
 
 PROGRAMS = dict(programs())
-SERVICE = "recipes_10"
+SERVICE = "recipes_11"
 """The FastAPI service, which has a test of its own."""

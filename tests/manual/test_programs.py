@@ -34,6 +34,7 @@ PRINTS = {
     "recipes_7": ["b'services/web/host-1' b'10.0.0.1:80'\n"] * 2,
     "recipes_8": ["1\n", "2\n"],
     "recipes_9": ["sending b'to ann'\n"] * 2,
+    "recipes_10": ["1\n"] * 2,
 }
 """Patterns for the output of the first and the second run."""
 WITH_TLS = "python_3"
