@@ -37,6 +37,7 @@ validation:
 nav:
   - Overview: index.md
   - Tutorial: tutorial.md
+  - Concepts: concepts.md
   - Runbook: runbook.md
   - Changelog: changelog.md
   - Set up:
@@ -53,7 +54,7 @@ nav:
       - Development versions: guides/development-versions.md
   - Replace an etcd:
       - Migration: guides/migrate.md
-      - Kubernetes: guides/kubernetes.md
+      - Kubernetes' store: guides/kubernetes.md
   - Write programs:
       - Python: guides/python.md
       - Recipes: guides/recipes.md

@@ -36,7 +36,7 @@ from bench.results.progress import StepProgress
 from bench.results.publish import output_options, publish
 from bench.signals import stop_at_signal
 from bench.trials.comparison import PRODUCTION, Comparison, Task, order, run_length_s, tasks, titles
-from bench.trials.faults import Fault, Kill, Term
+from bench.trials.faults import Fault, Kill, Pause, Term
 from bench.trials.outages import failover_figures
 from bench.trials.trial import FailoverRun, Trial
 from raftd.shared.process.ports import PortGuard
@@ -44,12 +44,16 @@ from raftd.shared.process.ports import PortGuard
 QUICK = {"rounds": 2, "seconds": 1.5, "warmup": 0.5, "trials": 3}
 FULL = {"rounds": 5, "seconds": 5.0, "warmup": 1.0, "trials": 30}
 
-FAULTS: dict[str, Fault] = {"kill": Kill(), "term": Term()}
+FAULTS: dict[str, Fault] = {"kill": Kill(), "pause": Pause(), "term": Term()}
 HEADLINE = ("put, 256 clients", "proxy")
 """The task and access path that provide the comparison's headline figures."""
 PRODUCTION_HEADLINE = ("put, 200 per second", "stock")
 
 FAILOVER_PATHS = ("proxy", "stock", "etcd")
+
+
+def _with_defaults(text: str, flag: str) -> str:
+    return f"{text}. Default: {FULL[flag]:g}, or {QUICK[flag]:g} with --quick."
 
 
 @click.command()
@@ -76,21 +80,21 @@ FAILOVER_PATHS = ("proxy", "stock", "etcd")
     metavar="TEXT",
     help="Only the rows whose names contain this; may be repeated.",
 )
-@click.option("--rounds", type=click.IntRange(1, 1000), help=f"[{FULL['rounds']}, quick {QUICK['rounds']}]")
+@click.option("--rounds", type=click.IntRange(1, 1000), help=_with_defaults("Runs of each row", "rounds"))
 @click.option(
     "--seconds",
     type=duration(0.1, 3600),
-    help=f"Length of one run [{FULL['seconds']}, quick {QUICK['seconds']}].",
+    help=_with_defaults("Length of one run", "seconds"),
 )
 @click.option(
     "--warmup",
     type=duration(0, 3600),
-    help=f"Warm-up before each run [{FULL['warmup']}, quick {QUICK['warmup']}].",
+    help=_with_defaults("Warm-up before each run", "warmup"),
 )
 @click.option(
     "--trials",
     type=click.IntRange(0, config.TRIALS_MAX),
-    help=f"Failovers of each kind, per access path [{FULL['trials']}, quick {QUICK['trials']}].",
+    help=_with_defaults("Failovers of each kind, per access path", "trials"),
 )
 @click.option(
     "--processes",

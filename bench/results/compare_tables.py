@@ -202,7 +202,11 @@ def tables(document: Mapping[str, Any], draw: Draw) -> list[tuple[str, str]]:
     return found
 
 
-FAULT_TITLES = {"kill": "The leader killed by SIGKILL, ms", "term": "The leader stopped by SIGTERM, ms"}
+FAULT_TITLES = {
+    "kill": "The leader killed by SIGKILL, ms",
+    "pause": "The leader frozen by SIGSTOP, ms",
+    "term": "The leader stopped by SIGTERM, ms",
+}
 
 _RATIO_HEADER = (
     "",

@@ -19,13 +19,16 @@ CLOSED = "put, 64 clients"
 
 
 def plot_compare(document: dict[str, Any], path: Path) -> None:
-    figure, ((rates, reads), (percentiles, open_loop), failovers) = new_figure(2, rows=3)
+    figure, ((rates, reads), (percentiles, open_loop), *rows) = new_figure(2, rows=4)
     _draw_rates(rates, document)
     _draw_reads(reads, document)
     _draw_percentiles(percentiles, document, CLOSED)
     _draw_percentiles(open_loop, document, EQUAL_RATE.name)
-    for axes, (fault, access_paths) in zip(failovers, document["failover"].items(), strict=True):
-        _draw_failovers(axes, FAULT_TITLES[fault], access_paths)
+    unused = [axes for row in rows for axes in row]
+    for fault, access_paths in document["failover"].items():
+        _draw_failovers(unused.pop(0), FAULT_TITLES[fault], access_paths)
+    for axes in unused:
+        axes.set_visible(False)
     save_figure(figure, path)
 
 

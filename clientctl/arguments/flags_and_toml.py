@@ -167,16 +167,21 @@ class Flag(NamedTuple):
 
 FLAGS: Mapping[str, Flag] = {
     "endpoints": Flag(
-        ("--endpoints",), parse_endpoints, "Servers to use, separated by commas.", "HOST:PORT,…"
+        ("--endpoints",),
+        parse_endpoints,
+        "Servers to use, separated by commas. Default: 127.0.0.1:2379.",
+        "HOST:PORT,…",
     ),
     "write_out": Flag(("-w", "--write-out"), parse_write_out, "Output format.", "|".join(_FORMATS)),
     "timeout": Flag(
         ("--timeout", "--command-timeout"),
         parse_interval,
-        "Timeout of the command, such as 5s or 300ms.",
+        "Timeout of the command, such as 300ms. Default: 5s.",
         "DURATION",
     ),
-    "dial_timeout": Flag(("--dial-timeout",), parse_interval, "Timeout of the first connection.", "DURATION"),
+    "dial_timeout": Flag(
+        ("--dial-timeout",), parse_interval, "Timeout of the first connection. Default: 2s.", "DURATION"
+    ),
     "hex": Flag(("--hex",), parse_boolean, r"Show bytes as \xNN in simple output."),
     "cacert": Flag(("--cacert",), parse_path, "CA certificates for verifying servers.", "FILE"),
     "cert": Flag(("--cert",), parse_path, "Your certificate.", "FILE"),

@@ -29,6 +29,7 @@ PATHS = {
 }
 PRODUCTION_PATHS = {"stock-nodes": "at the nodes", "stock": "through a proxy"}
 BUSY_PUTS, BUSY_GETS, STEADY_PUTS = "put, 64 clients", "linearizable get, 64 clients", "put, 200 per second"
+BUSY_LISTS, LOCKS = "list of ten keys, 64 clients", "take and release a free lock, 1 client"
 
 
 def ratio_text(runs, task, path):
@@ -71,7 +72,7 @@ def outage(document, fault, path):
 def failovers(documents):
     rows = [
         [f"{signal}, {name}", outage(document, fault, "etcd"), outage(document, fault, "stock")]
-        for fault, signal in (("kill", "SIGKILL"), ("term", "SIGTERM"))
+        for fault, signal in (("kill", "SIGKILL"), ("pause", "SIGSTOP"), ("term", "SIGTERM"))
         for name, document in documents.items()
     ]
     return table(["ms without a write, median / worst", "etcd", "through a proxy"], rows)
@@ -116,18 +117,16 @@ def summary(runs, near):
     def row(title, task, figure, form):
         return [title, *(format(cell(runs, task, path).median(figure), form) for path in ("etcd", "stock"))]
 
-    kills = [near["failover"]["kill"][path] for path in ("etcd", "stock")]
+    def outages(title, fault):
+        return [title, *(outage(near, fault, path) for path in ("etcd", "stock"))]
+
     rows = [
-        [
-            "leader killed: ms without a write",
-            *(f"{kill['summary_ms']['unavailable']['p50']:,.0f}" for kill in kills),
-        ],
-        [
-            "leader killed: failed writes in five trials",
-            *(f"{sum(kill['errors'].values()):,}" for kill in kills),
-        ],
+        outages("leader's process killed: ms without a write, median / worst", "kill"),
+        outages("leader silent, as if its machine had vanished: the same", "pause"),
         row("puts per second, 64 clients", BUSY_PUTS, rate_of, ",.0f"),
         row("linearizable gets per second, 64 clients", BUSY_GETS, rate_of, ",.0f"),
+        row("lists of ten keys per second, 64 clients", BUSY_LISTS, rate_of, ",.0f"),
+        row("free locks taken and released per second, 1 client", LOCKS, rate_of, ",.0f"),
         row("ms for a put at 200 per second, median", STEADY_PUTS, p50_of, ".1f"),
         row("ms for a put at 200 per second, p99", STEADY_PUTS, p99_of, ".1f"),
     ]

@@ -10,6 +10,8 @@ ROOT = DOCS.parent
 def programs():
     for page in (ROOT / "README.md", *sorted(DOCS.rglob("*.md"))):
         found = re.findall(r"^ *```py(?:thon)?\n(.+?)^ *```$", page.read_text(), re.MULTILINE | re.DOTALL)
+        if page.stem == "concepts":  # its examples continue each other
+            found = ["".join(found)]
         yield from ((f"{page.stem}_{number}", program) for number, program in enumerate(found, 1))
 
 

@@ -90,7 +90,8 @@ def option_row(option):
         *others, last = (f"`{it}`" for it in value.split("|"))
         value, about = "VALUE", f"{about} One of {', '.join(others)} or {last}."
     spellings = ", ".join(option.opts + option.secondary_opts) + ("" if option.is_flag else f" {value}")
-    default = f" Default: {option.default}." if option.show_default is True else ""
+    shown = ", ".join(option.default) if isinstance(option.default, list) else option.default
+    default = f" Default: {shown}." if option.show_default is True else ""
     return [f"`{spellings}`", about + default]
 
 

@@ -21,6 +21,7 @@ TLS_ENDPOINT = "https://10.0.1.10:5379"
 
 PRINTS = {
     "README_1": ["b'hello again'\n"] * 2,
+    "concepts_1": ["start over from b'white'\na write needs 1 of 1 members\n"] * 2,
     "python_1": ["b'1'\n{b'a': b'1'}\n.*b'jobs/1'\n"] * 2,
     "python_2": ["None\n"] * 2,
     "python_4": [""] * 2,

@@ -21,7 +21,8 @@ def page(name):
 
 
 def anchors(path):
-    headings = re.findall(r"^#+ (.+)$", path.read_text(), re.MULTILINE)
+    prose = re.sub(r"(?ms)^```.*?^```$", "", path.read_text())  # a comment in a program is no heading
+    headings = re.findall(r"^#+ (.+)$", prose, re.MULTILINE)
     return {re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings}
 
 

@@ -58,7 +58,7 @@ def _flags(prefix: str) -> Callable[[Callable[..., int]], Callable[..., int]]:
             "--load",
             type=click.Choice(list(_LOADS)),
             default="s",
-            help="Workload size: s (small), m, l or xl.",
+            help="Size of the workload.",
             metavar="s|m|l|xl",
         ),
         click.option(
