@@ -26,7 +26,7 @@ from raftd.kv.limits import Limits
 from raftd.kv.mvcc.compaction import begin_compaction, step_compaction
 from raftd.kv.mvcc.store import MvccStore
 from raftd.kv.requests.lessor import Lessor
-from raftd.kv.requests.validation import check_delete_range, check_lease_grant, check_put, check_txn
+from raftd.kv.requests.validation import check_delete_request, check_lease_grant, check_put_request, check_txn
 from raftd.kv.schema.lease_rows import LeaseChange
 from raftd.kv.schema.log_entry import (
     Divergence,
@@ -250,12 +250,12 @@ class EntryApplier:
 
     def _put(self, data: bytes) -> bytes:
         request = rpc_pb2.PutRequest.FromString(data)
-        check_put(request, self._limits)
+        check_put_request(request, self._limits)
         return apply_write(self._store, put_of(request), self._limits)
 
     def _delete_range(self, data: bytes) -> bytes:
         request = rpc_pb2.DeleteRangeRequest.FromString(data)
-        check_delete_range(request, self._limits)
+        check_delete_request(request, self._limits)
         return apply_write(self._store, delete_of(request), self._limits)
 
     def _txn(self, data: bytes) -> bytes:

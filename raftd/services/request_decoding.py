@@ -9,9 +9,11 @@ from raftd.duties.quota import WRITE_OVERHEAD_BYTES
 from raftd.kv.evaluate.parser import parse_single_key_write
 from raftd.kv.limits import ADMITTED, Limits
 from raftd.kv.requests.validation import (
-    check_delete_range,
+    check_delete_request,
     check_lease_grant,
-    check_put,
+    check_plain_put,
+    check_put_request,
+    check_single_key_write,
     check_size,
     check_txn,
 )
@@ -33,8 +35,10 @@ _LEASE_GRANT: Final = int(Kind.LEASE_GRANT)
 def check_command(kind: int, serialized: bytes, limits: Limits = ADMITTED) -> None:
     """Run all stateless checks on a command, in the same order as etcd. Raises Status."""
     write = parse_single_key_write(kind, serialized)
-    if write is None or write.size > limits.max_txn_operations:
+    if write is None:
         _check_fields(kind, serialized, limits)
+    else:
+        check_single_key_write(write, limits)
     # Check the size last, and for every kind: duplicate and unknown fields go into the log too, and no entry
     # may exceed what a peer link accepts.
     check_size(len(serialized), limits)
@@ -43,9 +47,9 @@ def check_command(kind: int, serialized: bytes, limits: Limits = ADMITTED) -> No
 def _check_fields(kind: int, serialized: bytes, limits: Limits) -> None:
     match kind:
         case Kind.PUT:
-            check_put(parse(rpc_pb2.PutRequest, serialized), limits)
+            check_put_request(parse(rpc_pb2.PutRequest, serialized), limits)
         case Kind.DELETE_RANGE:
-            check_delete_range(parse(rpc_pb2.DeleteRangeRequest, serialized), limits)
+            check_delete_request(parse(rpc_pb2.DeleteRangeRequest, serialized), limits)
         case Kind.TXN:
             check_txn(parse(rpc_pb2.TxnRequest, serialized), limits)
         case Kind.COMPACT:
@@ -84,12 +88,11 @@ def plain_gets(
 
 def check_batch(batch: Batch, limits: Limits = ADMITTED) -> tuple[Group, Sequence[Result]]:
     """Return the valid commands of a batch, and error results for the rest."""
-    session, refused, bytes_max = batch.session, [], limits.max_request_bytes
+    session, refused = batch.session, []
     sequences, kinds, keys, requests = [], [], [], []
     for sequence, kind, request in zip(batch.sequences, batch.kinds, batch.requests, strict=True):
-        put = plain_put(request) if kind == _PUT and session and len(request) <= bytes_max else None
         try:
-            key, logged = (b"", _checked(session, kind, request, limits)) if put is None else put
+            key, logged = _decode_command(session, kind, request, limits)
         except Status as status:
             refused.append(Result(session, sequence, status.code, status.text))
             continue
@@ -101,12 +104,17 @@ def check_batch(batch: Batch, limits: Limits = ADMITTED) -> tuple[Group, Sequenc
     return Group(session, batch.first_outstanding, *columns), refused
 
 
-def _checked(session: int, kind: int, serialized: bytes, limits: Limits) -> bytes:
-    """Validate a request from a session stream, and return it in its logged form. Raises Status."""
+def _decode_command(session: int, kind: int, serialized: bytes, limits: Limits) -> tuple[bytes, bytes]:
+    """Validate a request from a session stream, and return it in its logged form: the key and the value of a
+    plain put, or else no key and the request. Raises Status."""
     if (kind == _REGISTER) != (session == 0):
         raise Status(errors.INVALID_ARGUMENT, "session 0 is for commands that register a session, only")
+    if kind == _PUT and (put := plain_put(serialized)) is not None:
+        check_plain_put(put[0], put[1], limits)
+        check_size(len(serialized), limits)
+        return put
     check_command(kind, serialized, limits)
-    return assign_lease_id(kind, serialized)
+    return b"", assign_lease_id(kind, serialized)
 
 
 def adds_data(kind: int, serialized: bytes) -> bool:

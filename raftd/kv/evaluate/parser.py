@@ -1,8 +1,8 @@
 """Fast path for parsing single-key writes: puts, deletes, and transactions of those and of gets.
 
 protobuf takes 20 µs to parse a Kubernetes update, as long as all the leader's other work on it. This parser
-accepts only valid requests in canonical encoding: fields in order, and no negative numbers. Anything else is
-left to protobuf and `raftd.kv.requests.validation`, and is evaluated at apply time.
+accepts only requests in canonical encoding: fields in order, and no negative numbers. Anything else is left
+to protobuf, and is evaluated at apply time. The rules for both are in `raftd.kv.requests.validation`.
 """
 
 from typing import Final
@@ -85,7 +85,7 @@ class _Fields:
 
 def _compare(fields: _Fields) -> Compare:
     result, target, key = fields.number(1), fields.number(2), fields.string(3)
-    if not key or result > _LAST_RESULT or target > _LAST_TARGET:
+    if result > _LAST_RESULT or target > _LAST_TARGET:
         raise _Unusual
     field = _FIRST_OPERAND_FIELD + target
     return Compare(
@@ -94,25 +94,23 @@ def _compare(fields: _Fields) -> Compare:
 
 
 def _operation(kind: int, fields: _Fields) -> Operation:
-    it = Operation(kind, fields.string(1))
+    operation = Operation(kind, fields.string(1))
     if kind == PUT:
-        it.value = fields.string(2)
-        it.lease = fields.number(3)
-        it.prev_kv = fields.number(4) > 0
-        it.ignore_value = fields.number(5) > 0
-        it.ignore_lease = fields.number(6) > 0
+        operation.value = fields.string(2)
+        operation.lease = fields.number(3)
+        operation.prev_kv = fields.number(4) > 0
+        operation.ignore_value = fields.number(5) > 0
+        operation.ignore_lease = fields.number(6) > 0
     elif kind == DELETE:
-        it.prev_kv = fields.number(3) > 0
+        operation.prev_kv = fields.number(3) > 0
     else:
         fields.number(7)  # `serializable` has no effect in a write
-    if not it.key or (it.ignore_value and it.value) or (it.ignore_lease and it.lease):
-        raise _Unusual
-    return it
+    return operation
 
 
 def parse_single_key_write(kind: int, request: bytes) -> Txn | None:
-    """Parse a command if it is a valid write of single keys; its size is not checked. None does not imply
-    that it is invalid."""
+    """Parse a command if it writes only single keys, each once. The result says nothing about its
+    validity."""
     fields = _Fields(request)
     try:
         if kind == _KIND_TXN:
@@ -150,5 +148,5 @@ def _branch(fields: _Fields, field: int) -> list[Operation]:
     if len(operations) > 1:
         changed = [operation.key for operation in operations if operation.kind != RANGE]
         if len(set(changed)) < len(changed):
-            raise _Unusual  # a duplicate key: etcd refuses that, unless both are deletes
+            raise _Unusual  # the rule about keys that are changed twice needs protobuf's message
     return operations

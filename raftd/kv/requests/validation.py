@@ -3,11 +3,16 @@
 Services validate before they propose or read, so that a bad request costs no log entry. Commands are
 validated again at apply time, which must not trust the node that encoded the entry. Every function raises
 Status with etcd's code and text.
+
+Requests are decoded in three ways: by protobuf, by the parser of single-key writes, and as plain puts. The
+decoders have no rules of their own. A rule about an operation belongs in `check_put`, `check_delete_range` or
+`check_compare`, which all three reach, whether the operation stands alone or is part of a transaction.
 """
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 
+from raftd.kv.evaluate.operations import DELETE, PUT, Compare, Operation, Txn
 from raftd.kv.limits import ADMITTED, Limits
 from raftd.shared.bulk import give_way
 from raftd.shared.errors import (
@@ -31,24 +36,63 @@ _SORT_TARGETS = frozenset(rpc_pb2.RangeRequest.SortTarget.values())
 
 def check_range(request: rpc_pb2.RangeRequest) -> None:
     """Validate a Range. As in etcd, a negative limit or revision counts as 0."""
-    if not request.key:
-        raise Status(*KEY_NOT_PROVIDED)
+    _check_key(request.key)
     if request.sort_order not in _SORT_ORDERS or request.sort_target not in _SORT_TARGETS:
         raise Status(*INVALID_SORT_OPTION)
 
 
-def check_put(request: rpc_pb2.PutRequest, limits: Limits = ADMITTED) -> None:
-    _check_put_fields(request)
+def check_put(put: rpc_pb2.PutRequest | Operation, limits: Limits) -> None:
+    """The rules for every put."""
+    _check_key(put.key)
+    if put.ignore_value and put.value:
+        raise Status(*VALUE_PROVIDED)
+    if put.ignore_lease and put.lease:
+        raise Status(*LEASE_PROVIDED)
+
+
+def check_delete_range(deletion: rpc_pb2.DeleteRangeRequest | Operation, limits: Limits) -> None:
+    """The rules for every deletion."""
+    _check_key(deletion.key)
+
+
+def check_compare(compare: rpc_pb2.Compare | Compare, limits: Limits) -> None:
+    """The rules for every condition of a transaction."""
+    _check_key(compare.key)
+
+
+def check_plain_put(key: bytes, value: bytes, limits: Limits) -> None:
+    """Validate a put that has no options, except for its size."""
+    put = Operation(PUT, key)
+    put.value = value
+    check_put(put, limits)
+
+
+def check_single_key_write(write: Txn, limits: Limits) -> None:
+    """Validate a result of `parse_single_key_write`, except for its size. It changes no key twice."""
+    _check_length(write.size, limits.max_txn_operations)
+    for compare in write.compares:
+        check_compare(compare, limits)
+    for operation in write.success + write.failure:
+        if operation.kind == PUT:
+            check_put(operation, limits)
+        elif operation.kind == DELETE:
+            check_delete_range(operation, limits)
+        else:
+            _check_key(operation.key)
+
+
+def check_put_request(request: rpc_pb2.PutRequest, limits: Limits = ADMITTED) -> None:
+    check_put(request, limits)
     check_size(request.ByteSize(), limits)
 
 
-def check_delete_range(request: rpc_pb2.DeleteRangeRequest, limits: Limits = ADMITTED) -> None:
-    _check_delete_range_fields(request)
+def check_delete_request(request: rpc_pb2.DeleteRangeRequest, limits: Limits = ADMITTED) -> None:
+    check_delete_range(request, limits)
     check_size(request.ByteSize(), limits)
 
 
 def check_txn(request: rpc_pb2.TxnRequest, limits: Limits = ADMITTED) -> None:
-    _check_txn_fields(request, limits.max_txn_operations)
+    _check_txn_fields(request, limits.max_txn_operations, limits)
     for branch in (request.success, request.failure):
         if len(branch) > 1 or (branch and branch[0].HasField("request_txn")):
             _check_overlaps(branch)
@@ -70,43 +114,37 @@ def check_size(request_bytes: int, limits: Limits = ADMITTED) -> None:
         raise Status(*REQUEST_TOO_LARGE)
 
 
-def _check_put_fields(request: rpc_pb2.PutRequest) -> None:
-    if not request.key:
-        raise Status(*KEY_NOT_PROVIDED)
-    if request.ignore_value and request.value:
-        raise Status(*VALUE_PROVIDED)
-    if request.ignore_lease and request.lease:
-        raise Status(*LEASE_PROVIDED)
-
-
-def _check_delete_range_fields(request: rpc_pb2.DeleteRangeRequest) -> None:
-    if not request.key:
+def _check_key(key: bytes) -> None:
+    if not key:
         raise Status(*KEY_NOT_PROVIDED)
 
 
-def _check_txn_fields(request: rpc_pb2.TxnRequest, max_operations: int) -> None:
-    operations = max(len(request.compare), len(request.success), len(request.failure))
+def _check_length(operations: int, max_operations: int) -> None:
     if operations > max_operations:
         raise Status(*TOO_MANY_OPERATIONS)
+
+
+def _check_txn_fields(request: rpc_pb2.TxnRequest, max_operations: int, limits: Limits) -> None:
+    operations = max(len(request.compare), len(request.success), len(request.failure))
+    _check_length(operations, max_operations)
     for compare in request.compare:
-        if not compare.key:
-            raise Status(*KEY_NOT_PROVIDED)
+        check_compare(compare, limits)
     for branch in (request.success, request.failure):
         for operation in branch:
-            _check_operation(operation, max_operations - operations)
+            _check_operation(operation, max_operations - operations, limits)
 
 
-def _check_operation(operation: rpc_pb2.RequestOp, max_operations: int) -> None:
+def _check_operation(operation: rpc_pb2.RequestOp, max_operations: int, limits: Limits) -> None:
     match operation.WhichOneof("request"):
         case "request_put":
-            _check_put_fields(operation.request_put)
+            check_put(operation.request_put, limits)
         case "request_range":
             check_range(operation.request_range)
         case "request_delete_range":
-            _check_delete_range_fields(operation.request_delete_range)
+            check_delete_range(operation.request_delete_range, limits)
         case "request_txn":
             give_way()  # nesting allows a hundred thousand operations
-            _check_txn_fields(operation.request_txn, max_operations)
+            _check_txn_fields(operation.request_txn, max_operations, limits)
         case None:
             raise Status(*KEY_NOT_FOUND)  # etcd's answer to an empty operation
 

@@ -1,4 +1,4 @@
-"""The leader's own parser of writes agrees with protobuf, and accepts only what passes etcd's checks."""
+"""The leader's own parser of writes agrees with protobuf, and its results are validated alike."""
 
 from random import Random
 

@@ -6,7 +6,7 @@ import pytest
 from google.protobuf.message import Message
 
 from raftd.kv.limits import ADMITTED
-from raftd.kv.requests.validation import check_delete_range, check_put, check_range, check_txn
+from raftd.kv.requests.validation import check_delete_request, check_put_request, check_range, check_txn
 from raftd.kv.schema.log_entry import Kind
 from raftd.shared.errors import Status
 from raftd.shared.etcd.transactions import is_read_only
@@ -218,8 +218,8 @@ def test_what_etcd_accepts_is_accepted(request_: Message) -> None:
 @pytest.mark.parametrize(
     ("check", "size_of"),
     [
-        (check_put, lambda n: PutRequest(key=b"k", value=bytes(n))),
-        (check_delete_range, lambda n: DeleteRangeRequest(key=bytes(n))),
+        (check_put_request, lambda n: PutRequest(key=b"k", value=bytes(n))),
+        (check_delete_request, lambda n: DeleteRangeRequest(key=bytes(n))),
         (check_txn, lambda n: txn(op_put(b"k", value=bytes(n)))),
     ],
 )

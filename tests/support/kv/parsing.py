@@ -3,7 +3,13 @@
 from raftd.kv.evaluate.operations import DELETE, PUT, RANGE
 from raftd.kv.evaluate.parser import parse_single_key_write
 from raftd.kv.limits import LIMITS
-from raftd.kv.requests.validation import check_delete_range, check_put, check_txn
+from raftd.kv.requests.validation import (
+    check_delete_request,
+    check_put_request,
+    check_single_key_write,
+    check_txn,
+)
+from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.messages import Kind
 from tests.support.kv.requests import op_get, op_put, txn
@@ -11,8 +17,8 @@ from tests.support.kv.requests import op_get, op_put, txn
 OPERANDS = ("version", "create_revision", "mod_revision", "value", "lease")
 KINDS = {"request_range": RANGE, "request_put": PUT, "request_delete_range": DELETE}
 REQUESTS = {
-    Kind.PUT: (rpc_pb2.PutRequest, check_put),
-    Kind.DELETE_RANGE: (rpc_pb2.DeleteRangeRequest, check_delete_range),
+    Kind.PUT: (rpc_pb2.PutRequest, check_put_request),
+    Kind.DELETE_RANGE: (rpc_pb2.DeleteRangeRequest, check_delete_request),
     Kind.TXN: (rpc_pb2.TxnRequest, check_txn),
 }
 
@@ -35,6 +41,13 @@ def fields_of(message):
     return [field.name for field in message.DESCRIPTOR.fields]
 
 
+def refusal_of(check, request):
+    try:
+        return check(request, LIMITS)
+    except Status as status:
+        return status.text
+
+
 def is_read_as_by_protobuf(kind, data):
     """Return True if the request is read at all."""
     write = parse_single_key_write(kind, data)
@@ -42,7 +55,7 @@ def is_read_as_by_protobuf(kind, data):
         return False
     request_type, check = REQUESTS[kind]
     request = request_type.FromString(data)
-    check(request, LIMITS)
+    assert refusal_of(check_single_key_write, write) == refusal_of(check, request)
     if kind != Kind.TXN:
         assert (write.compares, [as_message(it) for it in write.success], write.failure) == (
             [],

@@ -12,9 +12,9 @@ from raftd.kv.applied import Applied
 from raftd.kv.limits import LIMITS, Limits
 from raftd.kv.mvcc.events import read_changes
 from raftd.kv.requests.validation import (
-    check_delete_range,
+    check_delete_request,
     check_lease_grant,
-    check_put,
+    check_put_request,
     check_range,
     check_txn,
 )
@@ -80,10 +80,10 @@ class Replica:
             case rpc_pb2.RangeRequest():
                 return self._range(request)
             case rpc_pb2.PutRequest():
-                check_put(request)
+                check_put_request(request)
                 return rpc_pb2.PutResponse.FromString(self._execute(Kind.PUT, request))
             case rpc_pb2.DeleteRangeRequest():
-                check_delete_range(request)
+                check_delete_request(request)
                 return rpc_pb2.DeleteRangeResponse.FromString(self._execute(Kind.DELETE_RANGE, request))
             case rpc_pb2.TxnRequest():
                 check_txn(request)
