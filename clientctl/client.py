@@ -12,7 +12,6 @@ from functools import partial
 from os import PathLike
 from types import TracebackType
 from typing import Self, TypeVar, overload
-from weakref import WeakValueDictionary
 
 import trio
 from google.protobuf.message import Message
@@ -49,8 +48,7 @@ from clientctl.errors import NotDone
 from clientctl.job_queue import Queue
 from clientctl.keys import Keys
 from clientctl.leases import Lease, LeaseKeeper, renew_once
-from clientctl.recipes.job_dispatcher import JobDispatcher
-from clientctl.recipes.job_keys import JobKeys
+from clientctl.recipes.job_dispatcher import JobDispatchers
 from clientctl.recipes.leading import Term
 from clientctl.recipes.outages import Outages
 from clientctl.recipes.revocations import Revocations
@@ -184,8 +182,7 @@ class Client(Administration, Keys):
         self._stack = AsyncExitStack()
         self._lifetime = Lifetime()
         self.queue_entries = QueueEntries(self._open_nursery)
-        # A dispatcher is dropped when its task has ended and no worker has a job from it.
-        self._dispatchers: WeakValueDictionary[tuple[bytes, int], JobDispatcher] = WeakValueDictionary()
+        self.job_dispatchers = JobDispatchers(self, self._open_nursery)
         self.outages = Outages(self._is_worth_waiting, self._lease_limits)
         self.revocations = Revocations(self.lease_revoke, self._open_nursery, self._lease_limits)
 
@@ -621,16 +618,7 @@ class Client(Administration, Keys):
         If a worker crashes, its job returns to the queue after `ttl`. A job that fails waits for
         `retry_delay`, which doubles with each further attempt, up to `max_retry_delay`.
         """
-        key, ttl_s = to_bytes(name), ttl_of(ttl)
-        dispatcher = partial(self._dispatcher_of, key, ttl_s)
-        return Queue(self, key, ttl_s, dispatcher, retry_delay, max_retry_delay)
-
-    def _dispatcher_of(self, name: bytes, ttl_s: int) -> JobDispatcher:
-        nursery, dispatcher = self._open_nursery(), self._dispatchers.get((name, ttl_s))
-        if dispatcher is None:
-            dispatcher = JobDispatcher(self, JobKeys(name), ttl_s, self._lease_limits, nursery)
-            self._dispatchers[name, ttl_s] = dispatcher
-        return dispatcher
+        return Queue(self, to_bytes(name), ttl_of(ttl), self._lease_limits, retry_delay, max_retry_delay)
 
     async def lead(
         self,

@@ -3,17 +3,17 @@ done."""
 
 import math
 import os
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from clientctl.arguments.durations import Duration, seconds_of, timeout_of
-from clientctl.config import JOB_DELAY_MAX_S, JOB_RETRY_DELAY_MAX_S, JOB_RETRY_DELAY_S
+from clientctl.config import JOB_DELAY_MAX_S, JOB_RETRY_DELAY_MAX_S, JOB_RETRY_DELAY_S, LeaseLimits
 from clientctl.leases import Lease, lease_lost
-from clientctl.recipes.client_interface import RecipeClient
-from clientctl.recipes.job_dispatcher import JobDispatcher, now_ms
-from clientctl.recipes.job_keys import Attempts, Claim, JobKeys, new_position
+from clientctl.recipes.job_dispatcher import WorkerClient, now_ms
+from clientctl.recipes.job_keys import Attempts, JobKeys, is_held, new_position
 from clientctl.requests import Data, Operation, range_request, to_bytes, txn_request
 from raftd.shared.etcd.lock_recipe import quoted
+from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import Compare
 
 __all__ = ["Job", "Queue"]
@@ -33,18 +33,18 @@ class Job:
     been taken, so it is 1 the first time.
     """
 
-    def __init__(self, claim: Claim, lease: Lease) -> None:
-        self.id = (claim.attempts.name or claim.position).decode(errors="backslashreplace")
-        self.value = claim.job.value
-        # Workers of the development versions count their attempts by rewriting the job.
-        self.attempts = claim.attempts.begun + claim.job.version - 1
+    def __init__(self, job_id: str, job: KeyValue, claim: KeyValue, lease: Lease, recorded: int = 0) -> None:
+        self.id = job_id
+        self.value = job.value
+        # Workers of the development versions do not record their attempts, but rewrite the job.
+        self.attempts = recorded + job.version - 1
         # The rest is for the queue.
-        self.key = claim.job.key
+        self.key = job.key
         self.lease = lease
         self.operations: list[Operation] = []
         self.is_done = self.has_ended = False
         self.retry_delay_s: float | None = None
-        self._held = claim.held
+        self._held = is_held(claim)
         self._process_id = os.getpid()
 
     def __repr__(self) -> str:
@@ -87,10 +87,10 @@ class Queue:
 
     def __init__(
         self,
-        client: RecipeClient,
+        client: WorkerClient,
         name: bytes,
         ttl: int,
-        dispatcher: Callable[[], JobDispatcher],
+        limits: LeaseLimits,
         retry_delay: Duration = JOB_RETRY_DELAY_S,
         max_retry_delay: Duration = JOB_RETRY_DELAY_MAX_S,
     ) -> None:
@@ -98,7 +98,7 @@ class Queue:
         self.ttl = ttl
         self._client = client
         self._keys = JobKeys(name)
-        self._dispatcher = dispatcher
+        self._limits = limits
         self._first_delay_s = _delay_of(retry_delay, "retry_delay")
         self._longest_delay_s = max(self._first_delay_s, _delay_of(max_retry_delay, "max_retry_delay"))
 
@@ -157,9 +157,11 @@ class Queue:
 
         :meta private:
         """
-        timeout_s, dispatcher = timeout_of(timeout), self._dispatcher()
+        timeout_s = timeout_of(timeout)
+        dispatcher = self._client.job_dispatchers.of(self._keys, self.ttl, self._limits)
         claim, lease = await dispatcher.wait(timeout_s)
-        job, is_finished = Job(claim, lease), False
+        job_id = (claim.attempts.name or claim.position).decode(errors="backslashreplace")
+        job, is_finished = Job(job_id, claim.job, claim.pair, lease, claim.attempts.begun), False
         try:
             with lease.guard():
                 yield job

@@ -60,8 +60,8 @@ class JobClaims:
         reply = await transact(self._keys.claim(free, lease.id))
         counted = free.attempts._replace(begun=free.attempts.begun + 1)
         if reply.succeeded:
-            held = self._keys.held(free.position, reply.header.revision)
-            claim = Claim(free.position, reply.responses[-1].response_range.kvs[0], counted, held)
+            pair = KeyValue(key=self._keys.claims + free.position, mod_revision=reply.header.revision)
+            claim = Claim(free.position, reply.responses[-1].response_range.kvs[0], counted, pair)
             if await self._is_undisputed(claim):
                 return claim
         elif not is_uncertain:
@@ -72,10 +72,9 @@ class JobClaims:
             jobs, claims, workers = (response.response_range.kvs for response in reply.responses)
             if not (claims and claims[0].lease == lease.id):
                 return None
-            held = self._keys.held(free.position, claims[0].mod_revision)
             is_fenced = bool(jobs) and jobs[0].mod_revision != free.revision
             attempts = free.attempts if is_fenced else counted
-            claim = Claim(free.position, jobs[0] if jobs else KeyValue(), attempts, held)
+            claim = Claim(free.position, jobs[0] if jobs else KeyValue(), attempts, claims[0])
             if not jobs:  # somebody has just deleted it
                 await transact(self._keys.release(claim, None))
                 return None

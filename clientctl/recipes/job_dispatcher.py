@@ -18,7 +18,8 @@ from copy import copy
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
-from typing import TypeVar
+from typing import Protocol, TypeVar
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -216,7 +217,7 @@ class JobDispatcher:
         """Ask the index, once it has seen the claim. Compared to a read for each claim, that saves the
         cluster a third of its work, and the client a quarter."""
         with trio.move_on_after(config.JOBS_WATCH_LAG_S):
-            while self._index.revision < claim.held.mod_revision:
+            while self._index.revision < claim.pair.mod_revision:
                 await self._has_advanced.wait()
         return self._index.is_undisputed(claim)
 
@@ -369,3 +370,25 @@ class JobDispatcher:
         del self._waiters[waiter]
         waiter.result = result
         waiter.has_result.set()
+
+
+class JobDispatchers:
+    """The dispatchers of one client. Each is dropped when its task has ended and its jobs are returned."""
+
+    def __init__(self, client: RecipeClient, nursery: Callable[[], trio.Nursery]) -> None:
+        self._client = client
+        self._nursery = nursery
+        self._by_queue: WeakValueDictionary[tuple[bytes, int], JobDispatcher] = WeakValueDictionary()
+
+    def of(self, keys: JobKeys, ttl: int, limits: LeaseLimits) -> JobDispatcher:
+        nursery, dispatcher = self._nursery(), self._by_queue.get((keys.name, ttl))
+        if dispatcher is None:
+            dispatcher = JobDispatcher(self._client, keys, ttl, limits, nursery)
+            self._by_queue[keys.name, ttl] = dispatcher
+        return dispatcher
+
+
+class WorkerClient(RecipeClient, Protocol):
+    """What a queue needs of its client."""
+
+    job_dispatchers: JobDispatchers

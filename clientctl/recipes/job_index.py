@@ -102,7 +102,7 @@ class JobIndex:
     def is_undisputed(self, claim: Claim) -> bool:
         """True if a claim has lasted until `revision`, and no worker was in line then."""
         found = self._claims.get(claim.position)
-        return not self._in_line and found is not None and found.mod_revision == claim.held.mod_revision
+        return not self._in_line and found is not None and found.mod_revision == claim.pair.mod_revision
 
     def _describe(self, position: bytes) -> FreeJob:
         claim, attempts = self._claims.get(position), self._attempts_of(position)

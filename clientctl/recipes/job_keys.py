@@ -63,12 +63,22 @@ class FreeJob(NamedTuple):
 
 
 class Claim(NamedTuple):
-    """A job that this client holds. `attempts` includes this one, and `held` is true while it lasts."""
+    """A job that this client holds. `attempts` includes this one, and `pair` is the claim's own key."""
 
     position: bytes
     job: KeyValue
     attempts: Attempts
-    held: Compare
+    pair: KeyValue
+
+    @property
+    def held(self) -> Compare:
+        return is_held(self.pair)
+
+
+def is_held(claim: KeyValue) -> Compare:
+    """Return a condition that is true while a claim lasts. It may have overwritten a leftover key, so its
+    create revision does not identify it."""
+    return compare(claim.key, "mod", "=", claim.mod_revision)
 
 
 class JobKeys:
@@ -118,10 +128,6 @@ class JobKeys:
         counted = job.attempts._replace(begun=job.attempts.begun + 1)
         writes = put_request(claim, lease=lease), put_request(attempts, counted.encoded())
         return txn_request(is_unchanged, [*writes, range_request(self.jobs + job.position)])
-
-    def held(self, position: bytes, revision: int) -> Compare:
-        """Return a condition that is true while the claim that was made at `revision` lasts."""
-        return compare(self.claims + position, "mod", "=", revision)
 
     def inspection(self, position: bytes) -> TxnRequest:
         """Return a read of a job, its claim, and the waiting workers of the development versions."""

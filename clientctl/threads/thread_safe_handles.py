@@ -10,6 +10,7 @@ from clientctl import leases
 from clientctl.arguments.durations import Duration
 from clientctl.cache import Cache, CacheView, Snapshot
 from clientctl.client import Client
+from clientctl.config import JOB_RETRY_DELAY_MAX_S, JOB_RETRY_DELAY_S
 from clientctl.election import Election, Leadership
 from clientctl.errors import KeyValueError
 from clientctl.job_queue import Queue
@@ -183,7 +184,12 @@ class OpenQueue:
     """A handle to a job queue. In a forked child, it uses the child's own connection of `client`."""
 
     def __init__(
-        self, client: _Client, name: Data, ttl: Duration, retry_delay: Duration, max_retry_delay: Duration
+        self,
+        client: _Client,
+        name: Data,
+        ttl: Duration,
+        retry_delay: Duration = JOB_RETRY_DELAY_S,
+        max_retry_delay: Duration = JOB_RETRY_DELAY_MAX_S,
     ) -> None:
         self.name = to_bytes(name)
         self._client = client

@@ -24,12 +24,12 @@ log = get_logger()
 SAMPLE_S: Final = CHECK_S / 2
 SYNC_SAMPLES: Final = 12
 OVERDUE_SAMPLES: Final = 4
-"""The disk is slow once so many of the last `SYNC_SAMPLES` have found a sync of the log that had lasted an
+"""The disk is slow once this many of the last `SYNC_SAMPLES` have found a sync of the log that had lasted an
 election timeout, and until none has."""
 STUCK_FLUSH_SAMPLES: Final = 12
-"""A flush that somebody waits for is stuck once it has made no progress for so many samples."""
+"""A flush that somebody waits for is stuck once it has made no progress for this many samples."""
 ONE_WAY_SAMPLES: Final = 3
-"""The link is one-way once so many samples have found new messages from a leader that cannot be dialed."""
+"""The link is one-way once this many samples have found new messages from a leader that cannot be dialed."""
 GRACE_S: Final = 2 * CHECK_S
 """A sick member waits this long before it stands aside, to learn whether the others share its ailment."""
 

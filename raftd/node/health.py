@@ -2,7 +2,7 @@
 
 A member with an ailment is *sick*. It is *dispensable* while a majority of the voters is healthy without it,
 and then `raftd.duties.health_check` makes it *stand aside*: it hands over the leadership and turns its
-clients away, so that they treat it as dead. It goes on replicating and voting, and serves again once it
+clients away, so that they treat it as dead. It keeps replicating and voting, and serves again once it
 has recovered or is needed.
 
 Ailments are not in the log. `raftd.duties.alarms` carries them to the leader, and the leader's view back.

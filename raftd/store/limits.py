@@ -91,7 +91,7 @@ BACKGROUND_FLUSH_ROWS: Final = 49_152
 ROWS_PER_LOOKUP: Final = 8
 BYTES_PER_ROW: Final = 1024
 """The budget of an attempt is in rows, of about a microsecond each. A separate lookup counts as this many,
-and so many bytes of a value as one more."""
+and this many bytes of a value as one more."""
 
 LARGE_ROWS_AT_ONCE: Final = 16
 """Rows that may be large are read this many at a time, so that a budget is exceeded by 24 MiB at most."""

@@ -11,7 +11,7 @@ from raftd.watch.messages import event_field
 from raftd.watch.range_index import KeyRange
 
 SEPARATE_CHANGES: Final = 4096
-"""So many changes of each revision are left as they are."""
+"""This many changes of each revision are left as they are."""
 RUN_BYTES: Final = 32 * KIB
 """A run ends once it has this size, which is far below that of a fragment."""
 

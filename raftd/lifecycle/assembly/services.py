@@ -105,19 +105,7 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
             calls.streams,
             duties.reclamation,
         ),
-        metrics=NodeMetrics(
-            node,
-            core.store,
-            core.links,
-            duties.publisher.hub,
-            security,
-            core.membership,
-            duties.fetcher,
-            duties.alarms,
-            core.admission,
-            duties.copies,
-            core.slow_work,
-        ),
+        metrics=_metrics(core, duties, security),
         members=members,
         watch=watch,
         tasks=[pacing.run, calls.session_writes.run, calls.gets.run],
@@ -195,3 +183,19 @@ def _counters(core: Core, security: Security) -> dict[str, int]:
         **core.links.counters,
         **security.counters(),
     }
+
+
+def _metrics(core: Core, duties: Duties, security: Security) -> NodeMetrics:
+    return NodeMetrics(
+        core.node,
+        core.store,
+        core.links,
+        duties.publisher.hub,
+        security,
+        core.membership,
+        duties.fetcher,
+        duties.alarms,
+        core.admission,
+        duties.copies,
+        core.slow_work,
+    )

@@ -45,6 +45,19 @@ PING_INTERVAL_S: Final = STALL_S / 6
 """How often silent clients are pinged, and checked for a stall."""
 
 
+async def _listen_on_all(
+    addresses: Sequence[str], priority: Priority, admission: Admission, listeners: list[Listener]
+) -> list[int]:
+    """Return the port of each address. Add to `listeners`, which the caller must close even if it fails."""
+    ports = [0] * len(addresses)
+    # 0.0.0.0 goes last: it takes IPv6 only if no other address of the same port does.
+    for number in sorted(range(len(addresses)), key=lambda number: addresses[number].startswith("0.0.0.0:")):
+        opened = await listen(addresses[number], priority, admission.evict_connections)
+        listeners += opened
+        ports[number] = opened[0].port
+    return ports
+
+
 async def serve(
     addresses: Sequence[str],
     services: Sequence[Service],
@@ -75,15 +88,8 @@ async def serve(
     """
     admission = admission or Admission()
     listeners: list[Listener] = []
-    ports: dict[int, int] = {}
     try:
-        # 0.0.0.0 goes last: it takes IPv6 only if no other address of the same port does.
-        for number, address in sorted(
-            enumerate(addresses), key=lambda numbered: numbered[1].startswith("0.0.0.0:")
-        ):
-            opened = await listen(address, priority, admission.evict_connections)
-            listeners += opened
-            ports[number] = opened[0].port
+        ports = await _listen_on_all(addresses, priority, admission, listeners)
         port = Port(
             services,
             application,
@@ -103,7 +109,7 @@ async def serve(
                     start_supervised(
                         accepting, server.ping_silent_clients, server.close_before_expiry, port.calls.expel
                     )
-                    task_status.started([ports[number] for number in sorted(ports)])
+                    task_status.started(ports)
             finally:
                 with trio.CancelScope(shield=True):
                     await server.stop(grace_s)
