@@ -6,7 +6,7 @@ import inspect
 import pkgutil
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from functools import wraps
+from functools import partial, wraps
 from pathlib import Path
 from types import FunctionType
 from typing import Any
@@ -28,7 +28,7 @@ from raftd.shared.transport.client.channel import Channel, connect
 from raftd.shared.transport.stream import ends_its_call
 from tests.support.nodes.every_call import CALLS, KV, WATCH, made, until_seen
 from tests.support.nodes.serving import Process
-from tests.support.waiting import BOUND_S
+from tests.support.waiting import BOUND_S, until
 
 PACKAGES = {
     "raftd": (
@@ -182,6 +182,11 @@ async def serving(directory: Path, program: str) -> AsyncIterator[Channel]:
         ports.close()
 
 
+def is_logged(point: Point, log: list[Any]) -> bool:
+    told = [line for line in log if point.name in repr(line.get("exc_info"))]
+    return any({"method", "task", "function"} & set(line) for line in told)
+
+
 @pytest.mark.slow
 @pytest.mark.injects_bugs
 @pytest.mark.parametrize("program", ["raftd", "proxyd"])
@@ -208,8 +213,8 @@ async def test_a_bug_ends_only_one_call(
                 if not point.is_armed:
                     assert failed is None or "unexpected Fault" in failed.text, point.name
                     ended_calls += failed is not None
-                    told = [it for it in log if point.name in repr(it.get("exc_info"))]
-                    assert any({"method", "task", "function"} & set(line) for line in told), (point.name, log)
+                    # A background task logs once it has unwound, perhaps after the call has ended.
+                    await until(partial(is_logged, point, log))
                 point.is_armed = False
                 await channel.unary(KV["Put"], put, timeout=BOUND_S)
                 await until_seen(bystander, lambda reply: reply.events)
