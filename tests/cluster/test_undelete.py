@@ -124,3 +124,24 @@ async def test_only_the_keys_that_are_written_meanwhile_are_left_alone(session):
     await client.put("a/00100-neighbour", "v")
     assert await take_back_part(client, part) == 1
     assert (len(await session.keys()), (await client.get("a/00007")).kvs[0].value) == (301, b"newer")
+
+
+async def test_the_advice_for_several_deletions_brings_back_keys_that_were_created_between_them(session):
+    for key in ("a/earlier", "a/later"):
+        await session.client.put(key, "v")
+        await session.delete(key)
+    for _ in range(2):
+        status, said = await session.undelete()
+        advice = re.findall(r"--(?:rev|deletion) \d+", said)[0]
+        assert (status, (await session.undelete(*advice.split()))[0]) == (1, 0)
+    assert await session.keys() == ["a/earlier", "a/later"]
+
+
+async def test_a_single_older_deletion_is_named_but_not_guessed(session):
+    await session.fill(2)
+    older = await session.delete("a/00000")
+    await session.delete("a/00001")
+    await session.client.put("a/00001", "again")
+    status, said = await session.undelete()
+    assert (status, "several" in said, await session.keys()) == (1, False, ["a/00001"])
+    assert said.endswith(f"--deletion {older}\n")

@@ -162,11 +162,20 @@ def _check_choice(request: _Request, newest: int, open_revisions: Sequence[int])
     if not newest:
         hint = "" if request.leased else f"; {_LEASED}"
         raise _NoChoice(f"nothing was deleted, within the retained history{hint}")
-    if others := [revision for revision in open_revisions if revision != newest]:
+    others = [revision for revision in open_revisions if revision != newest]
+    if not others:
+        return
+    if len(open_revisions) == 1 and others[0] < newest:
         raise _NoChoice(
-            "there are several deletions, so nothing was changed: undo one with --deletion REVISION, or all "
-            f"with --rev {min(others) - 1}"
+            "the listed deletion is not the newest, so nothing was changed: undo it with "
+            f"--deletion {others[0]}"
         )
+    # --rev before the oldest deletion would miss the keys that were created after it.
+    raise _NoChoice(
+        "there are several deletions, so nothing was changed: undo one at a time, for example the last with "
+        f"--deletion {max(open_revisions)}, or restore all keys that existed before the first with "
+        f"--rev {min(others) - 1}"
+    )
 
 
 def _to_show(found: "Sequence[Deletion]") -> "list[Deletion]":
