@@ -59,7 +59,7 @@ class HealthCheck:
             node.health.note(Ailment.SLOW_DISK, self._sample_disk())
             node.health.note(Ailment.STUCK_FLUSH, self._sample_flush())
             node.health.note(Ailment.ONE_WAY_LINK, self._sample_link())
-            node.health.note(Ailment.FAILING_DUTY, has_broken_task(node))
+            node.health.note(Ailment.FAILING_DUTY, has_broken_task())
 
     def _sample_disk(self) -> bool:
         """Return True if the disk is slow."""

@@ -53,7 +53,7 @@ class Server:
 
     async def run(self, daemon: Daemon, monitoring: Monitoring) -> None:
         """Serve until asked to stop, then shut down gracefully."""
-        task_owner.set(self.node)
+        task_owner.set(object())  # not the node, which the context would keep in memory after a restart
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.node.run)
             daemon.why_not_alive = lambda: why_not_alive(self.core.store, self.node)

@@ -160,8 +160,9 @@ def failing_tasks() -> dict[str, str]:
     return {failures.task: failures.last_error for failures in list(_failing) if failures.continues()}
 
 
-def has_broken_task(owner: object) -> bool:
-    """True if a task of this `task_owner` fails whenever it is restarted."""
+def has_broken_task() -> bool:
+    """True if a task of the caller's `task_owner` fails whenever it is restarted."""
+    owner = task_owner.get()
     return any(failures.owner is owner and failures.is_broken() for failures in list(_failing))
 
 

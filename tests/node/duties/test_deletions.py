@@ -8,7 +8,6 @@ from raftd.kv import StateMachine
 from raftd.kv.limits import Limits
 from raftd.lifecycle.assembly import core
 from raftd.shared.pb import rpc_pb2
-from raftd.store import Writer
 from tests.support.methods import KV, LEASE, MAINTENANCE
 from tests.support.nodes.serving import Member, serving
 from tests.support.waiting import until
@@ -105,7 +104,7 @@ async def test_the_keys_are_gone_at_once_and_for_good(tmp_path: Path, may_resume
 async def test_a_lease_with_interleaved_keys_is_revoked(
     tmp_path: Path, may_resume: list[bool], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(Writer.__init__.__kwdefaults__, "flush_delay_ms", 1000)
+    monkeypatch.setattr("raftd.store.applied_state.FLUSH_DELAY_MS", 1000)
     left = len(KEYS) // 2
     async with serving(tmp_path, 3) as members:
         leader, (follower, _) = await members.leader(), await members.followers()
