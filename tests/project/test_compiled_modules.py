@@ -71,7 +71,9 @@ async def test_every_module_on_the_hot_path_is_compiled(tmp_path):
     }
     assert len(hot) > 50
     script = setup_script()
-    exempt = script["modules_in"]([*script["INTERPRETED"], *script["COLD"]])
+    exempt = script["modules_in"](
+        [*script["INTERPRETED"], *script["COLD"], "raftd/testing"]
+    )  # the test's clock
     assert hot - {*compiled_modules(), *exempt} == set()
 
 
