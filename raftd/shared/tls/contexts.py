@@ -12,12 +12,12 @@ from raftd.shared.tls.credentials import TlsCredentials
 
 
 @lru_cache(maxsize=16)
-def server_context(credentials: TlsCredentials) -> ssl.SSLContext:
+def server_context(credentials: TlsCredentials, serves_http2: bool = True) -> ssl.SSLContext:
     """Return a server's context. It requires a client certificate if the credentials have authorities."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.verify_mode = ssl.CERT_NONE if credentials.authorities is None else ssl.CERT_REQUIRED
     # Load balancers offer both protocols and need h2 for gRPC; either works for JSON.
-    context.set_alpn_protocols(["h2", "http/1.1"])
+    context.set_alpn_protocols(["h2", "http/1.1"] if serves_http2 else ["http/1.1"])
     return _with(context, credentials)
 
 

@@ -10,11 +10,15 @@ import trio
 
 from raftd.shared.errors import UNAVAILABLE, Status
 from raftd.shared.tls.access_control import Guard
+from raftd.shared.tls.contexts import client_context
+from raftd.shared.tls.identity import Role
 from raftd.shared.tls.refusal_log import RefusalLog
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.server import grpc_server
 from tests.shared.service import UNARY, Host, call, hosting
 from tests.support.http import get
+from tests.support.tls.certificates import issue, period
+from tests.support.tls.listener import Listener
 from tests.support.waiting import BOUND_S
 
 
@@ -130,8 +134,6 @@ def test_alpn_is_offered():
     """Go's clients refuse a server without it."""
     from clientctl.tools.certificates.authority import Authority
     from raftd.shared.tls import contexts
-    from raftd.shared.tls.identity import Role
-    from tests.support.tls.certificates import issue, period
 
     authority = Authority.make("both", period())
     credentials = issue(authority, Role.NODE, "n1").credentials(authority)
@@ -160,3 +162,19 @@ async def test_a_client_reports_what_a_server_of_another_protocol_says() -> None
                 with pytest.raises(Status, match="this port speaks TLS: use https://"):
                     await call(channel, UNARY, b"do")
             nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(("serves_http2", "protocol"), [(True, "h2"), (False, "http/1.1")])
+async def test_a_port_agrees_only_to_a_protocol_that_it_serves(tmp_path, serves_http2, protocol):
+    """curl and Go's health checks offer both, and do not fall back after the handshake."""
+    listener = Listener(tmp_path)
+    context = client_context.__wrapped__(listener.credentials(issue(listener.callers, Role.PROXY, "p1")))
+    context.set_alpn_protocols(["h2", "http/1.1"])
+    serve = partial(grpc_server.serve, ["127.0.0.1:0"], [], guard=listener.guard, serves_http2=serves_http2)
+    async with trio.open_nursery() as nursery:
+        [port] = await nursery.start(serve)
+        stream = await trio.open_ssl_over_tcp_stream("127.0.0.1", port, ssl_context=context)
+        await stream.do_handshake()
+        assert stream.selected_alpn_protocol() == protocol
+        await trio.aclose_forcefully(stream)
+        nursery.cancel_scope.cancel()

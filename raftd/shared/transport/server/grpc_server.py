@@ -149,7 +149,8 @@ class GrpcServer:
             try:
                 certificate, tls = b"", None
                 if self._port.guard is not None and self._port.guard.certificates is not None:
-                    tls = TlsSession(server_context(self._port.guard.certificates.material.credentials))
+                    credentials = self._port.guard.certificates.material.credentials
+                    tls = TlsSession(server_context(credentials, self._serves_http2))
                     await self._accept_tls(connected, tls, peer)
                     certificate = tls.peer_certificate()
                     if reason := await self._port.guard.peer_objection(certificate, host):
