@@ -6,6 +6,8 @@ import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+import trio
+
 from clientctl.arguments.durations import Duration, seconds_of, timeout_of
 from clientctl.config import JOB_DELAY_MAX_S, JOB_RETRY_DELAY_MAX_S, JOB_RETRY_DELAY_S, LeaseLimits
 from clientctl.leases import Lease, lease_lost
@@ -116,19 +118,23 @@ class Queue:
         keys, value, delay_s = self._keys, to_bytes(value), _delay_of(delay, "delay")
         if id is not None and not (isinstance(id, str) and id):
             raise (ValueError if id == "" else TypeError)("id must be a string that is not empty")
-        name = (id or "").encode()
+        name, deadline = (id or "").encode(), trio.current_time() + timeout_of(timeout)
+
+        def remaining_s() -> float | None:
+            return None if timeout is None else max(0.0, deadline - trio.current_time())
+
         while True:
-            named = await self._client.execute_range(range_request(keys.names + name), timeout=timeout)
+            named = await self._client.execute_range(range_request(keys.names + name), timeout=remaining_s())
             if id and named.kvs:  # the name outlives a job that was deleted by other means
                 job = range_request(keys.jobs + named.kvs[0].value, count_only=True)
-                if (await self._client.execute_range(job, timeout=timeout)).count:
+                if (await self._client.execute_range(job, timeout=remaining_s())).count:
                     return id
             due_ms = now_ms(named.header.cluster_id) + math.ceil(delay_s * 1000) if delay_s else 0
             position, name_revision = new_position(named.header.revision), 0
             if named.kvs:
                 name_revision = named.kvs[0].mod_revision
             request = keys.put(position, value, Attempts(0, due_ms, name), name_revision)
-            if (await self._client.execute_txn(request, timeout=timeout)).succeeded:
+            if (await self._client.execute_txn(request, timeout=remaining_s())).succeeded:
                 return id or position.decode()
 
     async def length(self, *, timeout: Duration | None = None) -> int:

@@ -36,6 +36,7 @@ from clientctl.recipes.job_keys import Attempts, Claim, FreeJob, JobKeys, first_
 from clientctl.recipes.outages import is_loss, timeout_error
 from clientctl.requests import prefix_end, range_request
 from clientctl.watch import Watch
+from raftd.shared import errors
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.rpc_pb2 import WatchResponse
 
@@ -147,9 +148,9 @@ class JobDispatcher:
         started_at = trio.current_time()
         try:
             await serve()
-        except Compacted:
-            pass  # the queue is loaded again
         except KeyValueError as error:
+            if isinstance(error, Compacted) or (error.code, error.text) == errors.COMPACTED:
+                return  # the revision of the watch or of a load is gone, so the queue is loaded again
             if not is_loss(error):
                 self._fail_all(error)
             elif trio.current_time() < started_at + self._limits.renewal_pause_min_s:
@@ -185,18 +186,20 @@ class JobDispatcher:
                 if index.frontier is not None and len(index.free) <= len(self._waiters) + self._spread:
                     await self._outlast(self._read_more_jobs)
                     continue
+                checked_at = trio.current_time()
                 self._start_claims(lease)
                 if not self._end_futile_waits():
                     return
-                await self._sleep(watch)
+                await self._sleep(watch, checked_at)
         finally:
             watch.close()
 
-    async def _sleep(self, watch: Watch) -> None:
-        """Wait until the queue changes, a worker arrives, or a timer is due."""
+    async def _sleep(self, watch: Watch, checked_at: float) -> None:
+        """Wait until the queue changes, a worker arrives, or a timer is due. Only the timers up to
+        `checked_at` have been handled; a later one may be due already."""
         started_at = trio.current_time()
         timers = [waiter.arrived_at + waiter.timeout_s for waiter in self._waiters]
-        timers = [at for at in (*timers, self._turn_at or 0) if at > started_at]
+        timers = [at for at in (*timers, self._turn_at or 0) if at > checked_at]
         if (due_ms := self._index.next_due_ms) is not None:
             timers.append(started_at + (due_ms - now_ms(self.cluster_id)) / 1000)
         wake_at = min([*timers, started_at + config.JOBS_LINGER_S])

@@ -404,3 +404,59 @@ def test_a_queue_outlives_the_block_of_its_asyncio_client(cluster):
                     assert job.value == value
 
     asyncio.run(twice())
+
+
+async def test_a_compaction_while_the_queue_is_loaded_fails_no_worker(on_trio, monkeypatch):
+    queue, execute, compacted = on_trio.queue("q"), on_trio.execute_range, []
+
+    async def compact_once(request, **options):
+        if request.revision and not compacted:
+            compacted.append(await on_trio.compact((await on_trio.put("other")).header.revision))
+        return await execute(request, **options)
+
+    await queue.put("job")
+    monkeypatch.setattr(on_trio, "execute_range", compact_once)
+    assert await drain(queue) == [(b"job", 1)]
+    assert compacted
+
+
+@pytest.mark.parametrize("timer", ["pause", "timeout"])
+async def test_a_timer_that_expires_just_before_the_dispatcher_sleeps_wakes_it(on_trio, monkeypatch, timer):
+    queue, end_futile_waits = on_trio.queue("q", ttl=600), job_dispatcher.JobDispatcher._end_futile_waits
+    dispatcher = on_trio.job_dispatchers.of(queue._keys, queue.ttl, queue._limits)
+
+    def then_let_time_pass(self):
+        is_current = end_futile_waits(self)
+        for waiter in self._waiters:
+            if timer == "pause" and self._turn_at:
+                self._turn_at = trio.current_time()
+            elif timer == "timeout":
+                waiter.timeout_s = min(waiter.timeout_s, trio.current_time() - waiter.arrived_at)
+        return is_current
+
+    monkeypatch.setattr(job_dispatcher.JobDispatcher, "_end_futile_waits", then_let_time_pass)
+    for name in ("JOBS_LINGER_S", "JOBS_PAUSE_MAX_S", "TIMEOUT_S"):
+        monkeypatch.setattr(config, name, 1000 * BOUND_S)
+    if timer == "pause":
+        await queue.put("job")
+        dispatcher._spread = config.JOBS_SPREAD_MAX
+    with trio.fail_after(BOUND_S), suppress(WaitTimeout):
+        async with queue.take():
+            pass
+    assert await queue.length() == 0
+
+
+async def test_the_calls_of_a_put_share_its_timeout(on_trio, monkeypatch):
+    timeouts = []
+
+    def noting(execute):
+        def call(request, *, timeout):
+            timeouts.append(timeout)
+            return execute(request, timeout=timeout)
+
+        return call
+
+    for name in ("execute_range", "execute_txn"):
+        monkeypatch.setattr(on_trio, name, noting(getattr(on_trio, name)))
+    await on_trio.queue("q").put("job", timeout=BOUND_S)
+    assert BOUND_S >= timeouts[0] > timeouts[1]
