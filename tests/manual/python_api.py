@@ -4,6 +4,7 @@ The members of those classes are public unless their name begins with an undersc
 `:meta private:`.
 """
 
+import enum
 import importlib
 import inspect
 import re
@@ -89,6 +90,8 @@ def code(source):
 
 def signature(name, function):
     """Annotations are left out, because each version of Python prints them differently."""
+    if inspect.isclass(function) and issubclass(function, enum.Enum):  # its signature varies with Python
+        return code("\n".join(f"{name}.{member.name}" for member in function))
     found = inspect.signature(function)
     parameters = [it.replace(annotation=it.empty) for it in found.parameters.values() if it.name != "self"]
     call = f"{name}{found.replace(parameters=parameters, return_annotation=found.empty)}"
