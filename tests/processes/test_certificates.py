@@ -191,10 +191,12 @@ def node_argv(directory: Path, **changed: str) -> list[str]:
 
 
 async def said(program: str, argv: list[str], status: int = USAGE) -> str:
+    """Return the first refusal. There is one line for each file that is wrong."""
     ended = await run_python(program, *argv)
     assert (ended.status, "Traceback" in ended.stderr) == (status, False), ended.stderr
-    [line] = [line for line in ended.stderr.splitlines() if line.startswith(f"{program}: ")]
-    return line
+    lines = [line for line in ended.stderr.splitlines() if line.startswith(f"{program}: ")]
+    assert len({line.split()[1] for line in lines}) == len(lines) > 0, lines
+    return lines[0]
 
 
 async def test_a_node_refuses_files_that_are_not_right(directory: Path) -> None:

@@ -43,7 +43,8 @@ def changed(argv: tuple[str, ...], **flags: str) -> list[str]:
 @pytest.mark.parametrize("program", ["raftd", "proxyd"])
 async def test_a_wrong_flag(program: str) -> None:
     """The other errors are in tests/{node,proxyd}/test_options.py."""
-    ended = await run_python(program, "--frobnicate", "1")
+    required = ["--endpoints", "127.0.0.1:1"] if program == "proxyd" else []
+    ended = await run_python(program, *required, "--frobnicate", "1")
     assert ended.status == USAGE
     assert "unknown flag --frobnicate" in one_line(ended)
     assert len(ended.stderr.splitlines()) == 1
