@@ -193,7 +193,7 @@ build/etcdload: bench/etcdload/main.go
 ROUNDS ?= 3
 COMPARE_FLAGS = --quick --peer-load build/etcdload --peer-load-only --seconds 1 --warmup 0.3 --trials 5
 COMPARE = $(INSTALLED)/opt/raftd/venv/bin/bench compare $(COMPARE_FLAGS)
-PRODUCTION = --production --rounds $(ROUNDS) --seconds 4
+PRODUCTION = --production --rounds $(ROUNDS) --seconds 1.5
 IN_README = --task 'put, 64 clients' --task 'linearizable get, 64 clients' --task 'put, 200 per second'
 DISTANT = --rounds 1 --task '1 client' --task 'put, 64 clients'
 figures: $(READY) build/etcdload
