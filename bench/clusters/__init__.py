@@ -1,0 +1,1 @@
+"""Processes of a cluster, ours or etcd's."""

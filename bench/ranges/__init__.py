@@ -1,0 +1,1 @@
+"""Operations on all keys of a database: lists, pages, loads, deletions."""

@@ -1,0 +1,1 @@
+"""The results of a benchmark: statistics, tables, plots and JSON."""

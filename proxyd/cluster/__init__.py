@@ -1,0 +1,1 @@
+"""A proxy's view of the cluster: the leader table, node selection and links to nodes."""

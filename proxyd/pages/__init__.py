@@ -1,0 +1,1 @@
+"""The web pages `/status` and `/keys`."""

@@ -1,0 +1,1 @@
+"""The frontend's backend, and the services that only a proxy has."""

@@ -1,0 +1,1 @@
+"""Snapshots in etcd's format: saving and restoring."""

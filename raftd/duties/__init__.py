@@ -1,0 +1,1 @@
+"""Background work: lease expiry, compaction, space reclamation, alarms, health checks and member changes."""

@@ -57,18 +57,11 @@ def test_files_that_are_named_exist(path):
     assert not [name for name in named if not (ROOT / name).exists()]
 
 
-def test_the_architecture_page_names_every_folder():
-    folders = {
-        str(path.parent.relative_to(ROOT))
-        for program in PROGRAMS
-        for path in (ROOT / program).rglob("*.py")
-        if path.name != "__init__.py"
-    }
-    table = page("design/architecture.md").split("## Directories")[1].split("##")[0]
-    assert set(re.findall(r"^\| `([\w/]+)` \|", table, re.MULTILINE)) == folders | {
-        "deploy",
-        "bench/etcdload",
-    }
+def test_every_package_states_its_subject():
+    """The architecture page names only the top directories, and leaves the others to their docstrings."""
+    packages = [path for program in PROGRAMS for path in (ROOT / program).rglob("__init__.py")]
+    assert packages
+    assert not [path for path in packages if not path.read_text().startswith('"""')]
 
 
 def test_the_hazards_page_explains_every_number_that_is_cited():

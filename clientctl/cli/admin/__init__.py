@@ -1,0 +1,1 @@
+"""Commands for members, endpoints, snapshots and alarms."""

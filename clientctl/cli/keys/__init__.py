@@ -1,0 +1,1 @@
+"""Commands for keys, leases, locks and watches."""

@@ -1,0 +1,1 @@
+"""Evaluating writes into write sets."""

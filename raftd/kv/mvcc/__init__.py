@@ -1,0 +1,1 @@
+"""Versions of keys: history, compaction, lazy deletion."""

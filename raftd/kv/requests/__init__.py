@@ -1,0 +1,1 @@
+"""The semantics of etcd's requests: ranges, transactions, leases."""

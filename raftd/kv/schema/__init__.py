@@ -1,0 +1,1 @@
+"""The formats of the state machine's tables and log entries."""

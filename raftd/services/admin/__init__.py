@@ -1,0 +1,1 @@
+"""The Cluster and Maintenance services."""

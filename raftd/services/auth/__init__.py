@@ -1,0 +1,1 @@
+"""The Auth service, passwords and tokens."""

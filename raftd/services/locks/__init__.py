@@ -1,0 +1,1 @@
+"""The Lock and Election services."""

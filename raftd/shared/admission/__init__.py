@@ -1,0 +1,1 @@
+"""Overload control: fair queuing, the account of unsent bytes, shares of a limit."""

@@ -1,0 +1,1 @@
+"""Reading and writing etcd's database files."""

@@ -1,0 +1,1 @@
+"""Encodings: protobuf's wire format, msgpack and text files."""

@@ -1,0 +1,1 @@
+"""The conventions of etcd: key ranges, the lock recipe, tokens and versions."""

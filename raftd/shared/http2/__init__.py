@@ -1,0 +1,1 @@
+"""HTTP/2 and gRPC as a protocol, without I/O."""

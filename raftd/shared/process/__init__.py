@@ -1,0 +1,1 @@
+"""What each daemon needs: signals, logs, systemd, metrics, health."""

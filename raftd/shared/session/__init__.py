@@ -1,0 +1,1 @@
+"""The session stream between clients, proxies and nodes, and its sending side: sessions, batches, retries."""

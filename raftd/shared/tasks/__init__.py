@@ -1,0 +1,1 @@
+"""Concurrency on Trio: the event loop, futures, error containment, and a clock that stops during a pause."""

@@ -1,0 +1,1 @@
+"""Certificates, identities, access control by role."""

@@ -1,0 +1,1 @@
+"""Implements gRPC on Trio's sockets; this level has what clients and servers share."""

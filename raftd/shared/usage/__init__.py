@@ -1,0 +1,1 @@
+"""Who the clients are and what they do: rates, the slow log, the audit log."""

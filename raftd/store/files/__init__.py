@@ -1,0 +1,1 @@
+"""The data directory, LMDB environments, disk errors."""

@@ -1,0 +1,1 @@
+"""The Raft log and its write-ahead journal."""

@@ -1,0 +1,1 @@
+"""Identity, membership, term and vote."""

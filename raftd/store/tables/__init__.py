@@ -1,0 +1,1 @@
+"""The state machine's tables: memtables over LMDB."""
