@@ -250,10 +250,12 @@ def launch(
 
 @click.command()
 @click.option(
-    "--nodes", type=click.IntRange(1, NODES_MAX), help="Number of nodes [3, or as recorded in DIR]."
+    "--nodes", type=click.IntRange(1, NODES_MAX), help="Number of nodes. Default: 3, or as recorded in DIR."
 )
 @click.option(
-    "--proxies", type=click.IntRange(0, PROXIES_MAX), help="Number of proxies [1, or as recorded in DIR]."
+    "--proxies",
+    type=click.IntRange(0, PROXIES_MAX),
+    help="Number of proxies. Default: 1, or as recorded in DIR.",
 )
 @click.option(
     "--data-dir",
@@ -266,7 +268,7 @@ def launch(
 @click.option(
     "--tls/--plaintext",
     default=None,
-    help="Use TLS, with certificates generated in DIR/certificates [plaintext, or as recorded in DIR].",
+    help="Use TLS, with certificates in DIR/certificates. Default: plaintext, or as recorded in DIR.",
 )
 @ROUND_TRIP_OPTION
 def cluster(

@@ -62,7 +62,8 @@ def _with_defaults(text: str, flag: str) -> str:
 @click.option(
     "--production",
     is_flag=True,
-    help="Other rows, with mutual TLS and users: steady rates, a busy machine, large values. Needs etcdload.",
+    help="Use mutual TLS and users, with rows for steady rates, a busy machine and large values. "
+    "Needs etcdload.",
 )
 @click.option(
     "--peer-load",

@@ -114,7 +114,7 @@ def _timed(operation: Callable[[], None], times: int, seconds_max: float) -> lis
 @click.option("--writes", type=click.IntRange(1, 1_000_000), default=1000, show_default=True)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def disk(directory: Path, writes: int, as_json: bool) -> None:
-    """Measure how long fdatasync and an LMDB commit take in DIRECTORY [the current one]."""
+    """Measure how long fdatasync and an LMDB commit take in DIRECTORY, by default the current one."""
     try:
         figures = measure(directory.absolute(), writes=writes, seconds_max=60.0)
     except DiskRefused as refused:

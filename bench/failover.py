@@ -75,10 +75,10 @@ ALL = "all"
 @directory_option(
     "--cluster",
     "cluster_directory",
-    "Use the cluster that `bench cluster --data-dir` runs there [one of its own].",
+    "Use the cluster that `bench cluster --data-dir` runs there, instead of starting one.",
 )
 @directory_option(
-    "--data-dir", "directory", "Directory for the data of its own cluster [the temporary directory]."
+    "--data-dir", "directory", "Directory for the data of its own cluster. Default: the temporary directory."
 )
 @click.option("--seed", type=int, default=1, show_default=True, help="Seed for the timing of the faults.")
 @click.option("--tls", is_flag=True, help="Use TLS in its own cluster; always on for a partition.")

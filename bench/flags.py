@@ -46,7 +46,9 @@ ETCD_COMPARISON_OPTIONS = combined(
         "--peer-flags", default="", metavar="FLAGS", help="For etcd, such as '--election-timeout=300'."
     ),
     directory_option(
-        "--data-dir", "directory", "Directory for the data of both clusters [the temporary directory]."
+        "--data-dir",
+        "directory",
+        "Directory for the data of both clusters. Default: the temporary directory.",
     ),
 )
 

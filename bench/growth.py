@@ -95,7 +95,7 @@ SIDE_BY_SIDE = (*OPERATIONS, RESTART)
 @click.option(
     "--value-size",
     type=VALUE_SIZE,
-    help=f"[{config.GROWTH_VALUE_BYTES}, for operations on all keys {config.RANGES_VALUE_BYTES}]",
+    help=f"Default: {config.GROWTH_VALUE_BYTES}, or {config.RANGES_VALUE_BYTES} for operations on all keys.",
 )
 @click.option(
     "--peer",

@@ -57,7 +57,7 @@ OPTIONS = (
     click.option(
         "--connections",
         type=click.IntRange(1, config.CONNECTIONS_MAX),
-        help="Connections that the clients share [one per process].",
+        help="Connections that the clients share. Default: one per process.",
     ),
     click.option(
         "--processes",
@@ -67,7 +67,9 @@ OPTIONS = (
         help="Generator processes; one uses one core at most.",
     ),
     click.option(
-        "--seconds", type=duration(0, config.SECONDS_MAX, min_open=True), help="Duration of the run [10]."
+        "--seconds",
+        type=duration(0, config.SECONDS_MAX, min_open=True),
+        help="Duration of the run. Default: 10.",
     ),
     TOTAL,
     click.option(
@@ -80,7 +82,7 @@ OPTIONS = (
     click.option(
         "--rate",
         type=FiniteRange(0, config.RATE_MAX, min_open=True),
-        help="Operations per second, sent on schedule regardless of replies [closed loop].",
+        help="Operations per second, sent on schedule regardless of replies. Default: a closed loop.",
     ),
     click.option("--value-size", type=VALUE_SIZE, default=256, show_default=True),
     click.option(
@@ -98,7 +100,7 @@ OPTIONS = (
     directory_option(
         "--disk",
         "disk_directory",
-        "Directory whose disk to measure [the temporary directory, if a server is on this machine].",
+        "Directory whose disk to measure. Default: the temporary one, if a server is on this machine.",
     ),
     JSON_OPTION,
     PLOT_OPTION,
@@ -156,8 +158,8 @@ def mixed(fill: bool, **flags: Any) -> None:
 def watch(rate: float | None, **flags: Any) -> None:
     """Watch keys that one writer puts, and measure how long each event takes to reach each watcher.
 
-    --clients is the number of watchers, and --rate is the writer's rate [50]. An operation is one event
-    delivered to one watcher. A lost, duplicated or reordered event is an error.
+    --clients is the number of watchers, and --rate is the writer's rate, 50 by default. An operation is one
+    event delivered to one watcher. A lost, duplicated or reordered event is an error.
     """
     if flags["value_size"] < HEADER.size:
         raise click.UsageError(f"--value-size must be at least {HEADER.size} for a watch")

@@ -52,6 +52,8 @@ WITH_INTRODUCTION = (
     "clientctl.folders",
     "clientctl.mirror",
 )
+SIMILAR_CLASSES = {"Semaphore": "Mutex"}
+"""The members that these classes have in common with the named one are described only there."""
 SIGNATURE_WIDTH = 80
 
 
@@ -89,15 +91,19 @@ def code(source):
 
 
 def signature(name, function):
-    """Annotations are left out, because each version of Python prints them differently."""
     if inspect.isclass(function) and issubclass(function, enum.Enum):  # its signature varies with Python
         return code("\n".join(f"{name}.{member.name}" for member in function))
+    return code(call_text(name, function))
+
+
+def call_text(name, function):
+    """Annotations are left out, because each version of Python prints them differently."""
     found = inspect.signature(function)
     parameters = [it.replace(annotation=it.empty) for it in found.parameters.values() if it.name != "self"]
     call = f"{name}{found.replace(parameters=parameters, return_annotation=found.empty)}"
     call = re.sub(r"=<function [^,)]+", "=…", call).replace("'", '"')  # ruff formats these blocks too
     prefix = "await " if inspect.iscoroutinefunction(function) else ""
-    return code(textwrap.fill(prefix + call, SIGNATURE_WIDTH, subsequent_indent="    "))
+    return textwrap.fill(prefix + call, SIGNATURE_WIDTH, subsequent_indent="    ")
 
 
 def with_values(docstring, module):
@@ -118,12 +124,23 @@ def sections(name, thing):
     elif name not in NOT_CONSTRUCTED:
         yield signature(name, thing)
     yield text(with_values(thing.__doc__, inspect.getmodule(thing)))
-    for member_name, (member, docstring) in members(thing).items() if is_class else ():
+    own = members(thing) if is_class else {}
+    if similar := SIMILAR_CLASSES.get(name):
+        theirs = members(getattr(inspect.getmodule(thing), similar))
+        shared = [it for it in own if own[it] == theirs.get(it)]
+        yield f"These members are as in `{similar}`: {', '.join(f'`{it}`' for it in shared)}."
+        own = {it: own[it] for it in own if it not in shared}
+    executing = {it: own.pop(it)[0] for it in list(own) if it.startswith("execute_")}
+    for member_name, (member, docstring) in own.items():
         is_method = not isinstance(member, property)
         yield f"#### {name}.{member_name}{'()' if is_method else ''}"
         if is_method and inspect.signature(member).parameters.keys() - {"self"}:
             yield signature(member_name, member)
         yield text(docstring)
+    if executing:
+        yield f"#### {name}.execute_…()"
+        yield code("\n".join(call_text(*it) for it in executing.items()))
+        yield "Like `put`, `get`, `get_pages`, `delete` and `txn`, but these take a request message."
 
 
 def alias_row(name, alias):

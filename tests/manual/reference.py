@@ -25,6 +25,9 @@ UNITS = (
     "`500MB` or `8GiB`."
 )
 
+SIMILAR_COMMANDS = dict.fromkeys(("bench get", "bench mixed", "bench watch"), "put")
+"""These commands have most flags of the named sibling, so their sections show only what differs."""
+
 METRIC_TYPES = {
     **dict.fromkeys(("gauge", "gauges", "GaugeMetricFamily"), "gauge"),
     **dict.fromkeys(("counter", "counters", "CounterMetricFamily"), "counter"),
@@ -68,9 +71,15 @@ def command_sections(command, path, parent=None):
     yield text(command.help)
     if parent is None:
         yield f"{UNITS} A bare number is seconds, unless the flag names another unit."
-    options = [it for it in command.params if isinstance(it, click.Option) and not it.hidden]
-    if options:
-        yield table(["flag", "meaning"], map(option_row, options))
+    rows = option_rows(command)
+    if sibling := SIMILAR_COMMANDS.get(" ".join(path)):
+        shared = option_rows(parent.command.get_command(parent, sibling))
+        lacking = " and ".join(flag for flag, _ in shared if flag not in dict(rows))
+        rows = [row for row in rows if row not in shared]
+        sentence = f"It has the flags of [`{path[0]} {sibling}`](#{path[0]}-{sibling})"
+        yield sentence + (f", except {lacking}" if lacking else "") + (", and these:" if rows else ".")
+    if rows:
+        yield table(["flag", "meaning"], rows)
     for name in command.list_commands(context) if is_group else ():
         if not (subcommand := command.get_command(context, name)).hidden:
             yield from command_sections(subcommand, [*path, name], context)
@@ -79,6 +88,18 @@ def command_sections(command, path, parent=None):
 def argument_of(argument):
     name = argument.metavar or argument.name.upper() + "…" * (argument.nargs < 0)
     return name if argument.required or argument.metavar else f"[{name}]"
+
+
+def option_rows(command):
+    return [option_row(it) for it in command.params if isinstance(it, click.Option) and not it.hidden]
+
+
+def default_text(option):
+    if isinstance(option.default, list | tuple):
+        return ", ".join(map(str, option.default))
+    if option.secondary_opts:
+        return f"`{(option.opts if option.default else option.secondary_opts)[0]}`"
+    return str(option.default).removesuffix(".0") if isinstance(option.default, float) else option.default
 
 
 def option_row(option):
@@ -90,8 +111,7 @@ def option_row(option):
         *others, last = (f"`{it}`" for it in value.split("|"))
         value, about = "VALUE", f"{about} One of {', '.join(others)} or {last}."
     spellings = ", ".join(option.opts + option.secondary_opts) + ("" if option.is_flag else f" {value}")
-    shown = ", ".join(option.default) if isinstance(option.default, list) else option.default
-    default = f" Default: {shown}." if option.show_default is True else ""
+    default = f" Default: {default_text(option)}." if option.show_default is True else ""
     return [f"`{spellings}`", about + default]
 
 

@@ -58,7 +58,7 @@ def _flags(prefix: str) -> Callable[[Callable[..., int]], Callable[..., int]]:
             "--load",
             type=click.Choice(list(_LOADS)),
             default="s",
-            help="Size of the workload.",
+            help="Size of the workload, from small to extra large.",
             metavar="s|m|l|xl",
         ),
         click.option(
