@@ -41,20 +41,21 @@ nav:
   - Runbook: runbook.md
   - Changelog: changelog.md
   - Set up:
-      - Install: guides/install.md
+      - Five machines: guides/install.md
+      - Containers: guides/containers.md
       - Helm: guides/helm.md
       - EC2: guides/ec2.md
       - Zones and regions: guides/distance.md
+      - Proxies: guides/proxy.md
       - nginx: guides/nginx.md
   - Run:
       - Operation: guides/operate.md
       - Misbehaving clients: guides/misbehaving-clients.md
       - Security: guides/security.md
       - Backup: guides/backup.md
-      - Development versions: guides/development-versions.md
   - Replace an etcd:
       - Migration: guides/migrate.md
-      - Kubernetes' store: guides/kubernetes.md
+      - Kubernetes' etcd: guides/kubernetes.md
   - Write programs:
       - Python: guides/python.md
       - Recipes: guides/recipes.md
@@ -62,6 +63,8 @@ nav:
   - Reference:
       - reference/guarantees.md
       - reference/etcd-api.md
+      - reference/limits.md
+      - reference/platforms.md
       - raftd: reference/raftd.md
       - proxyd: reference/proxyd.md
       - clientctl: reference/clientctl.md
@@ -69,6 +72,8 @@ nav:
       - Python API: reference/python.md
       - Metrics: reference/metrics.md
       - reference/formats.md
+      - reference/special-cases.md
+      - Development versions: reference/development-versions.md
       - reference/glossary.md
   - Design:
       - design/architecture.md
@@ -76,6 +81,5 @@ nav:
       - design/decisions.md
       - design/benchmarks.md
       - design/evidence.md
-      - design/hazards.md
-      - design/torture.md
+      - design/terms.md
       - Contributing: design/contributing.md

@@ -1,4 +1,4 @@
-"""The keys of a job queue, and the requests on them. docs/reference/formats.md describes the layout.
+"""The keys of a job queue, and the requests on them. clientctl/FORMATS.md describes the layout.
 
 A job's key is written once, and stays in place until the job is finished. A claim is a second key under a
 lease, so the job of a dead worker is free again without anybody's help. A third, small key counts the

@@ -1,4 +1,4 @@
-"""The pages under docs/ name what the project has: folders, files, tests, other pages."""
+"""The manual and the pages beside the code name what the project has: folders, files, tests, other pages."""
 
 import re
 import textwrap
@@ -10,8 +10,13 @@ from raftd.shared.pb import auth_pb2, election_pb2, lock_pb2, rpc_pb2
 from raftd.shared.tls.method_roles import ALLOWED_ROLES
 
 ROOT = Path(__file__).parents[2]
-PAGES = sorted([ROOT / "README.md", ROOT / "CHANGELOG.md", *(ROOT / "docs").rglob("*.md")])
 PROGRAMS = ("proto", "clientctl", "proxyd", "raftd", "bench")
+SOURCES = (*PROGRAMS, "deploy", "tests")
+TEXT_SUFFIXES = (".py", ".sh", ".toml", ".yaml", ".yml", ".conf", ".service", ".txt")
+PAGES = sorted(
+    [ROOT / "README.md", ROOT / "CHANGELOG.md"]
+    + [path for part in ("docs", *SOURCES) for path in (ROOT / part).rglob("*.md")]
+)
 CODE_COLUMNS = 124
 """A longer line of code wraps on a screen of 1280 px (docs/theme/extra.css)."""
 
@@ -26,12 +31,32 @@ def anchors(path):
     return {re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings}
 
 
+def broken_links(path):
+    def leads_somewhere(target, anchor):
+        linked = path.parent / target if target else path
+        return linked.exists() and (not anchor or anchor in anchors(linked))
+
+    links = re.findall(r"\]\((?!https?:)(([^)#]*)#?([^)]*))\)", path.read_text())
+    return [link for link, target, anchor in links if not leads_somewhere(target, anchor)]
+
+
 @pytest.mark.parametrize("path", PAGES, ids=lambda path: str(path.relative_to(ROOT)))
-def test_links_lead_somewhere(path):
-    for target, anchor in re.findall(r"\]\((?!https?:)([^)#]*)#?([^)]*)\)", path.read_text()):
-        linked = (path.parent / target).resolve() if target else path
-        assert linked.exists(), target
-        assert not anchor or anchor in anchors(linked)
+def test_each_link_reaches_a_file_or_a_heading(path):
+    assert not broken_links(path)
+
+
+def test_a_broken_link_is_noticed(tmp_path):
+    (tmp_path / "other.md").write_text("## `One`: two\n\n```bash\n# comment\n```\n")
+    good, bad = ["#top", "other.md", "other.md#one-two"], ["#one-two", "gone.md", "other.md#comment"]
+    (tmp_path / "page.md").write_text("# Top\n" + " ".join(f"[a\nlink]({link})" for link in good + bad))
+    assert broken_links(tmp_path / "page.md") == bad
+
+
+def test_the_pages_that_the_source_names_exist():
+    files = [path for part in SOURCES for path in (ROOT / part).rglob("*") if path.suffix in TEXT_SUFFIXES]
+    named = {name for path in files for name in re.findall(r"\bdocs/[\w/-]+\.md", path.read_text())}
+    assert named
+    assert not [name for name in named if not (ROOT / name).exists()]
 
 
 @pytest.mark.parametrize("path", PAGES, ids=lambda path: str(path.relative_to(ROOT)))
@@ -65,7 +90,8 @@ def test_every_package_states_its_subject():
 
 
 def test_the_hazards_page_explains_every_number_that_is_cited():
-    shown = dict(re.findall(r"^\| (\d+) \| .+ \| `(.+)` \|$", page("design/hazards.md"), re.MULTILINE))
+    hazards = (ROOT / "tests/hazards.md").read_text()
+    shown = dict(re.findall(r"^\| (\d+) \| .+ \| `(.+)` \|$", hazards, re.MULTILINE))
     cited = {}
     for program in (*PROGRAMS, "tests"):
         for path in (ROOT / program).rglob("*.py"):
@@ -86,7 +112,8 @@ def test_the_page_of_the_api_names_each_method():
         for service in module.DESCRIPTOR.services_by_name.values()
         for method in service.methods
     }
-    table, same = page("reference/etcd-api.md").split("## Limits")[0].split("These methods do not differ:")
+    table, same = page("reference/etcd-api.md").split("These methods do not differ:")
+    same = same.partition("\n## ")[0]
     rows = re.findall(r"^\| ([\w, ]+) \|", table, re.MULTILINE)
     assert set(re.findall(r"\w+", " ".join([*rows, same]))) - {"method"} == methods
 

@@ -1,4 +1,4 @@
-"""Bugs that small edits of the source reintroduce. Numbers are those of docs/design/hazards.md, or 0."""
+"""Bugs that small edits of the source reintroduce. Numbers are those of tests/hazards.md, or 0."""
 
 from typing import NamedTuple
 

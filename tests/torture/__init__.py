@@ -1,4 +1,4 @@
-"""Real processes on links and disks that fail, and a check of every reply (docs/design/torture.md).
+"""Real processes on links and disks that fail, and a check of every reply (tests/torture/README.md).
 
 `__main__`   a campaign: runs with one seed after the other, and their sums.
 `run`        one run from start to verdict; `nemesis` chooses its `faults`; `ending` has its last checks.

@@ -27,7 +27,7 @@ def test_a_seed_gives_each_fault_its_turn():
 
 
 def test_the_page_names_each_fault():
-    page = (ROOT / "docs/design/torture.md").read_text()
+    page = (ROOT / "tests/torture/README.md").read_text()
     assert not [name for name in FAULTS if f"`{name}`" not in page]
 
 

@@ -1,4 +1,4 @@
-"""The names and contents of a backup's objects (docs/reference/formats.md). This module does no I/O."""
+"""The names and contents of a backup's objects (clientctl/FORMATS.md). This module does no I/O."""
 
 import re
 from dataclasses import dataclass

@@ -22,7 +22,10 @@ from tests.support.waiting import BOUND_S, block_until
 
 pytestmark = [pytest.mark.needs("kubernetes", "etcdctl"), pytest.mark.xdist_group("conformance")]
 
-DIFFERENCES = (Path(__file__).parents[3] / "docs/reference/etcd-api.md").read_text()
+DIFFERENCES = "".join(
+    (Path(__file__).parents[3] / "docs" / page).read_text()
+    for page in ("reference/etcd-api.md", "reference/limits.md", "guides/migrate.md")
+)
 ETCD = [str(Path(os.environ.get("KUBERNETES_PROGRAMS", "")) / "etcd")]
 RAFTD = [sys.executable, "-m", "raftd"]
 CLIENT = issue("client", ROOT)
