@@ -14,7 +14,7 @@ PACKAGES := proto raftd proxyd clientctl bench
 # Allow bytecode caching: otherwise each process would recompile all modules.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: help venv demo test test-slow test-processes test-all test-machines test-pods test-oldest test-newest-python test-compiled-newest-python test-pythons campaign torture lint docs reference figures wheel release proto requirements clean
+.PHONY: help venv demo test test-slow test-processes test-all test-machines test-pods test-oldest test-newest-python test-compiled-newest-python test-pythons campaign torture lint docs reference figures missing-figures wheel release proto requirements clean
 
 help:
 	@echo 'make demo    a cluster on this machine, its leader killed under load'
@@ -32,7 +32,7 @@ help:
 	@echo 'make lint    ruff and mypy'
 	@echo 'make docs    the manual as a searchable site, in build/site'
 	@echo 'make reference   regenerates the reference pages from the code'
-	@echo 'make figures   measures the figures and plots of docs/design/benchmarks.md beside an etcd: some 25 minutes'
+	@echo 'make figures   measures the figures and plots of docs/design/benchmarks.md beside an etcd: some 35 minutes'
 	@echo 'make wheel   into dist: a portable wheel and, with a C compiler, a compiled one for this platform'
 	@echo 'make release   on Debian or Ubuntu, into build/release: source archive, wheels, Debian package, chart and checksums'
 	@echo 'make venv    the virtual environment that the others use, in $(VENV)'
@@ -189,22 +189,39 @@ build/etcdload: bench/etcdload/main.go
 	  { echo 'make: this needs: sudo apt-get install golang-go golang-etcd-server-dev' >&2; exit 1; }
 	@GO111MODULE=off GOPATH=/usr/share/gocode GOFLAGS= go build -o $@ $<
 
-# Compares with the newest etcd on the PATH, and rewrites the figures in the README and the manual.
+# Compares with the newest etcd on the PATH, and rewrites the figures in the README and the manual. If a comparison fails,
+# the others are still used, and `make missing-figures` repeats only that one.
 ROUNDS ?= 3
-COMPARE_FLAGS = --quick --peer-load build/etcdload --peer-load-only --seconds 1 --warmup 0.3 --trials 5
-COMPARE = $(INSTALLED)/opt/raftd/venv/bin/bench compare $(COMPARE_FLAGS)
+COMPARISONS = production plaintext uncompiled regions zones
+COMPILED_BIN = $(INSTALLED)/opt/raftd/venv/bin
+COMPARE = bench compare --quick --peer-load build/etcdload --peer-load-only --warmup 0.3
 PRODUCTION = --production --rounds $(ROUNDS) --seconds 1.5
 IN_README = --task 'put, 64 clients' --task 'linearizable get, 64 clients' --task 'put, 200 per second'
-DISTANT = --rounds 1 --task '1 client' --task 'put, 64 clients'
-figures: $(READY) build/etcdload
-	@$(INSTALL_PROGRAMS)
+DISTANT = --rounds 1 --seconds 1 --task '1 client' --task 'put, 64 clients'
+COMPARE_production = $(COMPILED_BIN)/$(COMPARE) $(PRODUCTION)
+COMPARE_plaintext = $(COMPILED_BIN)/$(COMPARE) --rounds $(ROUNDS) --seconds 1 --trials 5
+COMPARE_uncompiled = $(BIN)/$(COMPARE) $(PRODUCTION) $(IN_README)
+COMPARE_regions = $(COMPILED_BIN)/$(COMPARE) $(DISTANT) --round-trip 40 --trials 5
+COMPARE_zones = $(COMPILED_BIN)/$(COMPARE) $(DISTANT) --round-trip 2 --trials 0
+
+figures:
+	@rm -rf build/figures
+	@$(MAKE) --no-print-directory missing-figures
+
+missing-figures: $(READY) build/etcdload
+	@$(BIN)/python -c 'from bench.clusters import etcd; print("make figures: beside etcd", etcd.version(etcd.find()))'
 	@$(PIP_INSTALL) 'matplotlib >= 3.8'
-	@mkdir -p build/figures
-	@$(COMPARE) $(PRODUCTION) --json build/figures/production.json
-	@$(BIN)/bench compare $(COMPARE_FLAGS) $(PRODUCTION) $(IN_README) --json build/figures/plain.json
-	@$(COMPARE) --rounds $(ROUNDS) --json build/figures/0.json
-	@for ms in 2 40; do $(COMPARE) $(DISTANT) --round-trip $$ms --json build/figures/$$ms.json || exit; done
+	@$(INSTALL_PROGRAMS)
+	@$(COMPILED_BIN)/raftd --version | grep -qF '(compiled)' || \
+	  { echo 'make figures: raftd is not compiled; this needs a C compiler, and no INSTALL=--pure' >&2; exit 1; }
+	-@$(MAKE) --no-print-directory --jobs 1 --keep-going $(COMPARISONS:%=build/figures/%.json)
 	@$(BIN)/python -m tests.manual.figures build/figures
+
+# A comparison that fails still writes its partial results.
+build/figures/%.json:
+	@mkdir -p $(@D)
+	@$(COMPARE_$*) --json $@.part
+	@mv $@.part $@
 
 # Compiling takes minutes, so the wheels are rebuilt only if something has changed.
 wheel: dist/.ready

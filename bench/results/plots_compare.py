@@ -5,7 +5,7 @@ from typing import Any
 
 from bench.results.compare_tables import FAULT_TITLES, cell, p50_of, p99_of, rate_of, task_names
 from bench.results.plots import draw_percentiles, logarithmic_ms, new_figure, save_figure
-from bench.trials.comparison import EQUAL_RATE
+from bench.trials.comparison import EQUAL_RATE, PUTS
 
 COLOURS = {
     "proxy": "#1f77b4",
@@ -35,7 +35,7 @@ def plot_compare(document: dict[str, Any], path: Path) -> None:
 def _draw_rates(axes: Any, document: dict[str, Any]) -> None:
     """Plot put latency against throughput, one point per client count. Lower and further right is better."""
     runs = document["runs"]
-    puts = [task for task in task_names(runs) if task.startswith("put,")]
+    puts = [task for task in task_names(runs) if task in {put.name for put in PUTS}]
     clients = {run["task"]: run["clients"] for run in runs}
     for access_path, title in document["ways"].items():
         found = [(clients[task], its) for task in puts if (its := cell(runs, task, access_path)) is not None]
@@ -89,7 +89,7 @@ def _draw_percentiles(axes: Any, document: dict[str, Any], task: str) -> None:
 def _draw_reads(axes: Any, document: dict[str, Any]) -> None:
     """Plot the median reads per second as bars, and each round as a point."""
     runs = document["runs"]
-    reads = [task for task in task_names(runs) if "get" in task]
+    reads = [task for task in task_names(runs) if task.startswith(("linearizable get", "serializable get"))]
     access_paths = list(document["ways"])
     width = 0.8 / len(access_paths)
     for position, access_path in enumerate(access_paths):

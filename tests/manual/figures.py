@@ -3,12 +3,14 @@
 import json
 import re
 import sys
+import textwrap
+from functools import partial
 from pathlib import Path
 
 from bench.results.compare_tables import (
-    COMPILED,
     busiest_cpu_of,
     cell,
+    error_lines,
     p50_of,
     p99_of,
     rate_of,
@@ -17,112 +19,140 @@ from bench.results.compare_tables import (
 )
 from bench.results.plots import new_figure, save_figure
 from bench.results.plots_compare import _draw_failovers, _draw_rates
-from tests.manual.markup import table
+from tests.manual.markup import table, text
 from tests.manual.reference import ROOT
 
-PAGE, IMAGES = ROOT / "docs" / "design" / "benchmarks.md", ROOT / "docs" / "images"
+README, PAGE, IMAGES = "README.md", "docs/design/benchmarks.md", "docs/images"
 PATHS = {
     "stock-leader": "at the leader",
     "stock-nodes": "at all nodes",
     "stock": "through a proxy",
     "proxy": "Python library, through a proxy",
 }
-PRODUCTION_PATHS = {"stock-nodes": "at the nodes", "stock": "through a proxy"}
+PRODUCTION_PATHS = ("stock-nodes", "stock")
+COMPARED = ("etcd", "stock")
+"""The README always shows raftd through a proxy, whichever path is faster."""
+FAULTS = {"kill": "killed", "pause": "silent", "term": "stopped gracefully"}
 BUSY_PUTS, BUSY_GETS, STEADY_PUTS = "put, 64 clients", "linearizable get, 64 clients", "put, 200 per second"
 BUSY_LISTS, LOCKS = "list of ten keys, 64 clients", "take and release a free lock, 1 client"
+LINE_WIDTH = 130
 
 
-def ratio_text(runs, task, path):
-    found = ratio(cell(runs, task, path), cell(runs, task, "etcd", COMPILED))
-    return "" if found is None else f"{found.median:.1f}"
+def ratio_text(runs, task, path, figure=rate_of):
+    """Return raftd's figure divided by etcd's, in bold if raftd is behind."""
+    found = ratio(cell(runs, task, path), cell(runs, task, "etcd"), figure)
+    if found is None:
+        return ""
+    shown = round(found.median, 1)
+    is_behind = shown < 1 if figure is rate_of else shown > 1
+    return f"**{shown}**" if is_behind else str(shown)
 
 
-def rates(runs):
-    """Return the table of the closed loops."""
-    runs = [run for run in runs if not run["rate"]]
-    rows = [
-        [task, f"{etcd.median(rate_of):,.0f}", *(ratio_text(runs, task, path) for path in PATHS)]
-        for task in task_names(runs)
-        if (etcd := cell(runs, task, "etcd", COMPILED))
-    ]
-    return table(["operations per second", "etcd", *(f"× {it}" for it in PATHS.values())], rows)
+def rounds_and_errors(document):
+    """Return what stands below a table of ratios."""
+    flags = document["flags"]
+    rounds = f"Each figure is the median of {flags['rounds']} rounds of {flags['seconds']:g} s."
+    if not (errors := error_lines(document["runs"], document["ways"])):
+        return f"{rounds} No operation failed."
+    return f"{rounds} These operations failed:\n\n" + "\n".join(f"- {text(line)}" for line in errors)
 
 
-def by_path(runs, task, figure, form):
-    return [
-        format(figure(cell(runs, task, path)), form)
-        for path in ("etcd", "stock-leader", "stock-nodes", "stock")
-    ]
+def machine(document):
+    host, versions = document["host"], document["versions"]
+    sentences = (
+        f"raftd {versions['raftd']} on Python {versions['python']} is compared with etcd {versions['etcd']}. "
+        f"All servers and the client share {host['cores']} cores ({host['cpu']}) and one disk, whose "
+        f"fdatasync takes {document['disk']['fdatasync_p50_ms']:.1f} ms."
+    )
+    return textwrap.fill(sentences, LINE_WIDTH)
 
 
-def busiest(runs):
-    rows = [
-        [task, *by_path(runs, task, lambda its: 1000 * its.median(busiest_cpu_of), ".0f")]
-        for task in ("put, 256 clients", "linearizable get, 256 clients")
-    ]
-    return table(["µs of CPU per operation", "etcd", *list(PATHS.values())[:3]], rows)
-
-
-def outage(document, fault, path):
-    its = document["failover"][fault][path]
-    gap = its["summary_ms"]["unavailable"]
-    return f"{gap['p50']:,.0f} / {gap['max']:,.0f}, {sum(its['errors'].values()):,} errors"
-
-
-def failovers(documents):
-    rows = [
-        [f"{signal}, {name}", outage(document, fault, "etcd"), outage(document, fault, "stock")]
-        for fault, signal in (("kill", "SIGKILL"), ("pause", "SIGSTOP"), ("term", "SIGTERM"))
-        for name, document in documents.items()
-    ]
-    return table(["ms without a write, median / worst", "etcd", "through a proxy"], rows)
-
-
-def distances(documents):
-    rows = [
-        [
-            f"{task}, {name}",
-            *(f"{cell(it['runs'], task, path).median(p50_of):.1f}" for path in ("etcd", "stock")),
-        ]
-        for name, it in list(documents.items())[1:]
-        for task in task_names(it["runs"])
-    ]
-    return table(["median latency in ms", "etcd", "through a proxy"], rows)
-
-
-def production(document):
+def production_tables(document):
     """Return the tables of latencies at a steady rate, and of closed loops."""
     runs = document["runs"]
     steady = {run["task"] for run in runs if run["rate"]}
 
     def ratios(task, figure):
-        etcd = cell(runs, task, "etcd")
-        return [f"{ratio(cell(runs, task, path), etcd, figure).median:.1f}" for path in PRODUCTION_PATHS]
+        return [ratio_text(runs, task, path, figure) for path in PRODUCTION_PATHS]
 
-    places = PRODUCTION_PATHS.values()
+    places = [PATHS[path] for path in PRODUCTION_PATHS]
+    header = [f"{percentile} {place}" for percentile in ("p50", "p99") for place in places]
+    tasks = task_names(runs)
     latencies = table(
-        ["latency ÷ etcd's (lower is better)", *(f"{name} {it}" for name in ("p50", "p99") for it in places)],
-        [[it, *ratios(it, p50_of), *ratios(it, p99_of)] for it in task_names(runs) if it in steady],
+        ["latency ÷ etcd's (lower is better)", *header],
+        [[task, *ratios(task, p50_of), *ratios(task, p99_of)] for task in tasks if task in steady],
     )
     throughputs = table(
         ["throughput ÷ etcd's (higher is better)", *places],
-        [[it, *ratios(it, rate_of)] for it in task_names(runs) if it not in steady],
+        [[task, *ratios(task, rate_of)] for task in tasks if task not in steady],
     )
-    return f"{latencies}\n\n{throughputs}"
+    return f"{latencies}\n\n{throughputs}\n\n{rounds_and_errors(document)}"
 
 
-def summary(runs, near):
-    """Return the README's table."""
+def rates(document):
+    """Return the table of the closed loops."""
+    runs = [run for run in document["runs"] if not run["rate"]]
+    rows = [
+        [
+            task,
+            f"{cell(runs, task, 'etcd').median(rate_of):,.0f}",
+            *(ratio_text(runs, task, path) for path in PATHS),
+        ]
+        for task in task_names(runs)
+    ]
+    header = ["operations per second", "etcd", *(f"× {place}" for place in PATHS.values())]
+    return f"{table(header, rows)}\n\n{rounds_and_errors(document)}"
 
-    def row(title, task, figure, form):
-        return [title, *(format(cell(runs, task, path).median(figure), form) for path in ("etcd", "stock"))]
 
-    def outages(title, fault):
-        return [title, *(outage(near, fault, path) for path in ("etcd", "stock"))]
+def busiest(document):
+    paths = ("stock-leader", "stock-nodes", "stock")
+
+    def microseconds(task, path):
+        return f"{1000 * cell(document['runs'], task, path).median(busiest_cpu_of):.0f}"
 
     rows = [
-        outages("leader's process killed: ms without a write, median / worst", "kill"),
-        outages("leader silent, as if its machine had vanished: the same", "pause"),
+        [task, *(microseconds(task, path) for path in ("etcd", *paths))]
+        for task in ("put, 256 clients", "linearizable get, 256 clients")
+    ]
+    return table(["µs of CPU per operation", "etcd", *map(PATHS.get, paths)], rows)
+
+
+def failovers(document, faults=tuple(FAULTS)):
+    rows = []
+    for fault in faults:
+        results = [document["failover"][fault][path] for path in COMPARED]
+        gaps = (result["summary_ms"]["unavailable"] for result in results)
+        failed = (sum(result["errors"].values()) for result in results)
+        rows += [
+            [
+                f"leader {FAULTS[fault]}: ms without a write, median / worst",
+                *(f"{gap['p50']:,.0f} / {gap['max']:,.0f}" for gap in gaps),
+            ],
+            [f"leader {FAULTS[fault]}: failed writes", *(f"{count:,}" for count in failed)],
+        ]
+    return table([f"in {document['flags']['trials']} trials", "etcd", "raftd"], rows)
+
+
+def distances(*documents):
+    rows = [
+        [
+            f"{task}, {document['flags']['round_trip_ms']:g} ms apart",
+            *(f"{cell(document['runs'], task, path).median(p50_of):.1f}" for path in COMPARED),
+        ]
+        for document in documents
+        for task in task_names(document["runs"])
+    ]
+    return table(["median latency in ms", "etcd", "through a proxy"], rows)
+
+
+def summary(production, plaintext):
+    """Return the README's table of speed. What was measured under both conditions is shown under both."""
+
+    def row(title, task, figure, form):
+        cells = (cell(its["runs"], task, path) for its in (production, plaintext) for path in COMPARED)
+        return [title, *(format(found.median(figure), form) if found else "" for found in cells)]
+
+    rows = [
         row("puts per second, 64 clients", BUSY_PUTS, rate_of, ",.0f"),
         row("linearizable gets per second, 64 clients", BUSY_GETS, rate_of, ",.0f"),
         row("lists of ten keys per second, 64 clients", BUSY_LISTS, rate_of, ",.0f"),
@@ -130,58 +160,77 @@ def summary(runs, near):
         row("ms for a put at 200 per second, median", STEADY_PUTS, p50_of, ".1f"),
         row("ms for a put at 200 per second, p99", STEADY_PUTS, p99_of, ".1f"),
     ]
-    return table(["", "etcd", "raftd"], rows)
+    return table(["", "etcd, TLS", "raftd, TLS", "etcd, plaintext", "raftd, plaintext"], rows)
 
 
-def plain_python(runs):
+def plain_python(document):
     """Return the README's sentence about programs that are not compiled."""
+    runs = document["runs"]
     puts, gets, latency = (
         ratio(cell(runs, task, "stock"), cell(runs, task, "etcd"), figure).median
         for task, figure in ((BUSY_PUTS, rate_of), (BUSY_GETS, rate_of), (STEADY_PUTS, p50_of))
     )
     return (
-        f"Plain Python reaches {puts:.1f} times etcd's rate of puts and {gets:.1f} times its rate of gets, "
-        f"and its median put takes {latency:.1f} times as long."
+        f"With TLS, plain Python reaches {puts:.1f} times etcd's rate of puts and {gets:.1f} times its rate "
+        f"of gets, and its median put takes {latency:.1f} times as long."
     )
 
 
-def fill(page, **blocks):
+BLOCKS = {
+    (README, "failovers"): (partial(failovers, faults=("kill", "pause")), "plaintext"),
+    (README, "summary"): (summary, "production", "plaintext"),
+    (README, "machine"): (machine, "production"),
+    (README, "plain"): (plain_python, "uncompiled"),
+    (PAGE, "machine"): (machine, "production"),
+    (PAGE, "production"): (production_tables, "production"),
+    (PAGE, "plain"): (plain_python, "uncompiled"),
+    (PAGE, "rates"): (rates, "plaintext"),
+    (PAGE, "busiest"): (busiest, "plaintext"),
+    (PAGE, "failovers"): (failovers, "plaintext"),
+    (PAGE, "distances"): (distances, "zones", "regions"),
+    (PAGE, "distant failovers"): (failovers, "regions"),
+}
+"""For each page and block: the function that writes it, and the Makefile's comparisons that it needs."""
+
+
+def fill(page, name, block):
     """Replace what stands between `<!-- figures: NAME -->` and `<!-- end -->`."""
-    content = page.read_text()
-    for name, block in blocks.items():
-        content, count = re.subn(
-            rf"(?s)(?<=<!-- figures: {name} -->).*?(?=<!-- end -->)", f"\n\n{block}\n\n", content
-        )
-        assert count == 1, name
+    pattern = rf"(?s)(?<=<!-- figures: {name} -->).*?(?=<!-- end -->)"
+    content, count = re.subn(pattern, lambda _: f"\n\n{block}\n\n", page.read_text())
+    assert count == 1, name
     page.write_text(content)
 
 
+def fill_pages(root, documents):
+    """Fill each block whose comparisons are there, and return a line about each of the others."""
+    outdated = []
+    for (page, name), (write, *needed) in BLOCKS.items():
+        if missing := [comparison for comparison in needed if comparison not in documents]:
+            outdated.append(f"{page}: the block '{name}' is outdated, for lack of {' and '.join(missing)}")
+        else:
+            fill(root / page, name, write(*map(documents.get, needed)))
+    return outdated
+
+
+def draw(folder, document):
+    figure, ((axes,),) = new_figure(1)
+    ways = {path: document["ways"][path] for path in ("stock-leader", "stock", "proxy", "etcd")}
+    _draw_rates(axes, document | {"ways": ways})
+    save_figure(figure, folder / "latency.png")
+    figure, (panels,) = new_figure(2)
+    for axes, fault in zip(panels, ("kill", "pause"), strict=True):
+        _draw_failovers(axes, f"The leader is {FAULTS[fault]}", document["failover"][fault])
+    save_figure(figure, folder / "failover.png")
+
+
 def main(folder):
-    names = {"0": "loopback", "2": "2 ms apart", "40": "40 ms apart"}
-    documents = {name: json.loads((Path(folder) / f"{it}.json").read_text()) for it, name in names.items()}
-    near = documents["loopback"]
-    compiled, plain = (
-        json.loads((Path(folder) / f"{name}.json").read_text()) for name in ("production", "plain")
-    )
-    fill(ROOT / "README.md", summary=summary(compiled["runs"], near), plain=plain_python(plain["runs"]))
-    runs = near["runs"]
-    fill(
-        PAGE,
-        production=production(compiled),
-        rates=rates(runs),
-        busiest=busiest(runs),
-        failovers=failovers(documents),
-        distances=distances(documents),
-    )
-    figure, ((axes,),) = new_figure(1)
-    _draw_rates(
-        axes,
-        near | {"ways": {path: near["ways"][path] for path in ("stock-leader", "stock", "proxy", "etcd")}},
-    )
-    save_figure(figure, IMAGES / "latency.png")
-    figure, ((axes,),) = new_figure(1)
-    _draw_failovers(axes, "The leader is killed", near["failover"]["kill"])
-    save_figure(figure, IMAGES / "failover.png")
+    found = {path.stem: json.loads(path.read_text()) for path in Path(folder).glob("*.json")}
+    documents = {name: document for name, document in found.items() if not document["interrupted"]}
+    outdated = fill_pages(ROOT, documents)
+    if "plaintext" in documents:
+        draw(ROOT / IMAGES, documents["plaintext"])
+    if outdated:
+        sys.exit("\n".join([*outdated, "`make missing-figures` repeats only the comparisons that failed."]))
 
 
 if __name__ == "__main__":

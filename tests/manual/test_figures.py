@@ -1,0 +1,102 @@
+"""The comparisons that `make figures` runs yield every figure that the README and the benchmarks page show.
+
+That takes more than half an hour, so these tests make up results for the commands that it would run.
+"""
+
+import re
+import shlex
+import shutil
+import subprocess
+from types import SimpleNamespace
+
+import pytest
+
+from bench.compare import FAILOVER_PATHS, FAULTS, QUICK, compare
+from bench.trials.comparison import PRODUCTION, order, tasks, titles
+from tests.manual.figures import BLOCKS, PAGE, README, ROOT, fill_pages
+
+BLOCK = r"(?s)<!-- figures: (.+?) -->(.*?)<!-- end -->"
+ETCDLOAD = SimpleNamespace(knows_operations=True)
+LATENCY_MS = {"etcd": 2.0, "stock": 3.0}
+RATE = {"etcd": 1000, "stock": 2000}
+
+
+def flags_of(comparison):
+    argv = ["make", "--dry-run", "--always-make", "--no-print-directory", f"build/figures/{comparison}.json"]
+    recipe = subprocess.run(argv, cwd=ROOT, check=True, capture_output=True, text=True).stdout
+    (arguments,) = re.findall(r"bench compare (.+) --json", recipe)
+    given = compare.make_context("compare", shlex.split(arguments)).params
+    return QUICK | {name: value for name, value in given.items() if value is not None}
+
+
+def made_up_results(flags):
+    rows = PRODUCTION if flags["production"] else tasks(flags["quick"], ETCDLOAD)
+    chosen = [row for row in rows if any(part in row.name for part in flags["wanted"] or [""])]
+    runs = [
+        {"round": number, "task": task.name, "way": path.name, "clients": task.clients}
+        | {"rate": task.rate or task.share_of_peer, "generator": "compiled", "limited": False, "errors": {}}
+        | {"ops_per_s": RATE.get(path.name, 500), "busiest_cpu_s_per_1000": 0.1}
+        | {"latency_ms": dict.fromkeys(("p50", "p99"), LATENCY_MS.get(path.name, 1.0))}
+        for number, task, path in order(flags["rounds"], chosen)
+    ]
+    outage = {"summary_ms": {"unavailable": {"p50": 70, "max": 90}}, "errors": {"a timeout": 4}}
+    has_trials = flags["trials"] and not flags["production"]
+    return {
+        "flags": flags,
+        "ways": titles(),
+        "runs": runs,
+        "failover": dict.fromkeys(FAULTS, dict.fromkeys(FAILOVER_PATHS if has_trials else (), outage)),
+        "host": {"cores": 2, "cpu": "some CPU"},
+        "versions": dict.fromkeys(("raftd", "python", "etcd"), "1.0"),
+        "disk": {"fdatasync_p50_ms": 0.3},
+    }
+
+
+@pytest.fixture(scope="module")
+def documents():
+    (comparisons,) = re.findall(r"^COMPARISONS = (.+)", (ROOT / "Makefile").read_text(), re.MULTILINE)
+    return {name: made_up_results(flags_of(name)) for name in comparisons.split()}
+
+
+@pytest.fixture
+def copy(tmp_path):
+    (tmp_path / PAGE).parent.mkdir(parents=True)
+    for page in (README, PAGE):
+        shutil.copy(ROOT / page, tmp_path / page)
+    return tmp_path
+
+
+def blocks_in(root):
+    return {
+        (page, name): content
+        for page in (README, PAGE)
+        for name, content in re.findall(BLOCK, (root / page).read_text())
+    }
+
+
+def test_one_run_rewrites_every_block(documents, copy):
+    assert fill_pages(copy, documents) == []
+    before, after = blocks_in(ROOT), blocks_in(copy)
+    assert after.keys() == BLOCKS.keys()
+    assert not [block for block in after if after[block] == before[block]]
+    assert (
+        "| lists of ten keys per second, 64 clients | 1,000 | 2,000 | 1,000 | 2,000 |"
+        in after[README, "summary"]
+    )
+    assert not re.search(r"^\| [^|]+ \|  \|", after[README, "summary"], re.MULTILINE)
+    assert "| leader silent: failed writes | 4 | 4 |" in after[README, "failovers"]
+
+
+def test_a_ratio_is_bold_where_raftd_is_behind(documents, copy):
+    fill_pages(copy, documents)
+    tables = blocks_in(copy)[PAGE, "production"]
+    assert "| put, 64 clients | **0.5** | 2.0 |" in tables
+    assert "| put, 200 per second | 0.5 | **1.5** | 0.5 | **1.5** |" in tables
+
+
+def test_a_failed_comparison_leaves_only_its_own_blocks(documents, copy):
+    outdated = fill_pages(copy, {name: found for name, found in documents.items() if name != "regions"})
+    before, after = blocks_in(ROOT), blocks_in(copy)
+    unchanged = [name for (page, name), content in after.items() if content == before[page, name]]
+    assert unchanged == ["distances", "distant failovers"]
+    assert len(outdated) == len(unchanged)
