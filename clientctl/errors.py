@@ -143,7 +143,7 @@ def error_of_unary_write(status: Status) -> KeyValueError:
     """
     if status.code == errors.RESOURCE_EXHAUSTED and "received message larger than max" in status.text:
         return InvalidRequest(status.code, status.text)  # the server's gRPC layer has refused to read it
-    is_not_done = status.outcome == errors.NOT_DONE_OUTCOME or (
+    is_not_done = status.outcome == Outcome.NOT_DONE or (
         status.outcome is None and (status.code in _INVALID or _rejected_before_execution(status))
     )
     if is_not_done:
@@ -158,11 +158,11 @@ def names_no_leader(status: Status) -> bool:
 
 def not_done(code: int, text: str) -> NotDone:
     """Return the exception for an operation that had no effect."""
-    if (code, text) == errors.NO_SPACE:
+    if errors.Error(code, text) == errors.NO_SPACE:
         return NoSpace(code, text)
     return InvalidRequest(code, text) if code in _INVALID else NotDone(code, text)
 
 
 def _rejected_before_execution(status: Status) -> bool:
     """True if this status proves that a write was not executed."""
-    return (status.code, status.text) in _REJECTED_BEFORE_EXECUTION or never_sent(status)
+    return any(error.matches(status) for error in _REJECTED_BEFORE_EXECUTION) or never_sent(status)

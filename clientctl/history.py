@@ -150,7 +150,7 @@ class Replay:
             except Compacted as compacted:
                 oldest = compacted.compact_revision
             except InvalidRequest as refused:
-                if (refused.code, refused.text) != errors.COMPACTED:
+                if not errors.COMPACTED.matches(refused):
                     raise
             else:
                 return revision, oldest

@@ -199,7 +199,7 @@ class LeaseKeeper:
     def _refused_by(self, error: Status) -> list[Lease]:
         """Return the leases that a refusal applies to. Servers respond in order, and stop at the first lease
         that the user may not renew."""
-        if (error.code, error.text) == errors.PERMISSION_DENIED_ERROR and self._unanswered:
+        if errors.PERMISSION_DENIED_ERROR.matches(error) and self._unanswered:
             first = self._leases.get(next(iter(self._unanswered)))
             return [] if first is None else [first]
         return list(self._leases.values())

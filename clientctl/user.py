@@ -104,7 +104,7 @@ class User:
 
 def _needs_token(status: Status) -> bool:
     """True if the call needs a new token: the old one is invalid, or authentication has been enabled."""
-    return status.code == errors.UNAUTHENTICATED or (status.code, status.text) in errors.SIGN_IN_NEEDED
+    return status.code == errors.UNAUTHENTICATED or errors.needs_sign_in(status)
 
 
 def _as_retryable(status: Status) -> Status:

@@ -68,7 +68,7 @@ class ProxyMonitoring:
         try:
             await invoke(self._proxy.anonymous.kv.range, request.SerializeToString(), call)
         except Status as status:
-            if (status.code, status.text) != errors.USER_EMPTY:  # authentication is on
+            if not errors.USER_EMPTY.matches(status):  # authentication is on
                 raise
         return ""
 

@@ -28,6 +28,7 @@ from raftd.shared.frontend.watch_rules import METHOD as WATCH_METHOD
 from raftd.shared.frontend.watch_rules import refuse_watches
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import ATTEMPT_S, HOUSEKEEPING_S, REQUEST_TIMEOUT_S
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import auth_pb2
 from raftd.shared.pb.table_pb2 import TableUpdate
 from raftd.shared.tasks.containment import Contained, supervise
@@ -70,7 +71,7 @@ class _User:
 
     def end_streams(self) -> None:
         for call in list(self.streams):
-            call.fail(Status(*errors.USERS_CHANGED))
+            call.fail(errors.USERS_CHANGED.status())
 
     async def wait_until_idle(self) -> None:
         while (idle_at := self.used_at + HOUSEKEEPING_S) > trio.current_time():
@@ -225,7 +226,7 @@ class UserProxies:
             # The node ignored the token, but may have restarted and not know the users yet. Nothing would end
             # an anonymous stream then, so its client would never sign in.
             if call.method.is_stream and not await self._table_shows(has_users=False):
-                raise Status(*errors.USERS_CHANGED, errors.NOT_DONE_OUTCOME)
+                raise errors.USERS_CHANGED.not_done()
             return self._anonymous
         if identity is not None and identity.user:
             await self._check(identity.user, certified := forwarded(identity) or {})
@@ -240,8 +241,8 @@ class UserProxies:
         try:
             await self._anonymous.proxy.nodes.ask_as(_USER_GET, request, metadata, deadline)
         except Status as refused:
-            if (refused.code, refused.text) != errors.USER_NOT_FOUND:  # only while authentication is off
-                raise Status(refused.code, refused.text, errors.NOT_DONE_OUTCOME) from None
+            if not errors.USER_NOT_FOUND.matches(refused):  # only while authentication is off
+                raise Status(refused.code, refused.text, Outcome.NOT_DONE) from None
 
     async def _user(self, key: _Credentials, metadata: Mapping[str, str]) -> _User:
         await self._runs.wait()
@@ -250,10 +251,10 @@ class UserProxies:
             return user
         if not has_share(self._per_name[_name_in(key)], len(self._users), config.MAX_USERS):
             text = f"proxyd: more than {config.MAX_USERS} tokens and certificates are in use: add a proxy"
-            raise Status(errors.RESOURCE_EXHAUSTED, text, errors.NOT_DONE_OUTCOME)
+            raise Status(errors.RESOURCE_EXHAUSTED, text, Outcome.NOT_DONE)
 
         def refused(status: Status) -> None:
-            if (status.code, status.text) in errors.SIGN_IN_NEEDED:
+            if errors.needs_sign_in(status):
                 self._evict(key, created)
                 created.end_streams()
 

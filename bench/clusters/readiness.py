@@ -12,14 +12,13 @@ from google.protobuf.message import Message
 
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.connection.link import Dial, dial
-from raftd.shared.errors import PERMISSION_DENIED_ERROR, SIGN_IN_NEEDED, Status
+from raftd.shared.errors import PERMISSION_DENIED_ERROR, Status, needs_sign_in
 from raftd.shared.pb import health_pb2, rpc_pb2
 
 CALL_TIMEOUT_S = 1.0
 RETRY_DELAY_S = 0.05
 LISTEN_RETRY_S = 0.005
 
-_NEEDS_USER = (*SIGN_IN_NEEDED, PERMISSION_DENIED_ERROR)
 _CHECK = health_pb2.DESCRIPTOR.services_by_name["Health"].methods_by_name["Check"]
 _RANGE = rpc_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name["Range"]
 _STATUS = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name["Status"]
@@ -50,7 +49,7 @@ async def _until(
                 if good(await channel.unary(method, request, timeout=CALL_TIMEOUT_S)):
                     return
             except Status as status:  # otherwise it is not up yet, or restarting
-                if (status.code, status.text) in _NEEDS_USER:
+                if needs_sign_in(status) or PERMISSION_DENIED_ERROR.matches(status):
                     raise
             await trio.sleep(RETRY_DELAY_S)
 

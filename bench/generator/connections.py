@@ -23,6 +23,7 @@ from clientctl.errors import KeyValueError, NotDone
 from clientctl.requests import prefix_end, put_request, range_request, txn_request
 from raftd.shared import errors
 from raftd.shared.errors import CODE_NAMES, Status
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, TxnRequest
 from raftd.shared.session.driver import SESSION_STREAM
 from raftd.shared.session.messages import Kind, Read, encode_request, read_results_of
@@ -159,7 +160,7 @@ class EtcdConnection:
         if status.code in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED) and turn == self._turn:
             self._turn += 1
         name = CODE_NAMES[status.code] if 0 <= status.code < len(CODE_NAMES) else f"code {status.code}"
-        not_done = status.outcome == errors.NOT_DONE_OUTCOME
+        not_done = status.outcome == Outcome.NOT_DONE
         return OperationFailed(f"{name}: {status.text}", not_done=not_done)
 
 

@@ -15,7 +15,8 @@ from bench.config import GRPCIO_THREADS_MAX
 from clientctl.tls import Tls
 from proto.auth_pb2_grpc import AuthStub
 from proto.rpc_pb2_grpc import KVStub
-from raftd.shared.errors import NOT_DONE_OUTCOME, Status
+from raftd.shared.errors import OUTCOMES_BY_TEXT, Status
+from raftd.shared.outcomes import Outcome
 from raftd.shared.transport.call import NOT_SENT_TEXTS, OUTCOME_TRAILER
 
 _OPTIONS: Final = (
@@ -48,8 +49,9 @@ class GrpcioChannel:
         except grpc.RpcError as error:
             text = error.details() or ""
             trailers = {it.key: str(it.value) for it in error.trailing_metadata() or ()}
-            if text.startswith(NOT_SENT_TEXTS) or trailers.get(OUTCOME_TRAILER) == NOT_DONE_OUTCOME:
-                raise Status(error.code().value[0], text, NOT_DONE_OUTCOME) from None
+            outcome = OUTCOMES_BY_TEXT.get(trailers.get(OUTCOME_TRAILER, ""))
+            if text.startswith(NOT_SENT_TEXTS) or outcome is Outcome.NOT_DONE:
+                raise Status(error.code().value[0], text, Outcome.NOT_DONE) from None
             raise Status(error.code().value[0], text) from None
 
 

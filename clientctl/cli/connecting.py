@@ -86,7 +86,7 @@ class CommandClient(Client):
     async def _fall_back_to_table(self, error: KeyValueError, endpoint: str, timeout: float) -> TableUpdate:
         """If `error` is an authentication failure, fall back to the server's leader table. Otherwise raise
         it."""
-        lacks_user = (error.code, error.text) in (errors.USER_EMPTY, errors.PERMISSION_DENIED_ERROR)
+        lacks_user = errors.USER_EMPTY.matches(error) or errors.PERMISSION_DENIED_ERROR.matches(error)
         if lacks_user and (table := await self.leader_table(endpoint, timeout=timeout)) is not None:
             return table
         raise error

@@ -461,7 +461,7 @@ async def _checked_call(
     if wants_leader:  # unlike etcd, a node holds an administrative call even then
         with trio.move_on_after(min(LEADER_SEARCH_S, remaining_s / 2)):
             if await leader_known_at(link) == 0:
-                raise Status(*errors.NO_LEADER, errors.NOT_DONE_OUTCOME)
+                raise errors.NO_LEADER.not_done()
         remaining_s = max(0.0, deadline - trio.current_time())
     call = partial(call_on, method, request, link, remaining_s, wants_leader=wants_leader)
     return await with_leader_check(link, call, gives_up=wants_leader and is_repeatable)

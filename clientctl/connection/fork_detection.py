@@ -46,7 +46,7 @@ async def first_table(link: Link) -> TableUpdate | None:
             return None
         raise
     if not updates[-1].cluster_id:
-        raise Status(*errors.NO_LEADER)
+        raise errors.NO_LEADER.status()
     return next(update for update in updates if update.cluster_id)
 
 

@@ -120,7 +120,7 @@ async def with_leader_check(
     `Status` says so. With `gives_up` it fails as soon as that is known, so that it can be retried elsewhere.
     """
     is_leaderless = False
-    failure: BaseException = Status(*errors.NO_LEADER)
+    failure: BaseException = errors.NO_LEADER.status()
 
     async def follow() -> None:
         nonlocal is_leaderless
@@ -145,4 +145,4 @@ async def with_leader_check(
 
 
 def _is_timeout(status: Status) -> bool:
-    return status.code == errors.DEADLINE_EXCEEDED or (status.code, status.text) == errors.TIMEOUT
+    return status.code == errors.DEADLINE_EXCEEDED or errors.TIMEOUT.matches(status)

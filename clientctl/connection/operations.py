@@ -62,7 +62,11 @@ class Operations:
             self._driver.wake()
             serialized = request.SerializeToString()
             result = await self._session.execute(kind, serialized, deadline)
-            if result.outcome == Outcome.DEFINITE and (result.code, result.text) == errors.INVALID_AUTH_TOKEN:
+            if (
+                result.code
+                and result.outcome == Outcome.DEFINITE
+                and errors.INVALID_AUTH_TOKEN.matches(result)
+            ):
                 # The command was logged after a password change, and the client has signed in again since.
                 result = await self._session.execute(kind, serialized, deadline)
             if result.code != errors.UNIMPLEMENTED:
@@ -193,6 +197,6 @@ def _within_size_limit(operation: CallbackRequest) -> bool:
 
 def _with_reason(error: KeyValueError, reason: str | None) -> KeyValueError:
     """Append `reason` to a client-side timeout. Other errors already carry the server's reason."""
-    if (error.code, error.text) != errors.TIMEOUT or reason in (None, "", error.text):
+    if not errors.TIMEOUT.matches(error) or reason in (None, "", error.text):
         return error
     return type(error)(error.code, f"{error.text}: {reason}")

@@ -16,6 +16,7 @@ from clientctl.connection.link import Dial, Link
 from clientctl.errors import names_no_leader, never_sent
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.session_pb2 import NotLeader
 
 
@@ -135,7 +136,7 @@ class SharedLink:
             self._leaderless = self.address
         elif self._leaderless == self.address:
             self._leaderless = None
-        if error.outcome == errors.NOT_DONE_OUTCOME and not names_no_leader(error):
+        if error.outcome == Outcome.NOT_DONE and not names_no_leader(error):
             self._failing_since = min(self._failing_since, trio.current_time())
         else:
             self._failing_since = math.inf

@@ -14,6 +14,7 @@ from clientctl.connection.shared_link import SharedLink
 from clientctl.errors import KeyValueError, error_of_unary_write, names_no_leader, never_sent, not_done
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.outcomes import Outcome
 
 _Value = TypeVar("_Value")
 
@@ -48,7 +49,7 @@ def call_on(
 
 def was_turned_away(status: Status) -> bool:
     """True if a call found no connection or no leader, and had no effect. Another server may take it."""
-    is_refused = (status.code, status.text) == errors.NO_LEADER and status.outcome != errors.UNKNOWN_OUTCOME
+    is_refused = errors.NO_LEADER.matches(status) and status.outcome != Outcome.UNKNOWN
     return is_refused or never_sent(status)
 
 
@@ -68,7 +69,7 @@ async def attempt(
     while True:
         link = await shared_link.get_by(deadline)
         if link is None or trio.current_time() >= deadline:
-            raise _not_served(Status(*errors.TIMEOUT), leaderless)
+            raise _not_served(errors.TIMEOUT.status(), leaderless)
         address, once = shared_link.address, partial(_until, deadline, operate, link)
         try:
             return await _reported(

@@ -238,7 +238,7 @@ class WatchStreams:
         elif response.compact_revision:
             self._end(watch, Compacted(response.compact_revision))
         elif response.cancel_reason.endswith(errors.INVALID_AUTH_TOKEN.text):
-            raise Status(*errors.INVALID_AUTH_TOKEN)
+            raise errors.INVALID_AUTH_TOKEN.status()
         else:
             reason = response.cancel_reason.partition(" desc = ")[2] or response.cancel_reason
             reason = reason or "the server refuses the watch"

@@ -149,7 +149,7 @@ class JobDispatcher:
         try:
             await serve()
         except KeyValueError as error:
-            if isinstance(error, Compacted) or (error.code, error.text) == errors.COMPACTED:
+            if isinstance(error, Compacted) or errors.COMPACTED.matches(error):
                 return  # the revision of the watch or of a load is gone, so the queue is loaded again
             if not is_loss(error):
                 self._fail_all(error)

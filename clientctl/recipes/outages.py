@@ -27,7 +27,7 @@ log = logging.getLogger("clientctl")
 
 def is_outage(error: KeyValueError) -> bool:
     """True if an operation failed only because no server could serve it in time."""
-    if isinstance(error, OutcomeUnknown) or (error.code, error.text) == errors.TOO_MANY_REQUESTS:
+    if isinstance(error, OutcomeUnknown) or errors.TOO_MANY_REQUESTS.matches(error):
         return True
     return error.code in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED) and not isinstance(error, WaitTimeout)
 
@@ -47,7 +47,7 @@ def timeout_error(trouble: KeyValueError) -> NotDone:
 
 def is_loss(error: KeyValueError) -> bool:
     """True if an operation failed because its lease has ended."""
-    return isinstance(error, LeaseLost) or (error.code, error.text) == errors.LEASE_NOT_FOUND
+    return isinstance(error, LeaseLost) or errors.LEASE_NOT_FOUND.matches(error)
 
 
 async def retry(operate: Callable[[], Awaitable[_Value]], limits: LeaseLimits) -> _Value:

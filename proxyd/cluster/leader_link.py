@@ -13,7 +13,6 @@ import trio
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import MOVED, NodeLink, end_if_refused, redial_pause_s
 from proxyd.cluster.permanent_errors import Refused, ignore
-from raftd.shared.errors import Status
 from raftd.shared.session.driver import SESSION_STREAM, Attempt, keep_driving
 from raftd.shared.session.limits import SERVER_LIMITS
 from raftd.shared.session.pipeline import DriveResult, Pipeline
@@ -42,7 +41,7 @@ class LeaderLink:
         self._tried = table.leader
         link = self._links.get(table.leader_address() or "")
         if link is None:
-            raise Status(*MOVED)
+            raise MOVED.status()
         # While there is no leader, stay with the old one: it alone may know a command's outcome.
         return Attempt(
             link.stream(SESSION_STREAM), table.as_long_as(lambda: table.leader in (None, self._tried))

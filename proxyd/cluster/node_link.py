@@ -28,7 +28,7 @@ from raftd.shared.session.reads import FinishReads, WaitingRead
 from raftd.shared.tasks.containment import start_supervised
 from raftd.shared.transport.stream import MessageStream
 
-MOVED = (errors.UNAVAILABLE, "proxyd: the node does not answer")
+MOVED = errors.Error(errors.UNAVAILABLE, "proxyd: the node does not answer")
 
 
 class HasLinks(Protocol):
@@ -88,7 +88,7 @@ class NodeLink:
 
     def _open_channel(self) -> Channel:
         if self._channel is None:
-            raise Status(*MOVED)
+            raise MOVED.status()
         return self._channel
 
     def give_up_reads(self) -> None:
@@ -128,7 +128,7 @@ class NodeLink:
         end_if_refused(self._pipeline, error := result.error)
         self.give_up_reads()
         # Enabling authentication ends the stream. The other calls on the connection must survive that.
-        return error is not None and (error.code, error.text) == errors.USERS_CHANGED
+        return error is not None and errors.USERS_CHANGED.matches(error)
 
 
 def end_if_refused(pipeline: Pipeline, error: Status | None, refused: Refused = ignore) -> None:

@@ -19,7 +19,7 @@ def is_permanent(status: Status) -> bool:
     """True if every node would refuse the same stream again. A refusal of the proxy's own certificate does
     not count: that node is dropped from the table (`proxyd.cluster.leader_watch`), and another may accept
     it."""
-    return status.code in _PERMANENT or (status.code, status.text) == errors.INVALID_AUTH_TOKEN
+    return status.code in _PERMANENT or errors.INVALID_AUTH_TOKEN.matches(status)
 
 
 def ignore(status: Status) -> None:

@@ -15,7 +15,6 @@ from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import MOVED, NodeLink, end_if_refused
 from proxyd.cluster.permanent_errors import Refused
 from raftd.shared import errors
-from raftd.shared.errors import Status
 from raftd.shared.metadata import SMALL_REPLIES
 from raftd.shared.session.driver import SESSION_STREAM, Attempt, keep_driving
 from raftd.shared.session.pipeline import DriveResult
@@ -65,7 +64,7 @@ class UserLink(NodeLink):
     def _link(self) -> NodeLink:
         link = self._shared.get(self.address)
         if link is None:
-            raise Status(*MOVED)
+            raise MOVED.status()
         return link
 
     async def run(self) -> None:

@@ -54,4 +54,4 @@ async def with_failover(
             if status.code not in retryable:
                 raise
         failed.add(view.member_id)
-    raise Status(*timeout_error(table), outcome=errors.NOT_DONE_OUTCOME)
+    raise timeout_error(table).not_done()

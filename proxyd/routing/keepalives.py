@@ -107,7 +107,7 @@ class KeepAlives:
         for renewal in renewals:
             reply = renewal.reply
             if reply is None:
-                raise Status(*timeout_error(self._table))
+                raise timeout_error(self._table).status()
             if isinstance(reply, Status):
                 if replies:
                     break
@@ -161,7 +161,7 @@ class KeepAlives:
 
     def _take_refusal(self, status: Status) -> bool:
         """Answer the renewals that a refusal applies to. Return False if there are none."""
-        if (status.code, status.text) == errors.PERMISSION_DENIED_ERROR and self._sent:
+        if errors.PERMISSION_DENIED_ERROR.matches(status) and self._sent:
             # Nodes answer in order, so the oldest unanswered lease is the one that the user may not renew.
             renewals = [self._sent.pop(next(iter(self._sent)))]
         else:

@@ -64,7 +64,7 @@ class LargeRanges:
             replies = await _all_of([partial(fetch, part) for part in parts_of(request, split_points)])
             return joined_replies(request, split_points, replies)
         except Status as status:
-            if (status.code, status.text) != errors.COMPACTED:
+            if not errors.COMPACTED.matches(status):
                 raise
         return await fetch(request)
 

@@ -247,7 +247,9 @@ class Reads:
         """Retry the reads that another node, or a separate call, may answer. Return the other results."""
         large: set[int] = set()
         if self._tasks is not None:
-            large = {result.id for result in results if (result.code, result.text) == errors.REPLY_TOO_LARGE}
+            large = {
+                result.id for result in results if result.code and errors.REPLY_TOO_LARGE.matches(result)
+            }
             for read in batch.reads:
                 if read.id in large and not batch.reader.fetch_separately(read):
                     self._tasks.start_soon(self._fetch_large, batch.reader, read, batch.serializable)

@@ -10,7 +10,6 @@ from typing import Final
 
 from raftd.shared import errors
 from raftd.shared.encoding.protobuf_wire import varint
-from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import Chunks, Serialized
 from raftd.shared.limits import REPLY_BYTES_MAX
 from raftd.shared.pb import rpc_pb2
@@ -53,7 +52,7 @@ def joined_replies(
     for reply in replies:
         pieces += reply.pieces if isinstance(reply, Chunks) else [reply]
     if sum(map(len, replies)) > REPLY_BYTES_MAX:
-        raise Status(*errors.REPLY_TOO_LARGE)
+        raise errors.REPLY_TOO_LARGE.status()
     if rpc_pb2.RangeRequest.FromString(request).revision <= 0:
         # The nodes may have advanced meanwhile, but a client watches from the revision in the header.
         pieces.append(header_only(split_points.header.revision))

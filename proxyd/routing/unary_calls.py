@@ -68,7 +68,7 @@ class Nodes:
             return await with_failover(
                 self._table, order or self._selector.in_turn, attempt, deadline, _RETRYABLE
             )
-        raise Status(*timeout_error(self._table), outcome=errors.NOT_DONE_OUTCOME)
+        raise timeout_error(self._table).not_done()
 
     async def call_leader(
         self, method: MethodDescriptor, request: bytes, call: Call, *, again: bool
@@ -95,7 +95,7 @@ class Nodes:
         deadline = waiting_deadline(self._table, call.deadline)
         while not (links := self._links(self._selector.in_turn())):
             if trio.current_time() >= deadline:
-                raise Status(*timeout_error(self._table))
+                raise timeout_error(self._table).status()
             await pause(self._table)
         async with links[0].stream(method, request, metadata=self.on_behalf_of(call)) as stream:
             yield stream
@@ -108,7 +108,7 @@ class Nodes:
                     if link.connected:
                         return link
                 await pause(self._table)
-        raise Status(*timeout_error(self._table), outcome=errors.NOT_DONE_OUTCOME)
+        raise timeout_error(self._table).not_done()
 
     def on_behalf_of(self, call: Call) -> Mapping[str, str] | None:
         """Return the metadata that identifies the caller to the node."""

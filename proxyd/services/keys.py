@@ -10,6 +10,7 @@ from clientctl.undelete import Parts, Scope, Selection, take_back_part
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.frontend.kv import KV
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import keys_pb2
 from raftd.shared.pb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
 from raftd.shared.transport.call import Call
@@ -113,7 +114,7 @@ class KeysService:
                 return await deletion(keys, *where, revision=past + 1, present_revision=revision)
             return await differences(keys, *where, revision=past, present_revision=revision)
         except ValueError as error:
-            raise Status(errors.OUT_OF_RANGE, str(error), errors.NOT_DONE_OUTCOME) from None
+            raise Status(errors.OUT_OF_RANGE, str(error), Outcome.NOT_DONE) from None
 
 
 def _changed_keys(found: Differences) -> list[keys_pb2.ChangedKey]:

@@ -21,7 +21,6 @@ from proxyd.services.latency import Latencies, StreamSample
 from raftd.shared import errors
 from raftd.shared.budgets import OPERATIONS
 from raftd.shared.cluster_history import check_history
-from raftd.shared.errors import Status
 from raftd.shared.etcd.transactions import is_serializable
 from raftd.shared.frontend.session_stream import SessionFrontend
 from raftd.shared.limits import REQUEST_BYTES_MAX
@@ -77,7 +76,7 @@ class Relay:
 
     async def stream(self, call: Call) -> None:
         if self._draining:
-            raise Status(*errors.STOPPED, outcome=errors.NOT_DONE_OUTCOME)
+            raise errors.STOPPED.not_done()
         check_history(call.metadata, self.table.cluster_id)
         self._opened += 1
         stream = RelayedStream(self, call, self._opened)
@@ -282,9 +281,9 @@ class RelayedStream(SessionFrontend):
 
     def _explained(self, result: Result) -> Result:
         """If a command timed out without being executed, put the reason into its error text."""
-        session, number, code, text, _, outcome = result
-        if outcome == Outcome.NOT_DONE and (code, text) == errors.TIMEOUT:
-            return Result(session, number, *timeout_error(self._table), outcome=outcome)
+        if result.outcome == Outcome.NOT_DONE and errors.TIMEOUT.matches(result):
+            code, text = timeout_error(self._table)
+            return Result(result.session, result.sequence, code, text, outcome=result.outcome)
         return result
 
     def _reply(self, results: Sequence[Result]) -> None:

@@ -124,7 +124,7 @@ class _CatchUp:
             refusal = refusal_of(response.cancel_reason)
             if response.compact_revision:
                 watch.sink.compacted(watch, response.compact_revision)
-            elif (refusal.code, refusal.text) in errors.SIGN_IN_NEEDED:
+            elif errors.needs_sign_in(refusal):
                 raise refusal
             elif response.cancel_reason and is_permanent(refusal):
                 watch.sink.failed(watch, Status(errors.INTERNAL, response.cancel_reason))

@@ -130,8 +130,7 @@ class SharedWatches:
         probe = TxnRequest(failure=[RequestOp(request_range=unread)]).SerializeToString()
         deadline = trio.current_time() + ATTEMPT_S
         result = await self._reads.execute(probe, deadline, txn=True)
-        error = result.code, result.text
-        is_refused = error == errors.PERMISSION_DENIED_ERROR or error in errors.SIGN_IN_NEEDED
+        is_refused = errors.PERMISSION_DENIED_ERROR.matches(result) or errors.needs_sign_in(result)
         return refusal_text(Status(result.code, result.text)) if is_refused else ""
 
     async def has_all_since(self, revision: int, key: bytes) -> bool:
@@ -145,7 +144,7 @@ class SharedWatches:
             deadline = trio.current_time() + ATTEMPT_S
             read = RangeRequest(key=key, revision=revision).SerializeToString()
             result = await self._reads.execute(read, deadline)
-            if (result.code, result.text) == errors.COMPACTED:
+            if errors.COMPACTED.matches(result):
                 self._seen_compacted_revision = max(self._seen_compacted_revision, revision + 1)
             elif result.code == errors.PERMISSION_DENIED:
                 return False

@@ -209,7 +209,7 @@ class WatchStream(WatchFrontend):
     @ends_its_call
     def failed(self, watch: ClientWatch, error: Exception) -> None:
         status = self._stream.status_of(error)
-        if (status.code, status.text) in errors.SIGN_IN_NEEDED:
+        if errors.needs_sign_in(status):
             # Clients never resume a cancelled watch, so fail the stream: they then reconnect and
             # authenticate.
             self._stream.fail(Status(errors.UNAVAILABLE, status.text))

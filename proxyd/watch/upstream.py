@@ -54,7 +54,7 @@ class Sources:
         """Return one of the best nodes, excluding the address `besides` unless it is the only one. Raises
         Status if every endpoint refuses this proxy."""
         if self._table.no_endpoint:
-            raise Status(*timeout_error(self._table))
+            raise timeout_error(self._table).status()
         best = self._choice.best(besides)
         return random.choice(best) if best else None  # spread many proxies over the nodes
 
@@ -362,7 +362,7 @@ class Upstream:
         """Fail the feed whose watch a node refused to create. Return False if another node might accept it.
         Raises Status if the caller must authenticate again."""
         refusal = refusal_of(reason)
-        if (refusal.code, refusal.text) in errors.SIGN_IN_NEEDED:
+        if errors.needs_sign_in(refusal):
             raise refusal
         if not is_permanent(refusal):
             return False

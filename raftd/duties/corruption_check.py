@@ -114,7 +114,7 @@ class CorruptionCheck:
             if any(failed.code in NO_SUCH_CALL for failed in failures.values()) or not self._node.leads:
                 return False
             hashes = {member: it for member, it in answers.items() if not isinstance(it, Status)}
-            is_compacted = any((it.code, it.text) == errors.COMPACTED for it in failures.values())
+            is_compacted = any(errors.COMPACTED.matches(failure) for failure in failures.values())
             if not is_compacted and len({compacted for compacted, _ in {*hashes.values()} - {_DAMAGED}}) <= 1:
                 await self._deliver_verdicts(verdicts(voters, hashes), revision)
                 return not failures
@@ -159,7 +159,7 @@ class CorruptionCheck:
 
         def step(reader: Reader, budget: Budget) -> bytes:
             if self._alarms.own_data.has_diverged:
-                raise Status(*errors.CORRUPT)
+                raise errors.CORRUPT.status()
             try:
                 done = history.step(reader)
             except CorruptRecord as damaged:

@@ -22,9 +22,10 @@ from raftd.node.node import Node
 from raftd.node.proposals import execute
 from raftd.peers.links import PeerLinks
 from raftd.shared import errors
-from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
+from raftd.shared.errors import Status
 from raftd.shared.limits import CAUGHT_UP_ENTRIES, INTERVAL_S, POLL_S, REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import peer_pb2
 from raftd.shared.tasks.events import any_of
 from raftd.shared.tasks.future import Future
@@ -161,7 +162,7 @@ class MemberChanges:
                         _log_change(change, member_id, before, after)
                         return self._reply(member_id)
                     case Overloaded():
-                        raise Status(*errors.TOO_MANY_REQUESTS, outcome=NOT_DONE_OUTCOME)
+                        raise errors.TOO_MANY_REQUESTS.not_done()
                     case ChangeInProgress():
                         await trio.sleep(config.READ_RETRY_S)
         return peer_pb2.MemberChangeReply(not_leader=True)
@@ -253,7 +254,7 @@ class MemberChanges:
         """Refuse changes while any member runs a release that does not support them."""
         if old := self._links.too_old_for_changes():
             text = f"raftd: upgrade {', '.join(old)} first: their release cannot change members"
-            raise Status(errors.FAILED_PRECONDITION, text, NOT_DONE_OUTCOME)
+            raise Status(errors.FAILED_PRECONDITION, text, Outcome.NOT_DONE)
 
     async def _propose(
         self, payload: bytes, deadline: float
@@ -262,7 +263,7 @@ class MemberChanges:
         self._node.change_members(payload, answer.set)
         await answer.wait(deadline)
         if answer.value is None:
-            raise Status(*errors.TIMEOUT, outcome=UNKNOWN_OUTCOME)
+            raise errors.TIMEOUT.unknown()
         return answer.value
 
     async def _wait_for_last_change(self, deadline: float) -> None:
@@ -272,7 +273,7 @@ class MemberChanges:
             while node.leads and node.raft.members_changed_at > node.tables.applied_index:
                 await any_of(self._membership.changed, node.soft_state_changed)
             return
-        raise Status(*errors.TIMEOUT, outcome=NOT_DONE_OUTCOME)
+        raise errors.TIMEOUT.not_done()
 
     async def _wait_until_applied(self, proposed: Proposed, deadline: float) -> None:
         """Wait until the change is applied. Raises Status with an unknown outcome if leadership is lost
@@ -282,7 +283,7 @@ class MemberChanges:
             while self._membership.changed_at != position and self._leads_in(proposed.term):
                 await any_of(self._membership.changed, node.soft_state_changed)
         if self._membership.changed_at != position:
-            raise Status(*errors.LEADER_CHANGED, outcome=UNKNOWN_OUTCOME)
+            raise errors.LEADER_CHANGED.unknown()
 
     async def _transfer_leadership(self, deadline: float) -> None:
         """Transfer leadership to another node, which can then remove this one."""

@@ -11,7 +11,8 @@ from raftd.peers.joining import OTHER_HISTORY_TEXT
 from raftd.peers.links import removed_text
 from raftd.shared import errors
 from raftd.shared.cluster_history import differ
-from raftd.shared.errors import NOT_DONE_OUTCOME, Status
+from raftd.shared.errors import Status
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.peer_pb2 import MemberChange
 from raftd.shared.settings.configuration import client_url
 from raftd.shared.settings.unix_urls import socket_path
@@ -285,4 +286,4 @@ def _check_room_for_learner(cluster: ClusterIdentity, situation: Situation) -> N
 
 
 def _refused(code: int, text: str) -> Status:
-    return Status(code, text, NOT_DONE_OUTCOME)
+    return Status(code, text, Outcome.NOT_DONE)

@@ -305,9 +305,9 @@ class EntryApplier:
         """Start a compaction and run its first step, so that a small one finishes at once."""
         revision = rpc_pb2.CompactionRequest.FromString(data).revision
         if revision <= self._state.compacted_revision:
-            raise Status(*COMPACTED)
+            raise COMPACTED.status()
         if revision > self._state.revision:
-            raise Status(*FUTURE_REVISION)
+            raise FUTURE_REVISION.status()
         begin_compaction(self._state, revision)
         return self._compact_step(b"")
 

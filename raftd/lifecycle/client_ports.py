@@ -16,12 +16,13 @@ from raftd.lifecycle.assembly.services import Services
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import address_of
 from raftd.security import Security
-from raftd.shared.errors import NOT_DONE_OUTCOME, UNAVAILABLE, Status
+from raftd.shared.errors import UNAVAILABLE, Status
 from raftd.shared.gateway.application import Gateway
 from raftd.shared.gateway.client_port import ClientPort
 from raftd.shared.gateway.routes import routes
 from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX, MIB, SHUTDOWN_STEP_S
 from raftd.shared.log import get_logger
+from raftd.shared.outcomes import Outcome
 from raftd.shared.process.monitoring import Monitoring
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.options import RECEIVE_BYTES
@@ -104,7 +105,7 @@ class ClientPorts:
 
     def _refuse(self, request: object, call: Call) -> None:
         text = f"raftd: this member {self._core.node.health.ailment or 'was sick'}: use another one"
-        raise Status(UNAVAILABLE, text, NOT_DONE_OUTCOME)
+        raise Status(UNAVAILABLE, text, Outcome.NOT_DONE)
 
 
 def _receive_bytes(configuration: NodeConfiguration) -> int:

@@ -355,9 +355,7 @@ async def execute(
     finally:
         is_withdrawn = answer.value is None and proposer.withdraw(submission)
     if results is None:
-        raise errors.Status(
-            *errors.TIMEOUT, errors.NOT_DONE_OUTCOME if is_withdrawn else errors.UNKNOWN_OUTCOME
-        )
+        raise errors.TIMEOUT.not_done() if is_withdrawn else errors.TIMEOUT.unknown()
     if isinstance(results, Refusal):
         return results
     (fields,) = one_by_one(results)
@@ -367,7 +365,7 @@ async def execute(
 def refusal_status(refusal: Refusal) -> errors.Status:
     """Return the client's error for a refusal. The command is certainly not done."""
     error = errors.TOO_MANY_REQUESTS if refusal is Refusal.OVERLOADED else errors.LEADER_CHANGED
-    return errors.Status(*error, outcome=errors.NOT_DONE_OUTCOME)
+    return error.not_done()
 
 
 def _answer(submission: Submission, answer: GroupResults | Refusal) -> None:

@@ -10,7 +10,6 @@ from google.protobuf.message import Message
 
 from raftd.kv.schema.tables import Reader
 from raftd.shared import errors
-from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.tasks.future import Future
 
@@ -88,7 +87,7 @@ async def run_read(submit: Callable[[Read[R]], None], read: Read[R]) -> R:
     finally:
         read.abandoned = future.value is None
     if result is None:
-        raise Status(*errors.TIMEOUT)
+        raise errors.TIMEOUT.status()
     if isinstance(result, Exception):
         raise result
     return result

@@ -30,7 +30,6 @@ from raftd.node.slow_work import SlowWork
 from raftd.shared import errors
 from raftd.shared.admission.unsent import UnsentBytes
 from raftd.shared.budgets import OPERATIONS
-from raftd.shared.errors import Status
 from raftd.shared.limits import RETRY_S
 from raftd.shared.session.limits import SERVER_LIMITS
 from raftd.shared.tasks.containment import name_of, report
@@ -103,7 +102,7 @@ class ReadScheduler:
         linearizable, local, refused = [], [], []
         for read in reads:
             if self.has_wrong_data and not read.internal:
-                read.done(Status(*errors.WRONG_DATA))
+                read.done(errors.WRONG_DATA.status())
             elif self.pending + read.count > PENDING_READS_MAX:
                 refused.append(read)
             else:
@@ -115,7 +114,7 @@ class ReadScheduler:
         self._park(self._arrived, linearizable)
         self._start(local)
         for read in refused:
-            read.done(Status(*errors.TOO_MANY_REQUESTS))
+            read.done(errors.TOO_MANY_REQUESTS.status())
 
     @property
     def needs_turn(self) -> bool:
@@ -236,7 +235,7 @@ class ReadScheduler:
             read = self._for_loop.pop()
             assert read is not None
             if read.abandoned:
-                self._finish(read, Status(*errors.TIMEOUT))
+                self._finish(read, errors.TIMEOUT.status())
             elif not read.has_capacity():
                 self._hold([read])
             elif (answer := self._attempt(read)) is None:
@@ -257,7 +256,7 @@ class ReadScheduler:
 
     def _leave_to_worker(self, read: Read[Any]) -> None:
         if read.is_inline_only:
-            self._finish(read, Status(*errors.REPLY_TOO_LARGE))
+            self._finish(read, errors.REPLY_TOO_LARGE.status())
         elif read.cost is Cost.SMALL:
             self._for_small_worker.put(read)
         else:
@@ -320,14 +319,14 @@ class ReadScheduler:
         for read in reads:
             (expired if read.abandoned or read.deadline <= now else live).append(read)
         for read in expired:
-            self._finish(read, Status(*error))
+            self._finish(read, error.status())
         return live
 
     def _finish(self, read: Read[Any], answer: ReadAnswer) -> None:
         self.pending -= read.count
         try:
             if not read.abandoned:
-                read.done(Status(*errors.WRONG_DATA) if self.has_wrong_data and not read.internal else answer)
+                read.done(errors.WRONG_DATA.status() if self.has_wrong_data and not read.internal else answer)
             self.slow_work.read(read)
         except Exception as error:
             report("callback", error, function=name_of(read.done))

@@ -13,7 +13,6 @@ from raftd.kv.schema.tables import Reader
 from raftd.node.applier import Applier
 from raftd.node.read import Budget, Read
 from raftd.shared import errors
-from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import Chunks, Serialized
 from raftd.store import FATAL_STORE_ERRORS, AppliedView, CorruptRecord, OverBudget, Store
 
@@ -65,7 +64,7 @@ class ReadBatch:
                 answer = run_one(read, reader, self.budget)
             except CorruptRecord as corruption:
                 self.corruption = corruption
-                answer = Status(*errors.WRONG_DATA)
+                answer = errors.WRONG_DATA.status()
             self.answers.append(answer)
             size_bytes += reply_bytes(answer)
 

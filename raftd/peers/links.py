@@ -28,6 +28,7 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import CHECK_S, POLL_S
 from raftd.shared.log import get_logger
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import peer_pb2
 from raftd.shared.process.histogram import ROUND_TRIP_BOUNDS_S, Histogram
 from raftd.shared.tasks.containment import supervise
@@ -73,6 +74,11 @@ _RUNS_TWICE_EVENT = "two nodes seem to run as one member: stop the one with a co
 
 _PEER = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name
 COMMANDS = _PEER["Commands"]
+
+
+class NotConnected(Status):
+    """A call to a member was not sent, because there is no connection to it. Most such calls are for the
+    leader, so a client to which this is passed on reads that the leader has changed."""
 
 
 class Plane(StrEnum):
@@ -546,7 +552,7 @@ class PeerLinks:
         if reason != self._last_refused:  # a refused node keeps redialing
             self._last_refused = reason
             log.warning("peer stream refused", reason=reason)
-        return Status(errors.FAILED_PRECONDITION, reason, errors.NOT_DONE_OUTCOME)
+        return Status(errors.FAILED_PRECONDITION, reason, Outcome.NOT_DONE)
 
     def _deliver_replies(self, peer: _Peer, batches: Sequence[bytes]) -> None:
         """Deliver messages from a stream that this node dialed. They show that the peer no longer refuses
@@ -581,7 +587,7 @@ class PeerLinks:
         """Open a session stream to the leader. Raises Status."""
         peer = self._peers.get(leader)
         if peer is None or peer.channel is None:
-            raise Status(*errors.LEADER_CHANGED, outcome=errors.NOT_DONE_OUTCOME)
+            raise NotConnected(*errors.LEADER_CHANGED, Outcome.NOT_DONE)
         return peer.channel.stream(COMMANDS, metadata=self._metadata(peer))
 
     async def forward(
@@ -628,7 +634,7 @@ class PeerLinks:
     async def _call(self, member: int, method: str, request: Any, deadline: float) -> Any:
         peer = self._peers.get(member)
         if peer is None or peer.channel is None:
-            raise Status(*errors.LEADER_CHANGED, outcome=errors.NOT_DONE_OUTCOME)
+            raise NotConnected(*errors.LEADER_CHANGED, Outcome.NOT_DONE)
         timeout = None if math.isinf(deadline) else max(0.0, deadline - trio.current_time())
         return await peer.channel.unary(
             _PEER[method], request, timeout=timeout, metadata=self._metadata(peer)

@@ -64,7 +64,7 @@ class KeepAliveForwarder:
             if pending.answer.value is None and pending in self._waiting:
                 self._waiting.remove(pending)
         if times is None:
-            raise Status(*(errors.NO_LEADER if self._node.soft_state.leader is None else errors.TIMEOUT))
+            raise (errors.NO_LEADER if self._node.soft_state.leader is None else errors.TIMEOUT).status()
         if isinstance(times, Exception):
             raise times
         return times

@@ -21,8 +21,9 @@ from raftd.services.request_decoding import check_command
 from raftd.services.session_stream import SessionStreams
 from raftd.services.writes import Writes
 from raftd.shared import errors
-from raftd.shared.errors import NOT_DONE_OUTCOME, Status
+from raftd.shared.errors import Status
 from raftd.shared.frontend.parsing import off_trio_if_large
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import peer_pb2
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
@@ -97,7 +98,7 @@ class PeerService:
             command = single(request.kind, request.request)
             answer = await parts.writes.execute_here(command, deadline, request.user)
         except Status as failed:
-            outcome = {None: Reply.DECIDED, NOT_DONE_OUTCOME: Reply.NOT_DONE}.get(
+            outcome = {None: Reply.DECIDED, Outcome.NOT_DONE: Reply.NOT_DONE}.get(
                 failed.outcome, Reply.UNKNOWN
             )
             return Reply(outcome=outcome, code=failed.code, text=failed.text)
@@ -158,5 +159,5 @@ class PeerService:
 
     def _joined(self) -> MemberParts:
         if self.parts is None:
-            raise Status(errors.UNAVAILABLE, "this node has not formed its cluster yet", NOT_DONE_OUTCOME)
+            raise Status(errors.UNAVAILABLE, "this node has not formed its cluster yet", Outcome.NOT_DONE)
         return self.parts

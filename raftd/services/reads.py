@@ -105,7 +105,7 @@ def _read_of_unknown_size(
                 )
             )
         except Status as refused:
-            if (refused.code, refused.text) != errors.REPLY_TOO_LARGE:
+            if not errors.REPLY_TOO_LARGE.matches(refused):
                 raise
             if budget is Budget.UNLIMITED and config.AFFORDABLE_REPLY_BYTES < REPLY_BYTES_MAX:
                 size = f"{config.AFFORDABLE_REPLY_BYTES / MIB:.0f} MiB, this node's limit for its memory"

@@ -323,9 +323,9 @@ class SessionStream(SessionFrontend):
 
     def _unless_preempted(self, group: Group, number: int, result: ResultFields) -> ResultFields:
         """Turn the error of a compaction into success, if it was done already for lack of space."""
-        session, sequence, code, text, _, _ = result
+        session, sequence, _, _, _, _ = result
         compactor = self._service.compactor
-        if compactor is None or group.kinds[number] != _COMPACT or (code, text) != COMPACTED:
+        if compactor is None or group.kinds[number] != _COMPACT or not COMPACTED.matches(Result(*result)):
             return result
         if not compactor.has_preempted(rpc_pb2.CompactionRequest.FromString(group.requests[number]).revision):
             return result

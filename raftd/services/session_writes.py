@@ -5,6 +5,7 @@ The stream leads to the leader's peer port or, on the leader itself, straight to
 
 from dataclasses import replace
 from functools import partial
+from typing import Final
 
 import trio
 
@@ -30,6 +31,9 @@ from raftd.shared.session.pipeline import DriveResult, Pipeline
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.local_stream import LocalStream
 from raftd.shared.transport.method import Method
+
+_LEADER_TOO_OLD: Final = errors.Error(errors.UNAVAILABLE, "raftd: the leader's release takes no sessions")
+"""Ends the writes in the pipeline when the leader turns out to lack `Peer.Commands`. No client sees it."""
 
 
 class SessionWrites(UnaryWrites):
@@ -66,20 +70,20 @@ class SessionWrites(UnaryWrites):
         """Execute a valid write in its logged form, and return its reply. Raises Status with an outcome."""
         result = await self._writes.execute(kind, request, self._writes.deadline(deadline), user)
         if result.code != errors.OK:
-            raise Status(result.code, result.text, errors.NOT_DONE_OUTCOME)
+            raise Status(result.code, result.text, Outcome.NOT_DONE)
         return bytes(self._reply(result.body, ""))
 
     async def _validate(self, kind: Kind, request: bytes) -> None:
         try:
             await off_trio_if_large((request,), check_command, kind, request, self._writes.limits)
         except Status as refused:
-            raise Status(refused.code, refused.text, errors.NOT_DONE_OUTCOME) from None
+            raise Status(refused.code, refused.text, Outcome.NOT_DONE) from None
         quota = self._streams.quota
         if quota is None or self._may_fit(request):
             return
         is_new = await off_trio_if_large((request,), adds_data, kind, request)
         if is_new and not all(await quota.admit([WRITE_OVERHEAD_BYTES + len(request)])):
-            raise Status(*errors.NO_SPACE, errors.NOT_DONE_OUTCOME)
+            raise errors.NO_SPACE.not_done()
 
     def _may_fit(self, request: bytes) -> bool:
         """False if a write exceeds a follower's quota, which may be lower than the one that the leader
@@ -94,10 +98,12 @@ class SessionWrites(UnaryWrites):
         )
 
     def _failed(self, kind: Kind, request: bytes, call: Call, result: Result) -> None:
-        if result.outcome == Outcome.NOT_DONE and (result.code, result.text) == errors.LEADER_CHANGED:
-            call.spawn(partial(self._write_for_old_members, kind, request, call))  # see `attempt_ended`
-        else:
+        if not _LEADER_TOO_OLD.matches(result):
             super()._failed(kind, request, call, result)
+        elif result.outcome == Outcome.NOT_DONE:
+            call.spawn(partial(self._write_for_old_members, kind, request, call))
+        else:  # an earlier leader may have executed it, and a write without a session could repeat that
+            call.finish(errors.LEADER_CHANGED.unknown())
 
     def _deadline(self, deadline: float) -> float:
         return self._writes.deadline(deadline)
@@ -130,7 +136,7 @@ class SessionWrites(UnaryWrites):
         await self._pipeline.wait_for_work()
         self._tried, self._attempt = self._node.soft_state, trio.CancelScope()
         if (leader := self._tried.leader) is None:
-            raise Status(*errors.NO_LEADER)
+            raise errors.NO_LEADER.status()
         if leader != self._node.raft.node_id:
             return Attempt(self._links.commands(leader), self._attempt)
         method = Method.of(COMMANDS, raw=False)
@@ -138,7 +144,7 @@ class SessionWrites(UnaryWrites):
 
     async def attempt_ended(self, result: DriveResult) -> bool:
         if result.error is not None and result.error.code == errors.UNIMPLEMENTED:
-            self._pipeline.end_all(*errors.LEADER_CHANGED)  # the leader runs an old release
+            self._pipeline.end_all(*_LEADER_TOO_OLD)
         if self._node.soft_state == self._tried:
             with trio.move_on_after(config.READ_RETRY_S):
                 await self._node.wait_change()

@@ -10,7 +10,7 @@ from raftd.node.node import Node
 from raftd.node.read import Budget, Read
 from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
-from raftd.shared.errors import PERMISSION_DENIED_ERROR, Status
+from raftd.shared.errors import PERMISSION_DENIED_ERROR
 from raftd.shared.frontend.unary_reads import BatchedRead, ReadBatches, end_all
 from raftd.shared.transport.call import Call
 
@@ -112,4 +112,4 @@ class UnaryGets(ReadBatches):
             return
         prefix = self._headers.prefix
         for call, body in zip(calls, answer, strict=True):
-            call.finish(prefix + body if body else Status(*PERMISSION_DENIED_ERROR))
+            call.finish(prefix + body if body else PERMISSION_DENIED_ERROR.status())

@@ -97,7 +97,7 @@ class Watch:
         try:
             await run_read(self.node.read, Read(read_nothing, internal=True, deadline=deadline))
         except Status as failed:
-            if (failed.code, failed.text) == errors.TOO_MANY_REQUESTS:
+            if errors.TOO_MANY_REQUESTS.matches(failed):
                 raise
             return False
         return True
@@ -166,7 +166,7 @@ class WatchStream(WatchFrontend):
         if (
             not self._is_caught_up
         ):  # this node may have missed a grant, and clients never resume a refused watch
-            raise Status(*errors.NO_LEADER)
+            raise errors.NO_LEADER.status()
         return PERMISSION_DENIED_REASON
 
     def _create(self, watch_id: int, request: rpc_pb2.WatchCreateRequest) -> None:
@@ -206,7 +206,7 @@ class WatchStream(WatchFrontend):
 
     def _with_full_header(self, message: Serialized) -> Serialized:
         if self._service.node.has_wrong_data:
-            raise Status(*errors.WRONG_DATA)
+            raise errors.WRONG_DATA.status()
         return self._service.headers.complete_any(message)
 
     def notify_resume_points(self) -> None:

@@ -18,8 +18,9 @@ from raftd.node.proposals import Refusal, execute, refusal_status
 from raftd.peers.links import PeerLinks
 from raftd.services.request_decoding import adds_data
 from raftd.shared import errors, limits
-from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
+from raftd.shared.errors import Status
 from raftd.shared.frontend.parsing import off_trio_if_large
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import peer_pb2
 
 POLICY_REPLICATION_S: Final = 0.5
@@ -51,7 +52,7 @@ class Writes:
         while True:
             leader = await self._leader(deadline)
             if trio.current_time() >= deadline:
-                raise Status(*errors.TIMEOUT, outcome=NOT_DONE_OUTCOME)
+                raise errors.TIMEOUT.not_done()
             if self._node.leads:
                 answer = await self.execute_here(single(kind, request), deadline, user)
             else:
@@ -66,11 +67,11 @@ class Writes:
     async def execute_here(self, command: Group, deadline: float, user: str = "") -> Result | Refusal:
         """Execute a command on this node, without forwarding it. Raises Status with an outcome."""
         if self._node.gates.is_corrupt:
-            raise Status(*errors.CORRUPT, outcome=NOT_DONE_OUTCOME)
+            raise errors.CORRUPT.not_done()
         if self._node.gates.lacks_space:
             kinds, requests = command.kinds, command.requests
             if await off_trio_if_large(requests, lambda: any(map(adds_data, kinds, requests))):
-                raise Status(*errors.NO_SPACE, outcome=NOT_DONE_OUTCOME)
+                raise errors.NO_SPACE.not_done()
         answer = await execute(self._node, command, user, deadline)
         if Kind.AUTH in command.kinds and not isinstance(answer, Refusal):
             # A member without the entry would enforce the old policy if it restarted alone.
@@ -83,7 +84,7 @@ class Writes:
             while (leader := self._node.soft_state.leader) is None:
                 await self._node.soft_state_changed.wait()
             return leader
-        raise Status(*errors.NO_LEADER, outcome=NOT_DONE_OUTCOME)
+        raise errors.NO_LEADER.not_done()
 
     async def _forward(
         self, leader: int, kind: int, request: bytes, deadline: float, user: str
@@ -95,15 +96,15 @@ class Writes:
         try:
             reply = await self._links.forward(leader, forwarded, deadline)
         except Status as failed:
-            if failed.outcome == NOT_DONE_OUTCOME:
+            if failed.outcome == Outcome.NOT_DONE:
                 return Refusal.NOT_LEADER
-            raise Status(*errors.TIMEOUT_CONNECTION_LOST, outcome=UNKNOWN_OUTCOME) from failed
+            raise errors.TIMEOUT_CONNECTION_LOST.unknown() from failed
         match reply.outcome:
             case peer_pb2.ForwardReply.DECIDED:
                 return Result(code=reply.code, text=reply.text, body=reply.body)
             case peer_pb2.ForwardReply.NOT_LEADER:
                 return Refusal.NOT_LEADER
             case peer_pb2.ForwardReply.NOT_DONE:
-                raise Status(reply.code, reply.text, NOT_DONE_OUTCOME)
+                raise Status(reply.code, reply.text, Outcome.NOT_DONE)
             case _:
-                raise Status(reply.code, reply.text, UNKNOWN_OUTCOME)
+                raise Status(reply.code, reply.text, Outcome.UNKNOWN)

@@ -94,4 +94,4 @@ def check_history(metadata: Mapping[str, str], cluster_id: int) -> None:
     """Raise Status if a stream names a history other than the server's."""
     named = metadata.get(CLUSTER_METADATA)
     if named is not None and named != str(cluster_id):
-        raise errors.Status(*OTHER_HISTORY, outcome=errors.NOT_DONE_OUTCOME)
+        raise OTHER_HISTORY.not_done()

@@ -2,11 +2,18 @@
 
 Codes and texts are etcd's (`rpctypes/error.go`), because clients match on both. The transport converts a
 `Status` raised by a service into the call's status, and a failed call back into a `Status`. All etcd errors
-come from the table below: `raise Status(*KEY_NOT_PROVIDED)`.
+come from the table below:
+
+    raise KEY_NOT_PROVIDED.status()     # says nothing about an outcome
+    raise NO_SPACE.not_done()           # the write certainly had no effect
+    raise TIMEOUT.unknown()             # the write may have happened
+    if TIMEOUT.matches(failure): ...    # for a `Status`, a session's result or the library's exception
 """
 
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
+
+from raftd.shared.outcomes import Outcome
 
 OK: Final = 0
 CANCELLED: Final = 1
@@ -46,27 +53,42 @@ CODE_NAMES: Final = (
     "UNAUTHENTICATED",
 )
 
-NOT_DONE_OUTCOME: Final = "not-done"
-UNKNOWN_OUTCOME: Final = "unknown"
+OUTCOME_TEXTS: Final = {Outcome.NOT_DONE: "not-done", Outcome.UNKNOWN: "unknown"}
+"""The outcomes that a failed call can have, as its trailer spells them."""
+OUTCOMES_BY_TEXT: Final = {text: outcome for outcome, text in OUTCOME_TEXTS.items()}
+
+
+class Failure(Protocol):
+    """Anything that reports a status code and its text."""
+
+    @property
+    def code(self) -> int: ...
+
+    @property
+    def text(self) -> str: ...
 
 
 class Status(Exception):
     """A call failed.
 
-    `code` is the numeric gRPC status code, and `text` its message. `outcome` is set for writes: "not-done"
-    (it certainly had no effect) or "unknown" (it may have happened). Otherwise it is None.
+    `code` is the numeric gRPC status code, and `text` its message. `outcome` is set for writes: NOT_DONE
+    (it certainly had no effect) or UNKNOWN (it may have happened). Otherwise it is None. Programs may also
+    give it as the trailer spells it.
     """
 
-    def __init__(self, code: int, text: str, outcome: str | None = None) -> None:
-        assert outcome in (None, NOT_DONE_OUTCOME, UNKNOWN_OUTCOME), outcome
+    def __init__(self, code: int, text: str, outcome: Outcome | str | None = None) -> None:
+        if isinstance(outcome, str):
+            outcome = OUTCOMES_BY_TEXT[outcome]
+        assert outcome is None or outcome in OUTCOME_TEXTS, outcome
         super().__init__(code, text, outcome)
         self.code = code
         self.text = text
-        self.outcome = outcome
+        self.outcome: Outcome | None = outcome
 
     def __str__(self) -> str:
         name = CODE_NAMES[self.code] if 0 <= self.code < len(CODE_NAMES) else f"code {self.code}"
-        return f"{name}: {self.text}" + (f" (outcome: {self.outcome})" if self.outcome else "")
+        outcome = "" if self.outcome is None else f" (outcome: {OUTCOME_TEXTS[self.outcome]})"
+        return f"{name}: {self.text}{outcome}"
 
 
 def without_groups(error: Exception) -> Exception:
@@ -83,7 +105,7 @@ def status_for(error: Exception, log_failure: Callable[[Exception], None]) -> St
     if isinstance(error, ExceptionGroup):  # several of the handler's tasks failed at once
         statuses = [status_for(inner, log_failure) for inner in error.exceptions]
         # Never report a write as not done while another task does not know its outcome.
-        return max(statuses, key=lambda status: (status.outcome == UNKNOWN_OUTCOME, status.code == INTERNAL))
+        return max(statuses, key=lambda status: (status.outcome == Outcome.UNKNOWN, status.code == INTERNAL))
     if isinstance(error, Status) and 0 < error.code < len(CODE_NAMES):
         return error
     log_failure(error)
@@ -96,10 +118,30 @@ def unexpected(error: BaseException) -> Status:
 
 
 class Error(NamedTuple):
-    """A status code and its text."""
+    """A status code and its text.
+
+    It is a value, and makes a new exception for each failure: a shared exception would collect the traceback
+    of every `raise`, and keep all their frames alive.
+    """
 
     code: int
     text: str
+
+    def status(self) -> Status:
+        """Return this error as an exception that says nothing about an outcome."""
+        return Status(self.code, self.text)
+
+    def not_done(self) -> Status:
+        """Return this error as the exception for a call that certainly had no effect."""
+        return Status(self.code, self.text, Outcome.NOT_DONE)
+
+    def unknown(self) -> Status:
+        """Return this error as the exception for a write that may have happened."""
+        return Status(self.code, self.text, Outcome.UNKNOWN)
+
+    def matches(self, failure: Failure) -> bool:
+        """True if `failure` reports this error, whatever its outcome."""
+        return failure.code == self.code and failure.text == self.text
 
 
 # Key-value requests.
@@ -205,9 +247,14 @@ WRONG_DATA: Final = Error(
 WATCH_CANCELED: Final = Error(CANCELLED, "etcdserver: watch canceled")
 
 
+def needs_sign_in(failure: Failure) -> bool:
+    """True if a server has rejected the caller's credentials, so that the caller should sign in again."""
+    return any(error.matches(failure) for error in SIGN_IN_NEEDED)
+
+
 def is_refusal(status: Status) -> bool:
     """True if a request was refused for its credentials, its permissions or a limit."""
-    is_unknown_caller = (status.code, status.text) in (USER_EMPTY, AUTH_FAILED)
+    is_unknown_caller = USER_EMPTY.matches(status) or AUTH_FAILED.matches(status)
     return is_unknown_caller or status.code in (PERMISSION_DENIED, UNAUTHENTICATED, RESOURCE_EXHAUSTED)
 
 
@@ -217,5 +264,22 @@ def never_sent(status: Status) -> bool:
     The text alone is no proof, because a server may forward another server's error. The transport therefore
     marks its own errors with an outcome.
     """
-    unavailable = status.code == UNAVAILABLE and status.outcome == NOT_DONE_OUTCOME
+    unavailable = status.code == UNAVAILABLE and status.outcome == Outcome.NOT_DONE
     return unavailable and status.text.startswith("failed to connect")
+
+
+class _OutcomeText(str):
+    """An outcome as programs spell it that import this module as `proto.errors`. They compare it both with a
+    trailer and with `Status.outcome`, so it equals either."""
+
+    __hash__ = str.__hash__
+
+    def __eq__(self, other: object) -> bool:
+        return other is OUTCOMES_BY_TEXT[str(self)] or str(self) == other
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+
+NOT_DONE_OUTCOME: Final[str] = _OutcomeText(OUTCOME_TEXTS[Outcome.NOT_DONE])
+UNKNOWN_OUTCOME: Final[str] = _OutcomeText(OUTCOME_TEXTS[Outcome.UNKNOWN])

@@ -25,8 +25,10 @@ from raftd.store.snapshot import discard_part, stage_snapshot
 
 log = get_logger()
 
-_BUSY = (errors.UNAVAILABLE, "raftd: this node is already replacing its data")
-_AWAY = (errors.FAILED_PRECONDITION, "raftd: another member is away, and this one would have to restart")
+_BUSY = errors.Error(errors.UNAVAILABLE, "raftd: this node is already replacing its data")
+_AWAY = errors.Error(
+    errors.FAILED_PRECONDITION, "raftd: another member is away, and this one would have to restart"
+)
 COMPACTION_WAIT_S: Final = STALL_S / 2
 """How long a defragmentation waits for a compaction to finish."""
 PEERS_WAIT_S: Final = STALL_S
@@ -60,12 +62,12 @@ class Defragmenter:
         if space.size_bytes - space.used_bytes < config.DEFRAGMENT_GAIN_BYTES:
             return
         if self._working.locked() or self._is_replacing():
-            raise Status(*_BUSY, outcome=errors.NOT_DONE_OUTCOME)
+            raise _BUSY.not_done()
         trimming = self._store.trimming
         async with self._working:
             await self._until_peers_are_stable()
             if self._is_replacing():
-                raise Status(*_BUSY, outcome=errors.NOT_DONE_OUTCOME)
+                raise _BUSY.not_done()
             async with self._fetcher.writing:
                 with trimming.pinned_unless_failed(self, trimming.flushed_index):
                     copy = await self._copy_and_stage(has_turn)
@@ -80,7 +82,7 @@ class Defragmenter:
             copy = await trio.to_thread.run_sync(self._write_copy)
             # The copy may have taken minutes, in which a member failed or the leader changed.
             if has_turn and not (await has_turn() and all(self._links.connected().values())):
-                raise Status(*_AWAY, outcome=errors.NOT_DONE_OUTCOME)
+                raise _AWAY.not_done()
             await trio.to_thread.run_sync(self._stage, copy)
         finally:
             with trio.CancelScope(shield=True):
@@ -124,7 +126,7 @@ class Defragmenter:
                     break
                 await trio.sleep(RETRY_S)
             return
-        raise Status(*_AWAY, outcome=errors.NOT_DONE_OUTCOME)
+        raise _AWAY.not_done()
 
     async def _are_peers_staying(self) -> bool:
         request, deadline = ReclaimRequest(sender=self._node.raft.node_id), trio.current_time() + ATTEMPT_S

@@ -95,7 +95,7 @@ class CopySender:
                     await self._withdraw(offered)
                 offered = await self._offer()
         if self._node.has_wrong_data:
-            raise Status(*errors.WRONG_DATA)
+            raise errors.WRONG_DATA.status()
         offered.readers += 1
         try:
             await self._send(offered, request.offset if request.copy_id == offered.id else 0, call)

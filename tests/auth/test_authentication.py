@@ -81,7 +81,7 @@ async def test_a_password_change_ends_streams(tmp_path, via):
         async with channel.stream(WATCH, metadata={"token": tokens["ann"]}) as stream:
             await stream.send(rpc.WatchRequest(create_request=rpc.WatchCreateRequest(key=b"a/")))
             (refused,) = await responses_until(stream, lambda response: response.canceled)
-            assert refused.cancel_reason == refusal_text(Status(*errors.INVALID_AUTH_TOKEN))
+            assert refused.cancel_reason == refusal_text(errors.INVALID_AUTH_TOKEN.status())
 
 
 @pytest.mark.parametrize("via", ["node", "proxy"])

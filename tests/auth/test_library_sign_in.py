@@ -7,7 +7,6 @@ import pytest
 from clientctl import Client
 from clientctl.connection.link import dial
 from raftd.shared import errors
-from raftd.shared.errors import Status
 from raftd.shared.pb import auth_pb2 as auth
 from tests.support.nodes.users import with_users
 from tests.support.waiting import BOUND_S
@@ -35,7 +34,7 @@ async def test_a_client_signs_in_after_lagging_nodes_deny_that_authentication_is
     tmp_path, via, count
 ):
     """A refusal between two such answers must not be taken for etcd 3.4, where the client sends no token."""
-    answers = [Status(*errors.AUTH_NOT_ENABLED) for _ in range(count)]
+    answers = [errors.AUTH_NOT_ENABLED.status() for _ in range(count)]
 
     @asynccontextmanager
     async def dial_lagging(address):

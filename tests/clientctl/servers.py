@@ -21,6 +21,7 @@ from raftd.kv.schema.log_entry import Command as LoggedCommand
 from raftd.kv.schema.log_entry import Group, encode_payload
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
 from raftd.shared.session.messages import Command, Kind, ReadResult, Result, encode_reply
@@ -266,5 +267,5 @@ class _Link:
     def _connected(self) -> Node:
         if self._node is None or not self._node.up:
             text = f"failed to connect to all addresses; last error: {self._address} refused"
-            raise Status(errors.UNAVAILABLE, text, errors.NOT_DONE_OUTCOME)
+            raise Status(errors.UNAVAILABLE, text, Outcome.NOT_DONE)
         return self._node

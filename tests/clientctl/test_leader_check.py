@@ -16,6 +16,7 @@ from clientctl.requests import range_request
 from clientctl.user import AUTH
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.auth_pb2 import AuthRoleAddRequest
 from tests.support.nodes.serving import FAST, serving
 from tests.support.nodes.users import with_users
@@ -74,8 +75,8 @@ async def test_a_refusal_for_lack_of_a_leader_is_not_hidden_by_endpoints_that_ar
     async def call(address, remaining_s):
         await trio.sleep(0.01)
         if address == "n1:1":
-            raise Status(*errors.NO_LEADER)
-        raise Status(errors.UNAVAILABLE, "Connection refused", errors.NOT_DONE_OUTCOME)
+            raise errors.NO_LEADER.status()
+        raise Status(errors.UNAVAILABLE, "Connection refused", Outcome.NOT_DONE)
 
     limits = ClientLimits()
     link = SharedLink(["n1:1", "n2:1", "n3:1"], dial, limits)

@@ -19,7 +19,6 @@ from clientctl.errors import InvalidRequest, NotDone
 from clientctl.main import run
 from clientctl.requests import range_request
 from raftd.shared import errors
-from raftd.shared.errors import Status
 from raftd.shared.pb.rpc_pb2 import PutRequest, RangeRequest, RangeResponse, TxnRequest
 from tests.clientctl.served import served
 from tests.clientctl.servers import Network, Node, Store, connect_only_to
@@ -231,7 +230,7 @@ def test_an_overtaking_compaction_is_reported(
 
     def read_once(request: RangeRequest | TxnRequest) -> Message:
         if node.reads > 1:
-            raise Status(*errors.COMPACTED)
+            raise errors.COMPACTED.status()
         return read(request)
 
     monkeypatch.setattr(node.store, "read", read_once)

@@ -70,7 +70,7 @@ BUGS = {
         "raftd.shared.session", "Outcome.UNKNOWN if is_uncertain else if_not_done", "if_not_done"
     ),
     "proxy-calls-an-unknown-outcome-not-done": Bug(
-        "raftd.shared.frontend", "UNKNOWN_OUTCOME if result.outcome == Outcome.UNKNOWN else", "None or"
+        "raftd.shared.frontend", "TIMEOUT_CONNECTION_LOST).unknown()", "TIMEOUT_CONNECTION_LOST).not_done()"
     ),
     "proxy-stays-with-a-deposed-leader": Bug("proxyd", "table.leader in (None, self._tried)", "True"),
     "proxy-resumes-a-watch-too-late": Bug(

@@ -138,7 +138,7 @@ class Plain:
                 async with link.stream(LEASE["LeaseKeepAlive"], metadata=metadata | REQUIRE_LEADER) as stream:
                     await stream.send(request)
                     return (await stream.receive_all())[0]
-            raise errors.Status(*errors.TIMEOUT)
+            raise errors.TIMEOUT.status()
 
     async def download(self, request: Message) -> list[Message]:
         """Return all responses of a stream."""

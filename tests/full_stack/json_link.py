@@ -99,7 +99,7 @@ class JsonLink:
         with trio.move_on_after(timeout):
             async with self.stream(method, request, metadata=metadata) as stream:
                 return (await stream.receive_all())[0]
-        raise Status(*errors.TIMEOUT)
+        raise errors.TIMEOUT.status()
 
     @asynccontextmanager
     async def stream(

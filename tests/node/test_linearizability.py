@@ -13,8 +13,8 @@ from pathlib import Path
 
 import trio
 
-from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import rpc_pb2
 from tests.support.methods import MAINTENANCE
 from tests.support.nodes.serving import Member, Members, serving
@@ -46,7 +46,7 @@ class Register:
                     await seed.choice(members).put(self.key, b"%d" % value)
                 except Status as failed:
                     # No connection breaks here and no deadline passes, so nothing may be left unknown.
-                    if failed.outcome != errors.NOT_DONE_OUTCOME:
+                    if failed.outcome != Outcome.NOT_DONE:
                         raise
                     continue
                 break

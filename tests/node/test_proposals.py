@@ -26,8 +26,8 @@ from raftd.kv.schema.log_entry import (
     single,
 )
 from raftd.node.proposals import Proposals, Refusal, Submission, refusal_status
-from raftd.shared import errors
 from raftd.shared.limits import COMMANDS_AT_ONCE
+from raftd.shared.outcomes import Outcome
 from tests.node.measure_leader import measure
 
 
@@ -322,7 +322,7 @@ def test_too_few_results_are_noticed() -> None:
 @pytest.mark.parametrize("refusal", Refusal)
 def test_every_refusal_is_certainly_not_done(refusal: Refusal) -> None:
     status = refusal_status(refusal)
-    assert status.outcome == errors.NOT_DONE_OUTCOME
+    assert status.outcome == Outcome.NOT_DONE
     assert status.text.startswith("etcdserver: ")
 
 

@@ -145,7 +145,7 @@ async def test_a_read_that_goes_wrong_ends_alone(mock_clock: MockClock) -> None:
     """Otherwise one request could crash one node after another."""
 
     def refuse(*_) -> bytes:
-        raise Status(*errors.FUTURE_REVISION)
+        raise errors.FUTURE_REVISION.status()
 
     def fail(*_) -> bytes:
         raise MemoryError

@@ -12,6 +12,7 @@ from clientctl.connection.link import KV
 from clientctl.tools.certificates.issuing import CertificateDirectory, Holder
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.rpc_pb2 import PutRequest
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.identity import Role
@@ -99,7 +100,7 @@ async def test_the_server_logs_why_tls_refused_a_client(cluster: LocalCluster, t
     ]
     for reason, showing in cases:
         refusal = await put_as(cluster.address(target), showing)
-        assert (refusal.code, refusal.outcome) == (errors.UNAVAILABLE, errors.NOT_DONE_OUTCOME)
+        assert (refusal.code, refusal.outcome) == (errors.UNAVAILABLE, Outcome.NOT_DONE)
         await until_text(log, f'"reason": "{reason}"')
     assert '"event": "TLS handshake failed"' in log.read_text()
 

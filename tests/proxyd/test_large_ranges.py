@@ -95,7 +95,7 @@ async def test_a_node_that_is_lost_while_another_is_asked_is_skipped(setting):
 
 async def test_a_refusal_is_passed_to_the_client(setting):
     def refuse(_):
-        raise Status(*errors.COMPACTED)
+        raise errors.COMPACTED.status()
 
     answers(setting, refuse)
     with pytest.raises(Status) as refused:

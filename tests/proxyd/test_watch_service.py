@@ -405,9 +405,9 @@ async def test_a_slow_client_is_bounded_and_gets_all_later(
     ("reason", "ends_stream"),
     [
         ("a reason of a later release", False),
-        (refusal_text(Status(*errors.PERMISSION_DENIED_ERROR)), False),
-        (refusal_text(Status(*errors.USER_EMPTY)), True),
-        (refusal_text(Status(*errors.INVALID_AUTH_TOKEN)), True),
+        (refusal_text(errors.PERMISSION_DENIED_ERROR.status()), False),
+        (refusal_text(errors.USER_EMPTY.status()), True),
+        (refusal_text(errors.INVALID_AUTH_TOKEN.status()), True),
     ],
 )
 async def test_a_refusal_by_every_node_reaches_the_client(
@@ -436,7 +436,7 @@ async def test_a_watch_that_catches_up_does_not_join_a_failed_feed(
     """A permission is revoked and granted again: only the feed's watch is refused, and not the catch-up's."""
     accept, reason, refused = (
         FakeWatchStream._create,
-        refusal_text(Status(*errors.PERMISSION_DENIED_ERROR)),
+        refusal_text(errors.PERMISSION_DENIED_ERROR.status()),
         [],
     )
 

@@ -13,6 +13,7 @@ from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
 from raftd.shared.errors import NOT_FOUND, Status
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import kv_pb2, peer_pb2, rpc_pb2
 from raftd.shared.pb.message_classes import POOL
 from raftd.shared.transport.call import Call
@@ -84,10 +85,10 @@ class Host:
         self.started.set()
         match wish:
             case b"refuse":
-                raise Status(*REFUSAL, "not-done")
+                raise Status(*REFUSAL, Outcome.NOT_DONE)
             case b"refuse in a nursery":
                 async with trio.open_nursery():
-                    raise Status(*REFUSAL, "not-done")
+                    raise Status(*REFUSAL, Outcome.NOT_DONE)
             case b"bug":
                 raise Bug("on purpose")
             case b"hang":

@@ -1,12 +1,15 @@
-"""The status of a call whose handler raises from several tasks at once."""
+"""Errors, their outcomes, and the status of a call whose handler raises from several tasks at once."""
 
 import pytest
 
+from proto import errors as public
 from raftd.shared import errors
 from raftd.shared.errors import Status, status_for
+from raftd.shared.outcomes import Outcome
+from raftd.shared.session.messages import Result
 
-NOT_DONE = Status(*errors.NO_LEADER, outcome=errors.NOT_DONE_OUTCOME)
-UNKNOWN = Status(*errors.TIMEOUT, outcome=errors.UNKNOWN_OUTCOME)
+NOT_DONE = errors.NO_LEADER.not_done()
+UNKNOWN = errors.TIMEOUT.unknown()
 STOPPING = Status(errors.UNAVAILABLE, "the server is stopping")
 
 
@@ -26,3 +29,32 @@ def test_a_bug_beside_a_status_is_logged():
     logged, bug = [], KeyError("surprise")
     assert status_for(ExceptionGroup("", [NOT_DONE, bug]), logged.append).code == errors.INTERNAL
     assert logged == [bug]
+
+
+def test_an_error_makes_a_new_exception_each_time():
+    made = [errors.TIMEOUT.status(), errors.TIMEOUT.not_done(), errors.TIMEOUT.unknown()]
+    assert [status.outcome for status in made] == [None, Outcome.NOT_DONE, Outcome.UNKNOWN]
+    assert all(map(errors.TIMEOUT.matches, made))
+    assert errors.TIMEOUT.not_done() is not errors.TIMEOUT.not_done()
+
+
+def test_an_error_matches_by_code_and_text():
+    code, text = errors.TIMEOUT
+    assert errors.TIMEOUT.matches(Result(code=code, text=text))
+    assert not errors.TIMEOUT.matches(Result(code=errors.UNKNOWN, text=text))
+    assert not errors.TIMEOUT.matches(errors.TIMEOUT_CONNECTION_LOST.status())
+
+
+@pytest.mark.parametrize(
+    ("old", "other", "text"),
+    [
+        (public.NOT_DONE_OUTCOME, public.UNKNOWN_OUTCOME, "not-done"),
+        (public.UNKNOWN_OUTCOME, public.NOT_DONE_OUTCOME, "unknown"),
+    ],
+)
+def test_the_old_spellings_of_an_outcome_work(old, other, text):
+    assert old == text
+    for status in (public.Status(*public.TIMEOUT, old), public.Status(*public.TIMEOUT, outcome=text)):
+        assert (status.outcome == old, status.outcome != old) == (True, False)
+        assert (status.outcome == other, status.outcome != other) == (False, True)
+        assert str(status) == f"UNAVAILABLE: etcdserver: request timed out (outcome: {text})"

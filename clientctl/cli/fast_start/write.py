@@ -18,7 +18,8 @@ from clientctl.cli.fast_start.limits import FAST_START_CLOSE_S
 from clientctl.cli.output.streams import DONE, Interrupted, write
 from raftd.shared.encoding.protobuf_wire import encoded, fields_of
 from raftd.shared.limits import REQUEST_BYTES_MAX
-from raftd.shared.session.kinds import Kind, Outcome
+from raftd.shared.outcomes import Outcome
+from raftd.shared.session.kinds import Kind
 
 if TYPE_CHECKING:
     from clientctl.cli.settings import Settings

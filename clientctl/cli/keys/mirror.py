@@ -169,7 +169,7 @@ def _resume_hint(mirror: "Mirror") -> str:
 def _explained(error: "InvalidRequest", mirror: "Mirror") -> str:
     from raftd.shared import errors
 
-    if (error.code, error.text) == errors.TOO_MANY_OPERATIONS:
+    if errors.TOO_MANY_OPERATIONS.matches(error):
         return f"{error.text}: give a smaller --max-txn-ops"
     if error.code != errors.COMPACTED.code or not error.text.startswith(errors.COMPACTED.text):
         return error.text

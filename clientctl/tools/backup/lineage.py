@@ -93,7 +93,7 @@ async def read_hash(client: Client, revision: int = 0) -> HashKVResponse:
         try:
             return await client.hash_kv(endpoint, revision=revision, timeout=HASH_TIMEOUT_S)
         except KeyValueError as refused:
-            if (refused.code, refused.text) != errors.COMPACTED:
+            if not errors.COMPACTED.matches(refused):
                 raise
         # etcd does not hash the compacted revision itself, unless it is asked for the current one.
         reply = await client.hash_kv(endpoint, timeout=HASH_TIMEOUT_S)
@@ -113,9 +113,9 @@ def _translated_refusals(revision: int) -> Iterator[None]:
     try:
         yield
     except InvalidRequest as refused:
-        if (refused.code, refused.text) == errors.COMPACTED:
+        if errors.COMPACTED.matches(refused):
             raise Overtaken(f"the cluster has compacted the changes after revision {revision}") from None
-        if (refused.code, refused.text) == errors.FUTURE_REVISION:
+        if errors.FUTURE_REVISION.matches(refused):
             raise Diverged(f"the cluster has gone back to before revision {revision}") from None
         raise
 

@@ -32,10 +32,10 @@ class Authorizer:
 
     def check_signed_in(self) -> None:
         if not self._user:
-            raise Status(*errors.USER_EMPTY)
+            raise errors.USER_EMPTY.status()
         name = self._policy.name_of(self._user)
         if name is None:
-            raise Status(*errors.INVALID_AUTH_TOKEN)
+            raise errors.INVALID_AUTH_TOKEN.status()
         if name not in self._policy.users:
             raise _denied()
 
@@ -142,4 +142,4 @@ class Authorizer:
 
 
 def _denied() -> Status:
-    return Status(*errors.PERMISSION_DENIED_ERROR)
+    return errors.PERMISSION_DENIED_ERROR.status()

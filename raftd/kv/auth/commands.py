@@ -16,7 +16,6 @@ from raftd.kv.auth.policy import POLICY_VERSION, ROOT, Permission, Policy, User
 from raftd.kv.mvcc.store import interval
 from raftd.shared import errors
 from raftd.shared.encoding.msgpack_packer import pack, unpack
-from raftd.shared.errors import Status
 from raftd.shared.pb import auth_pb2
 
 SET_TOKEN_KEY: Final = "SetTokenKey"
@@ -44,9 +43,9 @@ def _enable(policy: Policy, request: auth_pb2.AuthEnableRequest) -> Policy:
     if policy.enabled:
         return policy
     if ROOT not in policy.users:
-        raise Status(*errors.ROOT_USER_NOT_EXIST)
+        raise errors.ROOT_USER_NOT_EXIST.status()
     if not policy.is_root(ROOT):
-        raise Status(*errors.ROOT_ROLE_NOT_EXIST)
+        raise errors.ROOT_ROLE_NOT_EXIST.status()
     return replace(policy, enabled=True)
 
 
@@ -59,15 +58,15 @@ def _disable(policy: Policy, request: auth_pb2.AuthDisableRequest) -> Policy:
 
 def _add_user(policy: Policy, request: auth_pb2.AuthUserAddRequest) -> Policy:
     if not request.name:
-        raise Status(*errors.USER_EMPTY)
+        raise errors.USER_EMPTY.status()
     if request.name in policy.users:
-        raise Status(*errors.USER_EXISTS)
+        raise errors.USER_EXISTS.status()
     return _with_user(policy, request.name, User(b64decode(request.hashedPassword)))
 
 
 def _delete_user(policy: Policy, request: auth_pb2.AuthUserDeleteRequest) -> Policy:
     if policy.enabled and request.name == ROOT:
-        raise Status(*errors.INVALID_AUTH_MANAGEMENT)
+        raise errors.INVALID_AUTH_MANAGEMENT.status()
     _user(policy, request.name)
     return _next(policy, users={name: it for name, it in policy.users.items() if name != request.name})
 
@@ -82,7 +81,7 @@ def _change_password(policy: Policy, request: auth_pb2.AuthUserChangePasswordReq
 def _grant_role(policy: Policy, request: auth_pb2.AuthUserGrantRoleRequest) -> Policy:
     user = _user(policy, request.user)
     if request.role != ROOT and request.role not in policy.roles:
-        raise Status(*errors.ROLE_NOT_FOUND)
+        raise errors.ROLE_NOT_FOUND.status()
     if request.role in user.roles:
         return policy
     roles = tuple(sorted((*user.roles, request.role)))
@@ -91,24 +90,24 @@ def _grant_role(policy: Policy, request: auth_pb2.AuthUserGrantRoleRequest) -> P
 
 def _revoke_role(policy: Policy, request: auth_pb2.AuthUserRevokeRoleRequest) -> Policy:
     if policy.enabled and request.name == request.role == ROOT:
-        raise Status(*errors.INVALID_AUTH_MANAGEMENT)
+        raise errors.INVALID_AUTH_MANAGEMENT.status()
     user = _user(policy, request.name)
     if request.role not in user.roles:
-        raise Status(*errors.ROLE_NOT_GRANTED)
+        raise errors.ROLE_NOT_GRANTED.status()
     return _with_user(policy, request.name, _without_role(user, request.role))
 
 
 def _add_role(policy: Policy, request: auth_pb2.AuthRoleAddRequest) -> Policy:
     if not request.name:
-        raise Status(*errors.ROLE_EMPTY)
+        raise errors.ROLE_EMPTY.status()
     if request.name in policy.roles:
-        raise Status(*errors.ROLE_EXISTS)
+        raise errors.ROLE_EXISTS.status()
     return _next(policy, roles={**policy.roles, request.name: ()})
 
 
 def _delete_role(policy: Policy, request: auth_pb2.AuthRoleDeleteRequest) -> Policy:
     if policy.enabled and request.role == ROOT:
-        raise Status(*errors.INVALID_AUTH_MANAGEMENT)
+        raise errors.INVALID_AUTH_MANAGEMENT.status()
     _permissions(policy, request.role)
     return _next(
         policy,
@@ -119,11 +118,11 @@ def _delete_role(policy: Policy, request: auth_pb2.AuthRoleDeleteRequest) -> Pol
 
 def _grant_permission(policy: Policy, request: auth_pb2.AuthRoleGrantPermissionRequest) -> Policy:
     if not request.HasField("perm"):
-        raise Status(*errors.PERMISSION_NOT_GIVEN)
+        raise errors.PERMISSION_NOT_GIVEN.status()
     given = Permission(request.perm.permType, request.perm.key, request.perm.range_end)
     keys = interval(given.key, given.range_end)
     if not given.key or (keys is not None and keys.end is not None and keys.end <= keys.start):
-        raise Status(*errors.INVALID_AUTH_MANAGEMENT)
+        raise errors.INVALID_AUTH_MANAGEMENT.status()
     others = [it for it in _permissions(policy, request.name) if it[1:] != given[1:]]
     permissions = tuple(sorted((*others, given), key=lambda it: it[1:]))
     return _next(policy, roles={**policy.roles, request.name: permissions})
@@ -133,7 +132,7 @@ def _revoke_permission(policy: Policy, request: auth_pb2.AuthRoleRevokePermissio
     before = _permissions(policy, request.role)
     left = tuple(it for it in before if it[1:] != (request.key, request.range_end))
     if len(left) == len(before):
-        raise Status(*errors.PERMISSION_NOT_GRANTED)
+        raise errors.PERMISSION_NOT_GRANTED.status()
     return _next(policy, roles={**policy.roles, request.role: left})
 
 
@@ -155,13 +154,13 @@ CHANGING_METHODS: Final = frozenset(_CHANGES)
 
 def _user(policy: Policy, name: str) -> User:
     if name not in policy.users:
-        raise Status(*errors.USER_NOT_FOUND)
+        raise errors.USER_NOT_FOUND.status()
     return policy.users[name]
 
 
 def _permissions(policy: Policy, role: str) -> tuple[Permission, ...]:
     if role not in policy.roles:
-        raise Status(*errors.ROLE_NOT_FOUND)
+        raise errors.ROLE_NOT_FOUND.status()
     return policy.roles[role]
 
 

@@ -13,7 +13,7 @@ from raftd.kv.mvcc.store import MvccStore, View
 from raftd.kv.requests.ranges import execute_range
 from raftd.kv.schema.version_rows import Version, version_of
 from raftd.shared.bulk import give_way, in_batches
-from raftd.shared.errors import COMPACTED, FUTURE_REVISION, Status
+from raftd.shared.errors import COMPACTED, FUTURE_REVISION
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.fast_codec import header_only
 
@@ -63,10 +63,10 @@ class _ViewKeySpace(KeySpace):
         for operation in operations:
             revision = 0 if operation.request is None else operation.request.revision
             if revision > self._view.revision:
-                raise Status(*FUTURE_REVISION)
+                raise FUTURE_REVISION.status()
             # Unlike a standalone Range, this also refuses revisions below -1, "never compacted".
             if revision != 0 and revision < self._view.compacted_revision:
-                raise Status(*COMPACTED)
+                raise COMPACTED.status()
 
     def read(self, operation: Operation) -> list[bytes]:
         assert operation.request is not None, "only the leader's parser makes gets without a request"

@@ -18,7 +18,7 @@ from raftd.kv.requests.ranges import values_read
 from raftd.kv.schema.tables import Reader, in_columns
 from raftd.kv.schema.version_rows import REVISIONS, size_bytes
 from raftd.shared.bulk import give_way
-from raftd.shared.errors import TOO_MUCH_TO_READ, Status
+from raftd.shared.errors import TOO_MUCH_TO_READ
 from raftd.shared.etcd.key_ranges import KeyRange
 from raftd.shared.pb import rpc_pb2
 
@@ -103,7 +103,7 @@ class ReadBudget:
     def _spend(self, count_bytes: int) -> None:
         self._left_bytes -= count_bytes
         if self._left_bytes < 0:
-            raise Status(*TOO_MUCH_TO_READ)
+            raise TOO_MUCH_TO_READ.status()
 
 
 class _Metered:

@@ -23,7 +23,7 @@ from raftd.kv.evaluate.operations import DELETE, PUT, Compare, Operation, Txn, t
 from raftd.kv.schema.version_rows import Version, varint
 from raftd.kv.schema.write_set import Change
 from raftd.shared.bulk import give_way
-from raftd.shared.errors import KEY_NOT_FOUND, LEASE_NOT_FOUND, Status
+from raftd.shared.errors import KEY_NOT_FOUND, LEASE_NOT_FOUND
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.fast_codec import header_only
 
@@ -169,12 +169,12 @@ def _check_key(put: Operation, keys: KeySpace, deleted_from: bytes | None) -> No
     if put.ignore_value or put.ignore_lease:
         is_deleted = deleted_from is not None and deleted_from <= put.key
         if is_deleted or not keys.exists(put.key):
-            raise Status(*KEY_NOT_FOUND)
+            raise KEY_NOT_FOUND.status()
 
 
 def _check_lease(put: Operation, keys: KeySpace) -> None:
     if put.lease and not keys.has_lease(put.lease):
-        raise Status(*LEASE_NOT_FOUND)
+        raise LEASE_NOT_FOUND.status()
 
 
 def _put(put: Operation, keys: KeySpace) -> bytes:

@@ -26,7 +26,7 @@ from raftd.kv.schema.version_rows import (
     revision_key_of,
 )
 from raftd.shared.encoding.msgpack_packer import pack
-from raftd.shared.errors import COMPACTED, FUTURE_REVISION, Status
+from raftd.shared.errors import COMPACTED, FUTURE_REVISION
 
 _BUCKET: Final = b"key"
 _main: Final[Callable[[bytes], bytes]] = itemgetter(slice(0, 8))
@@ -78,7 +78,7 @@ class HistoryHash:
         if self._state is None:
             self._begin(reader, state)
         elif state.compacted_revision != self._state.compacted_revision:
-            raise Status(*COMPACTED)
+            raise COMPACTED.status()
         if self._next_change is not None:
             self._follow_changes(reader, self._next_change)
             return None
@@ -91,9 +91,9 @@ class HistoryHash:
         or, if no key is, those live at the compacted revision. This follows etcd's code, not its
         documentation."""
         if 0 < self._revision < state.compacted_revision:
-            raise Status(*COMPACTED)
+            raise COMPACTED.status()
         if self._revision > state.revision:
-            raise Status(*FUTURE_REVISION)
+            raise FUTURE_REVISION.status()
         self._state = state
         self._revision = self._revision or state.revision
         self._checksum.add(_BUCKET)

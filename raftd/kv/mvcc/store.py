@@ -68,7 +68,7 @@ from raftd.kv.schema.version_rows import (
 )
 from raftd.kv.schema.write_set import Change, WriteBatch
 from raftd.shared.bulk import give_way, in_batches, merge_sorted
-from raftd.shared.errors import COMPACTED, FUTURE_REVISION, Status
+from raftd.shared.errors import COMPACTED, FUTURE_REVISION
 from raftd.shared.etcd.key_ranges import KeyRange, range_of, range_with
 from raftd.shared.pb import kv_pb2
 
@@ -194,11 +194,11 @@ class View:
         """Resolve a request's revision; ≤ 0 means the current one. Raises Status if it is compacted or in the
         future."""
         if revision > self.revision:
-            raise Status(*FUTURE_REVISION)
+            raise FUTURE_REVISION.status()
         if revision <= 0:
             revision = self.revision
         if revision < self.compacted_revision:
-            raise Status(*COMPACTED)
+            raise COMPACTED.status()
         return revision
 
     def through(self, wrap: Callable[[Reader], Reader]) -> "View":

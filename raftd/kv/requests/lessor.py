@@ -12,7 +12,7 @@ from raftd.kv.schema.lease_rows import Lease, LeaseChange, add_lease, find_lease
 from raftd.kv.schema.metadata import State
 from raftd.kv.schema.tables import ROWS_IN_COLUMNS, Transaction
 from raftd.shared.bulk import in_batches, merge_sorted
-from raftd.shared.errors import LEASE_EXISTS, LEASE_NOT_FOUND, TOO_MANY_REQUESTS, Status
+from raftd.shared.errors import LEASE_EXISTS, LEASE_NOT_FOUND, TOO_MANY_REQUESTS
 from raftd.shared.pb import rpc_pb2, session_pb2
 
 UNKNOWN_LEASE_TTL_S = -1
@@ -32,11 +32,11 @@ class Lessor:
     def grant(self, request: rpc_pb2.LeaseGrantRequest, grant: int) -> rpc_pb2.LeaseGrantResponse:
         """Grant a lease. `request` has passed `check_lease_grant`, and its ID is set."""
         if request.ID == 0:
-            raise Status(*LEASE_NOT_FOUND)
+            raise LEASE_NOT_FOUND.status()
         if find_lease(self._transaction, request.ID) is not None:
-            raise Status(*LEASE_EXISTS)
+            raise LEASE_EXISTS.status()
         if self._state.lease_count >= self._limits.max_leases:
-            raise Status(*TOO_MANY_REQUESTS)
+            raise TOO_MANY_REQUESTS.status()
         lease = Lease(request.ID, max(request.TTL, self._limits.min_lease_ttl_s), grant)
         add_lease(self._transaction, lease)
         self._state.lease_count += 1
@@ -49,7 +49,7 @@ class Lessor:
         """Revoke a lease and delete its keys, at one revision."""
         lease = find_lease(self._transaction, lease_id)
         if lease is None:
-            raise Status(*LEASE_NOT_FOUND)
+            raise LEASE_NOT_FOUND.status()
         self._remove(lease)
 
     def expire(self, expiry: session_pb2.LeaseExpiry, term: int) -> None:

@@ -22,7 +22,7 @@ from raftd.kv.mvcc.store import View
 from raftd.kv.schema.tables import ROWS_IN_COLUMNS, in_columns, next_rows
 from raftd.kv.schema.version_rows import Live, in_reply, live_revision_keys, varint, without_values
 from raftd.shared.bulk import give_way, merge_sorted
-from raftd.shared.errors import REPLY_TOO_LARGE, Status
+from raftd.shared.errors import REPLY_TOO_LARGE
 from raftd.shared.pb import kv_pb2, rpc_pb2
 from raftd.shared.session.fast_codec import header_only
 
@@ -121,7 +121,7 @@ class _ReplyBuilder:
         keys = self._expected_keys if self._keys >= SIZE_SAMPLE_KEYS else self._keys
         expected_bytes = self._size_bytes * keys / self._keys
         if self._size_bytes > self._bytes_max or expected_bytes > self._expected_bytes_max:
-            raise Status(*REPLY_TOO_LARGE)
+            raise REPLY_TOO_LARGE.status()
 
 
 def execute_gets(view: View, keys: Sequence[bytes]) -> list[bytes]:

@@ -25,7 +25,6 @@ from raftd.shared.errors import (
     REQUEST_TOO_LARGE,
     TOO_MANY_OPERATIONS,
     VALUE_PROVIDED,
-    Status,
 )
 from raftd.shared.etcd.transactions import is_read_only
 from raftd.shared.pb import rpc_pb2
@@ -38,16 +37,16 @@ def check_range(request: rpc_pb2.RangeRequest) -> None:
     """Validate a Range. As in etcd, a negative limit or revision counts as 0."""
     _check_key(request.key)
     if request.sort_order not in _SORT_ORDERS or request.sort_target not in _SORT_TARGETS:
-        raise Status(*INVALID_SORT_OPTION)
+        raise INVALID_SORT_OPTION.status()
 
 
 def check_put(put: rpc_pb2.PutRequest | Operation, limits: Limits) -> None:
     """The rules for every put."""
     _check_key(put.key)
     if put.ignore_value and put.value:
-        raise Status(*VALUE_PROVIDED)
+        raise VALUE_PROVIDED.status()
     if put.ignore_lease and put.lease:
-        raise Status(*LEASE_PROVIDED)
+        raise LEASE_PROVIDED.status()
 
 
 def check_delete_range(deletion: rpc_pb2.DeleteRangeRequest | Operation, limits: Limits) -> None:
@@ -104,24 +103,24 @@ def check_txn(request: rpc_pb2.TxnRequest, limits: Limits = ADMITTED) -> None:
 def check_lease_grant(request: rpc_pb2.LeaseGrantRequest, limits: Limits = ADMITTED) -> None:
     """Validate a LeaseGrant. A TTL below the minimum, even a negative one, is valid: the grant raises it."""
     if limits.max_lease_ttl_s < request.TTL:
-        raise Status(*LEASE_TTL_TOO_LARGE)
+        raise LEASE_TTL_TOO_LARGE.status()
     check_size(request.ByteSize(), limits)
 
 
 def check_size(request_bytes: int, limits: Limits = ADMITTED) -> None:
     """Check the size of a request that enters the log. Reads are limited by the transport only."""
     if request_bytes > limits.max_request_bytes:
-        raise Status(*REQUEST_TOO_LARGE)
+        raise REQUEST_TOO_LARGE.status()
 
 
 def _check_key(key: bytes) -> None:
     if not key:
-        raise Status(*KEY_NOT_PROVIDED)
+        raise KEY_NOT_PROVIDED.status()
 
 
 def _check_length(operations: int, max_operations: int) -> None:
     if operations > max_operations:
-        raise Status(*TOO_MANY_OPERATIONS)
+        raise TOO_MANY_OPERATIONS.status()
 
 
 def _check_txn_fields(request: rpc_pb2.TxnRequest, max_operations: int, limits: Limits) -> None:
@@ -146,7 +145,7 @@ def _check_operation(operation: rpc_pb2.RequestOp, max_operations: int, limits: 
             give_way()  # nesting allows a hundred thousand operations
             _check_txn_fields(operation.request_txn, max_operations, limits)
         case None:
-            raise Status(*KEY_NOT_FOUND)  # etcd's answer to an empty operation
+            raise KEY_NOT_FOUND.status()  # etcd's answer to an empty operation
 
 
 class _DeletedKeys:
@@ -195,7 +194,7 @@ def _check_overlaps(branch: Iterable[rpc_pb2.RequestOp]) -> tuple[set[bytes], _D
             failure_puts, failure_deleted = _check_overlaps(operation.request_txn.failure)
             nested = success_puts | failure_puts
             if not puts.isdisjoint(nested) or any(key in deleted for key in nested):
-                raise Status(*DUPLICATE_KEY)
+                raise DUPLICATE_KEY.status()
             puts |= nested
             deleted.add_all(success_deleted)
             deleted.add_all(failure_deleted)
@@ -203,6 +202,6 @@ def _check_overlaps(branch: Iterable[rpc_pb2.RequestOp]) -> tuple[set[bytes], _D
         if operation.WhichOneof("request") == "request_put":
             key = operation.request_put.key
             if key in puts or key in deleted:
-                raise Status(*DUPLICATE_KEY)
+                raise DUPLICATE_KEY.status()
             puts.add(key)
     return puts, deleted

@@ -2,10 +2,11 @@
 
 from raftd.duties.alarms import CLUSTER_WIDE, Alarms
 from raftd.node.membership import Membership
-from raftd.peers.links import PeerLinks
+from raftd.peers.links import NotConnected, PeerLinks
 from raftd.services.writes import Writes
 from raftd.shared import errors
-from raftd.shared.errors import NOT_DONE_OUTCOME, Status
+from raftd.shared.errors import Status
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import peer_pb2, rpc_pb2
 from raftd.shared.tls.identity import ADMIN_ROLES
 from raftd.shared.tls.method_roles import admin_needed
@@ -53,7 +54,7 @@ class AlarmCalls:
             return [_alarm_member(member, rpc_pb2.NOSPACE)]
         if request.action != _DEACTIVATE:
             text = "raftd: the only alarm that can be raised is NOSPACE"
-            raise Status(errors.UNIMPLEMENTED, text, NOT_DONE_OUTCOME)
+            raise Status(errors.UNIMPLEMENTED, text, Outcome.NOT_DONE)
         if request.alarm == rpc_pb2.CORRUPT:
             return await self._clear_corrupt(member or self._own_id, deadline)
         if holder not in self._alarms.raised():
@@ -84,7 +85,7 @@ class AlarmCalls:
             await self._alarms.order(raised=raised)
             return
         if self._membership.cluster.member(member) is None:
-            raise Status(*errors.MEMBER_NOT_FOUND, outcome=NOT_DONE_OUTCOME)
+            raise errors.MEMBER_NOT_FOUND.not_done()
         Order = peer_pb2.AlarmRequest
         try:
             await self._links.alarm(
@@ -95,9 +96,7 @@ class AlarmCalls:
         await self._alarms.exchange()
 
     def _unreachable(self, member: int, failed: Status) -> Status:
-        # The links report any missing connection as a leader change, since they mostly call the leader.
-        is_disconnected = (failed.code, failed.text) == errors.LEADER_CHANGED
-        reason = "there is no connection to it" if is_disconnected else failed.text
+        reason = "there is no connection to it" if isinstance(failed, NotConnected) else failed.text
         # Not UNAVAILABLE, or a proxy would retry until the caller's deadline.
         text = f"raftd: member {self._membership.name_of(member)} does not answer: {reason}"
         return Status(errors.FAILED_PRECONDITION, text, failed.outcome)

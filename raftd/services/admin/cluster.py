@@ -14,7 +14,8 @@ from raftd.peers.links import PeerLinks
 from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
 from raftd.shared import errors, limits
-from raftd.shared.errors import NOT_DONE_OUTCOME, Status
+from raftd.shared.errors import Status
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import peer_pb2, rpc_pb2
 from raftd.shared.tasks.events import any_of
 from raftd.shared.transport.call import Call
@@ -100,7 +101,7 @@ class Cluster:
         if request.HasField("declaration"):
             return await self._declare(request.declaration, call)
         if not request.peerURLs:
-            raise Status(*errors.MEMBER_BAD_URLS, outcome=NOT_DONE_OUTCOME)
+            raise errors.MEMBER_BAD_URLS.not_done()
         await self._change(_Change(action=_Change.UPDATE, id=request.ID, peer_urls=request.peerURLs), call)
         return rpc_pb2.MemberUpdateResponse(header=self._headers.header(), members=self._members())
 
@@ -154,7 +155,7 @@ class Cluster:
                 return reply
             with trio.move_on_after(config.READ_RETRY_S):
                 await self._node.soft_state_changed.wait()
-        raise Status(*errors.TIMEOUT, outcome=NOT_DONE_OUTCOME)
+        raise errors.TIMEOUT.not_done()
 
     async def admit(self, change: peer_pb2.MemberChange, deadline: float) -> peer_pb2.MemberChangeReply:
         """Make the change that a node without data asks for. Raises Status, with advice for the operator if
@@ -162,14 +163,14 @@ class Cluster:
         try:
             return await self.change(change, deadline - JOIN_REPLY_S)
         except Status as failed:
-            if self._node.soft_state.leader is not None or (failed.code, failed.text) != errors.TIMEOUT:
+            if self._node.soft_state.leader is not None or not errors.TIMEOUT.matches(failed):
                 raise
         name = self._membership.name_of(self._node.raft.node_id)
         text = (
             f"member {name} has the cluster's data, but no quorum: start the members that are down. If a "
             'majority has lost its data, run `clientctl doctor`, and see "no quorum" in the runbook'
         )
-        raise Status(errors.FAILED_PRECONDITION, text, NOT_DONE_OUTCOME)
+        raise Status(errors.FAILED_PRECONDITION, text, Outcome.NOT_DONE)
 
     async def change_here(self, change: peer_pb2.MemberChange, deadline: float) -> peer_pb2.MemberChangeReply:
         """Make a change that another member has forwarded, if this node is the leader. Raises Status."""
@@ -183,7 +184,7 @@ class Cluster:
         except Status as failed:
             # Changing the leader's URLs closes the connection to it, which may lose the reply. An update is
             # safe to retry.
-            may_retry = failed.outcome == NOT_DONE_OUTCOME or change.action == _Change.UPDATE
+            may_retry = failed.outcome == Outcome.NOT_DONE or change.action == _Change.UPDATE
             if may_retry and failed.code == errors.UNAVAILABLE:
                 return _NOT_DONE
             if change.action == _Change.REMOVE and change.id == self._node.raft.node_id:

@@ -8,8 +8,9 @@ import re
 from typing import Final
 
 from raftd.shared import errors
-from raftd.shared.errors import NOT_DONE_OUTCOME, Status
+from raftd.shared.errors import Status
 from raftd.shared.etcd.version import API_VERSION
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import rpc_pb2
 
 Request = rpc_pb2.DowngradeRequest
@@ -19,17 +20,17 @@ _VERSION: Final = re.compile(r"(\d+)\.(\d+)(\.\d+([-+][\w.+-]+)?)?", re.ASCII)
 def refusal(request: Request) -> Status:
     """Return the error for a request."""
     if request.action == Request.CANCEL:
-        return Status(*errors.NO_DOWNGRADE, outcome=NOT_DONE_OUTCOME)
+        return errors.NO_DOWNGRADE.not_done()
     if request.action not in (Request.VALIDATE, Request.ENABLE):
-        return Status(*errors.UNKNOWN_METHOD, outcome=NOT_DONE_OUTCOME)
+        return errors.UNKNOWN_METHOD.not_done()
     wanted = _VERSION.fullmatch(request.version)
     if wanted is None:
-        return Status(*errors.DOWNGRADE_FORMAT, outcome=NOT_DONE_OUTCOME)
+        return errors.DOWNGRADE_FORMAT.not_done()
     major, minor = map(int, API_VERSION.split("."))
     if (int(wanted[1]), int(wanted[2])) != (major, minor - 1):
-        return Status(*errors.DOWNGRADE_TARGET, outcome=NOT_DONE_OUTCOME)
+        return errors.DOWNGRADE_TARGET.not_done()
     text = (
         f"raftd: etcd {major}.{minor - 1} cannot open this data: run `clientctl snapshot save FILE`, and "
         "`etcdutl snapshot restore FILE` there"
     )
-    return Status(errors.FAILED_PRECONDITION, text, NOT_DONE_OUTCOME)
+    return Status(errors.FAILED_PRECONDITION, text, Outcome.NOT_DONE)

@@ -16,7 +16,6 @@ from raftd.services.response_header import Headers
 from raftd.services.unary import Unary
 from raftd.services.writes import Writes
 from raftd.shared import errors
-from raftd.shared.errors import Status
 from raftd.shared.etcd.version import ETCD_VERSION
 from raftd.shared.frontend.parsing import parse
 from raftd.shared.pb import rpc_pb2
@@ -97,7 +96,7 @@ class Maintenance:
 
     async def alarm(self, request: rpc_pb2.AlarmRequest, call: Call) -> rpc_pb2.AlarmResponse:
         if request.action != rpc_pb2.AlarmRequest.GET and not call.is_root:
-            raise Status(*errors.PERMISSION_DENIED_ERROR, outcome=errors.NOT_DONE_OUTCOME)
+            raise errors.PERMISSION_DENIED_ERROR.not_done()
         alarms = await self._alarms.answer(request, call)
         return rpc_pb2.AlarmResponse(header=self._headers.header(self._node.revision), alarms=alarms)
 
@@ -143,19 +142,19 @@ class Maintenance:
 
     async def move_leader(self, request: rpc_pb2.MoveLeaderRequest, call: Call) -> rpc_pb2.MoveLeaderResponse:
         if not self._node.leads:
-            raise Status(*errors.NOT_LEADER)
+            raise errors.NOT_LEADER.status()
         if request.targetID not in self._node.raft.voters:
-            raise Status(*errors.BAD_LEADER_TRANSFEREE)
+            raise errors.BAD_LEADER_TRANSFEREE.status()
         if request.targetID == self._node.soft_state.leader:
             return rpc_pb2.MoveLeaderResponse()
         health = self._node.health
         if request.targetID in health.ailments() and health.is_dispensable(request.targetID):
-            raise Status(*errors.BAD_LEADER_TRANSFEREE)  # it would hand the leadership on at once
+            raise errors.BAD_LEADER_TRANSFEREE.status()  # it would hand the leadership on at once
         with trio.move_on_at(self._writes.deadline(call.deadline)):
             while self._node.soft_state.leader != request.targetID:
                 await self._node.attempt_transfer(request.targetID)
             return rpc_pb2.MoveLeaderResponse()
-        raise Status(*errors.TIMEOUT)
+        raise errors.TIMEOUT.status()
 
 
 def _as_text(alarm: rpc_pb2.AlarmMember) -> str:

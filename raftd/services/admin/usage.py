@@ -10,7 +10,6 @@ from raftd.node.read import Budget, Cost, Read
 from raftd.services.unary import Unary
 from raftd.shared import errors
 from raftd.shared.admission.admission import FairAdmission, client_of
-from raftd.shared.errors import Status
 from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.frontend.parsing import parse
 from raftd.shared.pb import usage_pb2
@@ -54,7 +53,7 @@ class Usage:
 
     async def report(self, request: TopResponse, call: Call) -> ReportResponse:
         if not client_of(call).is_proxy:
-            raise Status(*errors.PERMISSION_DENIED_ERROR)
+            raise errors.PERMISSION_DENIED_ERROR.status()
         self._drop_stale_reports()
         has_place = client_of(call).name in self._reports or len(self._reports) < MAX_PROXIES
         if has_place and request.ByteSize() <= REPORT_BYTES:

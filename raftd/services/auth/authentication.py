@@ -31,6 +31,7 @@ from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import token_in
 from raftd.shared.frontend.watch_rules import METHOD as WATCH_METHOD
 from raftd.shared.frontend.watch_rules import refuse_watches
+from raftd.shared.outcomes import Outcome
 from raftd.shared.tasks.containment import Contained
 from raftd.shared.transport.call import Call, Start
 from raftd.shared.transport.method import Method
@@ -225,7 +226,7 @@ class Authenticator:
             with trio.move_on_at(deadline), trio.CancelScope() as scope, self._node.quorum.cancelling(scope):
                 await replay.done.wait()
         if replay.is_pending:
-            raise Status(*errors.NO_LEADER, errors.NOT_DONE_OUTCOME)
+            raise errors.NO_LEADER.not_done()
 
     async def _admit(self, call: Call, need: Need, *, linearizable: bool) -> Policy:
         """Set `call.user`, and return the policy that admits the call. Raises Status."""
@@ -236,13 +237,13 @@ class Authenticator:
         try:
             policy = await self.latest_policy(call.deadline, token_in(call.metadata))
         except Status as failed:
-            raise Status(failed.code, failed.text, errors.NOT_DONE_OUTCOME) from None
+            raise Status(failed.code, failed.text, Outcome.NOT_DONE) from None
         refusal = self._refusal(call, need, policy)
         is_no_user = refusal == errors.PERMISSION_DENIED_ERROR and need is not Need.ROOT
         if (is_no_user or refusal == errors.INVALID_AUTH_TOKEN) and self._node.quorum.is_lost:
             refusal = errors.NO_LEADER  # other members may know the user or the token
         if refusal is not None:
-            raise Status(*refusal, outcome=errors.NOT_DONE_OUTCOME)
+            raise refusal.not_done()
         # The policy may have changed during the read, before `_applied` could know of this call.
         if _generation(self._node.policy) <= _generation(policy):
             return policy
@@ -291,7 +292,7 @@ class Authenticator:
         is_anonymous = policy.enabled and not current_user and (not was_enabled or need is not Need.KEYS)
         if current_user != call.user or is_anonymous:
             # Clients retry the call, and then learn whether they must authenticate.
-            call.fail(Status(*errors.USERS_CHANGED))
+            call.fail(errors.USERS_CHANGED.status())
         elif call.permissions_changed is not None:
             call.permissions_changed()
 

@@ -106,7 +106,7 @@ class Passwords:
     async def _turn(self, *key: str) -> AsyncIterator[None]:
         queue = self._queues.setdefault(key, _Queue())
         if queue.waiting >= WAITING_PER_QUEUE:
-            raise Status(*errors.TOO_MANY_REQUESTS)
+            raise errors.TOO_MANY_REQUESTS.status()
         queue.waiting += 1
         try:
             async with queue.lock:

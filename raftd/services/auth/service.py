@@ -23,6 +23,7 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import CALLER_METADATA
 from raftd.shared.frontend.backup_age import BackupAge
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import auth_pb2
 from raftd.shared.tls.identity import Role
 from raftd.shared.transport.call import Call
@@ -91,7 +92,7 @@ class Auth:
             text = (
                 "raftd: a member of an older release does not know users and roles: upgrade all members first"
             )
-            raise Status(errors.UNAVAILABLE, text, errors.NOT_DONE_OUTCOME)
+            raise Status(errors.UNAVAILABLE, text, Outcome.NOT_DONE)
 
     async def _hash_password(
         self, request: auth_pb2.AuthUserAddRequest | auth_pb2.AuthUserChangePasswordRequest
@@ -118,9 +119,9 @@ class Auth:
             await self._renewals.prepare(policy, call.deadline)
             policy = await self._policy(call)
         if _hash_of(policy, request.name) != hashed or (is_correct and not policy.token_key):
-            raise Status(*errors.USERS_CHANGED)
+            raise errors.USERS_CHANGED.status()
         if not is_correct:
-            raise Status(*(_UNVERIFIED if self._node.quorum.is_lost else errors.AUTH_FAILED))
+            raise (_UNVERIFIED if self._node.quorum.is_lost else errors.AUTH_FAILED).status()
         return auth_pb2.AuthenticateResponse(
             header=self._headers.header(self._node.revision),
             token=token_of(policy, request.name, self._renewals.expiry_s()),
@@ -139,9 +140,9 @@ class Auth:
     ) -> auth_pb2.AuthUserGetResponse:
         policy = await self._policy_of_user(call)
         if policy.enabled and policy.name_of(call.user) != request.name and not policy.is_root(call.user):
-            raise Status(*errors.PERMISSION_DENIED_ERROR)
+            raise errors.PERMISSION_DENIED_ERROR.status()
         if request.name not in policy.users:
-            raise Status(*errors.USER_NOT_FOUND)
+            raise errors.USER_NOT_FOUND.status()
         header = self._headers.header(self._node.revision)
         return auth_pb2.AuthUserGetResponse(header=header, roles=policy.users[request.name].roles)
 
@@ -159,9 +160,9 @@ class Auth:
         if policy.enabled and not policy.is_root(call.user):
             user = policy.users.get(policy.name_of(call.user) or "")
             if user is None or request.role not in user.roles:
-                raise Status(*errors.PERMISSION_DENIED_ERROR)
+                raise errors.PERMISSION_DENIED_ERROR.status()
         if request.role not in policy.roles:
-            raise Status(*errors.ROLE_NOT_FOUND)
+            raise errors.ROLE_NOT_FOUND.status()
         permissions = [_ALL_KEYS] if request.role == ROOT else policy.roles[request.role]
         return auth_pb2.AuthRoleGetResponse(
             header=self._headers.header(self._node.revision),
@@ -187,7 +188,7 @@ class Auth:
         or authentication has been enabled."""
         policy = await self._policy(call)
         if policy.enabled and not policy.name_of(call.user):
-            raise Status(*errors.USERS_CHANGED, outcome=errors.NOT_DONE_OUTCOME)
+            raise errors.USERS_CHANGED.not_done()
         return policy
 
     async def _policy(self, call: Call) -> Policy:
@@ -197,7 +198,7 @@ class Auth:
 def _hash_of(policy: Policy, name: str) -> bytes:
     """Return a user's password hash, or empty if there is no such user. Raises Status."""
     if not policy.enabled:
-        raise Status(*errors.AUTH_NOT_ENABLED)
+        raise errors.AUTH_NOT_ENABLED.status()
     return policy.users[name].password if name in policy.users else b""
 
 

@@ -77,7 +77,7 @@ class Election:
     async def observe(self, request: election_pb2.LeaderRequest, call: Call) -> None:
         def end_if_forbidden() -> None:
             if not self._queues.unary.may_read(call.user, *keys_of(request.name)):
-                call.fail(Status(*errors.PERMISSION_DENIED_ERROR))
+                call.fail(errors.PERMISSION_DENIED_ERROR.status())
 
         call.permissions_changed = end_if_forbidden
         while True:

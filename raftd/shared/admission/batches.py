@@ -19,9 +19,7 @@ from raftd.shared.usage.registry import caller_of
 
 _READS: Final = -1
 """Stands for the session of reads, which have none."""
-_ABANDONED: Final = Status(
-    errors.CANCELLED, "the stream ended, or the leader changed", errors.UNKNOWN_OUTCOME
-)
+_ABANDONED: Final = Status(errors.CANCELLED, "the stream ended, or the leader changed", Outcome.UNKNOWN)
 
 Admitted = Callable[[Batch | None, Sequence[Read], Status | None], None]
 """Called with commands or else reads: to execute them, or to answer them with a refusal. Never raises."""
@@ -111,7 +109,7 @@ class StreamMeter:
         for session, sequence, code, text, body, outcome in results:
             is_refused = False
             if code or self._audited:
-                known = errors.NOT_DONE_OUTCOME if outcome <= Outcome.NOT_DONE else errors.UNKNOWN_OUTCOME
+                known = Outcome.NOT_DONE if outcome <= Outcome.NOT_DONE else Outcome.UNKNOWN
                 is_ok = code == errors.OK and outcome == Outcome.DEFINITE
                 is_refused = self._record(session, sequence, body if is_ok else Status(code, text, known))
             flights = self._flights.get(session)

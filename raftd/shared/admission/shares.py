@@ -4,6 +4,7 @@ from typing import Final
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.outcomes import Outcome
 
 RESERVE_DIVISOR: Final = 5
 """Beyond a shared bound lies a reserve of the bound divided by this, for the clients that hold little."""
@@ -22,6 +23,4 @@ def has_share(held: int, total: int, bound: int) -> bool:
 def limit_reached(limit: str) -> Status:
     """Return the error for a client that is above its share of a limit. It begins with etcd's text."""
     code, text = errors.TOO_MANY_REQUESTS
-    return Status(
-        code, f"{text}: this client holds too much of the limit of {limit}", errors.NOT_DONE_OUTCOME
-    )
+    return Status(code, f"{text}: this client holds too much of the limit of {limit}", Outcome.NOT_DONE)

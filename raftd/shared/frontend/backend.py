@@ -65,7 +65,7 @@ def wants_leader(metadata: Mapping[str, str]) -> bool:
 def check_leader_wanted(leadership: Leadership, metadata: Mapping[str, str]) -> None:
     """Raise Status if no leader is known and the client does not want to wait for one."""
     if not leadership.has_leader and wants_leader(metadata):
-        raise errors.Status(*errors.NO_LEADER, outcome=errors.NOT_DONE_OUTCOME)
+        raise errors.NO_LEADER.not_done()
 
 
 async def fail_without_leader(leadership: Leadership, election_timeout_s: float) -> None:
@@ -78,4 +78,4 @@ async def fail_without_leader(leadership: Leadership, election_timeout_s: float)
             while not leadership.has_leader:
                 await leadership.wait_change()
         if not leadership.has_leader:
-            raise errors.Status(*errors.NO_LEADER)
+            raise errors.NO_LEADER.status()

@@ -9,6 +9,7 @@ from google.protobuf.message import DecodeError, Message
 from raftd.shared import errors
 from raftd.shared.budgets import SMALL_BYTES
 from raftd.shared.errors import Status
+from raftd.shared.outcomes import Outcome
 
 _Request = TypeVar("_Request", bound=Message)
 _Checked = TypeVar("_Checked")
@@ -38,5 +39,5 @@ def parse(request_type: type[_Request], serialized: bytes) -> _Request:
         request.ParseFromString(serialized)
     except DecodeError as error:
         text = f"malformed {request_type.__name__}: {error}"
-        raise Status(errors.INTERNAL, text, errors.NOT_DONE_OUTCOME) from error
+        raise Status(errors.INTERNAL, text, Outcome.NOT_DONE) from error
     return request

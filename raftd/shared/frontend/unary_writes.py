@@ -11,7 +11,7 @@ from typing import Final
 import trio
 
 from raftd.shared import errors
-from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
+from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import SHUTDOWN_STEP_S
 from raftd.shared.session.limits import SERVER_LIMITS, SessionLimits
@@ -43,7 +43,7 @@ class UnaryWrites(ABC):
             pipeline.queues.count >= pipeline.limits.operations_max
             or pipeline.queues.size_bytes > pipeline.limits.bytes_max
         ):
-            raise Status(*errors.TOO_MANY_REQUESTS, outcome=NOT_DONE_OUTCOME)
+            raise errors.TOO_MANY_REQUESTS.not_done()
         session = self._sessions.get(call.user) or self._open_session(call.user)
         withdraw = session.begin(
             kind, request, self._deadline(call.deadline), partial(self._finish, kind, request, call)
@@ -82,18 +82,15 @@ class UnaryWrites(ABC):
         call.finish(self._status_of(result))
 
     def _status_of(self, result: Result) -> Status:
-        # A command that was refused has changed nothing, because all checks precede all writes.
-        outcome = UNKNOWN_OUTCOME if result.outcome == Outcome.UNKNOWN else NOT_DONE_OUTCOME
-        if result.outcome == Outcome.UNKNOWN and result.code not in (
-            errors.OK,
-            errors.UNKNOWN,
-            errors.UNAVAILABLE,
-        ):
+        error = errors.Error(result.code or errors.UNAVAILABLE, result.text or errors.TIMEOUT.text)
+        if result.outcome == Outcome.UNKNOWN:
             # Stock clients take any other code for a rejection, and might retry a write that was done.
-            return Status(*errors.TIMEOUT_CONNECTION_LOST, outcome=outcome)
-        if result.outcome == Outcome.NOT_DONE and (result.code, result.text) == errors.TIMEOUT:
-            return Status(*self._timeout_error(), outcome=outcome)
-        return Status(result.code or errors.UNAVAILABLE, result.text or errors.TIMEOUT.text, outcome)
+            is_understood = error.code in (errors.UNKNOWN, errors.UNAVAILABLE)
+            return (error if is_understood else errors.TIMEOUT_CONNECTION_LOST).unknown()
+        if result.outcome == Outcome.NOT_DONE and errors.TIMEOUT.matches(result):
+            return self._timeout_error().not_done()
+        # A command that was refused has changed nothing, because all checks precede all writes.
+        return error.not_done()
 
     # Implemented by nodes and proxies.
 

@@ -54,7 +54,7 @@ def refusal_text(status: Status) -> str:
     return f"rpc error: code = {name} desc = {status.text}"
 
 
-PERMISSION_DENIED_REASON: Final = refusal_text(Status(*errors.PERMISSION_DENIED_ERROR))
+PERMISSION_DENIED_REASON: Final = refusal_text(errors.PERMISSION_DENIED_ERROR.status())
 
 
 def refusal_of(reason: str) -> Status:

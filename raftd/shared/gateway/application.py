@@ -36,9 +36,9 @@ PARSED_INLINE_BYTES: Final = SMALL_BYTES
 """A larger request body is parsed on a thread. This one takes 10 ms if it is all small operations."""
 PARSER_THREADS: Final = 2
 """They share the GIL, so the second one only keeps other bodies from waiting for a very large one."""
-_WRONG_METHOD: Final = (errors.UNIMPLEMENTED, "Method Not Allowed")
+_WRONG_METHOD: Final = errors.Error(errors.UNIMPLEMENTED, "Method Not Allowed")
 _NO_V2: Final = "etcd's v2 API is not served; use a client for v3\n"
-_STOPPING: Final = (errors.UNAVAILABLE, "the server is stopping")
+_STOPPING: Final = errors.Error(errors.UNAVAILABLE, "the server is stopping")
 
 
 class Gateway:
@@ -88,7 +88,7 @@ class Gateway:
                     exchange.admit(HEALTH_METHOD)
                     await exchange.respond(*await self._health(exchange.query))
                 case _, "/version" | "/health":
-                    raise Status(*_WRONG_METHOD)
+                    raise _WRONG_METHOD.status()
                 case _, path if path.split("/")[1:2] == ["v2"]:
                     # Clients of v2 take a 404 with a JSON body to mean that the key does not exist.
                     await exchange.respond(404, _NO_V2, b"text/plain; charset=utf-8")
@@ -104,7 +104,7 @@ class Gateway:
         if route is None:
             raise Status(errors.NOT_FOUND, "Not Found")
         if exchange.method != "POST":
-            raise Status(*_WRONG_METHOD)
+            raise _WRONG_METHOD.status()
         exchange.check_site(self._hosts)
         calls, code = self._traffic.calls_of(route.method), errors.CANCELLED
         calls.started += 1
@@ -203,7 +203,7 @@ class Gateway:
         await self._stopping.wait()
         if not route.method.is_open_ended:
             await trio.sleep(self._grace_s)
-        raise Status(*_STOPPING)
+        raise _STOPPING.status()
 
 
 async def _end_when_unauthorized(exchange: Exchange, route: Route) -> None:

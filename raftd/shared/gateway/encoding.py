@@ -29,7 +29,7 @@ def parse(body: bytes, kind: type[Message]) -> list[Message]:
     Status."""
     # Decoding cannot be interrupted, even on a thread. Base64 has none of these characters.
     if sum(map(body.count, (b",", b"[", b"{"))) > VALUES_MAX:
-        raise Status(*errors.REQUEST_TOO_LARGE)
+        raise errors.REQUEST_TOO_LARGE.status()
     try:
         text = body.decode().strip()
         if not text:

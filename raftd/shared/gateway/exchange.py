@@ -105,7 +105,7 @@ class Exchange:
                 size_bytes += len(part)
                 self.account.count_received(len(part))
                 if size_bytes - _REQUEST_OVERHEAD_BYTES > BODY_BYTES:
-                    raise Status(*errors.REQUEST_TOO_LARGE)
+                    raise errors.REQUEST_TOO_LARGE.status()
         finally:
             self.account.count_received(-size_bytes)
         return b"".join(parts)

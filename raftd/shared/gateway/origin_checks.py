@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.outcomes import Outcome
 
 _OWN: Final = ("same-origin", "none")
 """The values of Sec-Fetch-Site for this server's own pages, and for a URL that the user typed."""
@@ -64,4 +65,4 @@ def _is_ip_address(name: str) -> bool:
 
 
 def _refusal(text: str) -> Status:
-    return Status(errors.PERMISSION_DENIED, text, errors.NOT_DONE_OUTCOME)
+    return Status(errors.PERMISSION_DENIED, text, Outcome.NOT_DONE)

@@ -1,4 +1,4 @@
-"""The enums for a command's kind and its outcome."""
+"""The kinds of command that a session carries."""
 
 from enum import IntEnum
 
@@ -26,17 +26,3 @@ class Kind(IntEnum):
     RENEW_TOKENS = 13
     """Proposed only by members. Extends the lifetime of tokens that are in use
     (`raftd.kv.auth.token_renewals`)."""
-
-
-class Outcome(IntEnum):
-    """What is known about whether a command was executed."""
-
-    DEFINITE = 0
-    """The result is final: the code OK means done, and any other code means that nothing changed."""
-    NOT_DONE = 1
-    """The command was not executed and will not be: it never entered the log."""
-    UNKNOWN = 2
-    """The outcome is unknown: this attempt was not executed, or its reply is lost. The text says which."""
-    SESSION_EXPIRED = 3
-    """The session is unknown or has expired. This attempt had no effect; the outcome of earlier attempts is
-    unknown."""

@@ -13,10 +13,10 @@ import msgspec
 
 from raftd.shared.encoding.msgpack_packer import pack
 from raftd.shared.errors import INTERNAL, OK, Status
+from raftd.shared.outcomes import Outcome as Outcome
 from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
 from raftd.shared.session.fast_codec import headers_only
 from raftd.shared.session.kinds import Kind as Kind
-from raftd.shared.session.kinds import Outcome as Outcome
 
 Number = Annotated[int, msgspec.Meta(ge=0)]
 _Row = TypeVar("_Row", bound=tuple[Any, ...])

@@ -427,7 +427,7 @@ def _was_never_read(end: DriveResult) -> bool:
     credentials were rejected."""
     if end.served or end.error is None:
         return False
-    is_refused = (end.error.code, end.error.text) in errors.SIGN_IN_NEEDED
+    is_refused = errors.needs_sign_in(end.error)
     return is_refused or never_sent(end.error) or end.error.code == errors.UNIMPLEMENTED
 
 

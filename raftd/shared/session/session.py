@@ -361,7 +361,7 @@ class Session(CommandQueue):
             registered = Registered.FromString(result.body)
             self._registration = _Registration(registered.session, self._finish)
             self.cluster_id = registered.cluster_id
-        elif (result.code, result.text) != errors.TIMEOUT:  # after a timeout, `fill` tries again
+        elif not errors.TIMEOUT.matches(result):  # after a timeout, `fill` tries again
             # Even if the registration's own outcome is unknown, the commands that need it were never sent.
             self.end_all(result.code or errors.UNAVAILABLE, result.text)
 

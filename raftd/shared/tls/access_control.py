@@ -12,9 +12,10 @@ from functools import lru_cache, partial
 from typing import Final
 
 from raftd.shared import errors
-from raftd.shared.errors import NOT_DONE_OUTCOME, Status
+from raftd.shared.errors import Status
 from raftd.shared.limits import CACHE_ENTRIES
 from raftd.shared.log import get_logger
+from raftd.shared.outcomes import Outcome
 from raftd.shared.tls.etcd_peers import PeerRules
 from raftd.shared.tls.identity import (
     CLIENT_ROLES,
@@ -207,8 +208,8 @@ class Guard:
             fields["identity"] = str(identity)
         self._refusals.report("call refused", **fields)
         if reason.startswith("certificate: "):
-            return Status(errors.UNAUTHENTICATED, f"the {reason}", NOT_DONE_OUTCOME)
-        return Status(*errors.PERMISSION_DENIED_ERROR, outcome=NOT_DONE_OUTCOME)
+            return Status(errors.UNAUTHENTICATED, f"the {reason}", Outcome.NOT_DONE)
+        return errors.PERMISSION_DENIED_ERROR.not_done()
 
 
 def _read(

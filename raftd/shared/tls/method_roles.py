@@ -7,7 +7,8 @@ proxies. A proxy's call on behalf of a client is also checked against that clien
 from collections.abc import Mapping
 from typing import Final
 
-from raftd.shared.errors import NOT_DONE_OUTCOME, PERMISSION_DENIED_ERROR, Status
+from raftd.shared.errors import PERMISSION_DENIED_ERROR, Status
+from raftd.shared.outcomes import Outcome
 from raftd.shared.tls.identity import ADMIN_ROLES, CLIENT_ROLES, Role
 
 _ALL: Final = CLIENT_ROLES | {Role.PROXY}
@@ -23,7 +24,7 @@ def admin_needed(role: Role) -> Status:
     code, text = PERMISSION_DENIED_ERROR
     how = "issue one under a new name: clientctl certs issue --admin NAME"
     return Status(
-        code, f"{text}: this needs a certificate with the role admin, not {role}; {how}", NOT_DONE_OUTCOME
+        code, f"{text}: this needs a certificate with the role admin, not {role}; {how}", Outcome.NOT_DONE
     )
 
 

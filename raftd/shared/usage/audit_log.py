@@ -15,6 +15,7 @@ from raftd.shared import budgets, errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import POLL_S, SHUTDOWN_STEP_S
 from raftd.shared.log import get_logger
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import auth_pb2, rpc_pb2
 from raftd.shared.usage.operations import LOGGED_BYTES, Keys, as_text, keys_of, parsed
 
@@ -174,9 +175,7 @@ def _line(record: _Record) -> dict[str, Any] | None:
 def _result_of(status: Status) -> str:
     if errors.is_refusal(status):
         return "refused"
-    is_unknown = status.outcome == errors.UNKNOWN_OUTCOME or (
-        not status.outcome and status.code in _UNCERTAIN
-    )
+    is_unknown = status.outcome == Outcome.UNKNOWN or (status.outcome is None and status.code in _UNCERTAIN)
     return "unknown" if is_unknown else "failed"
 
 

@@ -237,7 +237,7 @@ async def test_servers_without_watches(autojump_clock: MockClock, server: WatchS
 async def test_a_watch_moves_on_from_a_server_without_a_leader(autojump_clock: MockClock) -> None:
     history = History()
     history.add("k")
-    lost = WatchServer(history, refusal=Status(*errors.NO_LEADER))
+    lost = WatchServer(history, refusal=errors.NO_LEADER.status())
     async with client_of(lost, WatchServer(history)) as client:
         async with client.watch("k", start_revision=2) as watch:
             assert await read(watch, 1) == [(2, b"k")]

@@ -11,6 +11,7 @@ from google.protobuf.descriptor import MethodDescriptor
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import (
     LeaseKeepAliveResponse,
@@ -225,6 +226,6 @@ class _Link:
             self._nursery.start_soon(self._server.serve, method.name, theirs)
         else:
             text = f"failed to connect to all addresses; last error: {self._address} refused"
-            theirs.close(Status(errors.UNAVAILABLE, text, errors.NOT_DONE_OUTCOME))
+            theirs.close(Status(errors.UNAVAILABLE, text, Outcome.NOT_DONE))
         yield ours
         ours.close()

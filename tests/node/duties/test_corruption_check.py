@@ -14,7 +14,8 @@ from raftd.duties.alarms import Alarms
 from raftd.duties.corruption_check import _DAMAGED, verdicts
 from raftd.kv.schema.version_rows import REVISIONS
 from raftd.shared import errors
-from raftd.shared.errors import NOT_DONE_OUTCOME, Status
+from raftd.shared.errors import Status
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import peer_pb2, rpc_pb2
 from raftd.shared.pb.peer_pb2 import AGREES, DIFFERS, UNDECIDED
 from raftd.store.tables.row_encoding import decode_row, encode_rows
@@ -184,7 +185,7 @@ async def test_no_writes_while_no_majority_agrees(tmp_path: Path) -> None:
         await one.put(b"key", b"right")
         await change_stopped(members, one, wrong)
         await compare(members)
-        corrupt = (*errors.CORRUPT, NOT_DONE_OUTCOME)
+        corrupt = (*errors.CORRUPT, Outcome.NOT_DONE)
         for member in members.all:
             assert await refused(member, KV["Put"], PUT) == corrupt
             assert await refused(member, KV["DeleteRange"], rpc_pb2.DeleteRangeRequest(key=b"key")) == corrupt

@@ -12,7 +12,8 @@ from clientctl.client import Client
 from raftd.core.messages import EntryKind
 from raftd.node.read import run_read
 from raftd.shared import errors
-from raftd.shared.errors import NOT_DONE_OUTCOME, Status
+from raftd.shared.errors import Status
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import auth_pb2, peer_pb2, rpc_pb2
 from tests.support.archives import unpack
 from tests.support.methods import KV, MAINTENANCE
@@ -103,7 +104,7 @@ async def test_a_diverged_majority_does_not_outvote_the_member_that_is_right(tmp
         await compare(members)
         assert not right.server.duties.alarms.own_data.is_raised
         assert await right.get(b"key") == b"skipped"
-        assert await refused(right, KV["Put"], PUT) == (*errors.CORRUPT, NOT_DONE_OUTCOME)
+        assert await refused(right, KV["Put"], PUT) == (*errors.CORRUPT, Outcome.NOT_DONE)
         for member in wrong:
             assert is_diverged(member)
             with pytest.raises(Status, match="the data of this node differ"):
@@ -122,7 +123,7 @@ async def test_a_member_with_writes_that_the_leader_lacks_keeps_them_and_stops_a
         await write_until(others[0], lambda: others[0].node.gates.is_corrupt)
         await compare(members)
         assert await alarms(others[0]) == {ahead.node.raft.node_id}
-        assert await refused(others[0], KV["Put"], PUT) == (*errors.CORRUPT, NOT_DONE_OUTCOME)
+        assert await refused(others[0], KV["Put"], PUT) == (*errors.CORRUPT, Outcome.NOT_DONE)
         assert await ahead.get(b"key") == b"skipped"
 
 
@@ -138,7 +139,7 @@ async def test_if_all_members_lack_a_write_the_operator_decides(tmp_path, size):
         await write_until(leader, lambda: all(map(is_diverged, members.all)))
         await compare(members)
         await until(lambda: len(leader.server.duties.alarms.corrupt()) == size)
-        assert await refused(leader, KV["Put"], PUT) == (*errors.CORRUPT, NOT_DONE_OUTCOME)
+        assert await refused(leader, KV["Put"], PUT) == (*errors.CORRUPT, Outcome.NOT_DONE)
         async with Client([leader.address]) as client:
             assert len((await client.alarm_disarm()).alarms) == size
             await client.put("after", "v")

@@ -3,8 +3,8 @@
 import pytest
 
 from raftd.duties.member_rules import Situation, changed
-from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.peer_pb2 import MemberChange
 from raftd.store import ClusterIdentity, Member, MemberRole
 from raftd.store.meta.membership import decode_membership, encode_membership
@@ -32,5 +32,5 @@ def change(
 def refusal(action: str, *arguments: object, **fields: object) -> tuple[int, str]:
     with pytest.raises(Status) as refused:
         change(action, *arguments, **fields)
-    assert refused.value.outcome == errors.NOT_DONE_OUTCOME
+    assert refused.value.outcome == Outcome.NOT_DONE
     return refused.value.code, refused.value.text

@@ -8,6 +8,7 @@ from raftd.core.messages import AppendEntriesReply
 from raftd.duties import member_changes
 from raftd.duties.member_rules import removal_refusal
 from raftd.shared import errors
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.rpc_pb2 import MemberRemoveRequest
 from raftd.store import ClusterIdentity
 from raftd.store.meta.membership import Declaration
@@ -61,7 +62,7 @@ async def test_a_member_that_only_answers_is_not_relied_on(tmp_path, monkeypatch
         with monkeypatch.context() as patch:
             patch.setattr(member_changes, "TEST_WRITE_TIMEOUTS", 0.05)
             code, _, outcome = await refused(leader, SERVICE["MemberRemove"], removal)
-        assert (code, outcome) == (errors.FAILED_PRECONDITION, errors.NOT_DONE_OUTCOME)
+        assert (code, outcome) == (errors.FAILED_PRECONDITION, Outcome.NOT_DONE)
         assert len(leader.node.raft.voters) == 3
 
 

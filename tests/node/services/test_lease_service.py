@@ -9,6 +9,7 @@ import trio
 from raftd.kv.limits import LIMITS
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import rpc_pb2, session_pb2
 from raftd.shared.session.messages import Batch, Command, Kind, Result, encode_request
 from raftd.shared.transport.client.channel import connect
@@ -25,7 +26,7 @@ MAX_TTL_S = LIMITS.max_lease_ttl_s
 async def refused(member: Member, method: Any, request: Any) -> tuple[int, str]:
     with pytest.raises(Status) as raised:
         await member.call(method, request)
-    assert raised.value.outcome == errors.NOT_DONE_OUTCOME
+    assert raised.value.outcome == Outcome.NOT_DONE
     return raised.value.code, raised.value.text
 
 

@@ -13,8 +13,9 @@ from raftd.kv import StateMachine
 from raftd.kv.requests import validation
 from raftd.node.read import Read, run_read
 from raftd.shared import errors, limits
-from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
+from raftd.shared.errors import Status
 from raftd.shared.etcd.version import ETCD_VERSION
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import health_pb2, rpc_pb2, session_pb2, table_pb2
 from raftd.shared.process.daemon import EXIT_OK
 from raftd.shared.session.messages import Batch, Command, Kind, encode_request
@@ -135,15 +136,15 @@ async def test_bad_requests_get_etcds_errors(tmp_path: Path) -> None:
         for member in (leader, followers[0]):
             assert await refused(member, KV["Put"], put(value=b"v")) == (
                 *errors.KEY_NOT_PROVIDED,
-                NOT_DONE_OUTCOME,
+                Outcome.NOT_DONE,
             )
             # Known only once it is applied, at the leader.
             assert await refused(member, KV["Put"], put(key=b"absent", ignore_value=True)) == (
                 *errors.KEY_NOT_FOUND,
-                NOT_DONE_OUTCOME,
+                Outcome.NOT_DONE,
             )
             large = put(key=b"k", value=bytes(1536 * 1024))
-            assert await refused(member, KV["Put"], large) == (*errors.REQUEST_TOO_LARGE, NOT_DONE_OUTCOME)
+            assert await refused(member, KV["Put"], large) == (*errors.REQUEST_TOO_LARGE, Outcome.NOT_DONE)
             twice = txn(success=[rpc_pb2.RequestOp(request_put=put(key=b"k"))] * 2)
             assert (await refused(member, KV["Txn"], twice))[:2] == errors.DUPLICATE_KEY
             assert (await refused(member, KV["Range"], put_range()))[:2] == errors.KEY_NOT_PROVIDED
@@ -172,7 +173,7 @@ async def test_a_padded_request_may_still_be_too_large(tmp_path: Path) -> None:
         (member,) = members.all
         for method, request in (("Put", 3 * value + again), ("Compact", unknown_field)):
             answer = await refused(member, KV[method], request, raw=True)
-            assert answer == (*errors.REQUEST_TOO_LARGE, NOT_DONE_OUTCOME)
+            assert answer == (*errors.REQUEST_TOO_LARGE, Outcome.NOT_DONE)
 
 
 async def test_a_hash_is_of_all_that_is_applied(tmp_path: Path) -> None:
@@ -215,7 +216,7 @@ async def test_one_node_left_of_three(tmp_path: Path, early_answers: None) -> No
         node = survivor.node
         assert await survivor.get(b"k", serializable=True) == b"v"
         put, get = rpc_pb2.PutRequest(key=b"k", value=b"w"), rpc_pb2.RangeRequest(key=b"k")
-        assert await refused(survivor, KV["Put"], put, timeout=1) == (*errors.NO_LEADER, NOT_DONE_OUTCOME)
+        assert await refused(survivor, KV["Put"], put, timeout=1) == (*errors.NO_LEADER, Outcome.NOT_DONE)
         assert (await refused(survivor, KV["Range"], get, timeout=1))[:2] == errors.TIMEOUT
         impatient = {"hasleader": "true"}
         assert (await refused(survivor, KV["Put"], put, metadata=impatient))[:2] == errors.NO_LEADER
@@ -254,7 +255,7 @@ async def test_an_unknown_outcome_is_reported_as_unknown(tmp_path: Path, early_a
         put = rpc_pb2.PutRequest(key=b"k", value=b"v")
         for member in (leader, followers[0]):
             answer = await refused(member, KV["Put"], put, timeout=1)
-            assert answer == (*errors.TIMEOUT, UNKNOWN_OUTCOME)
+            assert answer == (*errors.TIMEOUT, Outcome.UNKNOWN)
         assert await leader.get(b"k", serializable=True) is None
         for follower in followers:
             follower.kept_back.clear()
@@ -279,7 +280,7 @@ async def test_too_many_writes_are_refused_and_not_done(
             put = rpc_pb2.PutRequest(key=b"refused")
             for member in (leader, followers[0]):
                 answer = await refused(member, KV["Put"], put)
-                assert answer == (*errors.TOO_MANY_REQUESTS, NOT_DONE_OUTCOME)
+                assert answer == (*errors.TOO_MANY_REQUESTS, Outcome.NOT_DONE)
             for follower in followers:
                 follower.kept_back.clear()
         assert await leader.get(b"refused") is None

@@ -19,7 +19,8 @@ from raftd.node.write_gates import WriteGates
 from raftd.peers.links import PeerLinks
 from raftd.services.writes import Writes
 from raftd.shared import errors, limits
-from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
+from raftd.shared.errors import Status
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import peer_pb2
 from raftd.shared.session.messages import Kind
 
@@ -76,8 +77,8 @@ async def test_the_wait_for_an_unreachable_leader_ends_at_the_deadline(
     autojump_clock: MockClock,
 ) -> None:
     """The leader's heartbeats arrive, but the link to it is down: the write fails as not done (hazard 92)."""
-    process = Process(replies=[Status(*errors.LEADER_CHANGED, outcome=NOT_DONE_OUTCOME)])
-    assert await process.fail() == (*errors.TIMEOUT, NOT_DONE_OUTCOME)
+    process = Process(replies=[errors.LEADER_CHANGED.not_done()])
+    assert await process.fail() == (*errors.TIMEOUT, Outcome.NOT_DONE)
     assert len(process.forwarded) > 1
 
 
@@ -93,15 +94,15 @@ async def test_it_goes_once_to_the_leader_that_takes_it(autojump_clock: MockCloc
 @pytest.mark.parametrize(
     ("reply", "failure"),
     [
-        (Status(errors.UNAVAILABLE, "gone"), (*errors.TIMEOUT_CONNECTION_LOST, UNKNOWN_OUTCOME)),
-        (Status(errors.DEADLINE_EXCEEDED, "late"), (*errors.TIMEOUT_CONNECTION_LOST, UNKNOWN_OUTCOME)),
+        (Status(errors.UNAVAILABLE, "gone"), (*errors.TIMEOUT_CONNECTION_LOST, Outcome.UNKNOWN)),
+        (Status(errors.DEADLINE_EXCEEDED, "late"), (*errors.TIMEOUT_CONNECTION_LOST, Outcome.UNKNOWN)),
         (
             Reply(outcome=Reply.UNKNOWN, code=errors.TIMEOUT[0], text=errors.TIMEOUT[1]),
-            (*errors.TIMEOUT, UNKNOWN_OUTCOME),
+            (*errors.TIMEOUT, Outcome.UNKNOWN),
         ),
         (
             Reply(outcome=Reply.NOT_DONE, code=errors.TOO_MANY_REQUESTS[0], text=errors.TOO_MANY_REQUESTS[1]),
-            (*errors.TOO_MANY_REQUESTS, NOT_DONE_OUTCOME),
+            (*errors.TOO_MANY_REQUESTS, Outcome.NOT_DONE),
         ),
     ],
 )
@@ -116,7 +117,7 @@ async def test_what_is_unknown_is_never_sent_again(
 
 async def test_without_a_leader_it_waits(autojump_clock: MockClock) -> None:
     process = Process(SoftState(Role.FOLLOWER, 1, None))
-    assert await process.fail() == (*errors.NO_LEADER, NOT_DONE_OUTCOME)
+    assert await process.fail() == (*errors.NO_LEADER, Outcome.NOT_DONE)
     async with trio.open_nursery() as nursery:
 
         @nursery.start_soon
@@ -129,9 +130,9 @@ async def test_without_a_leader_it_waits(autojump_clock: MockClock) -> None:
         assert await process.write() == DONE
 
 
-@pytest.mark.parametrize(("is_withdrawn", "outcome"), [(True, NOT_DONE_OUTCOME), (False, UNKNOWN_OUTCOME)])
+@pytest.mark.parametrize(("is_withdrawn", "outcome"), [(True, Outcome.NOT_DONE), (False, Outcome.UNKNOWN)])
 async def test_at_the_deadline_it_matters_whether_a_log_holds_it(
-    autojump_clock: MockClock, is_withdrawn: bool, outcome: str
+    autojump_clock: MockClock, is_withdrawn: bool, outcome: Outcome
 ) -> None:
     process = leading()
     process.is_withdrawn = is_withdrawn
@@ -149,11 +150,11 @@ async def test_what_was_overwritten_goes_to_the_next_leader(autojump_clock: Mock
 async def test_an_overload_is_reported_at_once(autojump_clock: MockClock) -> None:
     process = leading()
     process.answer = lambda submission: submission.done(Refusal.OVERLOADED)
-    assert await process.fail() == (*errors.TOO_MANY_REQUESTS, NOT_DONE_OUTCOME)
+    assert await process.fail() == (*errors.TOO_MANY_REQUESTS, Outcome.NOT_DONE)
 
 
 async def test_a_deadline_that_has_passed_submits_nothing(autojump_clock: MockClock) -> None:
     """Hazard 92."""
     process = leading()
     process.answer = lambda submission: pytest.fail("submitted")
-    assert await process.fail(-0.01) == (*errors.TIMEOUT, NOT_DONE_OUTCOME)
+    assert await process.fail(-0.01) == (*errors.TIMEOUT, Outcome.NOT_DONE)

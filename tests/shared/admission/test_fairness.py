@@ -14,6 +14,7 @@ from raftd.shared.admission.lanes import Lanes, Ticket
 from raftd.shared.admission.shares import has_share
 from raftd.shared.budgets import LATENCY_GOAL_S
 from raftd.shared.limits import LOG_LINES, REQUEST_TIMEOUT_S, SLOW_INTERVAL_S
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.rpc_pb2 import PutRequest
 from raftd.shared.usage.client import Client
 from raftd.shared.usage.samples import SAMPLES_MAX, PrefixSamples
@@ -110,7 +111,7 @@ async def test_a_wait_ends_unless_its_caller_is_patient_and_leaves_nothing_behin
     first, refused, patient = (Put(lanes, client, 10**6, started, it) for it in (0, 0, 60))
     assert client.queued_bytes == lanes.queued_bytes > 2 * 10**6
     lanes.expire(clock[0] + REQUEST_TIMEOUT_S + 1)
-    assert (refused.refusal.outcome, patient.refusal) == ("not-done", None)
+    assert (refused.refusal.outcome, patient.refusal) == (Outcome.NOT_DONE, None)
     first.release()
     await wait_all_tasks_blocked()
     assert started == [first, patient]

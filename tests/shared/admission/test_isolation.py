@@ -20,6 +20,7 @@ from raftd.shared.admission.admission import FairAdmission
 from raftd.shared.errors import Status
 from raftd.shared.http2.client import ClientConnection
 from raftd.shared.http2.grpc import request_block
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.method import path_of
@@ -148,7 +149,7 @@ async def json_put(address, value):
     answer = await http.get(address, "/v3/kv/put", method="POST", body=body)
     if answer.status != 200:
         error = json.loads(answer.text)
-        raise Status(error["code"], error["message"], errors.NOT_DONE_OUTCOME)
+        raise Status(error["code"], error["message"], Outcome.NOT_DONE)
 
 
 @pytest.mark.sample(first=1)
@@ -243,7 +244,7 @@ async def test_a_flood_beyond_the_queue_is_refused_by_name_and_not_done(server, 
             await until(lambda: len(refusals) + admission.lanes.delayed == 60)
             blocker.admitted_at = time.monotonic()
             admission.lanes.large.leave(blocker, blocker.admitted_at)
-        assert set(refusals) == {(errors.RESOURCE_EXHAUSTED, "1 MiB of queued requests", "not-done")}
+        assert set(refusals) == {(errors.RESOURCE_EXHAUSTED, "1 MiB of queued requests", Outcome.NOT_DONE)}
         assert (await good.unary(KV["Range"], rpc.RangeRequest(key=b"f"))).kvs[0].version == 60 - len(
             refusals
         )

@@ -10,7 +10,6 @@ from prometheus_client.openmetrics.parser import text_string_to_metric_families 
 from prometheus_client.parser import text_string_to_metric_families as classic
 
 from raftd.shared import errors
-from raftd.shared.errors import Status
 from raftd.shared.process.histogram import Histogram
 from raftd.shared.process.metrics import counter, counters, gauge, histogram
 from raftd.shared.process.monitoring import Check, Monitoring, Page
@@ -28,7 +27,7 @@ async def bad() -> str:
 
 
 async def refused() -> str:
-    raise Status(*errors.NO_LEADER)
+    raise errors.NO_LEADER.status()
 
 
 async def slow() -> str:

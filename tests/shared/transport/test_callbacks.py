@@ -12,6 +12,7 @@ import trio.testing
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.channel import Channel, connect
@@ -49,7 +50,7 @@ class Starting(Host):
                     trio.lowlevel.checkpoint, lambda _: self.start(rpc_pb2.PutRequest(key=b"bug"), call)
                 )
             case b"refuse":
-                call.finish(Status(*REFUSAL, "not-done"))
+                call.finish(Status(*REFUSAL, Outcome.NOT_DONE))
             case b"bug":
                 raise Bug("on purpose")
             case b"now":
@@ -130,7 +131,7 @@ async def test_a_refusal_travels_with_its_outcome(monkeypatch: pytest.MonkeyPatc
     async with starting(monkeypatch) as (_, channel):
         with pytest.raises(Status) as refused:
             await put(channel, b"refuse")
-        assert (refused.value.code, refused.value.text, refused.value.outcome) == (*REFUSAL, "not-done")
+        assert (refused.value.code, refused.value.text, refused.value.outcome) == (*REFUSAL, Outcome.NOT_DONE)
 
 
 @pytest.mark.parametrize("key", [b"bug", b"bug after a wait"])

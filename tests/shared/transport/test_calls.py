@@ -20,6 +20,7 @@ from raftd.shared.errors import (
     UNIMPLEMENTED,
     Status,
 )
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import kv_pb2, peer_pb2, rpc_pb2
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.channel import connect
@@ -100,7 +101,7 @@ async def test_a_status_travels_with_text_and_outcome(method: MethodDescriptor, 
     async with hosting_and_calling() as (host, channel):
         with pytest.raises(Status) as failure:
             await call(channel, method, wish)
-        assert (failure.value.code, failure.value.text, failure.value.outcome) == (*REFUSAL, "not-done")
+        assert (failure.value.code, failure.value.text, failure.value.outcome) == (*REFUSAL, Outcome.NOT_DONE)
         assert host.failures == []
 
 
@@ -218,7 +219,7 @@ async def test_a_call_to_a_stopped_server_is_unavailable_and_certainly_not_done(
     async with connect(host.address, isolated=True) as channel:
         with pytest.raises(Status) as failure:
             await call(channel, UNARY, b"do")
-    assert (failure.value.code, failure.value.outcome) == (UNAVAILABLE, "not-done")
+    assert (failure.value.code, failure.value.outcome) == (UNAVAILABLE, Outcome.NOT_DONE)
 
 
 async def test_a_forwarded_connect_failure_says_nothing_of_the_outcome() -> None:
@@ -234,7 +235,7 @@ async def test_a_forwarded_connect_failure_says_nothing_of_the_outcome() -> None
             async with connect(f"127.0.0.1:{port}", isolated=True) as channel:
                 with pytest.raises(Status) as failure:
                     await call(channel, UNARY, b"do")
-                assert (failure.value.code, failure.value.outcome) == (UNAVAILABLE, "unknown")
+                assert (failure.value.code, failure.value.outcome) == (UNAVAILABLE, Outcome.UNKNOWN)
             nursery.cancel_scope.cancel()
 
 

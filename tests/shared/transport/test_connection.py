@@ -15,8 +15,9 @@ import trio
 import trio.testing
 from google.protobuf.descriptor import MethodDescriptor
 
-from raftd.shared.errors import NOT_DONE_OUTCOME, UNAVAILABLE, Status
+from raftd.shared.errors import UNAVAILABLE, Status
 from raftd.shared.http2.frames import PREFACE
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.client.channel import Server, connect
 from raftd.shared.transport.options import LINK_OPTIONS
@@ -298,7 +299,7 @@ async def test_a_call_on_a_channel_that_was_closed() -> None:
         for method in (UNARY, BIDIRECTIONAL):
             with pytest.raises(Status) as failure:
                 await call(channel, method, b"do")
-            assert (failure.value.code, failure.value.outcome) == (UNAVAILABLE, "not-done")
+            assert (failure.value.code, failure.value.outcome) == (UNAVAILABLE, Outcome.NOT_DONE)
 
 
 @pytest.mark.parametrize("wait_for_ready", [False, True])
@@ -313,7 +314,7 @@ async def test_a_channel_that_is_closed_while_it_connects_keeps_no_connection(mo
     async def expect_refusal(channel):
         with pytest.raises(Status, match="the channel was closed") as refused:
             await channel.unary(UNARY, rpc_pb2.PutRequest(key=b"do"), wait_for_ready=wait_for_ready)
-        assert refused.value.outcome == NOT_DONE_OUTCOME
+        assert refused.value.outcome == Outcome.NOT_DONE
 
     monkeypatch.setattr(Server, "_open", open_slowly)
     async with hosting() as host, trio.open_nursery() as nursery:

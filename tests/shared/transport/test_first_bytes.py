@@ -9,6 +9,7 @@ import structlog.testing
 import trio
 
 from raftd.shared.errors import UNAVAILABLE, Status
+from raftd.shared.outcomes import Outcome
 from raftd.shared.tls.access_control import Guard
 from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.identity import Role
@@ -127,7 +128,7 @@ async def test_a_server_that_hangs_is_unavailable(monkeypatch):
         async with connect(f"127.0.0.1:{silent.getsockname()[1]}", isolated=True) as channel:
             with pytest.raises(Status) as failure:
                 await call(channel, UNARY, b"do")
-    assert (failure.value.code, failure.value.outcome) == (UNAVAILABLE, "not-done")
+    assert (failure.value.code, failure.value.outcome) == (UNAVAILABLE, Outcome.NOT_DONE)
 
 
 def test_alpn_is_offered():

@@ -10,6 +10,7 @@ from raftd.shared.admission.unsent import Backlog
 from raftd.shared.errors import Status
 from raftd.shared.frontend.outbox import Outbox
 from raftd.shared.limits import WATCH_SEND_BYTES
+from raftd.shared.outcomes import Outcome
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 from tests.support.streams import in_memory_pair
 
@@ -94,7 +95,7 @@ async def test_half_closing_ends_one_direction() -> None:
         await here.send(3)
 
 
-@pytest.mark.parametrize("error", [None, Status(14, "gone", "unknown")])
+@pytest.mark.parametrize("error", [None, Status(14, "gone", Outcome.UNKNOWN)])
 async def test_the_end_comes_after_what_was_sent_and_to_both(error: Status | None) -> None:
     here, there = in_memory_pair()
     await here.send(1)
@@ -104,7 +105,11 @@ async def test_the_end_comes_after_what_was_sent_and_to_both(error: Status | Non
         with pytest.raises(StreamEnded if error is None else Status) as caught:
             await end.receive_all()
         if isinstance(caught.value, Status):
-            assert (caught.value.code, caught.value.text, caught.value.outcome) == (14, "gone", "unknown")
+            assert (caught.value.code, caught.value.text, caught.value.outcome) == (
+                14,
+                "gone",
+                Outcome.UNKNOWN,
+            )
         with pytest.raises(type(caught.value)):
             await end.send(2)
         with pytest.raises(type(caught.value)):

@@ -123,7 +123,7 @@ class Replica:
         (result,) = self.apply((Kind.TXN, 0, 0, request.SerializeToString()))
         assert self.machine.current_revision(self.transaction) == before
         if (result.code, result.text) == TOO_MUCH_TO_READ:  # only what is applied has a budget
-            raise Status(*TOO_MUCH_TO_READ)
+            raise TOO_MUCH_TO_READ.status()
         if isinstance(answer, Status):
             assert (result.code, result.text) == (answer.code, answer.text)
             raise answer

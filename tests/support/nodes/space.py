@@ -3,15 +3,15 @@
 from typing import Any
 
 from raftd.shared import errors
-from raftd.shared.errors import NOT_DONE_OUTCOME
 from raftd.shared.limits import MIB
+from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import rpc_pb2
 from raftd.store import Space
 from tests.support.methods import MAINTENANCE
 from tests.support.nodes.serving import Member
 
 Alarm = rpc_pb2.AlarmRequest
-NO_SPACE = (*errors.NO_SPACE, NOT_DONE_OUTCOME)
+NO_SPACE = (*errors.NO_SPACE, Outcome.NOT_DONE)
 
 
 def txn(*operations: rpc_pb2.PutRequest | rpc_pb2.DeleteRangeRequest | rpc_pb2.TxnRequest) -> Any:

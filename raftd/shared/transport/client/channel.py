@@ -10,8 +10,9 @@ from typing import Any, Final, TypeVar
 import trio
 from google.protobuf.descriptor import MethodDescriptor
 
-from raftd.shared.errors import DEADLINE_EXCEEDED, NOT_DONE_OUTCOME, UNAVAILABLE, Status
+from raftd.shared.errors import DEADLINE_EXCEEDED, UNAVAILABLE, Status
 from raftd.shared.limits import RETRY_S
+from raftd.shared.outcomes import Outcome
 from raftd.shared.settings.unix_urls import server_name, socket_path
 from raftd.shared.systems import refuse_on_windows, socket_error_text
 from raftd.shared.tasks.awake_clock import Timeout, awake_time
@@ -64,7 +65,7 @@ class Server:
                 async with self._connecting:
                     if self._connection is None or not self._connection.takes_calls:
                         if self._is_closed:
-                            raise Status(UNAVAILABLE, _CLOSED, NOT_DONE_OUTCOME)
+                            raise Status(UNAVAILABLE, _CLOSED, Outcome.NOT_DONE)
                         if self._failures > failures:  # an attempt failed while this call waited
                             raise _copy(self._last_failure)
                         self._connection = await self._attempt()
@@ -89,7 +90,7 @@ class Server:
             raise
         if self._is_closed:  # meanwhile, when there was no connection to close yet
             connection.close()
-            raise Status(UNAVAILABLE, _CLOSED, NOT_DONE_OUTCOME)
+            raise Status(UNAVAILABLE, _CLOSED, Outcome.NOT_DONE)
         return connection
 
     async def _connect(self) -> DialedConnection:
@@ -156,7 +157,7 @@ class Channel:
     A `method` is a descriptor, or the path of a method whose messages are then serialized bytes, as with
     `raw`. `timeout` is in seconds; metadata keys are lower case. Calls raise `Status`. A CANCELLED that this
     side did not cause, as from a stopping server, is reported as UNAVAILABLE. `outcome` comes from the
-    trailer of that name, and is "not-done" for a call that was certainly not processed.
+    trailer of that name, and is NOT_DONE for a call that was certainly not processed.
     """
 
     def __init__(self, server: Server, metadata: Mapping[str, str] | None = None) -> None:
@@ -253,7 +254,7 @@ class Channel:
         self, call: Callable[[DialedConnection], Awaitable[_Result]], deadline: float, wait_for_ready: bool
     ) -> _Result:
         """Make a call, retrying on a new connection if the server has certainly not processed it."""
-        outcome: str | None = NOT_DONE_OUTCOME
+        outcome: Outcome | None = Outcome.NOT_DONE
         with trio.CancelScope(deadline=deadline):
             for attempt in range(CALL_ATTEMPTS):
                 connection = await self._server.connection(wait_for_ready=wait_for_ready)
@@ -261,7 +262,7 @@ class Channel:
                 try:
                     return await call(connection)
                 except NotTaken:
-                    outcome = NOT_DONE_OUTCOME
+                    outcome = Outcome.NOT_DONE
                     if attempt + 1 == CALL_ATTEMPTS:
                         raise
         raise Status(DEADLINE_EXCEEDED, "Deadline Exceeded", outcome)
@@ -338,7 +339,7 @@ def _copy(failure: Status) -> Status:
 
 
 def _not_sent(reason: str) -> Status:
-    return Status(UNAVAILABLE, NOT_CONNECTED_TEXT + reason, NOT_DONE_OUTCOME)
+    return Status(UNAVAILABLE, NOT_CONNECTED_TEXT + reason, Outcome.NOT_DONE)
 
 
 def _reason(error: OSError) -> str:

@@ -8,7 +8,7 @@ from typing import Final
 
 import trio
 
-from raftd.shared.errors import CANCELLED, INTERNAL, NOT_DONE_OUTCOME, UNAVAILABLE, UNKNOWN_OUTCOME, Status
+from raftd.shared.errors import CANCELLED, INTERNAL, OUTCOMES_BY_TEXT, UNAVAILABLE, Status
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.http2.client import ClientConnection, Ended, meaning_of_reset
 from raftd.shared.http2.events import Broken, GoingAway, Ponged, Received, Refused, Reset, Writable
@@ -17,6 +17,7 @@ from raftd.shared.http2.frames import ErrorCode
 from raftd.shared.http2.grpc import Metadata, request_block, timeout_header
 from raftd.shared.http2.header_blocks import encoded
 from raftd.shared.limits import CACHE_ENTRIES
+from raftd.shared.outcomes import Outcome
 from raftd.shared.tasks.awake_clock import awake_time, sleep_awake
 from raftd.shared.tasks.interrupts import uninterrupted
 from raftd.shared.transport.call import OUTCOME_TRAILER, text_metadata
@@ -188,7 +189,7 @@ class DialedConnection:
         while self.takes_calls and not self._http2.can_open_stream:
             await self._slots.park()
         if not self.takes_calls:
-            raise NotTaken(UNAVAILABLE, "the connection takes no more calls", NOT_DONE_OUTCOME)
+            raise NotTaken(UNAVAILABLE, "the connection takes no more calls", Outcome.NOT_DONE)
         block = self._block(path, tuple(metadata.items()) if metadata else ())
         if deadline != float("inf"):
             block += encoded([timeout_header(max(0.0, deadline - trio.current_time()))])
@@ -247,7 +248,7 @@ class DialedConnection:
         for stream in list(self._http2.streams.values()):
             if stream.id > event.last_stream:
                 self._http2.reset(stream, ErrorCode.CANCEL)
-                self._finish(stream, NotTaken(UNAVAILABLE, "the server is stopping", NOT_DONE_OUTCOME))
+                self._finish(stream, NotTaken(UNAVAILABLE, "the server is stopping", Outcome.NOT_DONE))
 
     def _finish(self, stream: Stream, failure: Status | None, metadata: Metadata = ()) -> None:
         owner = stream.call
@@ -347,9 +348,7 @@ class DialedConnection:
 
 
 def _status(code: int, text: str, metadata: Metadata) -> Status:
-    outcome = text_metadata(metadata).get(OUTCOME_TRAILER)
-    if outcome not in (NOT_DONE_OUTCOME, UNKNOWN_OUTCOME):
-        outcome = None
+    outcome = OUTCOMES_BY_TEXT.get(text_metadata(metadata).get(OUTCOME_TRAILER, ""))
     if code == CANCELLED:
         code, text = UNAVAILABLE, f"the server ended the call ({text})"
     return Status(code, text, outcome)
@@ -357,7 +356,7 @@ def _status(code: int, text: str, metadata: Metadata) -> Status:
 
 def _status_of_reset(code: int) -> Status:
     if code == ErrorCode.REFUSED_STREAM:
-        return NotTaken(UNAVAILABLE, "the server takes no more calls", NOT_DONE_OUTCOME)
+        return NotTaken(UNAVAILABLE, "the server takes no more calls", Outcome.NOT_DONE)
     return _status(*meaning_of_reset(code), ())
 
 

@@ -7,7 +7,7 @@ from typing import Final
 import trio
 
 from raftd.shared import budgets
-from raftd.shared.errors import CANCELLED, INTERNAL, OK, UNAVAILABLE, UNIMPLEMENTED, UNKNOWN_OUTCOME, Status
+from raftd.shared.errors import CANCELLED, INTERNAL, OK, OUTCOME_TEXTS, UNAVAILABLE, UNIMPLEMENTED, Status
 from raftd.shared.http2 import grpc
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.http2.events import Broken, Ponged, Received, Refused, Reset, Writable
@@ -16,6 +16,7 @@ from raftd.shared.http2.frames import STREAM_MAX, ErrorCode
 from raftd.shared.http2.grpc import Request
 from raftd.shared.http2.server import Requested, ServerConnection
 from raftd.shared.limits import CHECK_S, INTERVAL_S
+from raftd.shared.outcomes import Outcome
 from raftd.shared.tasks.awake_clock import awake_time
 from raftd.shared.tasks.containment import Contained
 from raftd.shared.tasks.steps import NOTED_S, long_steps
@@ -173,7 +174,7 @@ class ServedConnection:
             outgoing.drop(stream)
             if stream.call is None or not stream.call.is_page:
                 # The reply may be a write's, and stock clients take any other code for a rejection.
-                self._end(stream, Status(UNAVAILABLE, status.text, UNKNOWN_OUTCOME))
+                self._end(stream, Status(UNAVAILABLE, status.text, Outcome.UNKNOWN))
             self._http2.reset(stream, ErrorCode.CANCEL)  # no effect if it has ended
             self._cancel_call(stream)
         self._output.send()
@@ -370,8 +371,8 @@ class ServedConnection:
         if outcome is None and status.text.startswith(NOT_SENT_TEXTS):
             # This is another call's failure being passed on. Our client would mistake it for its own, and
             # conclude that nothing was done.
-            outcome = UNKNOWN_OUTCOME
-        trailers = {} if outcome is None else {OUTCOME_TRAILER: outcome}
+            outcome = Outcome.UNKNOWN
+        trailers = {} if outcome is None else {OUTCOME_TRAILER: OUTCOME_TEXTS[outcome]}
         block = grpc.trailers if stream.is_answered else grpc.refusal
         text = status.text.encode()[:STATUS_TEXT_BYTES].decode("utf-8", "ignore")
         self._http2.end(stream, block(status.code, text, trailers))

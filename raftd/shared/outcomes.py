@@ -1,0 +1,21 @@
+"""What is known about a write that has ended: it is done, not done, or unknown.
+
+A session's `Result` and a failed call's `Status` say this with the same enum. It has a module of its own
+because the command line's fast start needs it, and imports as little as it can.
+"""
+
+from enum import IntEnum
+
+
+class Outcome(IntEnum):
+    """What is known about whether a command was executed. The numbers appear on the wire and on disk."""
+
+    DEFINITE = 0
+    """The result is final: the code OK means done, and any other code means that nothing changed."""
+    NOT_DONE = 1
+    """The command was not executed and will not be: it never entered the log."""
+    UNKNOWN = 2
+    """The outcome is unknown: this attempt was not executed, or its reply is lost. The text says which."""
+    SESSION_EXPIRED = 3
+    """The session is unknown or has expired. This attempt had no effect; the outcome of earlier attempts is
+    unknown."""
