@@ -169,19 +169,17 @@ class BlockReader(Generic[T]):
         return headers
 
 
-# A fixed client timeout reaches us as a few hundred different values.
+# A fixed client timeout reaches us as a few thousand different values.
 @lru_cache(maxsize=4096)
 def _decoded(value: bytes) -> bytes:
-    """Decode a Huffman-coded string of less than 127 bytes. Raises Malformed."""
-    import hpack
+    """Decode a Huffman-coded string. Raises Malformed."""
+    from hpack import HPACKError
+    from hpack.huffman_table import decode_huffman
 
-    # hpack's public API decodes only whole blocks, so the string becomes the value of a literal field.
-    block = b"\0" + _string(_TIMEOUT) + bytes((128 | len(value),)) + value
     try:
-        ((_, decoded),) = hpack.Decoder().decode(block, True)
-    except hpack.HPACKError as error:
+        return decode_huffman(value)
+    except HPACKError as error:
         raise Malformed(str(error)) from None
-    return bytes(decoded)
 
 
 def _string(value: bytes) -> bytes:
