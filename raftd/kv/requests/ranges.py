@@ -55,8 +55,12 @@ def execute_range(
     Raises Status for an unreadable revision. Raises REPLY_TOO_LARGE if the reply exceeds `bytes_max`, or
     its estimate exceeds `expected_bytes_max`.
     """
-    is_page = 0 < request.limit <= PAGE_KEYS_MAX
     revision = view.readable(request.revision)
+    if revision == view.revision and _is_get(request):  # a third of the cost of a scan of one key
+        found_key = execute_gets(view, [request.key])
+        if len(found_key[0]) <= min(bytes_max, expected_bytes_max):
+            return found_key
+    is_page = 0 < request.limit <= PAGE_KEYS_MAX
     scan = RangeScan(view, request.key, request.range_end, revision, view.counts, is_page=is_page)
     columns: Iterator[Columns] | None = None
     count = None
@@ -130,6 +134,11 @@ def execute_gets(view: View, keys: Sequence[bytes]) -> list[bytes]:
     return [
         header + key_value + _COUNT + b"\x01" if key_value else header for key_value in view.get_all(keys)
     ]
+
+
+def _is_get(request: rpc_pb2.RangeRequest) -> bool:
+    """Return True if the request wants one key with its value. A limit or an order then changes nothing."""
+    return not (request.range_end or request.count_only or request.keys_only or has_filter(request))
 
 
 def is_by_key(request: rpc_pb2.RangeRequest) -> bool:

@@ -31,5 +31,10 @@ def is_serializable(request: RangeRequest | TxnRequest) -> bool:
     must be a serializable range. A transaction with only comparisons is linearizable."""
     if isinstance(request, RangeRequest):
         return request.serializable
-    operations = [*request.success, *request.failure]
-    return bool(operations) and all(operation.request_range.serializable for operation in operations)
+    has_operations = False
+    for operations in (request.success, request.failure):
+        for operation in operations:
+            if not operation.request_range.serializable:
+                return False
+            has_operations = True
+    return has_operations
