@@ -133,7 +133,7 @@ class Reads:
 
     async def execute(self, request: bytes, deadline: float, *, txn: bool = False) -> ReadResult:
         """Return the result of the proxy's own linearizable read. Raises only unexpected errors."""
-        answer = Future[ReadResult | Exception]()
+        answer: Future[ReadResult | Exception] = Future()
         reader = Reader(ConnectionState(), lambda results: answer.set(results[0]), answer.set)
         read = WaitingRead(0, request, txn, 0, deadline, reader.connection.number)
         self.start(reader, [read], serializable=False)

@@ -90,11 +90,15 @@ class SharedWatches:
         self._idle = trio.CancelScope()
         self._answered = trio.Event()
         self._has_feeds = trio.Event()
+        self._is_lookup_wanted = trio.Event()
+        self._next_lookup = trio.Event()
+        """Set when the next lookup of the revision, which has not begun yet, has ended."""
 
     async def run(self) -> None:
         """Run until cancelled."""
         async with trio.open_nursery() as nursery:
             start_supervised(nursery, self.upstream.run, self.pacing.run, self._ask_progress, self._notify)
+            start_supervised(nursery, self._look_up_revisions)
 
     # Revisions.
 
@@ -113,11 +117,25 @@ class SharedWatches:
         Either is correct for a watch that starts now, because later commits have a higher revision.
         """
         if self._table.leader is not None:
-            deadline = trio.current_time() + ATTEMPT_S
-            result = await self._reads.execute(_ANY_READ, deadline, txn=True)
-            if result.code == errors.OK:
-                self.saw_revision(revision_of(result.body))
+            self._is_lookup_wanted.set()
+            await self._next_lookup.wait()
         return self.known_revision
+
+    async def _look_up_revisions(self) -> None:
+        """Ask a node for the revision, once for all callers of `current_revision` that are waiting.
+
+        As with ReadIndex, a caller never joins the lookup in flight: that may have been answered before a
+        write that the caller's client has already seen acknowledged.
+        """
+        while True:
+            await self._is_lookup_wanted.wait()
+            lookup, self._next_lookup, self._is_lookup_wanted = self._next_lookup, trio.Event(), trio.Event()
+            try:
+                result = await self._reads.execute(_ANY_READ, trio.current_time() + ATTEMPT_S, txn=True)
+                if result.code == errors.OK:
+                    self.saw_revision(revision_of(result.body))
+            finally:
+                lookup.set()
 
     async def refusal(self, key_range: KeyRange) -> str:
         """Return why this user may not watch a range; empty if they may, or if no node answers in time.

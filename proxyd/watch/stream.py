@@ -25,8 +25,9 @@ from raftd.shared.http2.chunks import joined
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.metadata import CLIENT_API_VERSION
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.pb.rpc_pb2 import ResponseHeader, WatchCreateRequest
+from raftd.shared.pb.rpc_pb2 import WatchCreateRequest
 from raftd.shared.pb.table_pb2 import TableUpdate
+from raftd.shared.session.fast_codec import header_only
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import ServedStream, ends_its_call
@@ -170,8 +171,8 @@ class WatchStream(WatchFrontend):
         for any or not. Its client can then resume it, although the stream is about to end."""
         for watch in self._watches.values():
             if watch.start_revision < self._table.compacted_revision and watch.feed is not None:
-                header = self._header(0)
-                header.revision = watch.position - 1  # it may be lower than another watch's on this stream
+                # The second revision replaces the first. It may be lower than another watch's on this stream.
+                header = self._header(0) + header_only(watch.position - 1)
                 self._outbox.put(control_response(header, watch.id))
 
     def _end(self, watch: ClientWatch) -> None:
@@ -190,13 +191,11 @@ class WatchStream(WatchFrontend):
     @ends_its_call
     def put_events(self, watch: ClientWatch, encoded: Sequence[bytes], last: int) -> None:
         fragment_bytes = limits.WATCH_FRAGMENT_BYTES if watch.options.fragment else None
-        self._outbox.put(
-            *events_responses(self._encoded_header(last), watch.encoded_id, encoded, fragment_bytes)
-        )
+        self._outbox.put(*events_responses(self._header(last), watch.encoded_id, encoded, fragment_bytes))
 
     @ends_its_call
     def put_to_all(self, watches: Sequence[ClientWatch], encoded: Sequence[bytes], last: int) -> None:
-        header = self._encoded_header(last)
+        header = self._header(last)
         self._outbox.put(*[joined((header, watch.encoded_id, *encoded)) for watch in watches])
 
     def paused(self, watch: ClientWatch) -> None:
@@ -254,10 +253,7 @@ class WatchStream(WatchFrontend):
 
     # Responses.
 
-    def _header(self, revision: int) -> ResponseHeader:
-        return rpc_pb2.WatchResponse.FromString(self._encoded_header(revision)).header
-
-    def _encoded_header(self, revision: int) -> bytes:
+    def _header(self, revision: int) -> bytes:
         leader = self._table.leader
         return encoded_header(
             self._table.cluster_id,
@@ -266,7 +262,7 @@ class WatchStream(WatchFrontend):
             self._table.term,
         )
 
-    def _current_header(self) -> ResponseHeader:
+    def _current_header(self) -> bytes:
         return self._header(self._shared.known_revision)
 
     def _sent(self) -> None:

@@ -259,7 +259,7 @@ class MemberChanges:
     async def _propose(
         self, payload: bytes, deadline: float
     ) -> Proposed | NotLeader | Overloaded | ChangeInProgress:
-        answer = Future[Proposed | NotLeader | Overloaded | ChangeInProgress]()
+        answer: Future[Proposed | NotLeader | Overloaded | ChangeInProgress] = Future()
         self._node.change_members(payload, answer.set)
         await answer.wait(deadline)
         if answer.value is None:

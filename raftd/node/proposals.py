@@ -346,7 +346,7 @@ async def execute(
     proposer: Proposer, command: Group, user: str = "", deadline: float = math.inf
 ) -> Result | Refusal:
     """Execute one command without a session. Raises Status, with the outcome, at the deadline."""
-    answer = Future[GroupResults | Refusal]()
+    answer: Future[GroupResults | Refusal] = Future()
     (request,) = command.requests
     submission = Submission(command, COMMAND_OVERHEAD_BYTES + len(request), answer.set, user)
     proposer.submit(submission)

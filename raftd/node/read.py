@@ -76,7 +76,7 @@ def read_nothing(reader: Reader, budget: Budget) -> bytes:
 
 async def run_read(submit: Callable[[Read[R]], None], read: Read[R]) -> R:
     """Submit a read and return its reply. Raises what the read raises, or Status at its deadline."""
-    future = Future[R | Exception]()
+    future: Future[R | Exception] = Future()
     read.done = future.set
     deadline = read.deadline
     submit(read)

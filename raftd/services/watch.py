@@ -25,6 +25,8 @@ from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.metadata import CLIENT_API_VERSION
 from raftd.shared.pb import rpc_pb2
+from raftd.shared.session.fast_codec import header_only
+from raftd.shared.tasks.future import Future
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import ServedStream
@@ -93,14 +95,15 @@ class Watch:
         current revision would report writes that precede it, and could miss the latest compaction. Without a
         leader, the watch starts from this node's state, as in etcd. Raises Status if the node is overloaded.
         """
-        deadline = trio.current_time() + ATTEMPT_S
-        try:
-            await run_read(self.node.read, Read(read_nothing, internal=True, deadline=deadline))
-        except Status as failed:
-            if errors.TOO_MANY_REQUESTS.matches(failed):
-                raise
-            return False
-        return True
+        answer: Future[bytes | Exception] = Future()
+        self.node.read(
+            Read(read_nothing, answer.set, internal=True, deadline=trio.current_time() + ATTEMPT_S)
+        )
+        # A barrier never queues for execution, so the node fails it at its deadline, and no timer is needed.
+        result = await answer.wait()
+        if isinstance(result, Status) and errors.TOO_MANY_REQUESTS.matches(result):
+            raise result
+        return not isinstance(result, Exception)
 
     async def latest_revision(self) -> int:
         """Return the revision of the latest write that any member acknowledged before this call, or 0 if
@@ -201,8 +204,8 @@ class WatchStream(WatchFrontend):
 
     # Responses.
 
-    def _current_header(self) -> rpc_pb2.ResponseHeader:
-        return rpc_pb2.ResponseHeader(revision=self._outbox.show(self._service.node.revision))
+    def _current_header(self) -> bytes:
+        return header_only(self._outbox.show(self._service.node.revision))
 
     def _with_full_header(self, message: Serialized) -> Serialized:
         if self._service.node.has_wrong_data:

@@ -19,7 +19,7 @@ from raftd.shared.admission.unsent import Backlog
 from raftd.shared.frontend.outbox import Outbox
 from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, PLAIN, EventOptions, control_response
 from raftd.shared.http2.chunks import Chunks, Serialized
-from raftd.shared.pb.rpc_pb2 import ResponseHeader
+from raftd.shared.session.fast_codec import header_only
 from raftd.watch.messages import event_field, events_response
 from raftd.watch.range_index import Group, KeyRange, RangeIndex
 
@@ -142,7 +142,7 @@ class Hub:
         outbox = watcher.outbox
         outbox.watchers[watcher.id] = watcher
         outbox.show(self._answered_revision())
-        outbox.put(control_response(ResponseHeader(revision=outbox.shown_revision), watcher.id, created=True))
+        outbox.put(control_response(header_only(outbox.shown_revision), watcher.id, created=True))
         if watcher.next_revision > self.revision:
             self._sync(watcher)
         else:
@@ -156,7 +156,7 @@ class Hub:
         outbox.show(self._answered_revision())
         outbox.put(
             control_response(
-                ResponseHeader(revision=outbox.shown_revision),
+                header_only(outbox.shown_revision),
                 watcher.id,
                 canceled=True,
                 compact_revision=compact_revision,
@@ -402,7 +402,7 @@ class Hub:
             if watcher.progress_notify and watcher.has_all_through(self.complete_revision):
                 if watcher.is_quiet and self.complete_revision >= outbox.shown_revision:
                     outbox.shown_revision = self.complete_revision
-                    outbox.put(control_response(ResponseHeader(revision=self.complete_revision), watcher.id))
+                    outbox.put(control_response(header_only(self.complete_revision), watcher.id))
                 watcher.is_quiet = True
 
     def notify_resume_points(self, outbox: WatchersOutbox) -> None:
@@ -411,7 +411,7 @@ class Hub:
         revision, compacted_revision = self.complete_revision, self._compacted_revision()
         for watcher in outbox.watchers.values():
             if watcher.start_revision < compacted_revision and watcher.has_all_through(revision):
-                outbox.put(control_response(ResponseHeader(revision=revision), watcher.id))
+                outbox.put(control_response(header_only(revision), watcher.id))
 
     def _answer_progress_requests(self) -> None:
         for outbox in list(self._progress_requests):
@@ -425,7 +425,7 @@ class Hub:
             del self._progress_requests[outbox]
             outbox.asked_progress = None
             outbox.shown_revision = self.complete_revision
-            outbox.put(control_response(ResponseHeader(revision=self.complete_revision), INVALID_WATCH_ID))
+            outbox.put(control_response(header_only(self.complete_revision), INVALID_WATCH_ID))
         self._stop_if_idle()
 
 

@@ -5,6 +5,7 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from proxyd import config
+from proxyd.routing.reads import Reads
 from raftd.shared import budgets, errors, limits
 from raftd.shared.errors import Status
 from raftd.shared.frontend.watch_rules import DUPLICATE_ID_TEXT, EMPTY_RANGE_TEXT, refusal_text
@@ -53,6 +54,36 @@ async def test_from_now_on_shows_nothing_from_before(autojump_clock: MockClock, 
     await second.until_revision(after)
     assert second.revisions() == [after]
     assert first.revisions() == [before, after]
+
+
+async def test_new_watches_share_a_read_of_the_revision_but_never_one_in_flight(
+    autojump_clock, setting, monkeypatch
+):
+    execute, may_answer, revisions = Reads.execute, trio.Event(), []
+
+    async def answer_late(reads, *arguments, **options):
+        result = await execute(reads, *arguments, **options)
+        await may_answer.wait()
+        return result
+
+    async def create():
+        revisions.append((await WatchClient(setting).create(b"a")).header.revision)
+
+    await WatchClient(setting).create(b"a")
+    monkeypatch.setattr(Reads, "execute", answer_late)
+    for node in setting.cluster.nodes.values():
+        node.muted = node.watching.frozen = True  # only a read can tell the proxy of the write
+        node.reads.clear()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(create)
+        await wait_all_tasks_blocked()
+        written = setting.cluster.write(b"a")
+        for _ in range(5):
+            nursery.start_soon(create)
+        await wait_all_tasks_blocked()
+        may_answer.set()
+    assert sorted(revisions) == [written - 1] + [written] * 5
+    assert sum(len(node.reads) for node in setting.cluster.nodes.values()) == 2
 
 
 async def test_ids_are_counted_or_chosen(autojump_clock: MockClock, setting: Setting) -> None:

@@ -8,6 +8,9 @@ _BYTES: Final = 2
 _FIXED_SIZES: Final = {1: 8, 5: 4}
 """The sizes of the fixed-width wire types, in bytes."""
 
+_TWO_TO_THE_64: Final = 1 << 64
+"""A negative number is encoded as its two's complement."""
+
 
 def encoded(fields: Iterable[tuple[int, int | bytes]]) -> bytes:
     """Serialize a message from (field number, value) pairs. Fields with default values are omitted."""
@@ -16,7 +19,7 @@ def encoded(fields: Iterable[tuple[int, int | bytes]]) -> bytes:
         if isinstance(value, bytes) and value:
             parts += [varint(number << 3 | _BYTES), varint(len(value)), value]
         elif isinstance(value, int) and value:
-            parts += [varint(number << 3 | _VARINT), varint(value)]
+            parts += [varint(number << 3 | _VARINT), varint(value if value > 0 else value + _TWO_TO_THE_64)]
     return b"".join(parts)
 
 

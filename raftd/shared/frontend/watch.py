@@ -22,11 +22,14 @@ from raftd.shared.frontend.parsing import parse
 from raftd.shared.frontend.send_pacing import SendPacing, send_at_once
 from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, WatchIds, control_response, reason_to_refuse
 from raftd.shared.http2.chunks import Serialized
-from raftd.shared.pb.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchRequest
+from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest
 from raftd.shared.transport.stream import ServedStream, StreamEnded, ends_its_call
 
 REQUESTS_PER_STEP: Final = 16
 """After this many requests that have arrived together, other tasks get to run."""
+BURST_REQUESTS_MIN: Final = 4
+"""If this many requests arrive together, as a proxy's do, their responses go through the outbox, so that they
+share a system call."""
 
 
 class WatchFrontend(ABC):
@@ -50,6 +53,7 @@ class WatchFrontend(ABC):
         self._ids = WatchIds()
         self._watch_ids: Collection[int] = ()
         self._counted = 0
+        self._is_in_burst = False
         self._filled = trio.Event()
         self._capacity_freed = trio.Event()
         self._served: Outbox | None = None
@@ -95,6 +99,7 @@ class WatchFrontend(ABC):
                 while True:
                     messages = await self._stream.receive_all()
                     self._requests_arrived()
+                    self._is_in_burst = len(messages) >= BURST_REQUESTS_MIN
                     for number, message in enumerate(messages, 1):
                         if number % REQUESTS_PER_STEP == 0:
                             await trio.lowlevel.checkpoint()
@@ -102,6 +107,7 @@ class WatchFrontend(ABC):
                             await self._wait_for_capacity()
                         await self._take(parse(WatchRequest, message), outbox, ids)
                         self._count_watches()
+                    self._is_in_burst = False
 
     async def _wait_for_capacity(self) -> None:
         while not self.has_capacity:  # backpressure: the client is not reading its responses
@@ -149,6 +155,8 @@ class WatchFrontend(ABC):
 
     @ends_its_call
     def _send_at_once(self, message: Serialized) -> bool:
+        if self._is_in_burst:
+            return False
         return send_at_once(self._stream, self._pacing, self._with_full_header(message))
 
     async def _write(self, outbox: Outbox) -> None:
@@ -200,8 +208,8 @@ class WatchFrontend(ABC):
         """Return why this server rejects a watch that is valid by etcd's rules, or ""."""
 
     @abstractmethod
-    def _current_header(self) -> ResponseHeader:
-        """Return the header for a response that belongs to no watch."""
+    def _current_header(self) -> bytes:
+        """Return the serialized header for a response that belongs to no watch."""
 
     @abstractmethod
     def _create(self, watch_id: int, request: WatchCreateRequest) -> None:

@@ -5,8 +5,10 @@ from typing import Final, NamedTuple, NoReturn
 
 from raftd.shared import errors
 from raftd.shared.admission.admission import record_refusal
+from raftd.shared.encoding.protobuf_wire import encoded
 from raftd.shared.errors import CODE_NAMES, Status
-from raftd.shared.pb.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchResponse
+from raftd.shared.pb.rpc_pb2 import WatchCreateRequest
+from raftd.shared.session.fast_codec import header_only
 from raftd.shared.transport.stream import ServedStream
 
 METHOD: Final = "/etcdserverpb.Watch/Watch"
@@ -16,6 +18,13 @@ INVALID_WATCH_ID: Final = -1
 
 EMPTY_RANGE_TEXT: Final = "mvcc: watcher range is empty"
 DUPLICATE_ID_TEXT: Final = "mvcc: duplicate watch ID provided on the WatchStream"
+
+# The field numbers of `WatchResponse`.
+_WATCH_ID: Final = 2
+_CREATED: Final = 3
+_CANCELED: Final = 4
+_COMPACT_REVISION: Final = 5
+_CANCEL_REASON: Final = 6
 
 
 class EventOptions(NamedTuple):
@@ -31,7 +40,8 @@ PLAIN: Final = EventOptions()
 
 
 def event_options(request: WatchCreateRequest) -> EventOptions:
-    no_put, no_delete = request.NOPUT in request.filters, request.NODELETE in request.filters
+    filters = list(request.filters)
+    no_put, no_delete = request.NOPUT in filters, request.NODELETE in filters
     return EventOptions(no_put, no_delete, request.prev_kv, request.fragment)
 
 
@@ -73,7 +83,7 @@ async def refuse_watches(stream: ServedStream, reason: Status) -> NoReturn:
     if reason.code in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED, errors.RESOURCE_EXHAUSTED):
         raise Status(errors.UNAVAILABLE, reason.text)
     response = control_response(
-        ResponseHeader(), INVALID_WATCH_ID, created=True, canceled=True, cancel_reason=refusal_text(reason)
+        header_only(0), INVALID_WATCH_ID, created=True, canceled=True, cancel_reason=refusal_text(reason)
     )
     while True:
         requests = await stream.receive_all()
@@ -99,7 +109,7 @@ class WatchIds:
 
 
 def control_response(
-    header: ResponseHeader,
+    header: bytes,
     watch_id: int,
     *,
     created: bool = False,
@@ -107,12 +117,16 @@ def control_response(
     compact_revision: int = 0,
     cancel_reason: str = "",
 ) -> bytes:
-    """Return a serialized response without events. With no flags set, it is a progress notification."""
-    return WatchResponse(
-        header=header,
-        watch_id=watch_id,
-        created=created,
-        canceled=canceled,
-        compact_revision=compact_revision,
-        cancel_reason=cancel_reason,
-    ).SerializeToString()
+    """Return a serialized response without events. With no flags set, it is a progress notification.
+
+    `header` is a serialized response that has only a header, to which the other fields are appended.
+    """
+    return header + encoded(
+        [
+            (_WATCH_ID, watch_id),
+            (_CREATED, int(created)),
+            (_CANCELED, int(canceled)),
+            (_COMPACT_REVISION, compact_revision),
+            (_CANCEL_REASON, cancel_reason.encode()),
+        ]
+    )

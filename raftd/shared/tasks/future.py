@@ -26,8 +26,11 @@ class Future(Generic[T]):
 
     async def wait(self, deadline: float = math.inf) -> T | None:
         """Return the value, or None if it is not set by `deadline` on Trio's clock."""
-        with trio.move_on_at(deadline):
+        if deadline == math.inf:  # a cancel scope costs as much as the rest of the wait
             await self._arrived.wait()
+        else:
+            with trio.move_on_at(deadline):
+                await self._arrived.wait()
         return self.value
 
 
