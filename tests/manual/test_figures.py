@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from bench.compare import FAILOVER_PATHS, FAULTS, QUICK, compare
+from bench.main import main
 from bench.trials.comparison import PRODUCTION, order, tasks, titles
 from tests.manual.figures import BLOCKS, PAGE, README, ROOT, fill_pages
 
@@ -25,7 +26,8 @@ def flags_of(comparison):
     argv = ["make", "--dry-run", "--always-make", "--no-print-directory", f"build/figures/{comparison}.json"]
     recipe = subprocess.run(argv, cwd=ROOT, check=True, capture_output=True, text=True).stdout
     (arguments,) = re.findall(r"bench compare (.+) --json", recipe)
-    given = compare.make_context("compare", shlex.split(arguments)).params
+    # click caches the help option of a command's first context, so this one needs the program's settings.
+    given = compare.make_context("compare", shlex.split(arguments), **main.context_settings).params
     return QUICK | {name: value for name, value in given.items() if value is not None}
 
 
