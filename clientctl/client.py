@@ -553,6 +553,11 @@ class Client(Administration, Keys):
         requested_at = trio.current_time()
         grant = await self.lease_grant(ttl_of(ttl), lease_id=lease_id)
         try:
+            # The TTL counts from the request, so a grant that has waited out an outage would be lost at once.
+            answered_at = trio.current_time()
+            is_late = answered_at - requested_at > grant.TTL / 2
+            if is_late and (await self.lease_keep_alive(grant.ID)).TTL > 0:
+                requested_at = answered_at
             async with self.keep_lease(grant.ID, grant.TTL, granted_at=requested_at) as lease:
                 lease.confirm(grant.header)
                 yield lease

@@ -1,5 +1,7 @@
 """Tests of leases that are kept alive while servers fail, under Trio's autojump clock."""
 
+from contextlib import nullcontext
+
 import pytest
 import trio
 from trio.testing import MockClock
@@ -8,6 +10,7 @@ from clientctl.client import Client
 from clientctl.errors import LeaseLost
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.pb.rpc_pb2 import LeaseGrantResponse
 from tests.clientctl.watch.watch_servers import History, WatchNetwork, WatchServer
 
 
@@ -133,3 +136,21 @@ async def test_a_holder_is_cancelled_before_its_ttl_has_passed(autojump_clock, s
             async with client.keep_lease(7, 9):
                 await trio.sleep_forever()
         assert 8.9 < trio.current_time() - granted_at < 8.99
+
+
+@pytest.mark.parametrize("grant_s", [0, 4, 5, 8.9, 9, 30])
+@pytest.mark.parametrize("has_expired", [False, True])
+async def test_a_slow_grant_is_lost_only_if_it_has_expired(autojump_clock, server, grant_s, has_expired):
+    async def grant_slowly(ttl, lease_id):
+        await trio.sleep(grant_s)
+        return LeaseGrantResponse(ID=7, TTL=ttl)
+
+    async def leave_unrevoked(lease_id):
+        pass
+
+    server.renew = lambda lease: 0 if has_expired else 9
+    async with client_of(server) as client:
+        client.lease_grant, client.revocations.give_up = grant_slowly, leave_unrevoked
+        with pytest.raises(LeaseLost) if has_expired else nullcontext():
+            async with client.lease(9):
+                await trio.sleep(20)
