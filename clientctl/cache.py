@@ -17,8 +17,8 @@ from clientctl.connection.fork_detection import Seen
 from clientctl.errors import ClientClosed, Compacted, InvalidRequest, KeyValueError, NotDone, WaitTimeout
 from clientctl.recipes.client_interface import RecipeClient
 from clientctl.requests import Data, to_bytes
-from raftd.shared.cluster_history import differ
 from raftd.shared.etcd.lock_recipe import quoted
+from raftd.shared.lineage import differ
 from raftd.shared.pb.rpc_pb2 import WatchResponse
 
 __all__ = ["Cache", "Snapshot"]
@@ -192,7 +192,7 @@ class Cache(CacheView):
 
     @property
     def _is_forked(self) -> bool:
-        """True if the client has seen that the cluster no longer has the snapshot's history."""
+        """True if the client has seen that the cluster no longer has the snapshot's lineage."""
         return self._snapshot is not None and differ(self._snapshot.cluster_id, self._seen.cluster_id)
 
     async def wait(self, revision: int, *, timeout: Duration | None = None) -> Snapshot:
@@ -232,7 +232,7 @@ class Cache(CacheView):
         self._confirmed_at, self.error = requested_at, None
 
     async def _follow(self) -> None:
-        """Apply watch events. Reload if events were compacted or the cluster has another history."""
+        """Apply watch events. Reload if events were compacted or the cluster has another lineage."""
         is_loaded = self._snapshot is not self.fallback
         while True:
             try:
@@ -248,7 +248,7 @@ class Cache(CacheView):
                 await trio.sleep(CACHE_RETRY_S)
 
     async def _watch(self) -> None:
-        """Apply events, until they are of another history."""
+        """Apply events, until they are of another lineage."""
         cluster_id = self.snapshot().cluster_id
         watch = self._client.watch(self._prefix, prefix=True, start_revision=self.revision + 1)
         watch.position.cluster_id = cluster_id

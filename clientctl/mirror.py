@@ -63,7 +63,7 @@ class Mirror:
         self._say = say
         self._watch: Watch | None = None
         self._cluster_id = 0
-        """The source's history, which `next_revision` refers to; 0 until it is known."""
+        """The source's lineage, which `next_revision` refers to; 0 until it is known."""
         self._has_started = False
         # The destination's revision after the last transaction.
         self._written_revision = 0

@@ -24,8 +24,8 @@ from clientctl.recipes.client_interface import RecipeClient
 from clientctl.recipes.due_times import Times as Times
 from clientctl.recipes.outages import log, retry
 from clientctl.requests import compare, put_request
-from raftd.shared.cluster_history import differ
 from raftd.shared.etcd.lock_recipe import quoted
+from raftd.shared.lineage import differ
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import Compare
 

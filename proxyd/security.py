@@ -6,7 +6,7 @@ Without certificates, everything is plaintext and restricted to loopback; `proxy
 from contextlib import AbstractAsyncContextManager
 
 from proxyd.options import ProxyConfiguration
-from raftd.shared.cluster_history import CLUSTER_METADATA
+from raftd.shared.lineage import CLUSTER_METADATA
 from raftd.shared.metadata import PROXY_METADATA
 from raftd.shared.tls.access_control import Guard
 from raftd.shared.tls.daemon_certificates import DaemonCertificates
@@ -49,7 +49,7 @@ class Security(DaemonCertificates):
 
     def dial(self, address: str, cluster_id: int = 0) -> AbstractAsyncContextManager[Channel]:
         """Open a dedicated connection to a node, so that one link's bulk traffic never delays another link's
-        heartbeats. With `cluster_id`, a node of another history refuses sessions and watches on it."""
+        heartbeats. With `cluster_id`, a node of another lineage refuses sessions and watches on it."""
         credentials = None if self._calling is None else self._calling.credentials
         return connect(
             address,

@@ -21,13 +21,13 @@ from proxyd.user_proxy import UserProxy
 from raftd.shared import errors
 from raftd.shared.admission.admission import identify_again
 from raftd.shared.admission.shares import has_share
-from raftd.shared.cluster_history import History
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import TOKEN_METADATA, named_in, token_in
 from raftd.shared.frontend.watch_rules import METHOD as WATCH_METHOD
 from raftd.shared.frontend.watch_rules import refuse_watches
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import ATTEMPT_S, HOUSEKEEPING_S, REQUEST_TIMEOUT_S
+from raftd.shared.lineage import Lineage
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import auth_pb2
 from raftd.shared.pb.table_pb2 import TableUpdate
@@ -136,7 +136,7 @@ class UserProxies:
     async def cancel_forked_watches(self, successor: TableUpdate) -> None:
         """Cancel the watches that have passed a revision which the succeeding cluster may lack, and return
         once their clients are told. Stock clients would otherwise resume them, and miss events."""
-        shared_revision = History.of_table(successor).shared_with(self._table.cluster_id)
+        shared_revision = Lineage.of_table(successor).shared_with(self._table.cluster_id)
         streams = self._proxy.watch_streams()
         for stream in streams:
             stream.cancel_beyond(shared_revision, successor)

@@ -25,9 +25,9 @@ from clientctl.errors import KeyValueError, error_of_unary_write, names_no_leade
 from clientctl.requests import Consistency
 from clientctl.tls import Tls, check_transport
 from raftd.shared import errors
-from raftd.shared.cluster_history import History
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import BACKUP_AGE_METADATA
+from raftd.shared.lineage import Lineage
 from raftd.shared.pb import usage_pb2
 from raftd.shared.pb.rpc_pb2 import (
     AlarmRequest,
@@ -200,7 +200,7 @@ class Administration:
 
     async def history(
         self, endpoint: str | None = None, *, timeout: Duration | None = None
-    ) -> History | None:
+    ) -> Lineage | None:
         """Return the cluster's lineage: its id, which every reply has as `header.cluster_id`, and the
         lineages that it was restored or forced from. Needs no quorum. Returns None for a server that does not
         report a lineage, such as etcd.
@@ -213,7 +213,7 @@ class Administration:
                 table = await self._try_endpoints(
                     candidates, lambda link, _: first_table(link), timeout, _is_unavailable
                 )
-                return History.of_table(table) if table is not None and table.HasField("history") else None
+                return Lineage.of_table(table) if table is not None and table.HasField("history") else None
         except Status as status:
             raise not_done(status.code, status.text) from None
         raise not_done(*errors.TIMEOUT)

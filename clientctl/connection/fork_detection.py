@@ -1,19 +1,19 @@
-"""Tracks which history a client has seen, and asks servers for theirs (`raftd.shared.cluster_history`)."""
+"""Tracks which lineage a client has seen, and asks servers for theirs (`raftd.shared.lineage`)."""
 
 import trio
 
 from clientctl.config import HISTORY_TIMEOUT_S
 from clientctl.connection.link import LEADER_TABLE, Link
 from raftd.shared import errors
-from raftd.shared.cluster_history import History
 from raftd.shared.errors import Status
+from raftd.shared.lineage import Lineage
 from raftd.shared.pb.rpc_pb2 import ResponseHeader
 from raftd.shared.pb.table_pb2 import TableUpdate, WatchTableRequest
 from raftd.shared.transport.stream import StreamEnded
 
 
 class Seen:
-    """The history of a client's latest reply, and the highest revision that it has seen in that history."""
+    """The lineage of a client's latest reply, and the highest revision that it has seen in that lineage."""
 
     def __init__(self) -> None:
         self.cluster_id = 0
@@ -21,11 +21,11 @@ class Seen:
 
     def reply(self, header: ResponseHeader) -> None:
         """Record the header of a reply."""
-        self.history(header.cluster_id)
+        self.on_lineage(header.cluster_id)
         self.revision = max(self.revision, header.revision)
 
-    def history(self, cluster_id: int) -> None:
-        """Record that a server belongs to this history."""
+    def on_lineage(self, cluster_id: int) -> None:
+        """Record that a server belongs to this lineage."""
         if cluster_id not in (0, self.cluster_id):
             self.cluster_id, self.revision = cluster_id, 0
 
@@ -50,7 +50,7 @@ async def first_table(link: Link) -> TableUpdate | None:
     return next(update for update in updates if update.cluster_id)
 
 
-async def history_at(link: Link) -> History | None:
-    """Return the history of the server at `link`; None for etcd. Raises Status."""
+async def lineage_at(link: Link) -> Lineage | None:
+    """Return the lineage of the server at `link`; None for etcd. Raises Status."""
     table = await first_table(link)
-    return None if table is None else History.of_table(table)
+    return None if table is None else Lineage.of_table(table)

@@ -71,7 +71,7 @@ class Operations:
                 result = await self._session.execute(kind, serialized, deadline)
             if result.code != errors.UNIMPLEMENTED:
                 self._parse_reply(reply, result.body, error_of_result(result))
-                # Earlier releases do not name the history when they register a session.
+                # Earlier releases do not name the lineage when they register a session.
                 self._session.cluster_id = self._session.cluster_id or self._seen.cluster_id
                 return reply
         return await self._call(request, reply, deadline, is_read=False)
@@ -184,7 +184,7 @@ class Operations:
         except KeyValueError as error:
             raise _with_reason(error, shared_link.last_error) from None
         assert isinstance(answer, type(reply))
-        self._seen.history(cast(Any, answer).header.cluster_id)
+        self._seen.on_lineage(cast(Any, answer).header.cluster_id)
         return answer
 
     def _with_reason(self, error: KeyValueError) -> KeyValueError:

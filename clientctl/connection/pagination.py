@@ -17,7 +17,7 @@ from clientctl.config import (
 from clientctl.errors import HistoryForked, NotDone
 from clientctl.requests import Consistency, range_request
 from raftd.shared import errors
-from raftd.shared.cluster_history import differ
+from raftd.shared.lineage import differ
 from raftd.shared.pb.rpc_pb2 import RangeRequest, RangeResponse
 
 

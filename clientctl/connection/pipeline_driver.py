@@ -4,13 +4,13 @@ from collections.abc import Mapping
 
 import trio
 
-from clientctl.connection.fork_detection import Seen, history_at
+from clientctl.connection.fork_detection import Seen, lineage_at
 from clientctl.connection.leader_check import LeaderCheck
 from clientctl.connection.link import Link
 from clientctl.connection.shared_link import SharedLink
 from raftd.shared import errors
-from raftd.shared.cluster_history import CLUSTER_METADATA, differ
 from raftd.shared.errors import Status
+from raftd.shared.lineage import CLUSTER_METADATA, differ
 from raftd.shared.session.driver import SESSION_STREAM, Attempt, keep_driving
 from raftd.shared.session.pipeline import DriveResult, Pipeline
 from raftd.shared.session.session import Session
@@ -59,21 +59,21 @@ class PipelineDriver:
         self._wanted = trio.Event()
         self._current = link = await self.link.get()
         self._replies_before = self._pipeline.replies_served
-        stream = link.stream(SESSION_STREAM, metadata=await self._adopt_history(link))
+        stream = link.stream(SESSION_STREAM, metadata=await self._adopt_lineage(link))
         return Attempt(stream, leave_when_unavailable=self.link.has_several_addresses)
 
-    async def _adopt_history(self, link: Link) -> Mapping[str, str] | None:
-        """Drop what the client remembers of histories other than the server's. Return the metadata with
-        which a server of yet another history refuses the stream. Raises Status."""
+    async def _adopt_lineage(self, link: Link) -> Mapping[str, str] | None:
+        """Drop what the client remembers of lineages other than the server's. Return the metadata with
+        which a server of yet another lineage refuses the stream. Raises Status."""
         session, seen = self._session, self._seen
-        if not (session.cluster_id or seen.cluster_id) or (history := await history_at(link)) is None:
+        if not (session.cluster_id or seen.cluster_id) or (lineage := await lineage_at(link)) is None:
             return None
-        if differ(session.cluster_id, history.id):
+        if differ(session.cluster_id, lineage.id):
             session.abandon()
-        if differ(seen.cluster_id, history.id):
+        if differ(seen.cluster_id, lineage.id):
             self._pipeline.drop_min_revisions()
-        seen.history(history.id)
-        return {CLUSTER_METADATA: str(history.id)}
+        seen.on_lineage(lineage.id)
+        return {CLUSTER_METADATA: str(lineage.id)}
 
     async def attempt_ended(self, result: DriveResult) -> bool:
         assert self._current is not None, "the shared link never fails to return one"

@@ -13,7 +13,7 @@ ALL_WATCHES = -1
 
 class WatchPosition:
     """The resume point of a watch. `next_revision` is the first revision not seen yet. For a watch without a
-    start revision, it is 0 until a server has created the watch. `cluster_id` is the history that it refers
+    start revision, it is 0 until a server has created the watch. `cluster_id` is the lineage that it refers
     to; 0 if that is not known."""
 
     def __init__(self, request: WatchCreateRequest) -> None:

@@ -6,7 +6,7 @@ from collections import deque
 import trio
 
 from clientctl.config import WatchLimits
-from clientctl.connection.fork_detection import Seen, history_at
+from clientctl.connection.fork_detection import Seen, lineage_at
 from clientctl.connection.lifetime import CLOSED
 from clientctl.connection.link import REFUSALS, REQUIRE_LEADER, WATCH, Link
 from clientctl.connection.shared_link import SharedLink
@@ -14,9 +14,9 @@ from clientctl.connection.watch_position import ALL_WATCHES, WatchPosition
 from clientctl.errors import Compacted, HistoryForked, InvalidRequest, WatchCanceled, not_done
 from clientctl.watch import Stage, Watch
 from raftd.shared import errors
-from raftd.shared.cluster_history import History, differ
 from raftd.shared.errors import Status
 from raftd.shared.limits import REQUEST_BYTES_MAX
+from raftd.shared.lineage import Lineage, differ
 from raftd.shared.pb.rpc_pb2 import (
     WatchCancelRequest,
     WatchCreateRequest,
@@ -35,8 +35,8 @@ class WatchStreams:
         self._link = link
         self._limits = limits
         self._seen = seen
-        self._history = History(0)
-        """The last history that a server was asked for."""
+        self._lineage = Lineage(0)
+        """The last lineage that a server was asked for."""
         # All active watches; an ordered set.
         self._watches: dict[Watch, None] = {}
         # Send queues: the watches to create, and other requests.
@@ -186,7 +186,7 @@ class WatchStreams:
                     if response.events:
                         self._link.served()
                     elif response.created and self._needs_ancestors(response):
-                        self._history = await history_at(link) or History(response.header.cluster_id)
+                        self._lineage = await lineage_at(link) or Lineage(response.header.cluster_id)
                     self._dispatch(response)
                 # Let readers run even if the stream never runs dry.
                 await trio.lowlevel.checkpoint()
@@ -225,7 +225,7 @@ class WatchStreams:
             self._live[watch.id] = watch
             self._link.reached()
             cluster_id = response.header.cluster_id
-            self._seen.history(cluster_id)
+            self._seen.on_lineage(cluster_id)
             if watch not in self._watches:  # it was closed before the server had created it
                 self._send_cancel(watch)
             elif self._may_resume(watch.position, cluster_id):
@@ -251,17 +251,17 @@ class WatchStreams:
         return response.watch_id if response.watch_id in self._creating else next(iter(self._creating), 0)
 
     def _needs_ancestors(self, created: WatchResponse) -> bool:
-        """True if a watch was created in another history than its own, whose ancestors are not known yet."""
+        """True if a watch was created in another lineage than its own, whose ancestors are not known yet."""
         watch, cluster_id = self._creating.get(self._requested_id(created)), created.header.cluster_id
         is_moved = watch is not None and differ(watch.position.cluster_id, cluster_id)
-        return is_moved and cluster_id != self._history.id
+        return is_moved and cluster_id != self._lineage.id
 
     def _may_resume(self, position: WatchPosition, cluster_id: int) -> bool:
-        """True if the history `cluster_id` has all revisions that a watch has passed."""
+        """True if the lineage `cluster_id` has all revisions that a watch has passed."""
         if not differ(position.cluster_id, cluster_id):
             return True
-        is_known = self._history.id == cluster_id
-        return is_known and position.next_revision - 1 <= self._history.shared_with(position.cluster_id)
+        is_known = self._lineage.id == cluster_id
+        return is_known and position.next_revision - 1 <= self._lineage.shared_with(position.cluster_id)
 
     def _canceled(self, watch: Watch, response: WatchResponse) -> None:
         """Recreate a watch that the server cancelled, or fail it if its history is compacted."""

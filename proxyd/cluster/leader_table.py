@@ -5,7 +5,7 @@ else queries it and waits for changes.
 
 Invariants:
 - The known leader's term never decreases: the highest term wins, and a stale leader cannot come back.
-- All views belong to one history (`raftd.shared.cluster_history`), the first one seen. For another, the proxy
+- All views belong to one lineage (`raftd.shared.lineage`), the first one seen. For another, the proxy
   starts over with a new table.
 """
 
@@ -20,8 +20,8 @@ import trio
 from proxyd.cluster.dial import address_of_url
 from proxyd.cluster.nearest import AUTO, nearest
 from proxyd.cluster.node_view import NodeView as NodeView
-from raftd.shared.cluster_history import ANCESTORS_MAX, History
 from raftd.shared.limits import CAUGHT_UP_ENTRIES
+from raftd.shared.lineage import ANCESTORS_MAX, Lineage
 from raftd.shared.pb.table_pb2 import TableAlarms, TableMember, TableUpdate
 
 DEFAULT_ELECTION_TIMEOUT_MS: Final = 300
@@ -56,7 +56,7 @@ class LeaderTable:
     silence. `no_endpoint` is empty, or says why none of the addresses is a valid endpoint."""
 
     cluster_id: int = 0
-    history: History | None = None
+    lineage: Lineage | None = None
     """None until a node has reported it, which earlier releases do not."""
     members: tuple[TableMember, ...] = ()
     leader: Leader | None = None
@@ -124,7 +124,7 @@ class LeaderTable:
                 )
             self.cluster_id = update.cluster_id
             if update.HasField("history"):
-                self.history = History.of_table(update)
+                self.lineage = Lineage.of_table(update)
         self._foreign.pop(address, None)
         view = self._views.setdefault(address, NodeView(address))
         notable = not view.live or view.member_id != update.member_id or view.leaving != update.leaving
@@ -150,18 +150,18 @@ class LeaderTable:
     def _is_successor(self, address: str, update: TableUpdate) -> bool:
         """True if the foreign cluster at `address` has replaced this one. A copy that runs beside a working
         cluster has not, and neither has a stranger at a wrong endpoint."""
-        history = History.of_table(update)
-        is_ancestor = self.history is not None and self.history.shared_with(history.id) > 0
-        is_abandoned = is_ancestor or history.id in self._abandoned
-        if history.shared_with(self.cluster_id) > 0 and not is_abandoned:
+        lineage = Lineage.of_table(update)
+        is_ancestor = self.lineage is not None and self.lineage.shared_with(lineage.id) > 0
+        is_abandoned = is_ancestor or lineage.id in self._abandoned
+        if lineage.shared_with(self.cluster_id) > 0 and not is_abandoned:
             return self.leader is None  # a lost minority may still be running
         if self.live_nodes() or self._found_at not in ("", address):
             return False  # a stale node of the previous cluster may merely have answered first
         if self._lacks_users(update):
             return False
-        if is_abandoned or not history.ancestors:
+        if is_abandoned or not lineage.ancestors:
             # Old machines return, and empty ones found clusters, without anybody's decision.
-            return self._is_displaced_by(history.id)
+            return self._is_displaced_by(lineage.id)
         is_own = address in self._views or address in self._member_addresses()
         return is_own or not self._ran_beside(address)
 
@@ -169,7 +169,7 @@ class LeaderTable:
         """True if the foreign cluster is unrelated to this one, and would let every client do everything
         although this one has users."""
         own = {self.cluster_id, *self._abandoned}
-        own.update(fork.parent for fork in (self.history.ancestors if self.history else ()))
+        own.update(fork.parent for fork in (self.lineage.ancestors if self.lineage else ()))
         is_related = not own.isdisjoint(
             [update.cluster_id, *(fork.parent for fork in update.history.ancestors)]
         )

@@ -96,6 +96,6 @@ class TableService(TableFrontend):
             election_timeout_ms=table.election_timeout_ms,
             compacted_revision=table.compacted_revision,
             members=table.members if with_members else None,
-            history=table.history.to_message() if with_members and table.history else None,
+            history=table.lineage.to_message() if with_members and table.lineage else None,
             alarms=table.alarms(trio.current_time()),
         )

@@ -20,10 +20,10 @@ from proxyd.routing.reads import SERIALIZABLE_TAG, Reader, Reads
 from proxyd.services.latency import Latencies, StreamSample
 from raftd.shared import errors
 from raftd.shared.budgets import OPERATIONS
-from raftd.shared.cluster_history import check_history
 from raftd.shared.etcd.transactions import is_serializable
 from raftd.shared.frontend.session_stream import SessionFrontend
 from raftd.shared.limits import REQUEST_BYTES_MAX
+from raftd.shared.lineage import check_lineage
 from raftd.shared.pb import rpc_pb2, session_pb2
 from raftd.shared.session.commands import Results
 from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD
@@ -77,7 +77,7 @@ class Relay:
     async def stream(self, call: Call) -> None:
         if self._draining:
             raise errors.STOPPED.not_done()
-        check_history(call.metadata, self.table.cluster_id)
+        check_lineage(call.metadata, self.table.cluster_id)
         self._opened += 1
         stream = RelayedStream(self, call, self._opened)
         self._streams.add(stream)

@@ -1,6 +1,6 @@
 """Chooses the revision at which a restored or forced cluster starts (--bump-revision).
 
-Stock clients know nothing of histories, so they rely on revisions never being reused. A fixed bump breaks
+Stock clients know nothing of lineages, so they rely on revisions never being reused. A fixed bump breaks
 that when an old backup is restored for the second time. `auto` does not: it takes the time in microseconds,
 and no cluster makes a million revisions per second.
 

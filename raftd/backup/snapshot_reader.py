@@ -34,8 +34,8 @@ from raftd.kv.schema.version_rows import (
 )
 from raftd.shared.bolt.layout import PAGE_BYTES
 from raftd.shared.bolt.reader import BoltFile, NotBolt
-from raftd.shared.cluster_history import SNAPSHOT_KEY, ancestors_in
 from raftd.shared.limits import BUMP_REVISION_AUTO
+from raftd.shared.lineage import SNAPSHOT_KEY, ancestors_in
 from raftd.shared.pb import kv_pb2, rpc_pb2
 
 BATCH_ROWS: Final = 8192

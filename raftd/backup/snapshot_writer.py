@@ -10,7 +10,7 @@ from typing import BinaryIO, Final
 
 from raftd.backup.auth_buckets import buckets_of
 from raftd.kv.auth.policy import Policies
-from raftd.kv.fork import read_history
+from raftd.kv.fork import read_lineage
 from raftd.kv.mvcc.hashes import replaced_up_to
 from raftd.kv.mvcc.masked_view import masked
 from raftd.kv.schema.lease_rows import all_leases
@@ -26,7 +26,7 @@ from raftd.kv.schema.version_rows import (
     varint,
 )
 from raftd.shared.bolt.writer import write_bolt
-from raftd.shared.cluster_history import SNAPSHOT_KEY
+from raftd.shared.lineage import SNAPSHOT_KEY
 
 READ_BYTES: Final = 1 << 20
 _EMPTY_BUCKETS: Final = (
@@ -42,9 +42,9 @@ def write_snapshot(
     reader: Reader, file: BinaryIO, checkpoint: Callable[[], None] = lambda: None, cluster_id: int = 0
 ) -> int:
     """Write the snapshot to an empty file, and return its size. `checkpoint` is called regularly and may
-    raise to abort. With `cluster_id`, a cluster that is restored from it has that history as its parent."""
+    raise to abort. With `cluster_id`, a cluster that is restored from it has that lineage as its parent."""
     state = State.load(reader)
-    meta = {SNAPSHOT_KEY: read_history(reader, cluster_id).encode(state.revision)} if cluster_id else {}
+    meta = {SNAPSHOT_KEY: read_lineage(reader, cluster_id).encode(state.revision)} if cluster_id else {}
     reader = masked(reader, state)
     if state.compacted_revision > 0:
         compacted = _revision(revision_key_of(state.compacted_revision, 0))

@@ -7,11 +7,11 @@ from urllib.parse import urlsplit
 
 from raftd import config
 from raftd.core.quorum import majority
-from raftd.peers.joining import OTHER_HISTORY_TEXT
+from raftd.peers.joining import OTHER_LINEAGE_TEXT
 from raftd.peers.links import removed_text
 from raftd.shared import errors
-from raftd.shared.cluster_history import differ
 from raftd.shared.errors import Status
+from raftd.shared.lineage import differ
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.peer_pb2 import MemberChange
 from raftd.shared.settings.configuration import client_url
@@ -55,7 +55,7 @@ def changed(
     if change.generation:
         _check_generation(cluster, change)
     if change.action in (MemberChange.JOIN, MemberChange.REPLACE):
-        _check_history(cluster, change)
+        _check_lineage(cluster, change)
     match change.action:
         case MemberChange.ADD:
             if change.is_learner:
@@ -100,13 +100,13 @@ def _check_generation(cluster: ClusterIdentity, change: MemberChange) -> None:
         )
 
 
-def _check_history(cluster: ClusterIdentity, change: MemberChange) -> None:
-    """Refuse a damaged node whose data are of another history: after any other answer, it may delete them."""
+def _check_lineage(cluster: ClusterIdentity, change: MemberChange) -> None:
+    """Refuse a damaged node whose data are of another lineage: after any other answer, it may delete them."""
     is_stranger = change.id != 0 and change.id not in cluster.removed
     if cluster.member(change.id or change.directory_id) is None and (
         is_stranger or differ(change.cluster_id, cluster.cluster_id)
     ):
-        raise _refused(errors.FAILED_PRECONDITION, OTHER_HISTORY_TEXT)
+        raise _refused(errors.FAILED_PRECONDITION, OTHER_LINEAGE_TEXT)
 
 
 def _added(cluster: ClusterIdentity, change: MemberChange, new_id: int) -> tuple[ClusterIdentity, int]:

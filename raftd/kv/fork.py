@@ -1,5 +1,5 @@
-"""The changes with which a new history begins in the tables of a stopped member
-(`raftd.shared.cluster_history`)."""
+"""The changes with which a new lineage begins in the tables of a stopped member
+(`raftd.shared.lineage`)."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -18,25 +18,25 @@ from raftd.kv.schema.version_rows import (
     live_revision_key,
     revision_key_of,
 )
-from raftd.shared.cluster_history import Fork, History
+from raftd.shared.lineage import Fork, Lineage
 
 ANCESTORS_KEY: Final = b"ancestors"
-"""The row of the table `state` with `History.ancestors`; absent if there are none."""
+"""The row of the table `state` with `Lineage.ancestors`; absent if there are none."""
 
 
-def read_history(reader: Reader, cluster_id: int) -> History:
-    """Return the history of the cluster with these tables."""
-    return History(cluster_id, tuple(Fork(*fork) for fork in reader.get(STATE, ANCESTORS_KEY) or ()))
+def read_lineage(reader: Reader, cluster_id: int) -> Lineage:
+    """Return the lineage of the cluster with these tables."""
+    return Lineage(cluster_id, tuple(Fork(*fork) for fork in reader.get(STATE, ANCESTORS_KEY) or ()))
 
 
 def ancestors_row(ancestors: Sequence[Fork]) -> tuple[tuple[int, ...], ...]:
     return tuple(map(tuple, ancestors))
 
 
-def begin_history(transaction: Transaction, history: History) -> None:
-    """Record a new history's ancestors, and revoke all tokens: the parent may have revoked some after the
+def begin_lineage(transaction: Transaction, lineage: Lineage) -> None:
+    """Record a new lineage's ancestors, and revoke all tokens: the parent may have revoked some after the
     fork."""
-    transaction.put(STATE, ANCESTORS_KEY, ancestors_row(history.ancestors))
+    transaction.put(STATE, ANCESTORS_KEY, ancestors_row(lineage.ancestors))
     state = State.load(transaction)
     policy = Policies().of(transaction, state)
     if policy.token_key:

@@ -1,7 +1,7 @@
 """Disaster recovery: continues with a single member after the majority is permanently lost (`raftd
 --force-new-cluster`).
 
-This begins a new history (`raftd.shared.cluster_history`), in two atomic steps. `force_new_cluster` appends
+This begins a new lineage (`raftd.shared.lineage`), in two atomic steps. `force_new_cluster` appends
 an entry with the new cluster id to the log, and `finish_fork` applies the log up to it. If a crash separates
 them, the next start takes the second step.
 
@@ -25,7 +25,7 @@ from raftd.backup.revision_bump import bumped
 from raftd.core.messages import Entry, EntryKind, HardState
 from raftd.core.quorum import majority
 from raftd.kv import StateMachine
-from raftd.kv.fork import begin_history, bump_to, read_history
+from raftd.kv.fork import begin_lineage, bump_to, read_lineage
 from raftd.kv.schema.log_entry import PAYLOAD_FORMAT
 from raftd.lifecycle.repair import other_members, stored_cluster
 from raftd.options import NodeConfiguration
@@ -172,7 +172,7 @@ def _append_fork(store: Store, cluster: ClusterIdentity, me: Member) -> None:
 
 
 def finish_fork(store: Store, entries: Sequence[Entry], bump_revision: int) -> bool:
-    """If the unapplied `entries` end with that of `force_new_cluster`, apply them all, begin the new history
+    """If the unapplied `entries` end with that of `force_new_cluster`, apply them all, begin the new lineage
     and return True."""
     if not (cluster_id := _fork_in(store, entries)):
         return False
@@ -180,13 +180,13 @@ def finish_fork(store: Store, entries: Sequence[Entry], bump_revision: int) -> b
     state_machine = StateMachine()
     with store.read() as reader:
         # Only the applied entries are known to be committed. The parent may have overwritten the others.
-        history = read_history(reader, parent_id).forked(cluster_id, state_machine.current_revision(reader))
+        lineage = read_lineage(reader, parent_id).forked(cluster_id, state_machine.current_revision(reader))
 
     def apply(transaction: WriteTransaction) -> None:
         for entry in entries:
             transaction.begin_entry()
             state_machine.apply(transaction, entry)
-        begin_history(transaction, history)
+        begin_lineage(transaction, lineage)
         bump_to(transaction, bumped(state_machine.current_revision(transaction), bump_revision))
 
     update(store, apply, entries[-1].index)

@@ -21,11 +21,11 @@ _PERMANENT_CODES = (errors.FAILED_PRECONDITION, errors.UNIMPLEMENTED)
 """Status codes of refusals that need an operator's attention."""
 _CHANGE = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name["ChangeMembers"]
 
-OTHER_HISTORY_TEXT = (
+OTHER_LINEAGE_TEXT = (
     "the cluster has been forced, restored or founded again without this member. It may have writes that the "
     "cluster lacks, so nothing is deleted: move its data directory aside, and start it empty"
 )
-"""The leader's refusal of a node that would give up the data of another history."""
+"""The leader's refusal of a node that would give up the data of another lineage."""
 
 
 async def ask_to_join(
@@ -57,7 +57,7 @@ async def ask_members(
 ) -> peer_pb2.MemberChangeReply:
     """Retry a membership change until it succeeds. Each distinct refusal, and each unreachable address, is
     logged once as `event`. Raises Removed if this node was removed, and StoreRefused if its data are of
-    another history."""
+    another lineage."""
     request.remaining_ms = int(REQUEST_TIMEOUT_S * 1000)
     removed = removed_text(request.directory_id or request.id)
     logged: set[str] = set()
@@ -72,7 +72,7 @@ async def ask_members(
             except Status as failed:
                 if failed.text == removed:
                     raise Removed(failed.text) from None
-                if failed.text == OTHER_HISTORY_TEXT:
+                if failed.text == OTHER_LINEAGE_TEXT:
                     raise StoreRefused(failed.text) from None
                 # Transient errors have many different texts, so deduplicate them by address.
                 what = failed.text if failed.code in _PERMANENT_CODES or is_refusal(failed) else address

@@ -6,9 +6,9 @@ import trio
 
 from raftd.node.membership import Membership
 from raftd.node.node import Node
-from raftd.shared.cluster_history import History
 from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.frontend.leader_table import TableFrontend
+from raftd.shared.lineage import Lineage
 from raftd.shared.pb import table_pb2
 from raftd.shared.pb.rpc_pb2 import AlarmMember
 from raftd.shared.tls.daemon_certificates import DaemonCertificates
@@ -21,7 +21,7 @@ class LeaderTable(TableFrontend):
         self,
         node: Node,
         membership: Membership,
-        history: History,
+        lineage: Lineage,
         election_timeout_ms: int,
         counters: Callable[[], dict[str, int]],
         alarms: Callable[[], list[AlarmMember]],
@@ -36,7 +36,7 @@ class LeaderTable(TableFrontend):
         self._alarms = alarms
         self._node = node
         self._membership = membership
-        self._history = history
+        self._lineage = lineage
         self._election_timeout_ms = election_timeout_ms
 
     async def report(self, request: table_pb2.ReportRequest, call: Call) -> table_pb2.ReportReply:
@@ -71,7 +71,7 @@ class LeaderTable(TableFrontend):
             quorum_round_trip_us=int(self._quorum_round_trip_s() * 1e6),
             alarms=table_pb2.TableAlarms(raised=raised),
             members=map(_to_proto, self._membership.members) if with_members else None,
-            history=self._history.to_message() if with_members else None,
+            history=self._lineage.to_message() if with_members else None,
             members_index=self._membership.changed_at.entry if with_members else 0,
         )
 

@@ -37,11 +37,11 @@ from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
 from raftd.shared.admission.admission import client_of
 from raftd.shared.budgets import OPERATIONS
-from raftd.shared.cluster_history import check_history
 from raftd.shared.errors import COMPACTED, NO_SPACE, OK, PERMISSION_DENIED_ERROR, Status
 from raftd.shared.frontend.parsing import is_slow_to_check, off_trio_if_large, parse
 from raftd.shared.frontend.session_stream import SessionFrontend
 from raftd.shared.http2.chunks import Serialized
+from raftd.shared.lineage import check_lineage
 from raftd.shared.metadata import SMALL_REPLIES
 from raftd.shared.pb import rpc_pb2, session_pb2
 from raftd.shared.session.fast_codec import header_only
@@ -94,7 +94,7 @@ class SessionStreams:
         return Service(session_pb2.DESCRIPTOR.services_by_name["Session"], {"Stream": self.stream})
 
     async def stream(self, call: Call) -> None:
-        check_history(call.metadata, self.headers.cluster_id)
+        check_lineage(call.metadata, self.headers.cluster_id)
         await SessionStream(self, call).serve()
 
     async def member_stream(self, call: Call) -> None:
@@ -205,7 +205,7 @@ class SessionStream(SessionFrontend):
         return self._service.headers.prefix
 
     def _registered_prefix(self, group: Group) -> bytes:
-        """Return what tells a client the history of the session that `group` registers, if it does."""
+        """Return what tells a client the lineage of the session that `group` registers, if it does."""
         if set(group.kinds) != {Kind.REGISTER}:
             return b""
         return session_pb2.Registered(cluster_id=self._service.headers.cluster_id).SerializeToString()

@@ -14,7 +14,6 @@ from raftd.node.node import Node
 from raftd.node.read import Budget, Read, read_nothing, run_read
 from raftd.services.response_header import Headers
 from raftd.shared import errors, limits
-from raftd.shared.cluster_history import check_history
 from raftd.shared.errors import Status
 from raftd.shared.etcd.key_ranges import NO_END
 from raftd.shared.frontend.backend import check_leader_wanted
@@ -23,6 +22,7 @@ from raftd.shared.frontend.watch import WatchFrontend
 from raftd.shared.frontend.watch_rules import PERMISSION_DENIED_REASON, event_options
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import ATTEMPT_S
+from raftd.shared.lineage import check_lineage
 from raftd.shared.metadata import CLIENT_API_VERSION
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.fast_codec import header_only
@@ -71,7 +71,7 @@ class Watch:
         return Service(rpc_pb2.DESCRIPTOR.services_by_name["Watch"], {"Watch": self.watch}, raw={"Watch"})
 
     async def watch(self, call: Call) -> None:
-        check_history(call.metadata, self.headers.cluster_id)
+        check_lineage(call.metadata, self.headers.cluster_id)
         stream = WatchStream(self, call)
         self._streams[stream] = None
         try:

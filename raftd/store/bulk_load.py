@@ -1,4 +1,4 @@
-"""Writes to the tables before there is a `Writer`: restoring a backup, beginning a new history, and
+"""Writes to the tables before there is a `Writer`: restoring a backup, beginning a new lineage, and
 migrating data of an earlier release. All functions may raise `StoreRefused`, `DiskFull` or `Fenced`."""
 
 from collections.abc import Callable, Iterable, Mapping

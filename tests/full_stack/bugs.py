@@ -170,7 +170,7 @@ BUGS = {
     ),
     "older-image-leads-a-cluster-of-its-own": Bug("raftd.node", "if raft.has_split_off:", "if False:"),
     "proxy-returns-to-an-abandoned-cluster": Bug(
-        "proxyd", "return self._is_displaced_by(history.id)", "return True"
+        "proxyd", "return self._is_displaced_by(lineage.id)", "return True"
     ),
     "session-outlives-its-history": Bug("clientctl", "session.abandon()", "pass"),
     "watch-outlives-its-history": Bug(

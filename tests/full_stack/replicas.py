@@ -12,11 +12,11 @@ from typing import NamedTuple
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv import StateMachine
 from raftd.kv.applied import Applied
-from raftd.kv.fork import read_history
+from raftd.kv.fork import read_lineage
 from raftd.kv.mvcc.events import changes_of, read_changes
 from raftd.kv.schema.tables import Transaction
 from raftd.kv.schema.write_set import ResultFields, one_by_one
-from raftd.shared.cluster_history import Fork
+from raftd.shared.lineage import Fork
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.pb.kv_pb2 import Event
 from raftd.store import WriteTransaction
@@ -103,7 +103,7 @@ class Replicas:
 
     def _begin(self, cluster_id: int, machine: StateMachine, transaction: Transaction) -> None:
         """Record a history whose first entry is about to be applied, and check its keys."""
-        fork = next(iter(read_history(transaction, cluster_id).ancestors), None)
+        fork = next(iter(read_lineage(transaction, cluster_id).ancestors), None)
         timeline = self.timelines[cluster_id] = Timeline(machine.current_revision(transaction), fork)
         if fork is not None:
             parent = self.timelines[fork.parent]

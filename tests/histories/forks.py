@@ -1,4 +1,4 @@
-"""Judges calls and watches that span several histories of one cluster (`raftd.shared.cluster_history`).
+"""Judges calls and watches that span several histories of one cluster (`raftd.shared.lineage`).
 
 Each reply names its history, and must be true of that one. A call without a reply may have run in any, but
 in one line of descent at most once.

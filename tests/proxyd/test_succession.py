@@ -3,20 +3,20 @@
 import pytest
 
 from proxyd.cluster.leader_table import ForeignCluster, LeaderTable, Replaced
-from raftd.shared.cluster_history import History
+from raftd.shared.lineage import Lineage
 from raftd.shared.pb.table_pb2 import TableMember, TableUpdate
 
 N1, N2, ADDED = "127.0.0.1:2371", "127.0.0.1:2372", "127.0.0.1:2373"
 ENDPOINTS = (N1, N2)
-FIRST, STRANGER = History(1), History(2)
+FIRST, STRANGER = Lineage(1), Lineage(2)
 RESTORED, FORCED = FIRST.forked(3, 10), FIRST.forked(4, 20)
 
 
-def update_of(history, *addresses, leader=1):
+def update_of(lineage, *addresses, leader=1):
     members = [TableMember(id=int(it[-1]), client_urls=[f"http://{it}"]) for it in addresses]
     return TableUpdate(
-        cluster_id=history.id,
-        history=history.to_message(),
+        cluster_id=lineage.id,
+        history=lineage.to_message(),
         member_id=members[0].id,
         term=1,
         leader=leader,
@@ -24,17 +24,17 @@ def update_of(history, *addresses, leader=1):
     )
 
 
-def follows(table, address, history, now=0.0, **fields):
+def follows(table, address, lineage, now=0.0, **fields):
     with pytest.raises(ForeignCluster) as raised:
-        table.observe(address, update_of(history, address, **fields), now)
+        table.observe(address, update_of(lineage, address, **fields), now)
     return raised.type is Replaced
 
 
-def successor_of(previous, history, now=0.0):
+def successor_of(previous, lineage, now=0.0):
     previous.lost(N1)
-    assert follows(previous, N1, history, now)
+    assert follows(previous, N1, lineage, now)
     table = LeaderTable(endpoints=ENDPOINTS)
-    table.succeed(previous, N1, update_of(history, N1), now)
+    table.succeed(previous, N1, update_of(lineage, N1), now)
     return table
 
 
@@ -52,17 +52,17 @@ def test_a_stale_node_that_answers_first_does_not_take_the_proxy_elsewhere(table
     assert follows(table, N2, FORCED, leader=0)
 
 
-@pytest.mark.parametrize("history", [FIRST, STRANGER])
-def test_another_cluster_in_the_place_of_the_successor_is_followed_at_once(table, history):
-    assert follows(table, N1, history)
+@pytest.mark.parametrize("lineage", [FIRST, STRANGER])
+def test_another_cluster_in_the_place_of_the_successor_is_followed_at_once(table, lineage):
+    assert follows(table, N1, lineage)
 
 
-@pytest.mark.parametrize("history", [FIRST, STRANGER], ids=["abandoned", "empty"])
-def test_a_cluster_that_is_away_is_not_left_for_one_at_other_addresses(table, history):
+@pytest.mark.parametrize("lineage", [FIRST, STRANGER], ids=["abandoned", "empty"])
+def test_a_cluster_that_is_away_is_not_left_for_one_at_other_addresses(table, lineage):
     table.lost(N1)
     for now in (0.0, 1e6):
-        assert not follows(table, N2, history, now)
-        assert not follows(table, ADDED, history, now)
+        assert not follows(table, N2, lineage, now)
+        assert not follows(table, ADDED, lineage, now)
 
 
 def test_a_restore_that_was_undone_stays_abandoned(table):
@@ -72,18 +72,18 @@ def test_a_restore_that_was_undone_stays_abandoned(table):
     assert follows(table, N2, FORCED)
 
 
-@pytest.mark.parametrize("history", [FIRST, STRANGER], ids=["abandoned", "empty"])
-def test_a_cluster_is_gone_once_another_has_answered_in_the_place_of_its_majority(history):
+@pytest.mark.parametrize("lineage", [FIRST, STRANGER], ids=["abandoned", "empty"])
+def test_a_cluster_is_gone_once_another_has_answered_in_the_place_of_its_majority(lineage):
     table = LeaderTable(endpoints=ENDPOINTS)
     own = update_of(RESTORED, N1, N2, ADDED)
     table.observe(N1, own, 0.0)
     table.lost(N1)
-    assert not follows(table, N1, history)
+    assert not follows(table, N1, lineage)
     table.observe(N1, own, 1.0)
     table.lost(N1)
-    assert not follows(table, ADDED, history)
-    assert not follows(table, N2, History(9))
-    assert follows(table, N2, history)
+    assert not follows(table, ADDED, lineage)
+    assert not follows(table, N2, Lineage(9))
+    assert follows(table, N2, lineage)
 
 
 def test_a_member_is_displaced_at_the_address_that_the_proxy_dials():
@@ -137,12 +137,12 @@ def test_a_cluster_that_ran_beside_this_one_at_a_wrong_endpoint_is_never_followe
 
 
 @pytest.mark.parametrize(
-    ("history", "policy", "is_followed"),
+    ("lineage", "policy", "is_followed"),
     [(STRANGER, 0, False), (STRANGER.forked(5, 1), 0, False), (STRANGER, 1, True), (RESTORED, 0, True)],
     ids=["empty", "another's backup", "with users", "own backup"],
 )
-def test_a_cluster_with_users_is_not_left_for_an_unrelated_one_without(history, policy, is_followed):
-    table, own, other = LeaderTable(endpoints=ENDPOINTS), update_of(FIRST, N1), update_of(history, N1)
+def test_a_cluster_with_users_is_not_left_for_an_unrelated_one_without(lineage, policy, is_followed):
+    table, own, other = LeaderTable(endpoints=ENDPOINTS), update_of(FIRST, N1), update_of(lineage, N1)
     own.policy, other.policy = 7, policy
     table.observe(N1, own, 0.0)
     table.lost(N1)

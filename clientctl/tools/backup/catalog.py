@@ -22,7 +22,7 @@ class Span:
 
 
 class Timeline:
-    """The objects of one history, ordered by position. Segments overlap if several uploaders wrote them."""
+    """The objects of one lineage, ordered by position. Segments overlap if several uploaders wrote them."""
 
     def __init__(self, identity: TimelineId, entries: Iterable[Entry], marks: Collection[Mark] = ()) -> None:
         self.id = identity
@@ -31,7 +31,7 @@ class Timeline:
         self.segments = self.of_kind(SEGMENT)
         self.marks = marks
         self.origin = max((it.origin for it in marks), default=0)
-        """As in `Mark`. Unless it is 0, the cluster id is that of no other history."""
+        """As in `Mark`. Unless it is 0, the cluster id is that of no other lineage."""
 
     @property
     def is_live(self) -> bool:

@@ -20,7 +20,7 @@ from clientctl.tools.backup.repository import Repository
 from clientctl.tools.backup.snapshot_file import VERSIONS, SnapshotFile, is_tombstone, revision_of
 from clientctl.tools.backup.verification import compare
 from raftd.shared import errors
-from raftd.shared.cluster_history import History
+from raftd.shared.lineage import Lineage
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import HashKVResponse, ResponseHeader
 
@@ -30,26 +30,26 @@ async def current_header(client: Client) -> ResponseHeader:
     return (await client.get(b"\0", count_only=True)).header
 
 
-async def read_cluster(client: Client) -> tuple[ResponseHeader, History | None]:
-    """Return `current_header`, and the history that it is of; None if the servers know no identity."""
-    header, history = await current_header(client), await client.history()
-    if history and history.id != header.cluster_id:
+async def read_cluster(client: Client) -> tuple[ResponseHeader, Lineage | None]:
+    """Return `current_header`, and the lineage that it is of; None if the servers know no identity."""
+    header, lineage = await current_header(client), await client.history()
+    if lineage and lineage.id != header.cluster_id:
         raise Diverged("the endpoints belong to different clusters: give those of one")
-    return header, history
+    return header, lineage
 
 
-def origin_of(history: History | None) -> int:
+def origin_of(lineage: Lineage | None) -> int:
     """Return the value for `Mark.origin`."""
-    return _ids_of(history)[-1] if history else 0
+    return _ids_of(lineage)[-1] if lineage else 0
 
 
-def is_related(history: History, timeline: Timeline) -> bool:
-    """True if the timeline is of this history, or of one with a common ancestor."""
-    return not {timeline.id.cluster_id, timeline.origin}.isdisjoint(_ids_of(history))
+def is_related(lineage: Lineage, timeline: Timeline) -> bool:
+    """True if the timeline is of this lineage, or of one with a common ancestor."""
+    return not {timeline.id.cluster_id, timeline.origin}.isdisjoint(_ids_of(lineage))
 
 
-def _ids_of(history: History) -> list[int]:
-    return [history.id, *(it.parent for it in history.ancestors)]
+def _ids_of(lineage: Lineage) -> list[int]:
+    return [lineage.id, *(it.parent for it in lineage.ancestors)]
 
 
 async def check_last_change(client: Client, revision: int, last_row: Row | None) -> None:

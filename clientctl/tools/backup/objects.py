@@ -82,7 +82,7 @@ class Mark:
 
     timeline: TimelineId
     origin: int
-    """The id of the oldest ancestor of the cluster's history, or its own; 0 if it has no identity."""
+    """The id of the oldest ancestor of the cluster's lineage, or its own; 0 if it has no identity."""
     turn: int
     """Exceeds the turns of all earlier marks under the URL, so that no clock decides who wrote last."""
     revision: int

@@ -23,7 +23,7 @@ from clientctl.tools.backup.repository import Repository
 from clientctl.tools.backup.snapshot_file import SnapshotFile, is_tombstone, revision_of, rows_of
 from clientctl.tools.backup.storage.directory import sync
 from raftd.shared.bolt.reader import NotBolt
-from raftd.shared.cluster_history import SNAPSHOT_KEY, History
+from raftd.shared.lineage import SNAPSHOT_KEY, Lineage
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import WatchResponse
 
@@ -148,11 +148,11 @@ class Replay:
 
     def _meta(self) -> list[Row]:
         """Return the base's bucket `meta`, from which a restored cluster learns where it has forked."""
-        rows, history = dict(self._file.rows(snapshot_file.META)), self._file.history(self.base.revision)
-        if history is None and self._timeline.origin:  # the servers were upgraded after the base was taken
-            history = History(self._timeline.id.cluster_id)
-        if history:
-            rows[SNAPSHOT_KEY] = history.encode(self._moment.revision)
+        rows, lineage = dict(self._file.rows(snapshot_file.META)), self._file.lineage(self.base.revision)
+        if lineage is None and self._timeline.origin:  # the servers were upgraded after the base was taken
+            lineage = Lineage(self._timeline.id.cluster_id)
+        if lineage:
+            rows[SNAPSHOT_KEY] = lineage.encode(self._moment.revision)
         return sorted(rows.items())
 
     def _search_ttls(self, leases: set[int]) -> dict[int, int]:

@@ -12,7 +12,7 @@ from clientctl.tools.backup.objects import Row
 from raftd.shared.bolt.layout import PAGE_BYTES
 from raftd.shared.bolt.reader import BoltFile
 from raftd.shared.bolt.writer import write_bolt
-from raftd.shared.cluster_history import SNAPSHOT_KEY, History, ancestors_in
+from raftd.shared.lineage import SNAPSHOT_KEY, Lineage, ancestors_in
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import LeaseGrantRequest
 
@@ -74,10 +74,10 @@ class SnapshotFile(BoltFile):
         swapped = (LeaseGrantRequest.FromString(row) for _, row in self.rows(LEASES))
         return {lease.TTL: lease.ID for lease in swapped}
 
-    def history(self, revision: int) -> History | None:
-        """Return the history that this snapshot of `revision` is of; None if its server knew no identity."""
+    def lineage(self, revision: int) -> Lineage | None:
+        """Return the lineage that this snapshot of `revision` is of; None if its server knew no identity."""
         forks = ancestors_in(dict(self.rows(META)).get(SNAPSHOT_KEY, b""), revision)
-        return History(forks[0].parent, forks[1:]) if forks else None
+        return Lineage(forks[0].parent, forks[1:]) if forks else None
 
     def compacted_revision(self) -> int:
         meta = dict(self.rows(META))

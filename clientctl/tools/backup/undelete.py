@@ -25,20 +25,20 @@ Range = tuple[bytes, bytes]
 async def history_of(
     client: Client, repository: Repository, timelines: list[Timeline]
 ) -> list[tuple[Timeline, float]]:
-    """Return the timelines of the cluster's own history, newest first, each with the last revision that it
+    """Return the timelines of the cluster's own lineage, newest first, each with the last revision that it
     shares with the cluster. Raises BackupError or `NotDone`."""
-    header, history = await read_cluster(client)
-    if len(timelines) == 1 and not (history and timelines[0].origin):
+    header, lineage = await read_cluster(client)
+    if len(timelines) == 1 and not (lineage and timelines[0].origin):
         return [(timelines[0], math.inf)]  # nothing tells whose it is, and there is no other
     own = [it for it in timelines if it.id.cluster_id == header.cluster_id and it.snapshots]
-    if len(own) > 1 or not (history and all(it.origin for it in own)):
+    if len(own) > 1 or not (lineage and all(it.origin for it in own)):
         own = await _sift(client, repository, own, header.revision)
     found = [(it, math.inf) for it in own]
-    if history:
-        for fork in history.ancestors:
-            # If several timelines have one cluster id, they may be of different histories.
+    if lineage:
+        for fork in lineage.ancestors:
+            # If several timelines have one cluster id, they may be of different lineages.
             if len(parents := [it for it in timelines if it.id.cluster_id == fork.parent]) == 1:
-                found.append((parents[0], history.shared_with(fork.parent)))
+                found.append((parents[0], lineage.shared_with(fork.parent)))
     return found
 
 

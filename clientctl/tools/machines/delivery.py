@@ -33,7 +33,7 @@ from clientctl.tools.members.reconciliation import (
     until_healthy,
 )
 from clientctl.tools.members.survey import survey
-from raftd.shared.cluster_history import differ
+from raftd.shared.lineage import differ
 from raftd.shared.tls.identity import Role
 
 PARALLEL_MACHINES: Final = 8

@@ -7,7 +7,7 @@ from functools import partial
 from raftd import config
 from raftd.core.config import RaftConfig
 from raftd.kv import StateMachine
-from raftd.kv.fork import read_history
+from raftd.kv.fork import read_lineage
 from raftd.node.membership import Membership, read_members
 from raftd.node.node import Node
 from raftd.node.slow_work import SlowWork
@@ -19,7 +19,7 @@ from raftd.security import Security
 from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
 from raftd.shared.admission.admission import FairAdmission
-from raftd.shared.cluster_history import History
+from raftd.shared.lineage import Lineage
 from raftd.shared.usage.registry import Clients
 from raftd.shared.usage.slow_log import milliseconds
 from raftd.store import ClusterIdentity, Recovered, Removed, Store
@@ -36,7 +36,7 @@ class Core:
     store: Store
     state_machine: StateMachine
     membership: Membership
-    history: History
+    lineage: Lineage
     links: PeerLinks
     admission: FairAdmission
     slow_work: SlowWork
@@ -71,7 +71,7 @@ def build_core(
     membership = _membership(store, recovered)
     cluster = membership.cluster
     with store.read() as reader:
-        history = read_history(reader, cluster.cluster_id)
+        lineage = read_lineage(reader, cluster.cluster_id)
     # The links and the admission call back into `node`, but not before it runs.
     address = address_of(configuration.peer_urls[0])
     links = PeerLinks(
@@ -107,7 +107,7 @@ def build_core(
         store,
         state_machine,
         membership,
-        history,
+        lineage,
         links,
         admission,
         slow_work,

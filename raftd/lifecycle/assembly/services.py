@@ -78,7 +78,7 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
         pacing,
         headers,
         configuration.election_timeout_ms,
-        is_restored=bool(core.history.ancestors or restored_from(core.store)),
+        is_restored=bool(core.lineage.ancestors or restored_from(core.store)),
         progress_s=configuration.watch_progress_s,
     )
     members = Cluster(node, core.membership, core.links, duties.changes, core.writes, headers)
@@ -152,7 +152,7 @@ def _operator_services(
     table = LeaderTable(
         node,
         core.membership,
-        core.history,
+        core.lineage,
         core.configuration.election_timeout_ms,
         partial(_counters, core, security),
         alarms.raised,

@@ -18,7 +18,7 @@ Invariants:
 - Within a session, a command keeps its sequence number across all retries, and no number is reused.
 - A command that may have run is never sent under another number or in another session. If its session
   expires, its outcome is reported as unknown.
-- A session belongs to one history (`raftd.shared.cluster_history`). In another, its id may be somebody
+- A session belongs to one lineage (`raftd.shared.lineage`). In another, its id may be somebody
   else's.
 - `first_outstanding` never decreases, and passes a number only once its result has arrived or its caller has
   given up.
@@ -39,7 +39,7 @@ from typing import Final, Generic, TypeVar
 import trio
 
 from raftd.shared import errors
-from raftd.shared.cluster_history import OTHER_HISTORY
+from raftd.shared.lineage import OTHER_LINEAGE
 from raftd.shared.pb.session_pb2 import Registered
 from raftd.shared.session.commands import Results, each_of
 from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD, SessionLimits
@@ -144,7 +144,7 @@ class Session(CommandQueue):
 
     def __init__(self, pipeline: Pipeline, limits: SessionLimits | None = None, user: str = "") -> None:
         self.cluster_id = 0
-        """The history of the last registration; 0 if it is not known."""
+        """The lineage of the last registration; 0 if it is not known."""
         self._user = user
         self._pipeline = pipeline
         self._limits = limits or SessionLimits()
@@ -172,11 +172,11 @@ class Session(CommandQueue):
         self._pipeline.resume(session, registration.numbering.first_outstanding, registration.finish)
 
     def abandon(self) -> None:
-        """Give up the session, because the cluster has another history now. Call this between streams, and
+        """Give up the session, because the cluster has another lineage now. Call this between streams, and
         only if no other session uses the pipeline. Commands that may have run fail as unknown, and the others
         are retried in a new session."""
         self._registration, self.cluster_id = None, 0
-        self._pipeline.expire_sessions(*OTHER_HISTORY)
+        self._pipeline.expire_sessions(*OTHER_LINEAGE)
 
     def begin(
         self, kind: Kind, request: bytes, deadline: float, finish: Callable[[Result], None]

@@ -16,9 +16,9 @@ from raftd.backup import revision_bump
 from raftd.core.messages import AppendEntries
 from raftd.kv import TABLES
 from raftd.lifecycle import force_new_cluster
-from raftd.shared.cluster_history import CLUSTER_METADATA
 from raftd.shared.errors import Status
 from raftd.shared.limits import BUMP_REVISION_AUTO
+from raftd.shared.lineage import CLUSTER_METADATA
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.driver import SESSION_STREAM
 from raftd.shared.transport.client.channel import connect

@@ -1,7 +1,7 @@
 """Finds the timeline that a cluster continues, or begins a new one.
 
 A timeline is continued if its replay has the cluster's HashKV. If compaction or damage prevents that proof,
-the identity of the cluster's history decides, and without one a new timeline begins.
+the identity of the cluster's lineage decides, and without one a new timeline begins.
 """
 
 from dataclasses import dataclass
@@ -91,7 +91,7 @@ class Attachment:
                 base, segments = await store_snapshot(context, own.id, snapshot, own.snapshots), []
             tip = Tip(base, snapshot.last_row, snapshot.leases)
         self.timeline, self._source, self._accepts_stranger = own.id, source, False
-        await in_thread(context.presence.confirm, own.id, origin_of(source.history), tip.entry.revision)
+        await in_thread(context.presence.confirm, own.id, origin_of(source.lineage), tip.entry.revision)
         twins = twins_of(own.id, [mark for timeline in timelines for mark in timeline.marks])
         now_ms = context.clock.now_ms()
         verified_ms = max(
@@ -112,7 +112,7 @@ class Attachment:
         is_in_doubt = False
         for timeline in sorted(candidates, key=preference, reverse=True):
             if timeline.reached <= revision:
-                is_certain = timeline.id == known or bool(source.history and timeline.origin)
+                is_certain = timeline.id == known or bool(source.lineage and timeline.origin)
                 found = await self._examine(source, timeline, is_certain)
                 if found.timeline:
                     return found
@@ -155,8 +155,8 @@ class Attachment:
         """Return a new timeline. Raises OtherCluster."""
 
         def is_kin(timeline: Timeline) -> bool:
-            if source.history and (is_related(source.history, timeline) or timeline.origin):
-                return is_related(source.history, timeline)
+            if source.lineage and (is_related(source.lineage, timeline) or timeline.origin):
+                return is_related(source.lineage, timeline)
             return descends_from(self._context.repository, timeline, snapshot.path, snapshot.revision)
 
         restorable = [timeline for timeline in reversed(timelines) if timeline.snapshots]

@@ -140,7 +140,7 @@ class Recorder:
                 self._health.failed("polling the cluster", error)
             except Diverged as error:
                 if not isinstance(error, Replaced):
-                    self._batches = []  # they may be of the other history
+                    self._batches = []  # they may be of the other lineage
                 self._stop(error)
                 return
             self._is_due.set()
@@ -253,7 +253,7 @@ class Recorder:
 
         def confirm() -> int:
             chain.check_ends(context.repository)
-            return context.presence.confirm(tip.timeline, origin_of(self._source.history), chain.revision)
+            return context.presence.confirm(tip.timeline, origin_of(self._source.lineage), chain.revision)
 
         reached = max(self._start.reached, await in_thread(confirm))
         has_failed = self.chain.has_failed or isinstance(self._end, Lost)

@@ -72,10 +72,10 @@ async def store_snapshot(
 
 def describe(path: Path, cluster_id: int) -> tuple[int, Row | None, dict[int, int]]:
     """Return a snapshot's revision, newest version and leases. Blocks; raises Diverged if it is of another
-    history."""
+    lineage."""
     with SnapshotFile(path) as file:
         last_row = file.last_row()
         revision = file.revision(last_row)
-        if (history := file.history(revision)) and history.id != cluster_id:
+        if (lineage := file.lineage(revision)) and lineage.id != cluster_id:
             raise Diverged("the endpoints belong to different clusters: give those of one")
         return revision, last_row, file.leases()

@@ -1,4 +1,4 @@
-"""Notices when the servers at the client's endpoints may have come to serve another history."""
+"""Notices when the servers at the client's endpoints may have come to serve another lineage."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -9,7 +9,7 @@ from clientctl.client import Client
 from clientctl.tools.backup.errors import Diverged, Replaced
 from clientctl.tools.backup.lineage import current_header, read_cluster
 from clientctl.watch import Stage, Watch
-from raftd.shared.cluster_history import History
+from raftd.shared.lineage import Lineage
 from raftd.shared.pb.rpc_pb2 import ResponseHeader
 
 
@@ -17,14 +17,14 @@ from raftd.shared.pb.rpc_pb2 import ResponseHeader
 class Source:
     """The cluster, for as long as it is certain to be the same one.
 
-    With a `history`, the cluster id in each reply tells. Other servers may keep their id when they are
+    With a `lineage`, the cluster id in each reply tells. Other servers may keep their id when they are
     restored or forced. But that breaks the connection or, behind a proxy, changes the term, so either of
     these ends the source.
     """
 
     client: Client
     cluster_id: int
-    history: History | None
+    lineage: Lineage | None
     term: int
     sentinel: Watch
     """Has no events, so it is recreated only if the stream of all watches is lost."""
@@ -35,8 +35,8 @@ class Source:
         """Raises KeyValueError or Diverged."""
         await current_header(client)  # its errors say more than those of a watch
         async with client.watch(b"\0", filters=("noput", "nodelete")) as sentinel:
-            header, history = await read_cluster(client)
-            yield cls(client, header.cluster_id, history, header.raft_term, sentinel)
+            header, lineage = await read_cluster(client)
+            yield cls(client, header.cluster_id, lineage, header.raft_term, sentinel)
 
     async def revision(self) -> int:
         """Return the cluster's revision. Raises Diverged or KeyValueError."""
@@ -45,7 +45,7 @@ class Source:
         return header.revision
 
     def check(self, header: ResponseHeader) -> None:
-        """Raise Diverged unless a watch response is of this history."""
+        """Raise Diverged unless a watch response is of this lineage."""
         # A response from a proxy's buffer may have an earlier term.
         self._check(header, header.raft_term > self.term)
 
@@ -53,5 +53,5 @@ class Source:
         if header.cluster_id != self.cluster_id:
             raise Replaced(f"cluster {header.cluster_id:x} has replaced cluster {self.cluster_id:x}")
         is_connected = self.sentinel.stage is Stage.LIVE and self.sentinel.creations == 1
-        if self.history is None and (has_other_term or not is_connected):
+        if self.lineage is None and (has_other_term or not is_connected):
             raise Diverged("the connection or the leader has changed: comparing the cluster with the backup")

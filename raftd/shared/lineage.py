@@ -1,13 +1,13 @@
-"""The identity of a cluster's history.
+"""The identity of a cluster's lineage.
 
-A log index, term, revision, session or token means something only within one *history*. Founding a cluster,
+A log index, term, revision, session or token means something only within one *lineage*. Founding a cluster,
 restoring a backup and --force-new-cluster each begin a new one, like a timeline in PostgreSQL:
 
     A   1 --- 50 --- 80         the cluster is lost at revision 80
                \\
     B           51 --- 90       restored from a backup of revision 50; B's revision 60 is not A's
 
-A history's id is the cluster id, which is random and is in the header of every reply. Whoever remembers such
+A lineage's id is the cluster id, which is random and is in the header of every reply. Whoever remembers such
 a number across a reconnect keeps that id with it.
 """
 
@@ -22,43 +22,43 @@ from raftd.shared import errors
 from raftd.shared.pb import table_pb2
 
 ANCESTORS_MAX: Final = 16
-"""A history forgets its older ancestors, and treats them as unrelated."""
+"""A lineage forgets its older ancestors, and treats them as unrelated."""
 SNAPSHOT_KEY: Final = b"raftdHistory"
-"""The key in a snapshot's bucket `meta` that holds `History.encode`."""
+"""The key in a snapshot's bucket `meta` that holds `Lineage.encode`."""
 CLUSTER_METADATA: Final = "raftd-cluster"
-"""The metadata key with which a stream names the history that its sessions and revisions belong to."""
-OTHER_HISTORY: Final = errors.Error(
+"""The metadata key with which a stream names the lineage that its sessions and revisions belong to."""
+OTHER_LINEAGE: Final = errors.Error(
     errors.UNAVAILABLE, "raftd: the cluster has been restored or replaced since the caller connected"
 )
 
 
 class Fork(NamedTuple):
-    """A history has the same revisions as the history `parent`, up to and including `revision`."""
+    """A lineage has the same revisions as the lineage `parent`, up to and including `revision`."""
 
     parent: int
     revision: int
 
 
 @dataclass(frozen=True, slots=True)
-class History:
-    """A history's id, and the histories that it descends from, nearest first."""
+class Lineage:
+    """A lineage's id, and the lineages that it descends from, nearest first."""
 
     id: int
     ancestors: tuple[Fork, ...] = ()
 
     def shared_with(self, other_id: int) -> float:
-        """Return the last revision that is certainly the same in the other history: infinity if that is this
+        """Return the last revision that is certainly the same in the other lineage: infinity if that is this
         one, and 0 if it is no ancestor."""
         if other_id == self.id:
             return math.inf
         return next((fork.revision for fork in self.ancestors if fork.parent == other_id), 0)
 
-    def forked(self, new_id: int, revision: int) -> "History":
-        """Return the history that continues from this one's `revision`."""
-        return History(new_id, _up_to(revision, [(self.id, revision), *self.ancestors]))
+    def forked(self, new_id: int, revision: int) -> "Lineage":
+        """Return the lineage that continues from this one's `revision`."""
+        return Lineage(new_id, _up_to(revision, [(self.id, revision), *self.ancestors]))
 
     def encode(self, revision: int) -> bytes:
-        """Return the record for a snapshot of this history at `revision`."""
+        """Return the record for a snapshot of this lineage at `revision`."""
         encoded: bytes = msgpack.packb(self.forked(0, revision).ancestors)
         return encoded
 
@@ -67,8 +67,8 @@ class History:
         return table_pb2.TableHistory(ancestors=forks)
 
     @classmethod
-    def of_table(cls, update: table_pb2.TableUpdate) -> "History":
-        """Return the history that the first update of a leader table shows."""
+    def of_table(cls, update: table_pb2.TableUpdate) -> "Lineage":
+        """Return the lineage that the first update of a leader table shows."""
         return cls(update.cluster_id, tuple(Fork(it.parent, it.revision) for it in update.history.ancestors))
 
 
@@ -86,12 +86,12 @@ def _up_to(revision: int, forks: Iterable[Sequence[int]]) -> tuple[Fork, ...]:
 
 
 def differ(one_id: int, other_id: int) -> bool:
-    """True if two ids are of different histories. 0 stands for an id that is not known."""
+    """True if two ids are of different lineages. 0 stands for an id that is not known."""
     return bool(one_id and other_id) and one_id != other_id
 
 
-def check_history(metadata: Mapping[str, str], cluster_id: int) -> None:
-    """Raise Status if a stream names a history other than the server's."""
+def check_lineage(metadata: Mapping[str, str], cluster_id: int) -> None:
+    """Raise Status if a stream names a lineage other than the server's."""
     named = metadata.get(CLUSTER_METADATA)
     if named is not None and named != str(cluster_id):
-        raise OTHER_HISTORY.not_done()
+        raise OTHER_LINEAGE.not_done()

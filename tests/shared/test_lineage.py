@@ -5,7 +5,8 @@ import math
 import msgpack
 import pytest
 
-from raftd.shared.cluster_history import (
+from raftd.shared.errors import Status
+from raftd.shared.lineage import (
     ANCESTORS_MAX,
     CLUSTER_METADATA,
     Fork,
@@ -13,7 +14,6 @@ from raftd.shared.cluster_history import (
     ancestors_in,
     check_history,
 )
-from raftd.shared.errors import Status
 from raftd.shared.pb.table_pb2 import TableUpdate
 
 GRANDCHILD = History(1).forked(2, 50).forked(3, 70)
