@@ -236,7 +236,7 @@ class Client(Administration, Keys):
         return None
 
     async def _close_session(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind is None and self._pipeline.connected:
+        if kind is None and self._pipeline.is_connected:
             await self._session.close(trio.current_time() + self._limits.close_timeout_s)
 
     def _close(self) -> None:

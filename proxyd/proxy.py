@@ -48,18 +48,20 @@ class Proxy:
         self.id = secrets.token_hex(8)
         """Random and never configured: it only distinguishes this process from every other one."""
         self.table = table or LeaderTable()
-        self.endpoints = LeaderWatch(addresses, self.table, dial, self.id, log)
+        self.endpoints = LeaderWatch(
+            addresses=addresses, table=self.table, dial=dial, proxy_id=self.id, log=log
+        )
         self.backup_age = BackupAge()
         self.read_durations, self.write_durations = Latencies(), Latencies()
         self._security = security
         self._shared = SharedParts(
-            self.table,
-            self.admission,
-            security,
-            self.backup_age,
-            self.read_durations,
-            self.write_durations,
-            notify_s,
+            table=self.table,
+            admission=self.admission,
+            security=security,
+            backup_age=self.backup_age,
+            read_durations=self.read_durations,
+            write_durations=self.write_durations,
+            notify_s=notify_s,
         )
         self.anonymous = UserProxy(self._shared, self.endpoints, ignore)
         """Serves the callers without credentials."""
@@ -67,7 +69,12 @@ class Proxy:
         self._ended_users: Counter[str] = Counter()
         self.alarms = Alarms(self.table, self.anonymous.nodes)
         self.table_service = TableService(
-            self.table, self.id, self.counters, security, self.backup_age, self.endpoints
+            table=self.table,
+            proxy_id=self.id,
+            counters=self.counters,
+            certificates=security,
+            backup_age=self.backup_age,
+            nodes=self.endpoints,
         )
 
     async def run(self) -> None:

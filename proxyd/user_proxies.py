@@ -65,7 +65,7 @@ class _User:
         self.streams: dict[Call, None] = {}
         self.used_at = trio.current_time()
 
-    def stream_ended(self, call: Call) -> None:
+    def on_stream_ended(self, call: Call) -> None:
         del self.streams[call]
         self.used_at = trio.current_time()
 
@@ -129,7 +129,7 @@ class UserProxies:
         async with trio.open_nursery() as nursery:
             for stream in self._proxy.watch_streams():
                 stream.notify_resume_points()
-                nursery.start_soon(stream.flushed)
+                nursery.start_soon(stream.wait_flushed)
             for proxy in self._proxies():
                 nursery.start_soon(proxy.relay.drain)
 
@@ -141,7 +141,7 @@ class UserProxies:
         for stream in streams:
             stream.cancel_beyond(shared_revision, successor)
         for stream in streams:
-            await stream.flushed()
+            await stream.wait_flushed()
 
     async def close(self) -> None:
         """Close the sessions of all proxies, within a time limit."""
@@ -177,7 +177,7 @@ class UserProxies:
             user.used_at = trio.current_time()
         if call.method.is_stream:
             user.streams[call] = None
-            call.at_end(partial(user.stream_ended, call))
+            call.at_end(partial(user.on_stream_ended, call))
         if path in _SWITCHES:
             call.spawn(partial(self._switch, user.starts[path], request, call))
         else:

@@ -81,7 +81,14 @@ class UserProxy:
         self.kv = KV(self.backend)
         self.lease = Lease(self.backend, table, lambda: table.election_timeout_s)
         self.relay = Relay(table, self.leader_link.pipeline, self.reads, *durations)
-        self.shared_watches = SharedWatches(table, self.reads, links.links, shared.notify_s, watches, refused)
+        self.shared_watches = SharedWatches(
+            table=table,
+            reads=self.reads,
+            links=links.links,
+            notify_s=shared.notify_s,
+            common=watches,
+            refused=refused,
+        )
         self.watch = Watch(self.shared_watches, table)
 
     async def run(self) -> None:
@@ -107,7 +114,11 @@ class UserProxy:
         """Return the services that depend on the user."""
         table, security, backup_age = self._shared.table, self._shared.security, self._shared.backup_age
         forwarded = Forwarded(
-            table, self._links, self.nodes, lambda: security.warnings() if security else [], backup_age
+            table=table,
+            endpoints=self._links,
+            nodes=self.nodes,
+            warnings=lambda: security.warnings() if security else [],
+            backup_age=backup_age,
         )
         return [
             self.kv.service(),

@@ -57,7 +57,11 @@ class LeaderCheck:
                 await self._wanted.wait()
             served = self._pipeline.replies_served
             await trio.sleep(LEADER_CHECK_S)
-            if len(self._pipeline) and self._pipeline.connected and served == self._pipeline.replies_served:
+            if (
+                len(self._pipeline)
+                and self._pipeline.is_connected
+                and served == self._pipeline.replies_served
+            ):
                 await self._check()
 
     async def _check(self) -> None:

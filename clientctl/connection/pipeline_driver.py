@@ -40,7 +40,7 @@ class PipelineDriver:
         if self.leader_check.is_leaderless:
             return errors.NO_LEADER.text
         has_served = self._pipeline.replies_served > self._replies_before
-        if self._pipeline.connected and (has_served or not self.link.has_met_no_leader):
+        if self._pipeline.is_connected and (has_served or not self.link.has_met_no_leader):
             return self._pipeline.unavailable_reason or f"no answer from {self.link.address}"
         return self.link.last_error or f"no connection to {self.link.address} yet"
 
@@ -75,7 +75,7 @@ class PipelineDriver:
         seen.on_lineage(lineage.id)
         return {CLUSTER_METADATA: str(lineage.id)}
 
-    async def attempt_ended(self, result: DriveResult) -> bool:
+    async def on_attempt_ended(self, result: DriveResult) -> bool:
         assert self._current is not None, "the shared link never fails to return one"
         self._report(self._current, result)
         return not self.lacks_sessions

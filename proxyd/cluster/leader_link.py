@@ -47,7 +47,7 @@ class LeaderLink:
             link.stream(SESSION_STREAM), table.as_long_as(lambda: table.leader in (None, self._tried))
         )
 
-    async def attempt_ended(self, result: DriveResult) -> bool:
+    async def on_attempt_ended(self, result: DriveResult) -> bool:
         end_if_refused(self.pipeline, result.error, self._refused)
         with self._table.as_long_as(lambda: self._table.leader == self._tried):
             await trio.sleep(redial_pause_s())

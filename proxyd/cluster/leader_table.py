@@ -98,7 +98,7 @@ class LeaderTable:
     def succeed(self, previous: "LeaderTable", address: str, update: TableUpdate, now: float) -> None:
         """Start over with the cluster whose update at `address` made the previous table raise Replaced."""
         self.observe(address, update, now)
-        self.lost(address)
+        self.on_lost(address)
         self._found_at = address
         self._foreign = {
             at: report
@@ -139,7 +139,7 @@ class LeaderTable:
             view.led_term, self._led_at = update.term, now
         view.commit_index, view.applied_index = update.commit_index, update.applied_index
         view.revision = max(view.revision, update.revision)
-        self.compacted(update.compacted_revision)
+        self.on_compacted(update.compacted_revision)
         self.election_timeout_ms = update.election_timeout_ms or self.election_timeout_ms
         notable |= self._update_members(update)
         usable = self.is_usable(view, now)
@@ -195,12 +195,12 @@ class LeaderTable:
         _, since = self._foreign[address]
         return self._led_at > since + self.election_timeout_s
 
-    def measured(self, address: str, round_trip_s: float) -> None:
+    def on_measured(self, address: str, round_trip_s: float) -> None:
         """Record the round trip to this address. It takes effect with the next update."""
         if (view := self._views.get(address)) is not None:
             view.round_trip_s = round_trip_s
 
-    def compacted(self, revision: int) -> None:
+    def on_compacted(self, revision: int) -> None:
         """Record a compaction that a node has reported, or that went through this proxy."""
         self.compacted_revision = max(self.compacted_revision, revision)
 
@@ -210,7 +210,7 @@ class LeaderTable:
         view.silent, view.was_usable = True, False
         self._recompute(True)
 
-    def lost(self, address: str) -> None:
+    def on_lost(self, address: str) -> None:
         """Record that this address's stream has ended. Its member id is kept."""
         if address == self._found_at:
             self._found_at = ""
@@ -222,7 +222,7 @@ class LeaderTable:
 
     def forget(self, address: str) -> None:
         """Forget an address that is no longer watched."""
-        self.lost(address)
+        self.on_lost(address)
         self._views.pop(address, None)
         self._foreign.pop(address, None)
 

@@ -19,7 +19,7 @@ from proxyd.cluster.leader_table import ForeignCluster, LeaderTable, Replaced
 from proxyd.cluster.node_link import NodeLink, redial_pause_s
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.limits import ATTEMPT_S, LEADERLESS_TIMEOUTS, SLOW_INTERVAL_S
+from raftd.shared.limits import ATTEMPT_S, LEADERLESS_TIMEOUTS
 from raftd.shared.metadata import PROXY_METADATA
 from raftd.shared.pb.table_pb2 import TableUpdate, WatchTableRequest
 from raftd.shared.tasks.awake_clock import Timeout
@@ -28,7 +28,7 @@ from raftd.shared.tls.handshake_errors import is_refusal
 from raftd.shared.transport.client.round_trips import measure_round_trips
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
-REFUSED_PAUSE_S: Final = SLOW_INTERVAL_S / 2
+REFUSED_PAUSE_S: Final = 5.0
 """The pause before an endpoint that has refused this proxy is tried again."""
 
 
@@ -142,7 +142,7 @@ class LeaderWatch:
                     watch.up, watch.last_logged, watch.refusal = False, str(refused), str(refused)
                     pause_s = REFUSED_PAUSE_S
                 finally:
-                    self._table.lost(address)
+                    self._table.on_lost(address)
                 self._update_no_endpoint()
                 await trio.sleep(pause_s)
         if self._watches.get(address) is watch:
@@ -193,7 +193,7 @@ class LeaderWatch:
                 self._observe(address, await self._next_updates(address, updates, link))
         finally:
             # Remove the link first, so that nothing selects it any more; then move its reads elsewhere.
-            self._table.lost(address)
+            self._table.on_lost(address)
             measuring.cancel()
             del self._links[address]
             link.close()
@@ -201,7 +201,7 @@ class LeaderWatch:
     async def _measure(self, address: str, channel: Channel, scope: trio.CancelScope) -> None:
         with scope:
             await supervise(
-                partial(measure_round_trips, channel.ping, partial(self._table.measured, address))
+                partial(measure_round_trips, channel.ping, partial(self._table.on_measured, address))
             )
 
     async def _next_updates(self, address: str, updates: MessageStream, link: NodeLink) -> list[TableUpdate]:

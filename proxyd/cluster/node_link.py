@@ -49,8 +49,8 @@ class NodeLink:
         self._scope = trio.CancelScope()
 
     @property
-    def connected(self) -> bool:
-        return self._pipeline.connected
+    def is_connected(self) -> bool:
+        return self._pipeline.is_connected
 
     @property
     def received_bytes(self) -> int:
@@ -124,7 +124,7 @@ class NodeLink:
         """See `raftd.shared.session.driver.Route`."""
         return Attempt(self.stream(SESSION_STREAM, metadata={SMALL_REPLIES: "true"}))
 
-    async def attempt_ended(self, result: DriveResult) -> bool:
+    async def on_attempt_ended(self, result: DriveResult) -> bool:
         end_if_refused(self._pipeline, error := result.error)
         self.give_up_reads()
         # Enabling authentication ends the stream. The other calls on the connection must survive that.

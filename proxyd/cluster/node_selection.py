@@ -74,7 +74,7 @@ class NodeSelector:
 
     def _is_connected(self, view: NodeView) -> bool:
         link = self._links.get(view.address)
-        return link is not None and link.connected
+        return link is not None and link.is_connected
 
     def _rank(self, view: NodeView) -> Rank:
         leader = self._table.leader

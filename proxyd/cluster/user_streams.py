@@ -40,9 +40,9 @@ class UserLink(NodeLink):
         self._refused = refused
 
     @property
-    def connected(self) -> bool:
+    def is_connected(self) -> bool:
         link = self._shared.get(self.address)
-        return link is not None and link.connected
+        return link is not None and link.is_connected
 
     async def unary(
         self,
@@ -83,7 +83,7 @@ class UserLink(NodeLink):
         stream = self.stream(SESSION_STREAM, metadata={SMALL_REPLIES: "true"})
         return Attempt(stream, table.as_long_as(lambda: table.is_silent(self.address) == was_silent))
 
-    async def attempt_ended(self, result: DriveResult) -> bool:
+    async def on_attempt_ended(self, result: DriveResult) -> bool:
         end_if_refused(self._pipeline, result.error, self._refused)
         self.give_up_reads()
         await trio.lowlevel.checkpoint()

@@ -25,7 +25,7 @@ class ConnectionState:
     """Unary reads in flight."""
     number: int = field(default_factory=partial(next, itertools.count(1)))
 
-    def saw(self, replies: Iterable[bytes]) -> None:
+    def on_replies(self, replies: Iterable[bytes]) -> None:
         """Record the revisions of serialized replies that go to the client."""
         for reply in replies:
             self.revision = max(self.revision, revision_of(reply))

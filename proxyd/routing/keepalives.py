@@ -20,13 +20,12 @@ from raftd.shared import errors
 from raftd.shared.admission.shares import has_share, limit_reached
 from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import Status
-from raftd.shared.limits import COMMANDS_AT_ONCE
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 KEEP_ALIVE = rpc_pb2.DESCRIPTOR.services_by_name["Lease"].methods_by_name["LeaseKeepAlive"]
-KEEPALIVES_PER_SEND: Final = COMMANDS_AT_ONCE // 4
+KEEPALIVES_PER_SEND: Final = 1024
 KEEPALIVES_IN_FLIGHT_MAX: Final = OPERATIONS
 
 
@@ -42,7 +41,7 @@ class _Waiter:
     async def wait(self) -> None:
         await self._answered.wait()
 
-    def answered(self) -> None:
+    def on_answered(self) -> None:
         self._left -= 1
         if not self._left:
             self._answered.set()
@@ -67,7 +66,7 @@ class _Renewal:
     def settle(self, reply: LeaseKeepAliveResponse | Status) -> None:
         self.reply = reply
         for waiter in self._waiters:
-            waiter.answered()
+            waiter.on_answered()
         if self._earlier is not None:
             self._earlier.settle(reply)
 

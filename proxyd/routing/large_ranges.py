@@ -96,8 +96,8 @@ class LargeRanges:
                 raise
             if serializable:
                 connection.node = view.member_id
-            self._counters.answered(view.member_id, 1)
-            connection.saw((beginning(reply),))
+            self._counters.on_answered(view.member_id, 1)
+            connection.on_replies((beginning(reply),))
             return reply
 
         candidates = partial(self._selector.in_turn, connection.node if serializable else 0)

@@ -11,7 +11,7 @@ class ReadCounters:
         self.retried = 0
         """Reads that a node failed to answer."""
 
-    def answered(self, member_id: int, reads: int) -> None:
+    def on_answered(self, member_id: int, reads: int) -> None:
         self._table.reads_by_member[member_id] += reads
         if self._table.leader is not None and member_id == self._table.leader.member_id:
             self.by_leader += reads

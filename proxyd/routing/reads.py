@@ -48,7 +48,7 @@ WAITING_READS_MAX: Final = OPERATIONS // 4
 class Reader:
     """The callbacks and state of one caller of reads.
 
-    `finish` receives each result once, in one or more lists, until the reader has `left`; it must not block.
+    `finish` receives each result once, in one or more lists, until the reader `has_left`; it must not block.
     `fail` receives an unexpected error, and ends this caller's calls only.
 
     Backpressure: results that arrive while `has_capacity` is False are dropped, so that a client that does
@@ -62,15 +62,15 @@ class Reader:
     has_capacity: Callable[[], bool] = lambda: True
     held: deque["_Batch"] = field(default_factory=deque)
     expected_bytes: int = 0
-    left: bool = False
+    has_left: bool = False
 
     def fetch_separately(self, read: WaitingRead) -> bool:
         """Take over a read that is too large for the stream. Return False to leave it to `Reads`."""
         return False
 
-    def saw(self, results: Iterable[ReadResult]) -> None:
+    def on_replies(self, results: Iterable[ReadResult]) -> None:
         """Record the revisions of results that go to the client."""
-        self.connection.saw([result.body for result in results])
+        self.connection.on_replies([result.body for result in results])
 
     def stick_to(self, member_id: int, reads: Iterable[WaitingRead]) -> None:
         """Record where serializable reads are being sent, and keep them from going back in time."""
@@ -129,7 +129,7 @@ class Reads:
             _end(reader, large, errors.REQUEST_TOO_LARGE)
             reads = [read for read in reads if len(read.request) <= REQUEST_BYTES_MAX]
         for first in range(0, len(reads), config.MAX_READS_TOGETHER):
-            self._start(_Batch(reader, reads[first : first + config.MAX_READS_TOGETHER], serializable))
+            self._route(_Batch(reader, reads[first : first + config.MAX_READS_TOGETHER], serializable))
 
     async def execute(self, request: bytes, deadline: float, *, txn: bool = False) -> ReadResult:
         """Return the result of the proxy's own linearizable read. Raises only unexpected errors."""
@@ -149,11 +149,11 @@ class Reads:
     def resume(self, reader: Reader, capacity_bytes: int) -> None:
         """Resend held reads, because the reader has this much capacity again."""
         while reader.held and reader.expected_bytes < capacity_bytes:
-            self._start(reader.held.popleft())
+            self._route(reader.held.popleft())
 
     def withdraw(self, reader: Reader) -> None:
         """Forget a reader that has left or has all its results."""
-        reader.left = True
+        reader.has_left = True
         reader.held.clear()
         self._waiting_reads -= sum(len(batch.reads) for batch in self._waiting.pop(reader, ()))
 
@@ -175,17 +175,17 @@ class Reads:
     def _retry(self) -> None:
         waiting, self._waiting, self._waiting_reads = self._waiting, {}, 0
         for batch in itertools.chain.from_iterable(waiting.values()):
-            self._start(replace(batch, failed_at=frozenset()))
+            self._route(replace(batch, failed_at=frozenset()))
 
-    def _start(self, batch: _Batch) -> None:
-        if batch.reader.left:
+    def _route(self, batch: _Batch) -> None:
+        if batch.reader.has_left:
             return
         try:
-            self._begin(batch)
+            self._send_or_enqueue(batch)
         except Exception as error:
             batch.reader.fail(error)
 
-    def _begin(self, batch: _Batch) -> None:
+    def _send_or_enqueue(self, batch: _Batch) -> None:
         now = trio.current_time()
         late = [read for read in batch.reads if read.deadline <= now]
         if late:
@@ -211,24 +211,24 @@ class Reads:
         if batch.serializable:
             batch.reader.stick_to(view.member_id, reads)
         view.reads_in_flight[batch] = trio.current_time()
-        is_sent = self._links[view.address].offer_reads(reads, partial(self._answered, batch, view))
+        is_sent = self._links[view.address].offer_reads(reads, partial(self._on_answered, batch, view))
         if is_sent:
             batch.reader.expected_bytes += batch.answer_bytes * len(reads)
         else:
             del view.reads_in_flight[batch]
         return is_sent
 
-    def _answered(self, batch: _Batch, view: NodeView, results: Sequence[ReadResult]) -> None:
+    def _on_answered(self, batch: _Batch, view: NodeView, results: Sequence[ReadResult]) -> None:
         view.reads_in_flight.pop(batch, None)
         batch.reader.expected_bytes -= batch.answer_bytes * len(results)
-        if batch.reader.left:
+        if batch.reader.has_left:
             return
         try:
-            self._take(batch, view.member_id, results)
+            self._deliver(batch, view.member_id, results)
         except Exception as error:
             batch.reader.fail(error)
 
-    def _take(self, batch: _Batch, member_id: int, results: Sequence[ReadResult]) -> None:
+    def _deliver(self, batch: _Batch, member_id: int, results: Sequence[ReadResult]) -> None:
         reader = batch.reader
         if any(result.code != errors.OK for result in results):
             results = self._final_results(batch, member_id, results)
@@ -236,8 +236,8 @@ class Reads:
         if bodies and not reader.has_capacity():
             self._hold(batch, results)
             return
-        self._counters.answered(member_id, len(bodies))
-        reader.saw(results)
+        self._counters.on_answered(member_id, len(bodies))
+        reader.on_replies(results)
         if results:
             reader.finish(results)
 
@@ -257,7 +257,7 @@ class Reads:
         now = trio.current_time()
         retried = [read for read in batch.reads if read.id in refused and read.deadline > now]
         self._counters.retried += len(retried)
-        self._start(replace(batch, reads=retried, failed_at=batch.failed_at | {member_id}))
+        self._route(replace(batch, reads=retried, failed_at=batch.failed_at | {member_id}))
         unfinished = large | {read.id for read in retried}
         return [result for result in results if result.id not in unfinished]
 
@@ -266,11 +266,11 @@ class Reads:
         try:
             connection = reader.connection_of(read)
             reply = await self._large_ranges.fetch(read.request, connection, read.txn, serializable)
-            reader.saw([ReadResult(read.id, body=beginning(reply))])
-            if not reader.left:
+            reader.on_replies([ReadResult(read.id, body=beginning(reply))])
+            if not reader.has_left:
                 reader.finish([ReadResult(read.id, body=bytes(reply))])
         except Status as status:
-            if not reader.left:
+            if not reader.has_left:
                 reader.finish([ReadResult(read.id, status.code, status.text)])
         except Exception as error:
             reader.fail(error)

@@ -105,7 +105,7 @@ class Nodes:
         with trio.move_on_at(waiting_deadline(self._table, call.deadline)):
             while True:
                 for link in self.links_to_leader():
-                    if link.connected:
+                    if link.is_connected:
                         return link
                 await pause(self._table)
         raise timeout_error(self._table).not_done()

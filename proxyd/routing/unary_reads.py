@@ -23,19 +23,19 @@ from raftd.shared.transport.call import Call
 class _Callers(Reader):
     """The callers of the reads in one message. A read's id is the index of its call."""
 
-    __slots__ = ("_answered", "_calls", "_connections", "_fetch", "_gone", "_is_answered", "_missing")
+    __slots__ = ("_calls", "_connections", "_fetch", "_gone", "_is_answered", "_missing", "_on_answered")
 
     def __init__(
         self,
         calls: list[Call],
         connections: list[ConnectionState],
-        answered: Callable[[], None],
+        on_answered: Callable[[], None],
         fetch: Callable[[WaitingRead, Call, ConnectionState], None],
     ) -> None:
         super().__init__(ConnectionState(node=connections[0].node), self._finish, self._fail)
         self._calls = calls
         self._connections = connections
-        self._answered = answered
+        self._on_answered = on_answered
         """Called when the first results arrive."""
         self._fetch = fetch
         self._is_answered = False
@@ -45,38 +45,38 @@ class _Callers(Reader):
     def connection_of(self, read: WaitingRead) -> ConnectionState:
         return self._connections[read.id]
 
-    def saw(self, results: Iterable[ReadResult]) -> None:
+    def on_replies(self, results: Iterable[ReadResult]) -> None:
         for result in results:
-            self._connections[result.id].saw((result.body,))
+            self._connections[result.id].on_replies((result.body,))
 
     def fetch_separately(self, read: WaitingRead) -> bool:
         connection = self._connections[read.id]
         connection.reads -= 1
         self._fetch(read, self._calls[read.id], connection)
-        self._finished(1)
+        self._count_finished(1)
         return True
 
-    def one_left(self) -> bool:
+    def on_caller_left(self) -> bool:
         """Record that a caller has left. Return True if all have, before any result."""
         self._gone += 1
         if self._gone < len(self._calls) or self._is_answered:
             return False
         for connection in self._connections:
             connection.reads -= 1
-        self._finished(self._gone)
+        self._count_finished(self._gone)
         return True
 
     def _finish(self, results: Sequence[ReadResult]) -> None:
         for index, code, text, body in results:
             self._connections[index].reads -= 1
             self._calls[index].finish(body if code == errors.OK else Status(code, text))
-        self._finished(len(results))
+        self._count_finished(len(results))
 
-    def _finished(self, calls: int) -> None:
+    def _count_finished(self, calls: int) -> None:
         self._missing -= calls
         if not self._missing:
             # Break the reference cycle, which would keep all calls alive until a garbage collection.
-            self.finish, self.fail = _already_finished, _log_failure
+            self.finish, self.fail = _reject_second_result, _log_failure
         self._note_answer()
 
     def _fail(self, error: Exception) -> None:
@@ -87,14 +87,14 @@ class _Callers(Reader):
     def _note_answer(self) -> None:
         if not self._is_answered:
             self._is_answered = True
-            self._answered()
+            self._on_answered()
 
 
 def _log_failure(error: Exception) -> None:
     report("handler", error, task="reads of unary calls")
 
 
-def _already_finished(results: Sequence[ReadResult]) -> None:
+def _reject_second_result(results: Sequence[ReadResult]) -> None:
     raise AssertionError("a read has two results")
 
 
@@ -124,7 +124,7 @@ class UnaryReads(ReadBatches):
     def _network_s(self) -> float:
         return self._table.read_network_s
 
-    def _execute(self, batch: Sequence[BatchedRead], now: float, answered: Callable[[], None]) -> None:
+    def _execute(self, batch: Sequence[BatchedRead], now: float, on_answered: Callable[[], None]) -> None:
         calls = [call for call, _, _ in batch]
         connections = [self._connections.of(call.peer) for call in calls]
         for connection in connections:
@@ -135,7 +135,7 @@ class UnaryReads(ReadBatches):
             # Connections with few reads count as one client, so that a node reads their keys together.
             client = connection.number if connection.reads > BUSY_CALLS else 0
             reads.append(WaitingRead(index, request, txn, 0, deadline, client))
-        callers = _Callers(calls, connections, answered, self._fetch_large)
+        callers = _Callers(calls, connections, on_answered, self._fetch_large)
         withdraw = partial(self._withdraw, callers)
         for call in calls:
             call.withdraw = withdraw
@@ -148,7 +148,7 @@ class UnaryReads(ReadBatches):
 
     def _withdraw(self, callers: _Callers) -> None:
         """Drop the reads that wait for a node, once all callers of their batch have left."""
-        if callers.one_left():
+        if callers.on_caller_left():
             self._reads.withdraw(callers)
 
 

@@ -23,7 +23,7 @@ class Writes(UnaryWrites):
     def _timeout_error(self) -> errors.Error:
         return timeout_error(self._table)
 
-    def _reply(self, body: bytes, peer: str) -> bytes:
+    def _complete_reply(self, body: bytes, peer: str) -> bytes:
         connection = self._connections.of(peer)
         connection.revision = max(connection.revision, revision_of(body))
         return body

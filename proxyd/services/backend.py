@@ -58,28 +58,28 @@ class ClusterBackend(Backend):
     def write(self, kind: Kind, request: bytes, call: Call) -> None:
         check_leader_wanted(self._table, call)
         if kind in _WRITES_KEYS:
-            self._write_durations.begins(call)
+            self._write_durations.on_arrived(call)
             if len(request) > REQUEST_BYTES_MAX:
                 # Too large for a shared stream, so call the leader directly and let it decide. Without a
                 # session, the outcome is unknown if the connection is lost.
                 call.spawn(partial(self._nodes.call_leader, _WRITES_KEYS[kind], request, call, again=False))
                 return
         elif kind is Kind.COMPACT:
-            call.at_end(partial(self._compacted, request, call))
+            call.at_end(partial(self._on_compacted, request, call))
         self._writes.add(kind, request, call)
 
-    def _compacted(self, request: bytes, call: Call) -> None:
+    def _on_compacted(self, request: bytes, call: Call) -> None:
         if call.status is None:  # the leader table would learn of it only after the reply
-            self._table.compacted(rpc_pb2.CompactionRequest.FromString(request).revision)
+            self._table.on_compacted(rpc_pb2.CompactionRequest.FromString(request).revision)
 
     def get(self, request: bytes, key: bytes, serializable: bool, call: Call) -> None:
         check_leader_wanted(self._table, call)
-        self._read_durations.begins(call)
+        self._read_durations.on_arrived(call)
         self._start_read(request, call, False, serializable)
 
     def read(self, request: bytes, parsed: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, call: Call) -> None:
         check_leader_wanted(self._table, call)
-        self._read_durations.begins(call)
+        self._read_durations.on_arrived(call)
         txn, serializable = isinstance(parsed, rpc_pb2.TxnRequest), is_serializable(parsed)
         if is_slow_to_check(request) and (isinstance(parsed, rpc_pb2.TxnRequest) or parsed.range_end):
             connection = self._connections.of(call.peer)

@@ -129,8 +129,10 @@ class Forwarded:
             cluster_id=table.cluster_id, raft_term=table.term, revision=table.revision
         )
         members = [
-            rpc_pb2.Member(ID=it.id, name=it.name, peerURLs=it.peer_urls, clientURLs=it.client_urls)
-            for it in table.members
+            rpc_pb2.Member(
+                ID=member.id, name=member.name, peerURLs=member.peer_urls, clientURLs=member.client_urls
+            )
+            for member in table.members
         ]
         return rpc_pb2.MemberListResponse(header=header, members=members).SerializeToString()
 

@@ -27,12 +27,12 @@ class Latencies(Histogram):
         self._unmeasured = config.CALLS_PER_SAMPLE - 1
         return True
 
-    def begins(self, call: Call) -> None:
+    def on_arrived(self, call: Call) -> None:
         """Start timing a unary call that has just arrived, if it is sampled."""
         if self.is_due():
-            call.at_end(partial(self.ended, trio.current_time()))
+            call.at_end(partial(self.on_ended, trio.current_time()))
 
-    def ended(self, began: float) -> None:
+    def on_ended(self, began: float) -> None:
         self.observe(trio.current_time() - began)
 
 
@@ -46,14 +46,14 @@ class StreamSample:
         self._number = 0
         self._began = 0.0
 
-    def begins(self, session: int, number: int, *, alone: bool) -> None:
+    def on_arrived(self, session: int, number: int, *, alone: bool) -> None:
         """Start timing an operation that has just arrived, if it is sampled; reads have session 0. `alone`
         means that nothing else is in flight, so any earlier sample was dropped."""
         if (alone or self._session is None) and self._durations.is_due():
             self._session, self._number, self._began = session, number, trio.current_time()
 
-    def answered(self, session: int, numbers: Iterable[int]) -> None:
+    def on_answered(self, session: int, numbers: Iterable[int]) -> None:
         """Stop timing if the sampled operation is among those just answered."""
         if session == self._session and self._number in numbers:
             self._session = None
-            self._durations.ended(self._began)
+            self._durations.on_ended(self._began)

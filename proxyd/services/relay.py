@@ -107,7 +107,7 @@ class RelayedStream(SessionFrontend):
         self._relay = relay
         self._number = number
         self._table, self._pipeline, self._router = relay.table, relay.pipeline, relay.reads
-        self._reader = Reader(ConnectionState(), self._finish_reads, stream.fail, self._has_capacity)
+        self._reader = Reader(ConnectionState(), self._on_read_results, stream.fail, self._has_capacity)
         self._sessions: dict[int, int] = {}
         self._commands = 0
         self._registrations: set[int] = set()
@@ -161,14 +161,14 @@ class RelayedStream(SessionFrontend):
 
     def _recount(self, session: int) -> None:
         """Recount a session's pending commands."""
-        waiting = self._pipeline.waiting_for(session, self._finish)
+        waiting = self._pipeline.waiting_for(session, self._on_results)
         self._commands += waiting - self._sessions.pop(session, 0)
         if waiting:
             self._sessions[session] = waiting
 
     def _drop_all(self) -> None:
         for session in self._sessions:
-            self._pipeline.withdraw_all(session, self._finish)
+            self._pipeline.withdraw_all(session, self._on_results)
         for number in self._registrations:
             self._pipeline.withdraw(0, number)
         self._router.withdraw(self._reader)
@@ -193,8 +193,8 @@ class RelayedStream(SessionFrontend):
             columns = numbers, kinds, requests, map(deadlines.__getitem__, remaining_ms)
             waiting = list(zip(*columns, strict=True))
             self._relay.relayed += len(waiting)
-            self._command_sample.begins(session, numbers[-1], alone=not self._commands)
-            self._pipeline.take(session, first_outstanding, waiting, self._finish, self._number)
+            self._command_sample.on_arrived(session, numbers[-1], alone=not self._commands)
+            self._pipeline.take(session, first_outstanding, waiting, self._on_results, self._number)
             self._recount(session)
 
     def _without_large(self, batch: Batch) -> Batch:
@@ -219,13 +219,13 @@ class RelayedStream(SessionFrontend):
                 self._register(correlation, self._deadline(remaining_ms))
 
     def _register(self, correlation: int, deadline: float) -> None:
-        finish = partial(self._finish_registration, correlation)
+        finish = partial(self._on_registered, correlation)
         self._registrations.add(self._pipeline.register(deadline, finish))
 
     @ends_its_call
-    def _finish_registration(self, correlation: int, result: Result) -> None:
+    def _on_registered(self, correlation: int, result: Result) -> None:
         self._registrations.discard(result.sequence)
-        self._finish([result._replace(sequence=correlation)])
+        self._on_results([result._replace(sequence=correlation)])
 
     def _refuse(self, session: int, number: int, error: errors.Error) -> None:
         self._reply([Result(session, number, *error, outcome=Outcome.NOT_DONE)])
@@ -236,9 +236,9 @@ class RelayedStream(SessionFrontend):
         linearizable: list[WaitingRead] = []
         serializable: list[WaitingRead] = []
         for read_id, request, txn, min_revision, remaining_ms, _ in reads:
-            target = serializable if _serializable(request, txn) else linearizable
+            target = serializable if _is_serializable(request, txn) else linearizable
             target.append(WaitingRead(read_id, request, txn, min_revision, deadlines[remaining_ms], client))
-        self._read_sample.begins(0, reads[-1].id, alone=not self._reads)
+        self._read_sample.on_arrived(0, reads[-1].id, alone=not self._reads)
         self._reads += len(reads)
         self._router.start(self._reader, linearizable, serializable=False)
         self._router.start(self._reader, serializable, serializable=True)
@@ -250,14 +250,14 @@ class RelayedStream(SessionFrontend):
     # Results.
 
     @ends_its_call
-    def _finish_reads(self, results: Sequence[ReadResult]) -> None:
+    def _on_read_results(self, results: Sequence[ReadResult]) -> None:
         self._reads -= len(results)
-        self._read_sample.answered(0, [result.id for result in results])
+        self._read_sample.on_answered(0, [result.id for result in results])
         self._replies.add_read_results(results)
         self._send()
 
     @ends_its_call
-    def _finish(self, results: Results) -> None:
+    def _on_results(self, results: Results) -> None:
         session = results.session if isinstance(results, Written) else results[0].session
         self._recount(session)
         if isinstance(results, Written) and not results.sequences:
@@ -266,20 +266,20 @@ class RelayedStream(SessionFrontend):
             return
         # The client's serializable reads must see its writes. The last result has the highest revision.
         if isinstance(results, Written):
-            self._command_sample.answered(session, results.sequences)
+            self._command_sample.on_answered(session, results.sequences)
             connection = self._reader.connection
             connection.revision = max(connection.revision, results.last_revision)
             self._replies.add_written(results)
             self._send()
             return
-        self._command_sample.answered(session, [result.sequence for result in results])
+        self._command_sample.on_answered(session, [result.sequence for result in results])
         if session and results[-1].body:
-            self._reader.connection.saw([results[-1].body])
+            self._reader.connection.on_replies([results[-1].body])
         if any(result.outcome == Outcome.NOT_DONE for result in results):
-            results = [self._explained(result) for result in results]
+            results = [self._explain_timeout(result) for result in results]
         self._reply(results)
 
-    def _explained(self, result: Result) -> Result:
+    def _explain_timeout(self, result: Result) -> Result:
         """If a command timed out without being executed, put the reason into its error text."""
         if result.outcome == Outcome.NOT_DONE and errors.TIMEOUT.matches(result):
             code, text = timeout_error(self._table)
@@ -298,7 +298,7 @@ class RelayedStream(SessionFrontend):
             self._replies.send_now()
 
 
-def _serializable(request: bytes, txn: bool) -> bool:
+def _is_serializable(request: bytes, txn: bool) -> bool:
     """True for a serializable read. A malformed request counts as linearizable; raftd will refuse it."""
     if SERIALIZABLE_TAG not in request:
         return False

@@ -73,7 +73,7 @@ class Reporter:
             self._paused_until = {address: at for address, at in self._paused_until.items() if at > now}
             async with trio.open_nursery() as nursery:
                 for link in self._endpoints.links.values():
-                    if report.clients and link.connected and link.address not in self._paused_until:
+                    if report.clients and link.is_connected and link.address not in self._paused_until:
                         nursery.start_soon(self._send, link, report.SerializeToString())
 
     async def _send(self, link: NodeLink, report: bytes) -> None:

@@ -39,9 +39,9 @@ async def catch_up(
             shared_watches.catch_ups += 1
             await _CatchUp(shared_watches, watch, feed).run(verify_first=verify_first)
     except Status as refusal:
-        watch.sink.failed(watch, refusal)
+        watch.sink.on_failed(watch, refusal)
     finally:
-        shared_watches.catch_up_ended(feed)
+        shared_watches.on_catch_up_ended(feed)
 
 
 class _CatchUp:
@@ -61,7 +61,7 @@ class _CatchUp:
             if self._feed.is_blamed and not await sources.has_survivor():
                 self._feed.lost_nodes.clear()
             if self._feed.is_blamed:
-                self._watch.sink.failed(self._watch, self._shared.give_up(self._feed))
+                self._watch.sink.on_failed(self._watch, self._shared.give_up(self._feed))
                 return
             view = sources.choose(besides=failed)
             if view is None or view.address == failed:
@@ -123,11 +123,11 @@ class _CatchUp:
         if response.canceled:
             refusal = refusal_of(response.cancel_reason)
             if response.compact_revision:
-                watch.sink.compacted(watch, response.compact_revision)
+                watch.sink.on_compacted(watch, response.compact_revision)
             elif errors.needs_sign_in(refusal):
                 raise refusal
             elif response.cancel_reason and is_permanent(refusal):
-                watch.sink.failed(watch, Status(errors.INTERNAL, response.cancel_reason))
+                watch.sink.on_failed(watch, Status(errors.INTERNAL, response.cancel_reason))
             else:
                 return False
             self._done = True
@@ -139,7 +139,7 @@ class _CatchUp:
             if batch is None:
                 return True
             if not watch.deliver(batch):
-                watch.sink.paused(watch)
+                watch.sink.on_paused(watch)
                 self._done = True
                 return True
         elif response.watch_id == INVALID_WATCH_ID:

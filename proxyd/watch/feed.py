@@ -37,14 +37,14 @@ class Sink(Protocol):
     def put_to_all(self, watches: Sequence["ClientWatch"], encoded: Sequence[bytes], last: int) -> None:
         """Queue the same events, up to revision `last`, for several watches, with one message each."""
 
-    def paused(self, watch: "ClientWatch") -> None:
+    def on_paused(self, watch: "ClientWatch") -> None:
         """Called when the sink was too full for the watch's next events. The watch has left its feed, and the
         sink must reattach it later."""
 
-    def compacted(self, watch: "ClientWatch", compact_revision: int) -> None:
+    def on_compacted(self, watch: "ClientWatch", compact_revision: int) -> None:
         """Cancel a watch because events that it has not received are compacted."""
 
-    def failed(self, watch: "ClientWatch", error: Exception) -> None:
+    def on_failed(self, watch: "ClientWatch", error: Exception) -> None:
         """Cancel a watch because of an error. It has already left its feed."""
 
 
@@ -83,7 +83,7 @@ class ClientWatch:
     @property
     def is_confirmed(self) -> bool:
         """True if the upstream node's progress responses cover this watch."""
-        return self.feed is not None and self.feed.confirmed
+        return self.feed is not None and self.feed.is_confirmed
 
     def deliver(self, batch: EventBatch) -> bool:
         """Send the events that the watch has not received yet. Return False, without any change, if the
@@ -122,7 +122,7 @@ class Feed:
         self.prev_kv = prev_kv
         self.upstream_id = 0
         """The feed's watch id on the upstream stream; 0 while there is none."""
-        self.confirmed = False
+        self.is_confirmed = False
         """True once the node has confirmed the feed's watch; from then on, its progress responses cover this
         feed."""
         self.lost_nodes: set[str] = set()
@@ -146,7 +146,7 @@ class Feed:
         """True if the feed is suspected of crashing nodes, and must not be sent to another."""
         return len(self.lost_nodes) >= config.WATCH_LOST_NODES_MAX
 
-    def served(self) -> None:
+    def on_served(self) -> None:
         """Record that the current node has served the feed."""
         self.is_served = True
         self.lost_nodes.clear()
@@ -155,12 +155,12 @@ class Feed:
         """Add a watch that needs nothing older than the cached events. It may be paused at once, or
         cancelled if the feed has failed while the watch was catching up."""
         if self._failure is not None:
-            watch.sink.failed(watch, self._failure)
+            watch.sink.on_failed(watch, self._failure)
             return
         assert watch.next_revision >= self.first_cached, (watch.next_revision, self.first_cached)
         for batch in self._recent:
             if not watch.deliver(batch):
-                watch.sink.paused(watch)
+                watch.sink.on_paused(watch)
                 return
         self.members[watch] = None
         watch.feed = self
@@ -182,11 +182,11 @@ class Feed:
                 has_capacity = watch.deliver(batch)
             except Exception as error:
                 self.leave(watch)
-                watch.sink.failed(watch, error)
+                watch.sink.on_failed(watch, error)
                 continue
             if not has_capacity:
                 self.leave(watch)
-                watch.sink.paused(watch)
+                watch.sink.on_paused(watch)
         batch.forget_encoded()
         self.next_revision = batch.last + 1
         self._keep(batch)
@@ -212,7 +212,7 @@ class Feed:
                 watch.next_revision = batch.last + 1
         return others
 
-    def reached(self, revision: int) -> None:
+    def on_progress(self, revision: int) -> None:
         """Record that all events up to this revision have been received."""
         self.next_revision = max(self.next_revision, revision + 1)
 
@@ -221,21 +221,21 @@ class Feed:
         self.prev_kv = True
         self.drop_cache()
 
-    def compacted(self, compact_revision: int) -> None:
+    def on_compacted(self, compact_revision: int) -> None:
         """Handle a compaction of the feed's next events. Watches that are already past it continue."""
         for watch in list(self.members):
             if max(watch.next_revision, self.next_revision) < compact_revision:
                 self.leave(watch)
-                watch.sink.compacted(watch, compact_revision)
+                watch.sink.on_compacted(watch, compact_revision)
         self.next_revision = max(self.next_revision, compact_revision)
         self.drop_cache()
 
-    def failed(self, error: Exception) -> None:
+    def on_failed(self, error: Exception) -> None:
         """Cancel all members, and all watches that join later, because of an error with this range."""
         self._failure = error
         for watch in list(self.members):
             self.leave(watch)
-            watch.sink.failed(watch, error)
+            watch.sink.on_failed(watch, error)
 
     def drop_cache(self) -> None:
         self._recent.clear()

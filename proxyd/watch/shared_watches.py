@@ -34,7 +34,7 @@ _ANY_READ = b""
 class ProgressWaiter(Protocol):
     """A client's stream that has asked for progress."""
 
-    def progressed(self, revision: int) -> int:
+    def on_progress(self, revision: int) -> int:
         """Called when all feeds have delivered everything up to `revision`. Return the revision at which to
         be called again, or 0."""
 
@@ -68,7 +68,12 @@ class SharedWatches:
         self.common = common or WatchLimits()
         self.is_per_user = common is not None
         self.sources = Sources(table, links, refused)
-        self.upstream = Upstream(self.sources, self._compacted, self._failed, self._progressed)
+        self.upstream = Upstream(
+            sources=self.sources,
+            on_compacted=self._on_compacted,
+            on_failed=self._on_failed,
+            on_progress=self._on_progress,
+        )
         self.pacing = SendPacing(limits.WATCH_SENDS_PER_TURN, trio.lowlevel.checkpoint)
         self.catch_up_limit = self.common.catch_ups
         self.watches = 0
@@ -181,7 +186,7 @@ class SharedWatches:
 
     def attach(self, watch: ClientWatch, *, verify_first: bool = False) -> Feed | None:
         """Join the watch to its range's feed; it may be paused at once. If it must first catch up or ask a
-        node (`proxyd.watch.catch_up`), return the feed instead; the caller must then call `catch_up_ended`
+        node (`proxyd.watch.catch_up`), return the feed instead; the caller must then call `on_catch_up_ended`
         when done."""
         feed = self._feed_for(watch)
         if verify_first or not self.has_reached(watch, feed):
@@ -196,7 +201,7 @@ class SharedWatches:
         they are cached."""
         return watch.next_revision >= max(feed.first_cached, self._compacted_revision)
 
-    def catch_up_ended(self, feed: Feed) -> None:
+    def on_catch_up_ended(self, feed: Feed) -> None:
         """Record that a catch-up for this feed has ended, successfully or not."""
         feed.expected -= 1
         self._drop_if_unwanted(feed)
@@ -235,27 +240,27 @@ class SharedWatches:
             feed.drop_cache()
             self.upstream.remove(feed)
 
-    def _compacted(self, feed: Feed, compact_revision: int) -> None:
-        feed.compacted(compact_revision)
+    def _on_compacted(self, feed: Feed, compact_revision: int) -> None:
+        feed.on_compacted(compact_revision)
         self._drop_if_unwanted(feed)
 
-    def _failed(self, feed: Feed, error: Exception) -> None:
+    def _on_failed(self, feed: Feed, error: Exception) -> None:
         """Cancel the watches of a feed that cannot be served. Later watches of its range get a new feed."""
         if not feed.members and not isinstance(error, Status):  # no stream will log it
             log_unexpected(METHOD, error)
-        feed.failed(error)
+        feed.on_failed(error)
         self._drop(feed)
 
     def give_up(self, feed: Feed) -> Status:
         """Cancel all watches of a feed that is suspected of crashing nodes, and return the error."""
         reason = Status(errors.UNAVAILABLE, LOST_TEXT)
-        self._failed(feed, reason)
+        self._on_failed(feed, reason)
         return reason
 
     # Progress.
 
     def ask_progress(self, waiter: ProgressWaiter) -> None:
-        """Request progress. `waiter.progressed` is called with the answer to a request sent after this
+        """Request progress. `waiter.on_progress` is called with the answer to a request sent after this
         call."""
         self._asking[waiter] = None
         self._idle.cancel()
@@ -267,14 +272,16 @@ class SharedWatches:
         self._asking_later.pop(waiter, None)
         self.streams.pop(waiter, None)
 
-    def _progressed(self, revision: int, request_number: int) -> None:
+    def _on_progress(self, revision: int, request_number: int) -> None:
         self.saw_revision(revision)
         self._reached_revision = max(self._reached_revision, revision)
         for waiter in [waiter for waiter, asked in self._asked_now.items() if asked <= request_number]:
             del self._asked_now[waiter]
-            if wanted := waiter.progressed(revision):
+            if wanted := waiter.on_progress(revision):
                 self._asking_later[waiter] = wanted
-        for waiter in [it for it, wanted in self._asking_later.items() if wanted <= self.known_revision]:
+        for waiter in [
+            asking for asking, wanted in self._asking_later.items() if wanted <= self.known_revision
+        ]:
             del self._asking_later[waiter]
             self._asking[waiter] = None
         self._answered.set()

@@ -80,7 +80,7 @@ class WatchStream(WatchFrontend):
     def _extra_watches(self) -> int:
         return FEED_WATCHES * self._shared.common.feeds
 
-    def _requests_arrived(self) -> None:
+    def _on_requests(self) -> None:
         self._lookup = _StoreLookup(self._shared)
 
     async def _read_store_state(self, request: WatchCreateRequest) -> None:
@@ -110,13 +110,13 @@ class WatchStream(WatchFrontend):
     def _create(self, watch_id: int, request: WatchCreateRequest) -> None:
         header = self._current_header() if request.start_revision else self._header(self._lookup.revision)
         watch = ClientWatch(
-            self,
-            watch_id,
-            _key_range(request),
+            sink=self,
+            watch_id=watch_id,
+            key_range=_key_range(request),
             # A watch without a start revision starts after the last revision sent to this client.
-            request.start_revision or self._outbox.shown_revision + 1,
-            event_options(request),
-            request.progress_notify,
+            next_revision=request.start_revision or self._outbox.shown_revision + 1,
+            options=event_options(request),
+            progress_notify=request.progress_notify,
         )
         watch.wants_large_read = CLIENT_API_VERSION in self._stream.metadata
         self._watches[watch.id] = watch
@@ -198,15 +198,15 @@ class WatchStream(WatchFrontend):
         header = self._header(last)
         self._outbox.put(*[joined((header, watch.encoded_id, *encoded)) for watch in watches])
 
-    def paused(self, watch: ClientWatch) -> None:
+    def on_paused(self, watch: ClientWatch) -> None:
         self._paused[watch] = None
 
     @ends_its_call
-    def compacted(self, watch: ClientWatch, compact_revision: int) -> None:
+    def on_compacted(self, watch: ClientWatch, compact_revision: int) -> None:
         self._cancel(watch, compact_revision=compact_revision)
 
     @ends_its_call
-    def failed(self, watch: ClientWatch, error: Exception) -> None:
+    def on_failed(self, watch: ClientWatch, error: Exception) -> None:
         status = self._stream.status_of(error)
         if errors.needs_sign_in(status):
             # Clients never resume a cancelled watch, so fail the stream: they then reconnect and
@@ -230,7 +230,7 @@ class WatchStream(WatchFrontend):
         return self._owes_notifications
 
     @ends_its_call
-    def progressed(self, revision: int) -> int:
+    def on_progress(self, revision: int) -> int:
         if revision < self._outbox.shown_revision:
             return self._outbox.shown_revision  # the node that answered is behind what the client has seen
         if self._owes_notifications:
@@ -265,7 +265,7 @@ class WatchStream(WatchFrontend):
     def _current_header(self) -> bytes:
         return self._header(self._shared.known_revision)
 
-    def _sent(self) -> None:
+    def _on_sent(self) -> None:
         if self.backlog.size_bytes <= RESUME_BELOW_BYTES:
             self._resume_paused()
 

@@ -22,7 +22,7 @@ from proxyd.routing.deadlines import timeout_error
 from proxyd.watch.events import Fragments
 from proxyd.watch.feed import Feed
 from raftd.shared import errors
-from raftd.shared.budgets import SMALL_BYTES, STALL_S
+from raftd.shared.budgets import SMALL_BYTES
 from raftd.shared.errors import Status
 from raftd.shared.etcd.version import API_VERSION
 from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, EventOptions, refusal_of
@@ -35,9 +35,9 @@ LOST_TEXT = (
     f"proxyd: {config.WATCH_LOST_NODES_MAX} nodes were lost just after they had accepted this watch, "
     "which may be the reason"
 )
-PATIENCE_MAX_S: Final = STALL_S / 2
+PATIENCE_MAX_S: Final = 30.0
 """The limit of the backoff for a node that serves no watch."""
-STABLE_AFTER_S: Final = STALL_S / 2
+STABLE_AFTER_S: Final = 30.0
 """A stream that has lasted this long resets that backoff."""
 
 
@@ -124,21 +124,21 @@ class Sources:
 
 
 class Upstream:
-    """Watches all feeds at one node. `compacted` is called for a feed whose next events are compacted, and
-    `failed` for one that cannot be served. `progressed` is called with a revision that all feeds have
+    """Watches all feeds at one node. `on_compacted` is called for a feed whose next events are compacted, and
+    `on_failed` for one that cannot be served. `on_progress` is called with a revision that all feeds have
     reached, and the number of the last progress request that this answers."""
 
     def __init__(
         self,
         sources: Sources,
-        compacted: Callable[[Feed, int], None],
-        failed: Callable[[Feed, Exception], None],
-        progressed: Callable[[int, int], None],
+        on_compacted: Callable[[Feed, int], None],
+        on_failed: Callable[[Feed, Exception], None],
+        on_progress: Callable[[int, int], None],
     ) -> None:
         self._sources = sources
-        self._compacted = compacted
-        self._failed = failed
-        self._progressed = progressed
+        self._on_compacted = on_compacted
+        self._on_failed = on_failed
+        self._on_progress = on_progress
         self._feeds: dict[Feed, None] = {}
         self._to_create: OrderedDict[Feed, None] = OrderedDict()
         self._suspects: dict[Feed, None] = {}
@@ -189,7 +189,7 @@ class Upstream:
                 await self._follow_nodes()
             except Status as refusal:
                 for feed in list(self._feeds):
-                    self._failed(feed, refusal)
+                    self._on_failed(feed, refusal)
             await trio.sleep(redial_pause_s())
 
     async def _follow_nodes(self) -> None:
@@ -246,7 +246,7 @@ class Upstream:
         if self._suspects:  # the response shows that the other feeds are served
             self._asked += 1
         for feed in self._feeds:
-            feed.confirmed = feed.is_served = False
+            feed.is_confirmed = feed.is_served = False
 
     def _note_loss(self, address: str) -> None:
         for feed, _ in list(self._by_id.values()):
@@ -261,7 +261,7 @@ class Upstream:
             if not has_survivor:
                 feed.lost_nodes.clear()
             elif feed.is_blamed:
-                self._failed(feed, Status(errors.UNAVAILABLE, LOST_TEXT))
+                self._on_failed(feed, Status(errors.UNAVAILABLE, LOST_TEXT))
 
     # Requests.
 
@@ -319,7 +319,7 @@ class Upstream:
 
     def _stop(self, feed: Feed) -> None:
         if self._by_id.pop(feed.upstream_id, None) is not None:
-            feed.confirmed = False
+            feed.is_confirmed = False
             self._to_cancel[feed.upstream_id] = None
             self._work.set()
 
@@ -339,9 +339,9 @@ class Upstream:
             if response.canceled:
                 return self._handle_refusal(response.cancel_reason)
             for feed, _ in self._by_id.values():
-                if feed.confirmed:
-                    feed.served()
-                    feed.reached(response.header.revision)
+                if feed.is_confirmed:
+                    feed.on_served()
+                    feed.on_progress(response.header.revision)
             self._answered = self._sent
             if self._asked > self._sent:
                 self._work.set()
@@ -351,7 +351,7 @@ class Upstream:
                 self._to_create[suspect] = None
                 self.ask_progress()
             self._served += 1
-            self._progressed(response.header.revision, self._answered)
+            self._on_progress(response.header.revision, self._answered)
             return True
         served = self._by_id.get(response.watch_id)
         if served is not None:
@@ -368,14 +368,14 @@ class Upstream:
             return False
         # The node answers in the order of the requests.
         refused = next(
-            ((number, feed) for number, (feed, _) in self._by_id.items() if not feed.confirmed), None
+            ((number, feed) for number, (feed, _) in self._by_id.items() if not feed.is_confirmed), None
         )
         if refused is None:
             return False
         watch_id, feed = refused
         self._stop(feed)
         del self._to_cancel[watch_id]
-        self._failed(feed, Status(refusal.code, reason))
+        self._on_failed(feed, Status(refusal.code, reason))
         return True
 
     def _handle_for_feed(self, feed: Feed, fragments: Fragments, response: WatchResponse) -> None:
@@ -383,23 +383,23 @@ class Upstream:
             self._stop(feed)
             del self._to_cancel[response.watch_id]
             if response.compact_revision:
-                self._compacted(feed, response.compact_revision)
+                self._on_compacted(feed, response.compact_revision)
             elif response.cancel_reason:
-                self._failed(feed, Status(errors.INTERNAL, response.cancel_reason))
+                self._on_failed(feed, Status(errors.INTERNAL, response.cancel_reason))
             if feed in self._feeds:
                 self.renew(feed)
         elif response.created:
-            feed.confirmed = True
+            feed.is_confirmed = True
             self.ask_progress()  # without a response, a quiet feed would be a suspect whenever its node dies
         elif response.events:
             self._served += 1
             try:
                 if (batch := fragments.add(response)) is not None:
                     feed.take(batch)
-                    feed.served()
+                    feed.on_served()
                 else:
                     fragments.prepare({watch.options for watch in feed.members})
             except Exception as error:
-                self._failed(feed, error)
+                self._on_failed(feed, error)
         else:  # the node is about to stop
-            feed.reached(response.header.revision)
+            feed.on_progress(response.header.revision)

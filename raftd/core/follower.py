@@ -73,7 +73,7 @@ class Follower:
         """§5.2: reset the election timer, after contact with the leader or after granting a vote."""
         self.deadline = self._replica.now + self._timeout_ticks
 
-    def leader_stream_broken(self) -> None:
+    def on_leader_stream_broken(self) -> None:
         """The leader may be dead: start an election very soon unless it makes contact again. Acts once per
         break."""
         if self.is_leader_stream_broken:
@@ -122,9 +122,9 @@ class Follower:
             return
         cut = log.merge(entries)
         if cut is not None:
-            self._replica.entries_truncated(cut)
+            self._replica.on_entries_truncated(cut)
             self._verified_index = min(self._verified_index, cut - 1)
-        self._replica.entries_appended(entries)
+        self._replica.on_entries_appended(entries)
         match_index = prev_log_index + len(entries)
         self._verified_index = max(self._verified_index, match_index)
         self._commit_to(min(message.leader_commit, match_index))
@@ -199,7 +199,7 @@ class Follower:
         if not message.refused and self._replica.log.rules_out(message.index, message.term):
             self._replica.ignore(OTHER_HISTORY)
             return
-        tokens = self.forwarded.answered(message.nonce)
+        tokens = self.forwarded.take_round(message.nonce)
         if not tokens:
             self._replica.ignore("stale read index")
             return

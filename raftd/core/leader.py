@@ -62,8 +62,8 @@ class Leader:
         "_send_delay",
         "_term",
         "_voters",
-        "awaits_own_disk",
         "due_tick",
+        "is_awaiting_own_disk",
         "progress",
         "transfer",
     )
@@ -83,7 +83,7 @@ class Leader:
         self._read_quorum: list[int] = []
         """The voters that confirmed it first. Until the next heartbeat, rounds for reads go only to them."""
         self._update_members()
-        self.awaits_own_disk = not self._voters
+        self.is_awaiting_own_disk = not self._voters
         """True if other nodes have acknowledged uncommitted entries, so this node's own write may complete
         the majority."""
         # §8 and thesis §6.4: a no-op, so that entries of earlier terms commit and the commit index is known.
@@ -126,7 +126,7 @@ class Leader:
             return ChangeInProgress()
         outcome = self.propose(payload, EntryKind.MEMBERSHIP)
         if isinstance(outcome, Proposed):
-            self._replica.entries_appended(self._replica.log.entries_after(outcome.index - 1))
+            self._replica.on_entries_appended(self._replica.log.entries_after(outcome.index - 1))
             assert self._replica.is_voter, "a leader hands over before it is removed"
             self._update_members()
         return outcome
@@ -209,11 +209,11 @@ class Leader:
         commit_index = self._replica.log.commit_index
         append = AppendEntries(self._term, prev_log_index, prev_log_term, commit_index, entries)
         self._replica.send(peer, append)
-        progress.sent(last_index, sum(map(entry_bytes, entries)), self._replica.now)
+        progress.on_sent(last_index, sum(map(entry_bytes, entries)), self._replica.now)
         if progress.state is ProgressState.REPLICATE:
             progress.commit_sent = max(progress.commit_sent, min(commit_index, last_index))
 
-    def log_loaded(self, follower: int, prev_term: int, entries: list[Entry]) -> None:
+    def on_log_loaded(self, follower: int, prev_term: int, entries: list[Entry]) -> None:
         """Send a follower the entries that were loaded from disk for it. They are dropped if its next index
         has changed meanwhile."""
         progress = self.progress.get(follower)
@@ -226,7 +226,7 @@ class Leader:
         if committed and progress.has_capacity():
             self._send_append(follower, progress, prev_term, committed)
 
-    def log_trimmed(self, follower: int, base_index: int, base_term: int) -> None:
+    def on_log_trimmed(self, follower: int, base_index: int, base_term: int) -> None:
         """Notify a follower that the entries it needs have been trimmed from the log."""
         progress = self.progress.get(follower)
         if progress is None:
@@ -281,14 +281,14 @@ class Leader:
         """End the current delay, so that all followers are sent their missing entries."""
         self._send_delay.end()
 
-    def stream_broken(self) -> None:
+    def on_stream_broken(self) -> None:
         """A follower's stream broke. The quorum may have depended on it, so stop delaying entries for the
         others."""
         self.send_delayed()
         if self._read_quorum:
             self._heartbeat_tick = 0
 
-    def stream_restored(self, peer: int) -> None:
+    def on_stream_restored(self, peer: int) -> None:
         """Probe the follower at once, since messages on the old stream may be lost. It may have come back
         with an older log, and must learn that before it is caught up."""
         self._send_log_ends((peer,))
@@ -320,10 +320,12 @@ class Leader:
             needed = majority(len(acknowledged) + 1) - (log.durable_index >= index)
             voters = self._replica.voters
             holders = [
-                peer for peer, it in self.progress.items() if it.match_index >= index and peer in voters
+                peer
+                for peer, progress in self.progress.items()
+                if progress.match_index >= index and peer in voters
             ]
-            self._send_delay.committed(index, holders, needed)
-        self.awaits_own_disk = not acknowledged or max(acknowledged) > log.commit_index
+            self._send_delay.on_committed(index, holders, needed)
+        self.is_awaiting_own_disk = not acknowledged or max(acknowledged) > log.commit_index
 
     def _has_committed_in_term(self) -> bool:
         return self._replica.log.commit_index >= self._first_index

@@ -46,7 +46,7 @@ class MemberHistory:
         """True for a current member, and for a node that would be a member again after a truncation."""
         return any(node_id in members.voters or node_id in members.learners for _, members in self._changes)
 
-    def appended(self, entries: Sequence[Entry]) -> bool:
+    def on_appended(self, entries: Sequence[Entry]) -> bool:
         """Adopt the membership changes among these entries. Return True if there are any."""
         changes = [
             (entry.index, self._read(entry.payload))
@@ -63,7 +63,7 @@ class MemberHistory:
             self._changes.pop()
         return len(self._changes) < before
 
-    def committed(self, index: int) -> None:
+    def on_committed(self, index: int) -> None:
         """Drop the memberships that a committed change has superseded."""
         while len(self._changes) > 1 and self._changes[1][0] <= index:
             del self._changes[0]

@@ -88,7 +88,7 @@ class Progress:
     def has_capacity(self) -> bool:
         return len(self._inflight) < self.max_inflight and self._inflight_bytes < self.max_inflight_bytes
 
-    def sent(self, last_index: int, size_bytes: int, now: int) -> None:
+    def on_sent(self, last_index: int, size_bytes: int, now: int) -> None:
         """Record that an append ending at `last_index` has been sent."""
         if self.state is ProgressState.PROBE:
             self._probe_sent = True

@@ -191,9 +191,9 @@ class Raft:
         """True if the log's sync in progress has lasted an election timeout."""
         return self._replica.is_sync_overdue()
 
-    def awaits_own_disk(self) -> bool:
+    def is_awaiting_own_disk(self) -> bool:
         """True if the completion of this node's own write could have an immediate effect."""
-        return not isinstance(self._role, Leader) or self._role.awaits_own_disk
+        return not isinstance(self._role, Leader) or self._role.is_awaiting_own_disk
 
     def can_defer(self, sender: int, message: Message) -> bool:
         """True if stepping this message can be deferred until the next event, at the latest until the next
@@ -231,7 +231,7 @@ class Raft:
         behind."""
         self._admitted.add(node_id)
 
-    def note_change(self, index: int) -> None:
+    def on_peer_ahead(self, index: int) -> None:
         """Report that a peer has applied a membership change at `index`, later than any applied here."""
         self._announced_change = max(self._announced_change, index)
 
@@ -257,35 +257,35 @@ class Raft:
         if isinstance(self._role, Leader):
             self._role.send_delayed()
 
-    def awaits_replicas(self, index: int) -> bool:
+    def is_awaiting_replicas(self, index: int) -> bool:
         """True if this node leads, and it or a follower that keeps up has yet to sync entry `index`."""
         if not isinstance(self._role, Leader):
             return False
         return self._replica.log.durable_index < index or any(
-            it.state is ProgressState.REPLICATE
-            and it.ticks_since_contact < self._replica.config.election_timeout_ticks
-            and it.match_index < index
-            for it in self.status().followers
+            follower.state is ProgressState.REPLICATE
+            and follower.ticks_since_contact < self._replica.config.election_timeout_ticks
+            and follower.match_index < index
+            for follower in self.status().followers
         )
 
-    def stream_broken(self, peer: int) -> None:
+    def on_stream_broken(self, peer: int) -> None:
         """Report that the stream from `peer` broke, so the peer may be dead. Step all its messages first."""
         self._is_flushed = False
         match self._role:
             case Leader() as leader:
-                leader.stream_broken()
+                leader.on_stream_broken()
             case Follower() as follower if follower.leader == peer:
-                follower.leader_stream_broken()
+                follower.on_leader_stream_broken()
 
-    def stream_restored(self, peer: int) -> None:
+    def on_stream_restored(self, peer: int) -> None:
         """Report that a new stream to `peer` is open. Messages on the old one may be lost."""
         self._is_flushed = False
         if isinstance(self._role, Leader) and peer in self._role.progress:
-            self._role.stream_restored(peer)
+            self._role.on_stream_restored(peer)
 
     # Completions reported by the node
 
-    def written(self, index: int, term: int) -> None:
+    def on_written(self, index: int, term: int) -> None:
         """Report that the write ending with entry (index, term) is durable; (0, 0) for a write without
         entries. Report writes in the order of their Readys; each implies all earlier ones. If several end
         with the same entry, the earliest is meant."""
@@ -297,24 +297,24 @@ class Raft:
             self._role.on_written()
         self._replica.log.shrink(self._replica.config.log_cache_bytes)
 
-    def applied(self, index: int) -> None:
+    def on_applied(self, index: int) -> None:
         """Report that all entries up to `index` are applied."""
         self._replica.log.mark_applied(index)
         self._replica.log.shrink(self._replica.config.log_cache_bytes)
 
-    def log_loaded(self, follower: int, prev_term: int, entries: Sequence[Entry]) -> None:
+    def on_log_loaded(self, follower: int, prev_term: int, entries: Sequence[Entry]) -> None:
         """Answer a LogRead with at least one entry from its first index on, and the term of the preceding
         entry."""
         assert entries, f"nothing was loaded for {follower:x}"
         self._is_flushed = False
         if isinstance(self._role, Leader):
-            self._role.log_loaded(follower, prev_term, list(entries))
+            self._role.on_log_loaded(follower, prev_term, list(entries))
 
-    def log_trimmed(self, follower: int, base_index: int, base_term: int) -> None:
+    def on_log_trimmed(self, follower: int, base_index: int, base_term: int) -> None:
         """Answer a LogRead whose first entry has been trimmed: the log begins after `base_index`."""
         self._is_flushed = False
         if isinstance(self._role, Leader):
-            self._role.log_trimmed(follower, base_index, base_term)
+            self._role.on_log_trimmed(follower, base_index, base_term)
 
     # Time
 
@@ -438,7 +438,7 @@ class Raft:
     def _may_be_member(self, node_id: int) -> bool:
         """True for a node that is not a member according to this node, but may be according to others."""
         replica = self._replica
-        replica.members.committed(replica.log.commit_index)
+        replica.members.on_committed(replica.log.commit_index)
         # A node whose removal is uncommitted may have been elected by others, and will then truncate the
         # removal.
         is_removal_pending = node_id != replica.node_id and replica.members.may_be_member(node_id)

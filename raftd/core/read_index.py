@@ -155,7 +155,7 @@ class ForwardedReads:
         self._in_flight.append(pending)
         return ReadIndex(term, self._assign_nonce(pending))
 
-    def answered(self, nonce: int) -> list[int]:
+    def take_round(self, nonce: int) -> list[int]:
         """Complete the request with this nonce and return its tokens; empty if it is no longer in flight."""
         pending = self._by_nonce.get(nonce)
         if pending is None:
@@ -168,13 +168,15 @@ class ForwardedReads:
 
     def next_due_tick(self) -> int | None:
         return (
-            min([min(it.retry_tick, it.expiry_tick) for it in self._in_flight]) if self._in_flight else None
+            min([min(pending.retry_tick, pending.expiry_tick) for pending in self._in_flight])
+            if self._in_flight
+            else None
         )
 
     def expire(self, now: int) -> list[int]:
         """Remove the requests that have timed out, and return their tokens."""
         late = [pending.nonces[0] for pending in self._in_flight if pending.expiry_tick <= now]
-        return [token for nonce in late for token in self.answered(nonce)]
+        return [token for nonce in late for token in self.take_round(nonce)]
 
     def retry(self, term: int, now: int, retry_ticks: int) -> list[ReadIndex]:
         """Return the requests to resend, each with a new nonce. Earlier nonces stay valid: a reply may simply

@@ -4,11 +4,11 @@ The node takes one `Ready` per turn. In this order, or overlapping where allowed
 
 1. sends `messages` at once (a leader's AppendEntries may travel while its own disk writes, thesis §10.2.1);
 2. writes `hard_state` and `entries` durably, in one transaction, in the order in which Readys were taken;
-3. after that write is durable, sends `messages_after_write` and calls `Raft.written(...)`;
-4. applies `committed`, in order, each once, and then calls `Raft.applied(index)`;
+3. after that write is durable, sends `messages_after_write` and calls `Raft.on_written(...)`;
+4. applies `committed`, in order, each once, and then calls `Raft.on_applied(index)`;
 5. serves each read in `reads` once its index is applied;
-6. loads each of `log_reads` from the store and answers with `Raft.log_loaded(...)`, or with
-   `Raft.log_trimmed(...)` if the log no longer has them;
+6. loads each of `log_reads` from the store and answers with `Raft.on_log_loaded(...)`, or with
+   `Raft.on_log_trimmed(...)` if the log no longer has them;
 7. fetches a snapshot from `snapshot_from`, if it is set, and then starts a new `Raft` from it.
 
 If `hard_state` is None and `entries` is empty, there is no write to wait for. `messages_after_write` must

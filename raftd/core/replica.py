@@ -74,11 +74,11 @@ class Replica:
         self.config = config
         self.node_id = config.node_id
         self.members = MemberHistory(Members(config.voters, config.learners), config.read_members)
-        self.members.appended(log.entries_after(log.applied_index))
+        self.members.on_appended(log.entries_after(log.applied_index))
         self.known_logs = KnownLogs()
         self.peers: tuple[int, ...] = ()
         """The other members, sorted. Messages are sent in this order, so runs are reproducible."""
-        self._members_changed()
+        self._on_members_changed()
         self.random = random
         self.now = 0
         self.is_awaited = False
@@ -112,15 +112,15 @@ class Replica:
         """True if this node is a voter according to its own log."""
         return self.node_id in self.voters
 
-    def entries_appended(self, entries: Sequence[Entry]) -> bool:
+    def on_entries_appended(self, entries: Sequence[Entry]) -> bool:
         """Adopt the membership changes among newly appended entries. Return True if there are any."""
-        changed = self.members.appended(entries)
+        changed = self.members.on_appended(entries)
         if changed:
-            self.members.committed(self.log.commit_index)
-            self._members_changed()
+            self.members.on_committed(self.log.commit_index)
+            self._on_members_changed()
         return changed
 
-    def _members_changed(self) -> None:
+    def _on_members_changed(self) -> None:
         members = self.members.current
         member_ids = {*members.voters, *members.learners}
         self.peers = tuple(sorted(member_ids - {self.node_id}))
@@ -199,11 +199,11 @@ class Replica:
         self.writing_hard_state = self.hard_state
         return (self.hard_state if changed else None), entries
 
-    def entries_truncated(self, first_index: int) -> None:
+    def on_entries_truncated(self, first_index: int) -> None:
         """Record that the entries from `first_index` on were replaced. No pending write counts for these
         indexes any more, even if an entry with the same index and term reappears later (an ABA race)."""
         if self.members.cut(first_index):
-            self._members_changed()
+            self._on_members_changed()
         for write in self._writes:
             write.durable_index = min(write.durable_index, first_index - 1)
 

@@ -54,11 +54,11 @@ class SendDelay:
         """End the current interval, and let the next entry go to all followers."""
         self.due_tick = self._race_tick = 0
 
-    def committed(self, index: int, holders: Sequence[int], needed: int) -> None:
+    def on_committed(self, index: int, holders: Sequence[int], needed: int) -> None:
         """Record that entry `index` is committed, for which it took `needed` of the followers `holders`."""
         if index >= self._race_index:
-            proven = [it for it in self._relied_on or () if it in holders]
-            self._relied_on = (proven + [it for it in holders if it not in proven])[:needed]
+            proven = [peer for peer in self._relied_on or () if peer in holders]
+            self._relied_on = (proven + [peer for peer in holders if peer not in proven])[:needed]
 
     def may_delay(self, follower: int, next_index: int, now: int) -> bool:
         """True if this follower's entries from `next_index` on may be delayed."""

@@ -120,7 +120,7 @@ class Alarms:
 
     def _with_own(self, is_own: bool, others: Mapping[int, float]) -> list[int]:
         now = awake_time()
-        own = [self._node.raft.node_id] if is_own else []
+        own = [self._node.node_id] if is_own else []
         return sorted([*own, *(member for member, until in others.items() if until > now)])
 
     async def exchange(self) -> None:
@@ -128,14 +128,14 @@ class Alarms:
         the next periodic report makes up for it."""
         async with self._exchanging:
             state = self._node.soft_state
-            if state.leader is not None and not self._node.leads:
+            if state.leader is not None and not self._node.is_leader:
                 await self._report(state.leader, state.term)
         self._publish()
 
     async def _report(self, leader: int, term: int) -> None:
         if (leader, term) == self._older_leader:
             return
-        own_id = self._node.raft.node_id
+        own_id = self._node.node_id
         report = self._own_alarms()
         try:
             reply = await self._links.alarm(leader, report, trio.current_time() + ATTEMPT_S)
@@ -160,7 +160,7 @@ class Alarms:
     def _own_alarms(self) -> peer_pb2.AlarmRequest:
         return peer_pb2.AlarmRequest(
             action=_TELL,
-            sender=self._node.raft.node_id,
+            sender=self._node.node_id,
             is_raised=self.own.is_raised,
             is_reclaiming=self.own.is_reclaiming,
             verdict=self.own_data.verdict,
@@ -181,7 +181,7 @@ class Alarms:
             await self._accept_verdict(request.verdict)
         elif request.action != _TELL:
             await self.order(raised=request.action == peer_pb2.AlarmRequest.ACTIVATE)
-        elif not self._node.leads:
+        elif not self._node.is_leader:
             return peer_pb2.AlarmReply(not_leader=True)
         else:
             self._node.health.note_report(request.sender, request.ailment)
@@ -208,7 +208,7 @@ class Alarms:
     async def judge(self, member: int, verdict: peer_pb2.Verdict.ValueType, deadline: float) -> None:
         """Deliver a verdict on its data to a member, possibly this one, which raises or clears its CORRUPT
         alarm. Raises Status."""
-        if member == self._node.raft.node_id:
+        if member == self._node.node_id:
             await self._accept_verdict(verdict)
         else:
             report = peer_pb2.AlarmRequest(action=peer_pb2.AlarmRequest.JUDGE, verdict=verdict)
@@ -231,7 +231,7 @@ class Alarms:
         flushed = Read(
             read_nothing, needs_flush=True, internal=True, deadline=trio.current_time() + ATTEMPT_S
         )
-        flushed.min_applied_index = self._node.raft.last_index
+        flushed.min_applied_index = self._node.last_index
         # An operator can clear the alarm without a quorum too. At worst, it is raised again.
         with suppress(Status):
             await run_read(self._node.read, flushed)
@@ -283,7 +283,7 @@ class Alarms:
         self._check_space(space)
 
     def _is_dispensable(self) -> bool:
-        return self._node.health.is_dispensable(self._node.raft.node_id)
+        return self._node.health.is_dispensable(self._node.node_id)
 
     def _check_space(self, space: Space) -> None:
         self._was_dispensable = self._is_dispensable()
@@ -307,9 +307,9 @@ class Alarms:
     def _publish(self) -> None:
         node, verdict = self._node, self.own_data.verdict
         # Learners do not count: they can still be replaced by a node with more space.
-        node.gates.lacks_space = not {CLUSTER_WIDE, *node.raft.voters}.isdisjoint(self.raised())
+        node.gates.lacks_space = not {CLUSTER_WIDE, *node.voters}.isdisjoint(self.raised())
         reclaiming = self._with_own(self.own.is_reclaiming, self._others_reclaiming)
-        node.gates.stall_writes(not set(node.raft.voters).isdisjoint(reclaiming))
+        node.gates.stall_writes(not set(node.voters).isdisjoint(reclaiming))
         node.gates.is_corrupt = bool(self._with_own(verdict == peer_pb2.UNDECIDED, self._undecided))
         self._publish_own_verdict()
 

@@ -69,7 +69,7 @@ class Compactor:
         """Make a new leader resume a compaction that its predecessor started."""
         while True:
             changed = self._node.soft_state_changed
-            if self._node.leads:
+            if self._node.is_leader:
                 self._wakeup.set()
             await changed.wait()
 
@@ -79,7 +79,7 @@ class Compactor:
             await self._wakeup.wait()
             self._wakeup = trio.Event()
             steps = 1
-            while node.leads and node.tables.compaction_pending:
+            while node.is_leader and node.tables.compaction_pending:
                 started_at = trio.current_time()
                 has_failed = await self._propose_steps(steps)
                 # A busy cluster replies slowly and also creates the most old versions, so take more steps.
@@ -105,7 +105,7 @@ class Compactor:
         while True:
             await trio.sleep(retention.interval_s)
             revision = retention.target(trio.current_time(), node.revision)
-            if not node.leads or revision <= node.tables.compacted_revision:
+            if not node.is_leader or revision <= node.tables.compacted_revision:
                 continue
             if await self._compact(revision):
                 log.info("compacted", revision=revision)

@@ -97,21 +97,21 @@ class CorruptionCheck:
             if is_due:
                 compared_at = trio.current_time()
             arrived = self._links.arrivals
-            if self._node.leads and (is_due or self._alarms.corrupt()) and await self.compare():
+            if self._node.is_leader and (is_due or self._alarms.corrupt()) and await self.compare():
                 arrivals = arrived  # only now, since every member has answered
 
     async def compare(self) -> bool:
         """Compare the voters' hashes and deliver the verdicts. Return True if all voters answered. Does
         nothing if one runs a release without this call."""
         for _ in range(COMPARISON_ATTEMPTS):
-            voters, revision = self._node.raft.voters, self._node.revision
+            voters, revision = self._node.voters, self._node.revision
             if len(voters) == 1:
                 if not self._alarms.own_data.has_diverged:
                     await self._deliver_verdicts(dict.fromkeys(voters, AGREES), revision)
                 return True
             answers = await self._collect_hashes(voters, revision)
             failures = {member: it for member, it in answers.items() if isinstance(it, Status)}
-            if any(failed.code in NO_SUCH_CALL for failed in failures.values()) or not self._node.leads:
+            if any(failed.code in NO_SUCH_CALL for failed in failures.values()) or not self._node.is_leader:
                 return False
             hashes = {member: it for member, it in answers.items() if not isinstance(it, Status)}
             is_compacted = any(errors.COMPACTED.matches(failure) for failure in failures.values())
@@ -127,7 +127,7 @@ class CorruptionCheck:
         async def ask(member: int) -> None:
             deadline = trio.current_time() + COMPARISON_TIMEOUT_S
             try:
-                if member == self._node.raft.node_id:
+                if member == self._node.node_id:
                     found = await self.hash(revision, deadline)
                     answers[member] = found.compacted_revision, found.hash
                 else:
@@ -183,7 +183,7 @@ class CorruptionCheck:
     def _damage_found(self, damaged: CorruptRecord) -> None:
         """Schedule a repair, during which this member keeps voting. Raises the error if there is no other
         voter."""
-        if set(self._node.raft.voters) <= {self._node.raft.node_id}:
+        if set(self._node.voters) <= {self._node.node_id}:
             raise damaged
         if not self._has_damage:
             log.error("a record is damaged", reason=damaged.text)
@@ -195,12 +195,12 @@ class CorruptionCheck:
         while True:
             await trio.sleep(INTERVAL_S)
             if self._has_damage and alarms.own_data.verdict != DIFFERS:
-                await alarms.judge(node.raft.node_id, DIFFERS, math.inf)
+                await alarms.judge(node.node_id, DIFFERS, math.inf)
             if alarms.own_data.verdict != DIFFERS:
                 continue
             corrupt_members, leader = alarms.corrupt(), node.soft_state.leader
-            healthy = [voter for voter in node.raft.voters if voter not in corrupt_members]
-            if node.leads and healthy:
+            healthy = [voter for voter in node.voters if voter not in corrupt_members]
+            if node.is_leader and healthy:
                 node.transfer_leadership(random.choice(healthy))
             elif leader in healthy:
                 await self._save_own_data()

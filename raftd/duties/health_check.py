@@ -63,7 +63,7 @@ class HealthCheck:
 
     def _sample_disk(self) -> bool:
         """Return True if the disk is slow."""
-        self._overdue_syncs.append(self._node.raft.is_sync_overdue())
+        self._overdue_syncs.append(self._node.is_sync_overdue())
         self._is_disk_slow = sum(self._overdue_syncs) >= (1 if self._is_disk_slow else OVERDUE_SAMPLES)
         return self._is_disk_slow
 
@@ -79,7 +79,7 @@ class HealthCheck:
         """Return True if this member hears a leader that it cannot reach. Clients would wait here, because it
         seems to have one."""
         node, leader = self._node, self._node.soft_state.leader
-        if node.leads or node.quorum.is_lost or (leader is not None and self._links.reaches(leader)):
+        if node.is_leader or node.quorum.is_lost or (leader is not None and self._links.reaches(leader)):
             self._one_way_samples = 0
         elif leader is not None and (traffic := self._links.traffic().get(leader)) is not None:
             self._one_way_samples += traffic.received_bytes != self._leaders_bytes
@@ -108,7 +108,7 @@ class HealthCheck:
         await self._alarms.exchange()
         # A leader that cannot be asked still shows by its messages that it has a quorum.
         is_one_way = self._one_way_samples >= ONE_WAY_SAMPLES
-        is_dispensable = is_one_way or node.health.is_dispensable(node.raft.node_id)
+        is_dispensable = is_one_way or node.health.is_dispensable(node.node_id)
         node.stand_aside(is_dispensable)
-        if is_dispensable and node.leads:
+        if is_dispensable and node.is_leader:
             node.transfer_leadership(self._priority.successor())

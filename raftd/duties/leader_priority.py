@@ -81,7 +81,7 @@ class LeaderPriority:
             for member in preferred:
                 self._log_if_flapping(member, now)
             better = [it for it in preferred if self._health[it].is_stable(now)]
-            if better and not self._node.leaving:
+            if better and not self._node.is_leaving:
                 await self._hand_over(max(better, key=priorities.__getitem__))
 
     def successor(self) -> int | None:
@@ -94,11 +94,11 @@ class LeaderPriority:
     def _caught_up(self) -> list[int]:
         """Return the healthy voters that are in contact with this leader, and have what was committed a check
         ago."""
-        raft, sick = self._node.raft, self._node.health.ailments()
+        node, sick = self._node, self._node.health.ailments()
         return [
             follower.node_id
-            for follower in raft.status().followers
-            if follower.node_id in raft.voters
+            for follower in node.raft_status().followers
+            if follower.node_id in node.voters
             and follower.node_id not in sick
             and follower.state is ProgressState.REPLICATE
             and follower.ticks_since_contact < self._election_timeout_ticks
@@ -110,11 +110,11 @@ class LeaderPriority:
         node, now, connected = self._node, trio.current_time(), self._links.connected()
         caught_up = self._caught_up()
         # Followers need a moment to catch up with a new leader.
-        is_judging = node.leads and self._led_term == node.soft_state.term
-        self._led_term = node.soft_state.term if node.leads else 0
-        self._commit_index = node.raft.commit_index
+        is_judging = node.is_leader and self._led_term == node.soft_state.term
+        self._led_term = node.soft_state.term if node.is_leader else 0
+        self._commit_index = node.commit_index
         former, self._leader = self._leader, node.soft_state.leader or self._leader
-        priorities = self._links.priorities() | {node.raft.node_id: self._priority}
+        priorities = self._links.priorities() | {node.node_id: self._priority}
         is_demoted = priorities.get(former, 0) > priorities.get(self._leader, 0)
         self._health = {member: self._health.get(member) or Health() for member in connected}
         for member, health in self._health.items():

@@ -65,7 +65,7 @@ class Leases:
         """Return seconds for each id: with `renew`, the restarted TTL, or 0 for an unknown lease; otherwise
         the remaining time, or -1. Return None if this node is not the leader throughout. Raises Status at the
         deadline."""
-        term = self._node.raft.term
+        term = self._node.term
         clock = await self._clock_when_loaded(term, deadline)
         if clock is None:
             return None
@@ -80,7 +80,7 @@ class Leases:
     async def _clock_when_loaded(self, term: int, deadline: float) -> LeaseCountdown | None:
         node = self._node
         with trio.move_on_at(deadline):
-            while node.leads and node.raft.term == term:
+            while node.is_leader and node.term == term:
                 if (clock := self._clock_of(term)) is not None:
                     return clock
                 await self._changed.wait()
@@ -88,7 +88,7 @@ class Leases:
 
     def _clock_of(self, term: int) -> LeaseCountdown | None:
         node = self._node
-        return self._clock if node.leads and node.raft.term == term == self._term else None
+        return self._clock if node.is_leader and node.term == term == self._term else None
 
     # Tracking applied entries.
 
@@ -96,7 +96,7 @@ class Leases:
         node = self._node
         if self._is_own_noop(entry):
             self._begin_term(entry.term)
-        elif applied.lease_changes and self._term == node.raft.term and node.leads:
+        elif applied.lease_changes and self._term == node.term and node.is_leader:
             if self._clock is None:
                 self._buffered += applied.lease_changes
             else:
@@ -109,7 +109,7 @@ class Leases:
             self._load_again()
 
     def _is_own_noop(self, entry: Entry) -> bool:
-        return entry.kind is EntryKind.NOOP and self._node.leads and entry.term == self._node.raft.term
+        return entry.kind is EntryKind.NOOP and self._node.is_leader and entry.term == self._node.term
 
     def _begin_term(self, term: int) -> None:
         self._term = term
@@ -139,7 +139,7 @@ class Leases:
         node = self._node
         while True:
             changed, loads = self._changed, self._loads
-            if self._clock is not None or not (node.leads and node.raft.term == self._term):
+            if self._clock is not None or not (node.is_leader and node.term == self._term):
                 await changed.wait()
                 continue
             clock = await self._load()

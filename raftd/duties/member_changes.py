@@ -68,7 +68,7 @@ class MemberChanges:
         self._declared_at = -math.inf
         """When the command of that declaration began. If another leader has recorded it: when this node
         applied it, unless that was in its log at the start."""
-        self._first_new_index = node.raft.last_index + 1
+        self._first_new_index = node.last_index + 1
         node.follow(self._note_declaration)
 
     def _note_declaration(self, entry: Entry, applied: Applied) -> None:
@@ -86,7 +86,7 @@ class MemberChanges:
     async def _record_format(self) -> None:
         """Replicate the format that the members have announced, for leaders that have not seen them all."""
         while True:
-            with trio.move_on_after(INTERVAL_S if self._node.leads else math.inf):
+            with trio.move_on_after(INTERVAL_S if self._node.is_leader else math.inf):
                 await self._node.soft_state_changed.wait()
             if self._with_format() == self._membership.cluster or self._links.too_old_for_changes():
                 continue
@@ -117,7 +117,7 @@ class MemberChanges:
                 await changed.wait()
                 continue
             await trio.sleep(PROMOTION_CHECK_S)
-            for member_id in joining if self._node.leads else ():
+            for member_id in joining if self._node.is_leader else ():
                 if member_id in self._caught_up():
                     promote = peer_pb2.MemberChange(action=peer_pb2.MemberChange.PROMOTE, id=member_id)
                     try:
@@ -134,12 +134,12 @@ class MemberChanges:
         """Make the change, or reply `not_leader`. Raises Status with an outcome."""
         began_at = trio.current_time() - change.age_ms / 1000
         async with self._changing:
-            while self._node.leads:
+            while self._node.is_leader:
                 await self._wait_for_last_change(deadline)
                 self._note_announcement(change)
                 if change.action == change.DECLARE and began_at < self._declared_at:
                     return self._reply(0)  # the reply has the later declaration
-                before, term = self._membership.cluster, self._node.raft.term
+                before, term = self._membership.cluster, self._node.term
                 after, member_id = changed(before, change, self._situation())
                 if change.action == change.JOIN:
                     self._asked_at = {it: at for it, at in self._asked_at.items() if after.member(it)}
@@ -147,7 +147,7 @@ class MemberChanges:
                 if after == before:
                     return self._reply(member_id)
                 self._check_releases()
-                if change.action == change.REMOVE and member_id == self._node.raft.node_id:
+                if change.action == change.REMOVE and member_id == self._node.node_id:
                     await self._transfer_leadership(deadline)
                     break
                 if set(before.voters) - set(after.voters):
@@ -176,15 +176,15 @@ class MemberChanges:
         }
 
     def _leads_in(self, term: int) -> bool:
-        return self._node.leads and self._node.raft.term == term
+        return self._node.is_leader and self._node.term == term
 
     async def _test_remaining_voters(
         self, after: ClusterIdentity, deadline: float, *, is_declared: bool
     ) -> None:
         """Append an entry, and wait until the voters of `after` have shown by it that they suffice. Raises
         Status if they do not. Also returns if this node stops leading."""
-        raft, now = self._node.raft, trio.current_time()
-        term, index = raft.term, raft.last_index + 1
+        node, now = self._node, trio.current_time()
+        term, index = node.term, node.last_index + 1
         longest_s = TEST_WRITE_TIMEOUTS * self._election_timeout_ticks * config.TICK_MS / 1000
         deadline = now + min(longest_s, TEST_WRITE_SHARE * (deadline - now))
         refusal: Status | None = None
@@ -192,9 +192,9 @@ class MemberChanges:
             # The entry need not commit: the voter that is to be removed may be what prevents that.
             nursery.start_soon(execute, self._node, single(Kind.COMPACT_STEP, b""))
             while self._leads_in(term):
-                status = raft.status()
+                status = node.raft_status()
                 synced = {it.node_id: it.match_index for it in status.followers}
-                synced[raft.node_id] = status.durable_index
+                synced[node.node_id] = status.durable_index
                 writers = [member for member, end in synced.items() if end >= index]
                 refusal = removal_refusal(
                     self._membership.cluster, after, self._situation(), writers, is_declared=is_declared
@@ -209,13 +209,13 @@ class MemberChanges:
     def _reply(self, member_id: int) -> peer_pb2.MemberChangeReply:
         return peer_pb2.MemberChangeReply(
             id=member_id,
-            leader=self._node.raft.node_id,
+            leader=self._node.node_id,
             members=encode_membership(self._membership.cluster),
             members_index=self._membership.changed_at.entry,
         )
 
     def _situation(self) -> Situation:
-        followers = self._node.raft.status().followers
+        followers = self._node.raft_status().followers
         in_contact = [it.node_id for it in followers if it.ticks_since_contact < self._election_timeout_ticks]
         new_id = random.SystemRandom().getrandbits(64) or 1
         silent_ms = {it.node_id: it.ticks_since_contact * config.TICK_MS for it in followers}
@@ -223,7 +223,7 @@ class MemberChanges:
             # It asks once per REQUEST_TIMEOUT_S, so its silence begins when the next request is due.
             overdue_s = trio.current_time() - asked_at - REQUEST_TIMEOUT_S
             silent_ms[member_id] = min(silent_ms.get(member_id, 0), int(overdue_s * 1000))
-        reachable = [self._node.raft.node_id, *in_contact]
+        reachable = [self._node.node_id, *in_contact]
         return Situation(
             reachable,
             self._caught_up(),
@@ -240,7 +240,7 @@ class MemberChanges:
         return [*self._alarms.raised(), *self._node.health.ailments()]
 
     def _caught_up(self) -> list[int]:
-        status, unfit = self._node.raft.status(), self._unfit()
+        status, unfit = self._node.raft_status(), self._unfit()
         return [
             follower.node_id
             for follower in status.followers
@@ -270,7 +270,7 @@ class MemberChanges:
         """Wait until this node has applied the previous change, on which the next one is based."""
         node = self._node
         with trio.move_on_at(deadline):
-            while node.leads and node.raft.members_changed_at > node.tables.applied_index:
+            while node.is_leader and node.members_changed_at > node.tables.applied_index:
                 await any_of(self._membership.changed, node.soft_state_changed)
             return
         raise errors.TIMEOUT.not_done()
@@ -288,7 +288,7 @@ class MemberChanges:
     async def _transfer_leadership(self, deadline: float) -> None:
         """Transfer leadership to another node, which can then remove this one."""
         with trio.move_on_at(deadline):
-            while self._node.leads:
+            while self._node.is_leader:
                 await self._node.attempt_transfer()
 
 

@@ -29,7 +29,7 @@ RENEW_TURN_S: Final = config.DEFRAGMENT_TURN_S / 4
 """How often a member that defragments renews its turn."""
 ASK_TIMEOUT_S: Final = 2 * ATTEMPT_S
 """The timeout of a request to the leader."""
-ASK_AGAIN_S: Final = 2 * ATTEMPT_S
+ASK_AGAIN_S: Final = 2.0
 """The pause after such a request has failed."""
 
 
@@ -77,7 +77,7 @@ class SpaceReclamation:
         """Handle a member's request. Only the leader grants anything."""
         node, now = self._node, awake_time()
         reply = ReclaimReply(is_staying=self._defragmenter.is_staying)
-        if not node.leads:
+        if not node.is_leader:
             return reply
         if request.compact and self._compacts:
             await self._compactor.compact_oldest(request.compacted_revision, request.sender)
@@ -132,8 +132,8 @@ class SpaceReclamation:
 
     async def _ask(self, request: ReclaimRequest) -> ReclaimReply:
         """Ask the leader. If it does not answer, the reply grants nothing."""
-        request.sender, leader = self._node.raft.node_id, self._node.soft_state.leader
-        if leader is None or self._node.leads:
+        request.sender, leader = self._node.node_id, self._node.soft_state.leader
+        if leader is None or self._node.is_leader:
             return await self.answer(request)
         try:
             return await self._links.reclaim(leader, request, trio.current_time() + ASK_TIMEOUT_S)

@@ -48,13 +48,13 @@ class ClientPorts:
         """Serve until cancelled, and then drain. Raises AddressInUse or CannotListen."""
         node = self._core.node
         while True:
-            is_aside = node.stands_aside
+            is_aside = node.is_standing_aside
             async with trio.open_nursery() as serving:
                 gateway = await self._open(serving, monitoring, is_aside=is_aside)
                 task_status.started()
                 task_status = trio.TASK_STATUS_IGNORED
                 try:
-                    while node.stands_aside == is_aside:
+                    while node.is_standing_aside == is_aside:
                         await node.wait_change()
                     if not is_aside:
                         log.warning("standing aside: clients are refused while the other members are healthy")

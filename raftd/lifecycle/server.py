@@ -98,7 +98,7 @@ class Server:
         """Publish this member's URLs to the cluster, if they have changed since its last start."""
         change = peer_pb2.MemberChange(
             action=peer_pb2.MemberChange.UPDATE,
-            id=self.node.raft.node_id,
+            id=self.node.node_id,
             peer_urls=self._config.peer_urls,
             client_urls=self._config.client_urls,
         )
@@ -122,10 +122,10 @@ class Server:
         not wait for an election. Then let watchers know where to resume."""
         self.node.leave()
         log.info(event, name=self._config.name, role=self.node.soft_state.role.value)
-        if self.node.leads and len(self.node.raft.voters) > 1:
+        if self.node.is_leader and len(self.node.voters) > 1:
             successor = self.duties.priority.successor()
             with trio.move_on_after(HANDOVER_S):
-                while self.node.soft_state.leader in (None, self.node.raft.node_id):
+                while self.node.soft_state.leader in (None, self.node.node_id):
                     await self.node.attempt_transfer(successor)
                     successor = None  # the preferred member may have stalled, so a retry takes any
             await trio.sleep(config.SHUTDOWN_SETTLE_S)
@@ -136,7 +136,7 @@ class Server:
             changed = self.node.soft_state_changed
             state = self.node.soft_state
             leader = self.membership.name_of(state.leader) if state.leader else "none"
-            leaving = ", leaving" if self.node.leaving else ""
+            leaving = ", leaving" if self.node.is_leaving else ""
             sick = f", {self.node.health.ailment}" if self.node.health.ailment else ""
             daemon.status(f"{state.role.value}, term {state.term}, leader {leader}{leaving}{sick}")
             await changed.wait()

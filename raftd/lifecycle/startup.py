@@ -41,7 +41,6 @@ from raftd.peers.bootstrap import Introductions, address_of
 from raftd.security import Security
 from raftd.services.peer import PeerService
 from raftd.shared.admission.unsent import UnsentBytes
-from raftd.shared.budgets import STALL_S
 from raftd.shared.limits import BUMP_REVISION_AUTO, CHECK_S, LARGE_MESSAGE_BYTES_MAX, POLL_S
 from raftd.shared.log import get_logger
 from raftd.shared.process.allocator import release_memory
@@ -62,7 +61,7 @@ UNFLUSHED_QUOTA_DIVISOR: Final = 16
 """Space is measured only in flushed tables, so at most the quota divided by this stays unflushed."""
 MAX_NAMED_PROBLEMS: Final = 3
 """How many problems of a damaged directory are listed in its one-line error."""
-LEAVE_STORE_S: Final = STALL_S / 2
+LEAVE_STORE_S: Final = 30.0
 """How long a node that restarts within its process waits for its reads and its last sync."""
 
 
@@ -185,7 +184,7 @@ async def _has_left_store(node: Node, timeout_s: float) -> bool:
 
 
 def _without_closing(node: Node, *, restarts: bool) -> _Ending:
-    if node.writer_hangs:
+    if node.is_writer_hung:
         log.error("the disk hangs: stopping without closing the data directory")
         return _Ending.FAILED
     log.warning("a read is still running: stopping without closing the data directory")

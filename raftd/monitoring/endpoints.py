@@ -81,10 +81,10 @@ class NodeMonitoring:
 
     async def _not_standing_aside(self) -> str:
         node = self._node
-        return f"the member {node.health.ailment}" if node and node.stands_aside else ""
+        return f"the member {node.health.ailment}" if node and node.is_standing_aside else ""
 
     async def _not_stopping(self) -> str:
-        return "the node is about to stop" if self._node and self._node.leaving else ""
+        return "the node is about to stop" if self._node and self._node.is_leaving else ""
 
     def _collect(self) -> Iterator[Metric]:
         if self._metrics is not None:

@@ -22,6 +22,10 @@ def why_not_alive(store: Store, node: Node | None) -> str:
     began = store.commit_began_s
     if began is not None and (took_s := time.monotonic() - began) > SYNC_OVERDUE_S:
         return f"the disk hangs: a sync has been running for {took_s:.0f} s"
-    if node is not None and node.runs and (idle_s := trio.current_time() - node.turned_at) > TURN_OVERDUE_S:
+    if (
+        node is not None
+        and node.is_running
+        and (idle_s := trio.current_time() - node.turned_at) > TURN_OVERDUE_S
+    ):
         return f"the node has made no turn for {idle_s:.0f} s"
     return ""

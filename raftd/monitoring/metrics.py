@@ -106,17 +106,17 @@ class NodeMetrics:
         )
         version = {metadata.version("raftd"): 1.0}
         yield gauges("etcd_server_version", "1, for this program's version.", "server_version", version)
-        own_id = {f"{self._node.raft.node_id:x}": 1.0}
+        own_id = {f"{self._node.node_id:x}": 1.0}
         yield gauges("etcd_server_id", "1, for this member's id.", "server_id", own_id)
         version = {API_VERSION: 1.0}
         yield gauges("etcd_cluster_version", "1, for the version of etcd's API.", "cluster_version", version)
-        is_learner = self._node.raft.node_id not in self._node.raft.voters
+        is_learner = self._node.is_learner
         yield gauge("etcd_server_is_learner", "Whether this member does not vote.", is_learner)
         about = "Entries and reads that took longer than --warning-apply-duration."
         yield counter("etcd_server_slow_apply_total", about, self._slow_work.log.count)
 
     def _raft(self) -> Iterator[Metric]:
-        node, status, position = self._node, self._node.raft.status(), self._store.position
+        node, status, position = self._node, self._node.raft_status(), self._store.position
         yield gauge("raftd_raft_term", "The current term.", status.term)
         roles = {role.value: float(role is status.role) for role in Role}
         yield gauges("raftd_raft_role", "1 for the role that this node has.", "role", roles)
@@ -176,7 +176,7 @@ class NodeMetrics:
         about = "Whether both of a peer's streams are open."
         active = GaugeMetricFamily("etcd_network_active_peers", about, labels=["Local", "Remote"])
         for peer, is_up in self._links.connected().items():
-            active.add_metric([f"{self._node.raft.node_id:x}", f"{peer:x}"], is_up)
+            active.add_metric([f"{self._node.node_id:x}", f"{peer:x}"], is_up)
         yield active
         about = "Snapshots that are being sent."
         yield gauge("etcd_network_snapshot_send_inflights_total", about, self._copies.readers)

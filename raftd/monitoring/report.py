@@ -65,7 +65,7 @@ class Reporter:
         """Return the report, with the times of these revisions."""
         space = await trio.to_thread.run_sync(self._store.space)
         missing = await trio.to_thread.run_sync(missing_bytes, self._store, space.used_bytes)
-        cluster, status = self._membership.cluster, self._node.raft.status()
+        cluster, status = self._membership.cluster, self._node.raft_status()
         timeout_ms = self._configuration.election_timeout_ms
         round_trip_s = max(self._links.round_trips_s().values(), default=0.0)
         sync_s = slow_sync_s(self._store.log.commits, self._sync_counts[0])
@@ -104,7 +104,7 @@ class Reporter:
 
     def _contradictions(self) -> list[str]:
         cloned = map(self._membership.name_of, self._links.running_twice())
-        return [*self._node.raft.contradictions, *(f"two nodes run as {name}" for name in cloned)]
+        return [*self._node.contradictions, *(f"two nodes run as {name}" for name in cloned)]
 
     def _count_syncs(self) -> list[int]:
         return [count for _, count in self._store.log.commits.cumulative()]

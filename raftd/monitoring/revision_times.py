@@ -38,7 +38,7 @@ class RevisionTimes:
 
     def _sample(self) -> None:
         node = self._node
-        behind = node.raft.commit_index - node.tables.applied_index
+        behind = node.commit_index - node.tables.applied_index
         is_current = node.soft_state.leader is not None and behind < CAUGHT_UP_ENTRIES
         if not self._revisions or node.revision > self._revisions[-1]:
             if len(self._revisions) >= SAMPLES_MAX:

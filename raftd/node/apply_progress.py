@@ -28,7 +28,7 @@ class ApplyProgress:
         self._terms: deque[tuple[int, int]] = deque([(applied_index, applied_term)], CACHE_ENTRIES)
         """The first index and the term of each of the most recently applied terms."""
 
-    def applied(self, entry: Entry, applied: Applied) -> None:
+    def on_applied(self, entry: Entry, applied: Applied) -> None:
         self.applied_index = entry.index
         if entry.term != self._terms[-1][1]:
             self._terms.append((entry.index, entry.term))

@@ -51,7 +51,7 @@ class TurnClock:
         self.ticked_at += ticks * self._config.tick_ms / 1000
         return ticks
 
-    def turn_ended(self, raft_due_ticks: int, reads_due_at: float) -> None:
+    def on_turn_ended(self, raft_due_ticks: int, reads_due_at: float) -> None:
         """Set the deadline of the next turn."""
         # Wake soon after the next heartbeat is due, so that `passed_ticks` can tell a late turn from a long
         # sleep.
@@ -90,7 +90,7 @@ class ClusterClock:
         """Return the cluster time. Valid only on a leader that has applied the no-op of its term."""
         return self._reached_ms + int((self._awake.now() - self._leading_since) * 1000)
 
-    def applied(self, entry: Entry) -> None:
+    def on_applied(self, entry: Entry) -> None:
         """Record an applied entry with commands. Its payload is decoded only if this node becomes leader."""
         self._last_commands = entry
 
@@ -98,7 +98,7 @@ class ClusterClock:
         """Continue from the latest time that this node knows."""
         self._continue_from(self._reached_ms)
 
-    def term_began(self) -> None:
+    def on_term_began(self) -> None:
         """Continue from the log's last time, now that this term's no-op and all earlier entries are
         applied."""
         self._continue_from(self.now_ms())

@@ -75,7 +75,7 @@ class Membership:
         member = self.cluster.member(member_id)
         return member.name if member is not None and member.name else f"{member_id:x}"
 
-    def applied(self, entry: Entry, applied: Applied) -> None:
+    def on_applied(self, entry: Entry, applied: Applied) -> None:
         """Update the membership from an applied entry."""
         if entry.kind is EntryKind.MEMBERSHIP:
             self.cluster = decode_membership(entry.payload, LOG, entry.index)

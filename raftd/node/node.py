@@ -20,6 +20,7 @@ from raftd.core.messages import Entry, EntryKind, Envelope, Message
 from raftd.core.proposal import ChangeInProgress, NotLeader, Overloaded, Proposed
 from raftd.core.raft import Raft
 from raftd.core.ready import LogRead, Ready, Role, SoftState
+from raftd.core.status import RaftStatus
 from raftd.kv import StateMachine
 from raftd.kv.applied import Applied
 from raftd.kv.evaluate.evaluator import Evaluator
@@ -63,11 +64,15 @@ class Links(Protocol):
 
 
 class Node:
-    """Owns Raft for the life of the process. All methods are called on the Trio thread and return at once."""
+    """Owns Raft for the life of the process. All methods are called on the Trio thread and return at once.
+
+    Only this package touches `raft`, because whatever steps it must be followed by a turn that carries out
+    the result. The rest of the process asks the node.
+    """
 
     leader_changes = 0
     """The number of leaders that this node has seen, itself included."""
-    leaving = False
+    is_leaving = False
     is_removed = False
     """True if this node was removed from the cluster."""
     is_watched = False
@@ -98,6 +103,7 @@ class Node:
     ) -> None:
         log_state = recovered.hard_state, recovered.base_index, recovered.base_term, recovered.entries
         self.raft = Raft(raft_config, seed, *log_state, recovered.applied_index)
+        self.node_id = raft_config.node_id
         self.name_of = name_of
         self.state_machine = state_machine
         self._store = store
@@ -105,7 +111,7 @@ class Node:
         self._log = log.bind(node=f"{raft_config.node_id:x}")
         self.soft_state = SoftState(self.raft.role, self.raft.term, self.raft.leader)
         self.soft_state_changed = trio.Event()
-        """Set, and replaced, whenever role, term, leader, health or `leaving` changes."""
+        """Set, and replaced, whenever role, term, leader, health or `is_leaving` changes."""
 
         with store.read() as reader:
             self.tables = ApplyProgress(recovered.applied_index, recovered.base_term, state_machine, reader)
@@ -127,7 +133,7 @@ class Node:
             store,
             state_machine,
             slow_work,
-            on_applied=self._applied,
+            on_applied=self._on_applied,
             submit_flush=self._writer.flush,
             turn=self._turn_now,
         )
@@ -151,18 +157,26 @@ class Node:
     def receive(self, sender: int, messages: Sequence[Message]) -> None:
         """Receive messages from a peer, in the order of their stream."""
         self._arrived.extend(partial(self.raft.step, sender, message) for message in messages)
-        if self.leaving or not all(self.raft.can_defer(sender, message) for message in messages):
+        if self.is_leaving or not all(self.raft.can_defer(sender, message) for message in messages):
             self._turn_soon()
 
-    def stream_broken(self, peer: int) -> None:
+    def on_stream_broken(self, peer: int) -> None:
         """Report that the control stream from `peer` has ended: the peer may be down."""
-        self._arrived.append(partial(self.raft.stream_broken, peer))
+        self._arrived.append(partial(self.raft.on_stream_broken, peer))
         self._clock.wake()
 
-    def stream_restored(self, peer: int) -> None:
+    def on_stream_restored(self, peer: int) -> None:
         """Report a new data stream to `peer`; messages on the old one may have been lost."""
-        self._arrived.append(partial(self.raft.stream_restored, peer))
+        self._arrived.append(partial(self.raft.on_stream_restored, peer))
         self._clock.wake()
+
+    def admit_peer(self, peer: int) -> None:
+        """Accept the messages of a member that has joined in an entry which this node's log still lacks."""
+        self.raft.admit(peer)
+
+    def on_peer_ahead(self, index: int) -> None:
+        """Report that a peer has applied a membership change at `index`, later than any applied here."""
+        self.raft.on_peer_ahead(index)
 
     def follow(self, on_applied: OnApplied, rebuild: OnApplied | None = None) -> None:
         """Maintain state from the applied entries. If `on_applied` fails, `rebuild` must make that state
@@ -208,7 +222,7 @@ class Node:
                 read.min_applied_index = max(read.min_applied_index, self.answered_index, committed_index)
         is_first = not self.reads.pending
         self.reads.add(reads)
-        if not self.reads.needs_turn:
+        if not self.reads.is_turn_needed:
             return
         if is_first:
             self._turn_soon()  # a lone read need not wait for a batch
@@ -235,7 +249,7 @@ class Node:
         self._turn_now()
         with trio.move_on_at(deadline):
             # Poll: an event would add a cost to every acknowledgement, for the sake of a rare call.
-            while self.raft.awaits_replicas(index):
+            while self.raft.is_awaiting_replicas(index):
                 await trio.sleep(REPLICAS_POLL_S)
                 self._turn_now()  # acknowledgements that the quorum does not need wait for a turn
 
@@ -248,7 +262,7 @@ class Node:
 
     def leave(self) -> None:
         """Show in the leader table that this node is about to stop."""
-        self.leaving = True
+        self.is_leaving = True
         self.announce()
 
     def stand_aside(self, is_wanted: bool) -> None:
@@ -258,22 +272,22 @@ class Node:
             self.announce()
 
     @property
-    def stands_aside(self) -> bool:
+    def is_standing_aside(self) -> bool:
         """True while this member is sick, and leaves its clients to the others (`raftd.node.health`)."""
-        return self._wants_to_stand_aside and not self.leads
+        return self._wants_to_stand_aside and not self.is_leader
 
     @property
-    def writer_hangs(self) -> bool:
+    def is_writer_hung(self) -> bool:
         """True if a sync was still hanging when `run` ended."""
-        return self._writer.hangs
+        return self._writer.is_hung
 
     @property
     def has_left_store(self) -> bool:
         """After `run`: True once none of this node's threads uses the store."""
-        return not self._writer.hangs and not self.reads.workers.uses_store
+        return not self._writer.is_hung and not self.reads.workers.is_using_store
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         return self.soft_state.role is Role.LEADER
 
     @property
@@ -288,13 +302,13 @@ class Node:
         return self.soft_state.leader is not None
 
     async def wait_change(self) -> None:
-        """Wait until role, term, leader, health or `leaving` may have changed."""
+        """Wait until role, term, leader, health or `is_leaving` may have changed."""
         await self.soft_state_changed.wait()
 
     @property
     def is_settled(self) -> bool:
         """True if this node leads and has applied everything that earlier leaders wrote."""
-        return self.leads and self._settled_term == self.soft_state.term
+        return self.is_leader and self._settled_term == self.soft_state.term
 
     @property
     def answered_index(self) -> int:
@@ -307,12 +321,12 @@ class Node:
         return self.proposals.answered_revision
 
     @property
-    def runs(self) -> bool:
+    def is_running(self) -> bool:
         return self._writer.is_started
 
     @property
     def turned_at(self) -> float:
-        """The time of the last turn on Trio's clock, accurate to a tick. Valid once the node `runs`."""
+        """The time of the last turn on Trio's clock, accurate to a tick. Valid once the node `is_running`."""
         return self._clock.ticked_at
 
     def cluster_time_ms(self) -> int:
@@ -324,6 +338,48 @@ class Node:
         effective on the leader."""
         self._cluster_clock.advance(by_ms)
         self.announce()  # wakes the tasks that wait for a cluster time
+
+    # What Raft knows. `soft_state` is its role, term and leader as they were last announced.
+
+    @property
+    def term(self) -> int:
+        return self.raft.term
+
+    @property
+    def commit_index(self) -> int:
+        return self.raft.commit_index
+
+    @property
+    def last_index(self) -> int:
+        """The last entry of this node's log, which may be neither durable nor committed."""
+        return self.raft.last_index
+
+    @property
+    def voters(self) -> tuple[int, ...]:
+        """The voters according to the last membership in the log, which need not be applied."""
+        return self.raft.voters
+
+    @property
+    def is_learner(self) -> bool:
+        return self.node_id not in self.raft.voters
+
+    @property
+    def members_changed_at(self) -> int:
+        """The index of the entry that `voters` come from; 0 if it was applied before startup."""
+        return self.raft.members_changed_at
+
+    @property
+    def contradictions(self) -> Sequence[str]:
+        """The kinds of message so far which prove that some member is wrong, but not which."""
+        return self.raft.contradictions
+
+    def is_sync_overdue(self) -> bool:
+        """True if the log's sync in progress has lasted an election timeout."""
+        return self.raft.is_sync_overdue()
+
+    def raft_status(self) -> RaftStatus:
+        """Return a snapshot of Raft's state, with each follower's progress if this node leads."""
+        return self.raft.status()
 
     # The loop.
 
@@ -351,7 +407,7 @@ class Node:
             with trio.CancelScope(shield=True):
                 is_closed = await self.applier.close()
                 await self._writer.close()
-                self._writer.hangs |= not is_closed
+                self._writer.is_hung |= not is_closed
 
     def _turn_soon(self) -> None:
         """Run a turn now, unless more sockets are about to be read. Then one turn serves them all, which
@@ -379,7 +435,7 @@ class Node:
             self._failure = error
         self._is_turning = False
         due_at = min(self.reads.next_due_at(), self.applier.next_due_at())
-        self._clock.turn_ended(self.raft.ticks_until_due(), due_at)
+        self._clock.on_turn_ended(self.raft.ticks_until_due(), due_at)
         if self._failure is not None:
             self._clock.wake()
 
@@ -406,7 +462,7 @@ class Node:
             self._act_on(self.raft.ready(), nursery)
             self.reads.begin_round(self.raft)  # for the reads that arrived during one that has just ended
         self._apply_and_read()
-        writer.awaits_log = self.raft.awaits_own_disk()
+        writer.is_log_awaited = self.raft.is_awaiting_own_disk()
         self.raft.set_awaited(self._is_more_awaited() or bool(self.proposals))
         if writer.has_awaited_reports:
             self._clock.wake()
@@ -425,10 +481,10 @@ class Node:
     def _is_more_awaited(self) -> bool:
         """Return True if somebody waits for an entry to be applied."""
         return (
-            self.proposals.awaits_more_than(self.tables.applied_index)
+            self.proposals.has_waiters_after(self.tables.applied_index)
             or self.reads.pending > 0
             or self.is_watched
-            or (self.leads and not self.is_settled)
+            or (self.is_leader and not self.is_settled)
         )
 
     def _act_on(self, ready: Ready, nursery: trio.Nursery) -> None:
@@ -438,7 +494,7 @@ class Node:
         if ready.committed:
             self.applier.add(ready.committed)
             for entry in ready.committed:
-                self.proposals.committed(entry)
+                self.proposals.on_committed(entry)
             self._end_results()  # reply first: clients need nothing of what follows
         if ready.messages:
             self._links.send(ready.messages)
@@ -447,7 +503,7 @@ class Node:
         else:
             self._links.send(self._writer.hold(ready.messages_after_write))
         for state in ready.reads:
-            self.reads.round_ended(state)
+            self.reads.on_round_ended(state)
         for log_read in ready.log_reads:
             nursery.start_soon(self._load_log, log_read)
         if ready.snapshot_from is not None:
@@ -456,9 +512,9 @@ class Node:
     def _take_reports(self) -> None:
         for report in self._writer.take_reports():
             if isinstance(report, Logged):
-                write = self._writer.logged()
+                write = self._writer.take_logged()
                 self._links.send(write.messages)
-                self.raft.written(write.last_index, write.last_term)
+                self.raft.on_written(write.last_index, write.last_term)
             else:
                 self.tables.flushed_index = report.applied_index
                 self.applier.on_flushed()
@@ -468,18 +524,18 @@ class Node:
         applier = self.applier
         return self.state_machine.view(applier.tables) if applier.is_readable else None
 
-    def _applied(self, entry: Entry, applied: Applied) -> None:
-        self.tables.applied(entry, applied)
-        self.policy_replay.applied(entry)
+    def _on_applied(self, entry: Entry, applied: Applied) -> None:
+        self.tables.on_applied(entry, applied)
+        self.policy_replay.on_applied(entry)
         if applied.policy is not None and applied.policy is not self.policy:
             self.policy = applied.policy
             self.tables.request_flush(entry.index)  # see `PolicyReplay`
         if entry.kind is EntryKind.COMMANDS:
-            self._cluster_clock.applied(entry)
+            self._cluster_clock.on_applied(entry)
         elif entry.kind is EntryKind.NOOP:
             self._settled_term = entry.term
-            if self.leads:
-                self._cluster_clock.term_began()
+            if self.is_leader:
+                self._cluster_clock.on_term_began()
                 if entry.term == self.soft_state.term:
                     self._evaluator.on_elected()
         for bug in applied.bugs:
@@ -493,18 +549,18 @@ class Node:
                 containment.report("callback", error, function=containment.name_of(follow))
                 if follow in self.rebuilds:
                     self.rebuilds[follow](entry, applied)
-        self.proposals.applied(entry, applied, is_trusted=not self.has_wrong_data)
-        self.raft.applied(entry.index)
+        self.proposals.on_applied(entry, applied, is_trusted=not self.has_wrong_data)
+        self.raft.on_applied(entry.index)
 
     def _log_if_slow(self, entry: Entry, applied: Applied) -> None:
-        self.reads.slow_work.applied(entry, self.policy)
+        self.reads.slow_work.on_applied(entry, self.policy)
 
     async def _load_log(self, log_read: LogRead) -> None:
         load = partial(self._store.load_entries, log_read.first_index, log_read.max_bytes)
         try:
-            answer = partial(self.raft.log_loaded, log_read.follower, *await trio.to_thread.run_sync(load))
+            answer = partial(self.raft.on_log_loaded, log_read.follower, *await trio.to_thread.run_sync(load))
         except Trimmed as log:
-            answer = partial(self.raft.log_trimmed, log_read.follower, log.base_index, log.base_term)
+            answer = partial(self.raft.on_log_trimmed, log_read.follower, log.base_index, log.base_term)
         self._arrived.append(answer)
         self._clock.wake()
 

@@ -18,13 +18,15 @@ class PolicyReplay:
     until their last change of the policy is applied or overwritten."""
 
     def __init__(self, entries: Sequence[Entry]) -> None:
-        changes = [it for it in entries if it.kind is EntryKind.COMMANDS and changes_policy(it.payload)]
+        changes = [
+            entry for entry in entries if entry.kind is EntryKind.COMMANDS and changes_policy(entry.payload)
+        ]
         last = changes[-1] if changes else None
         self._index, self._term = (0, 0) if last is None else (last.index, last.term)
         self.is_pending = last is not None
         self.done = trio.Event()
 
-    def applied(self, entry: Entry) -> None:
+    def on_applied(self, entry: Entry) -> None:
         # Terms never decrease along a log, so an earlier entry of a later term has replaced the change.
         if self.is_pending and (entry.index >= self._index or entry.term > self._term):
             self.is_pending = False

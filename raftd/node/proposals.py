@@ -22,7 +22,7 @@ from raftd.core.proposal import Overloaded, Proposed
 from raftd.core.raft import Raft
 from raftd.core.ready import Role
 from raftd.kv.applied import Applied
-from raftd.kv.evaluate.evaluator import Evaluator, keeps_keys
+from raftd.kv.evaluate.evaluator import Evaluator, has_no_key_changes
 from raftd.kv.schema.log_entry import (
     COMMAND_OVERHEAD_BYTES,
     Group,
@@ -99,7 +99,7 @@ class _Proposed:
 
     @property
     def submissions(self) -> list[Submission]:
-        return self.evaluated + [it.submission for it in self.deferred]
+        return self.evaluated + [part.submission for part in self.deferred]
 
 
 class Proposals:
@@ -180,8 +180,8 @@ class Proposals:
                 continue
             revision = self._evaluator.revision
             proposed = self._build_entry(batch, cluster_time_ms)
-            deferred = [it.group for it in proposed.deferred]
-            users = [it.submission.user for it in proposed.deferred]
+            deferred = [part.group for part in proposed.deferred]
+            users = [part.submission.user for part in proposed.deferred]
             if logs_write_sets and proposed.write_sets:
                 payload = encode_payload(cluster_time_ms, deferred, revision or 0, proposed.write_sets, users)
             else:
@@ -194,7 +194,7 @@ class Proposals:
                 return
             for _ in proposed.submissions:
                 self.waiting.popleft()
-            self._evaluator.proposed(entry.index, deferred)
+            self._evaluator.on_proposed(entry.index, deferred)
             self._last_index = entry.index
             self._in_log[entry.index][entry.term] = proposed
 
@@ -207,9 +207,9 @@ class Proposals:
         """False after a deferred command that may change keys."""
         for submission in batch:
             group = submission.group
-            if proposed.deferred and is_known and not keeps_keys(group):
+            if proposed.deferred and is_known and not has_no_key_changes(group):
                 break  # it can be evaluated if it goes into the next entry
-            is_new = evaluator.uses_new_numbers(cluster_time_ms, group, submission.user)
+            is_new = evaluator.claim_numbers(cluster_time_ms, group, submission.user)
             first_revision = (evaluator.revision or 0) + 1
             write_set = (
                 evaluator.evaluate(group, submission.user) if is_new and not proposed.deferred else None
@@ -225,7 +225,7 @@ class Proposals:
             if write_set is None or not is_whole:
                 others = group.between(count, len(group.sequences)) if count else group
                 proposed.deferred.append(_Deferred(submission, others, results))
-                is_known = is_known and keeps_keys(others)
+                is_known = is_known and has_no_key_changes(others)
                 continue
             proposed.evaluated.append(submission)
             proposed.results.append(results)
@@ -234,7 +234,7 @@ class Proposals:
                 break
         return proposed
 
-    def committed(self, entry: Entry) -> None:
+    def on_committed(self, entry: Entry) -> None:
         """Answer the commands of a committed entry whose results are already known."""
         pending = self._in_log.get(entry.index)
         if pending is None:
@@ -247,11 +247,11 @@ class Proposals:
         if len(pending) > 1 or proposed is None or proposed.deferred:
             self._awaited_index = entry.index
 
-    def awaits_more_than(self, applied_index: int) -> bool:
+    def has_waiters_after(self, applied_index: int) -> bool:
         """Return True if somebody waits for an entry after `applied_index` to be applied."""
         return bool(self.waiting) or self._awaited_index > applied_index
 
-    def applied(self, entry: Entry, applied: Applied, *, is_trusted: bool = True) -> None:
+    def on_applied(self, entry: Entry, applied: Applied, *, is_trusted: bool = True) -> None:
         """Answer the remaining commands that were proposed at this entry's index: with their results, or as
         overwritten by another entry. Untrusted results are dropped; their clients retry at the next leader,
         or time out with an unknown outcome."""
@@ -263,7 +263,7 @@ class Proposals:
             # The evaluator has counted writes that the tables lack. Entries that it based on them would raise
             # the alarm again as soon as an operator has cleared it.
             self._evaluator.forget_last(max(entry.index, self._last_index))
-        self._evaluator.applied(entry.index, applied)
+        self._evaluator.on_applied(entry.index, applied)
         self.answered_index = max(self.answered_index, entry.index)
         self.answered_revision = max(self.answered_revision, applied.revision)
         if proposed is None:
@@ -279,14 +279,14 @@ class Proposals:
             self._evaluator.learn_sessions(
                 entry.index,
                 proposed.cluster_time_ms,
-                [it.group for it in deferred],
-                [it.submission.user for it in deferred],
+                [part.group for part in deferred],
+                [part.submission.user for part in deferred],
                 highest,
             )
             results = applied.results[len(proposed.commands) :]
             self._finish(
-                [it.submission for it in deferred],
-                [it.results(of_others) for it, of_others in zip(deferred, results, strict=True)],
+                [part.submission for part in deferred],
+                [part.results(of_others) for part, of_others in zip(deferred, results, strict=True)],
             )
 
     def _finish(self, submissions: Sequence[Submission], results: Sequence[GroupResults]) -> None:

@@ -65,7 +65,7 @@ class Read(Generic[R]):
     """The client's name, the operation and the request, for the log of slow reads."""
     running_s: float = 0.0
     """The time that `run` has taken, in all attempts."""
-    abandoned: bool = False
+    is_abandoned: bool = False
     """Set by a caller that no longer waits; `done` is then not called."""
 
 
@@ -85,7 +85,7 @@ async def run_read(submit: Callable[[Read[R]], None], read: Read[R]) -> R:
         if result is None and read.deadline == math.inf:
             result = await future.wait()
     finally:
-        read.abandoned = future.value is None
+        read.is_abandoned = future.value is None
     if result is None:
         raise errors.TIMEOUT.status()
     if isinstance(result, Exception):

@@ -117,7 +117,7 @@ class ReadScheduler:
             read.done(errors.TOO_MANY_REQUESTS.status())
 
     @property
-    def needs_turn(self) -> bool:
+    def is_turn_needed(self) -> bool:
         """True if a turn would help a read now: by beginning its round, or by applying entries."""
         return bool(self._waiting) or (bool(self._arrived) and len(self._rounds) < self._rounds_max)
 
@@ -133,7 +133,7 @@ class ReadScheduler:
             self._rounds[self._last_token], self._arrived = self._arrived, []
             raft.read_index(self._last_token)
 
-    def round_ended(self, state: ReadState) -> None:
+    def on_round_ended(self, state: ReadState) -> None:
         """Release the reads of a round. If it failed, they join a later one."""
         reads = self._rounds.pop(state.token)
         self._rounds_max = 1 + int(self.network_s() / NETWORK_S_PER_ROUND)
@@ -234,7 +234,7 @@ class ReadScheduler:
                 return
             read = self._for_loop.pop()
             assert read is not None
-            if read.abandoned:
+            if read.is_abandoned:
                 self._finish(read, errors.TIMEOUT.status())
             elif not read.has_capacity():
                 self._hold([read])
@@ -317,7 +317,7 @@ class ReadScheduler:
         live: list[Read[Any]] = []
         expired: list[Read[Any]] = []
         for read in reads:
-            (expired if read.abandoned or read.deadline <= now else live).append(read)
+            (expired if read.is_abandoned or read.deadline <= now else live).append(read)
         for read in expired:
             self._finish(read, error.status())
         return live
@@ -325,9 +325,9 @@ class ReadScheduler:
     def _finish(self, read: Read[Any], answer: ReadAnswer) -> None:
         self.pending -= read.count
         try:
-            if not read.abandoned:
+            if not read.is_abandoned:
                 read.done(errors.WRONG_DATA.status() if self.has_wrong_data and not read.internal else answer)
-            self.slow_work.read(read)
+            self.slow_work.on_read(read)
         except Exception as error:
             report("callback", error, function=name_of(read.done))
 

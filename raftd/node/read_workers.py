@@ -76,7 +76,7 @@ class ReadWorkers:
         self._in_threads: list[ReadBatch] = []
 
     @property
-    def uses_store(self) -> bool:
+    def is_using_store(self) -> bool:
         """True while a worker thread is reading, even one that was abandoned at shutdown."""
         return any(not batch.has_ended for batch in self._in_threads)
 

@@ -22,7 +22,7 @@ class SlowWork:
         if took_s > self.log.threshold_s:
             self._slow_entries[entry.index] = took_s
 
-    def applied(self, entry: Entry, policy: Policy) -> None:
+    def on_applied(self, entry: Entry, policy: Policy) -> None:
         """Log a slow entry by its largest command that had to be evaluated, or else by its first change."""
         took_s = self._slow_entries.pop(entry.index, 0.0)
         if not took_s or entry.kind is not EntryKind.COMMANDS or not self.log.is_due(""):
@@ -35,7 +35,9 @@ class SlowWork:
         ]
         changed = [key for write_set in payload.write_sets for key in write_set.keys]
         fields: dict[str, object] = {"index": entry.index, "entry_bytes": len(entry.payload)}
-        fields["commands"] = len(commands) + sum([len(it.sequences) for it in payload.write_sets])
+        fields["commands"] = len(commands) + sum(
+            [len(write_set.sequences) for write_set in payload.write_sets]
+        )
         if commands:
             _, kind, key, request, user = max(commands)
             fields["operation"] = operation = OF_KIND.get(kind, "internal")
@@ -46,7 +48,7 @@ class SlowWork:
             fields.update(logged_range(Keys("", changed[0])))
         self.log.write(took_s, fields)
 
-    def read(self, read: Read[Any]) -> None:
+    def on_read(self, read: Read[Any]) -> None:
         """Log a range or a transaction, if it has taken too long."""
         if read.running_s > self.log.threshold_s and read.origin is not None:
             client, operation, request = read.origin

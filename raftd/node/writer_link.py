@@ -72,9 +72,9 @@ class WriterLink:
         self._reports: deque[list[Report]] = deque()
         self._has_unseen_reports = False
         """True if there may be reports that have not triggered a turn."""
-        self.awaits_log = True
+        self.is_log_awaited = True
         """True if somebody waits for the log write in flight."""
-        self.hangs = False
+        self.is_hung = False
         """True if closing the writer timed out on a hanging sync."""
 
     @property
@@ -90,7 +90,7 @@ class WriterLink:
             # Set before checking what is awaited, which a turn may be changing concurrently. At worst that
             # turn asks for another one.
             self._has_unseen_reports = True
-            if self.awaits_log or not isinstance(reports[-1], Logged):
+            if self.is_log_awaited or not isinstance(reports[-1], Logged):
                 self._has_unseen_reports = False
                 with contextlib.suppress(trio.RunFinishedError):
                     call_on_trio(self._turn)
@@ -99,7 +99,7 @@ class WriterLink:
 
     async def close(self) -> None:
         assert self._writer is not None, "only a writer that has been started can be closed"
-        self.hangs = not await self._writer.close()
+        self.is_hung = not await self._writer.close()
 
     def flush(self, job: FlushJob) -> None:
         assert self._writer is not None, "the writer starts before the first turn"
@@ -119,7 +119,7 @@ class WriterLink:
         self._log_writes[-1].messages.extend(messages)
         return []
 
-    def logged(self) -> LogWrite:
+    def take_logged(self) -> LogWrite:
         """Remove and return the oldest log write, which has been reported durable."""
         return self._log_writes.popleft()
 
@@ -134,4 +134,4 @@ class WriterLink:
     @property
     def has_awaited_reports(self) -> bool:
         """True if a queued report was not awaited when it arrived, but is now."""
-        return self._has_unseen_reports and self.awaits_log and bool(self._reports)
+        return self._has_unseen_reports and self.is_log_awaited and bool(self._reports)

@@ -103,7 +103,7 @@ class NodeBackend(Backend):
                 return b"%d" % self._state_machine.check_keep_alives(reader, leases, call.user)
 
             read = Read(check, internal=True)
-            leases = leases[: int(await self._unary.answered(read, call.deadline))]
+            leases = leases[: int(await self._unary.read_bare(read, call.deadline))]
         # Take the revision first: a lease that was alive at one revision must not be reported alive at a
         # later one.
         header = self._headers.header(self._node.revision)

@@ -110,10 +110,10 @@ class KeepAliveForwarder:
         ids = [lease_id for pending in batch for lease_id in pending.ids]
         deadline = trio.current_time() + ATTEMPT_S
         try:
-            if node.leads:
+            if node.is_leader:
                 return await self._leases.times(ids, renew=self._renew, deadline=deadline)
             leader = node.soft_state.leader
-            if leader is None or leader == node.raft.node_id:
+            if leader is None or leader == node.node_id:
                 return None
             request = peer_pb2.LeasesRequest(ids=ids, renew=self._renew, remaining_ms=int(ATTEMPT_S * 1000))
             reply = await self._links.leases(leader, request, deadline)

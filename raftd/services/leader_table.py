@@ -58,13 +58,13 @@ class LeaderTable(TableFrontend):
         ]
         return table_pb2.TableUpdate(
             cluster_id=self._membership.cluster_id,
-            member_id=self._node.raft.node_id,
+            member_id=self._node.node_id,
             term=state.term,
             leader=state.leader or 0,
-            commit_index=self._node.raft.commit_index,
+            commit_index=self._node.commit_index,
             applied_index=self._node.tables.applied_index,
             revision=self._node.revision,
-            leaving=self._node.leaving or self._node.stands_aside,
+            leaving=self._node.is_leaving or self._node.is_standing_aside,
             election_timeout_ms=self._election_timeout_ms,
             compacted_revision=self._node.tables.compacted_revision,
             policy=policy.revision if policy.enabled else 0,

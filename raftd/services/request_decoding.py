@@ -117,7 +117,7 @@ def _decode_command(session: int, kind: int, serialized: bytes, limits: Limits) 
     return b"", assign_lease_id(kind, serialized)
 
 
-def adds_data(kind: int, serialized: bytes) -> bool:
+def has_new_data(kind: int, serialized: bytes) -> bool:
     """True if a command grows the data, and so is refused during a NOSPACE alarm. A delete frees more than it
     takes, once it is compacted."""
     if kind == Kind.TXN:
@@ -125,7 +125,7 @@ def adds_data(kind: int, serialized: bytes) -> bool:
     return kind in (Kind.PUT, Kind.LEASE_GRANT)
 
 
-def changes_data(kind: int) -> bool:
+def has_data_changes(kind: int) -> bool:
     """True if a command is refused while it is unknown which members' data is correct."""
     return kind not in (Kind.REGISTER, Kind.CLOSE)
 
@@ -133,22 +133,24 @@ def changes_data(kind: int) -> bool:
 def costs_of(group: Group) -> list[int]:
     """Return what each command counts against the quota."""
     return [
-        WRITE_OVERHEAD_BYTES + len(key) + len(request) if adds_data(kind, request) else 0
+        WRITE_OVERHEAD_BYTES + len(key) + len(request) if has_new_data(kind, request) else 0
         for kind, key, request in zip(group.kinds, group.keys, group.requests, strict=True)
     ]
 
 
 def without_new_data(group: Group) -> tuple[Group, Sequence[Result]]:
     """Return the commands of a group that add no data, and error results for the rest."""
-    return selected(group, [not cost for cost in costs_of(group)], errors.NO_SPACE)
+    return split_allowed(group, [not cost for cost in costs_of(group)], errors.NO_SPACE)
 
 
 def without_changes(group: Group) -> tuple[Group, Sequence[Result]]:
     """Return the commands of a group that change no data, and error results for the rest."""
-    return selected(group, [not changes_data(kind) for kind in group.kinds], errors.CORRUPT)
+    return split_allowed(group, [not has_data_changes(kind) for kind in group.kinds], errors.CORRUPT)
 
 
-def selected(group: Group, allowed: Sequence[bool], error: errors.Error) -> tuple[Group, Sequence[Result]]:
+def split_allowed(
+    group: Group, allowed: Sequence[bool], error: errors.Error
+) -> tuple[Group, Sequence[Result]]:
     """Return the allowed commands of a group, and results with `error` for the rest."""
     accepted, refused = [], []
     for is_allowed, sequence, kind, key, request in zip(

@@ -24,8 +24,8 @@ class Headers:
     @property
     def prefix(self) -> bytes:
         """The bytes to prepend to a serialized etcd response whose header has at most the revision."""
-        if self._term != self._node.raft.term:
-            self._term = self._node.raft.term
+        if self._term != self._node.term:
+            self._term = self._node.term
             self._prefix = header_prefix(self.cluster_id, self._node_id, self._term)
         return self._prefix
 
@@ -41,5 +41,5 @@ class Headers:
             cluster_id=self.cluster_id,
             member_id=self._node_id,
             revision=revision,
-            raft_term=self._node.raft.term,
+            raft_term=self._node.term,
         )

@@ -29,7 +29,7 @@ from raftd.services.request_decoding import (
     check_batch,
     costs_of,
     plain_gets,
-    selected,
+    split_allowed,
     without_changes,
     without_new_data,
 )
@@ -115,8 +115,8 @@ class SessionStream(SessionFrontend):
         self._node = service.node
         self._user = stream.user
         self._wants_small_replies = stream.metadata.get(SMALL_REPLIES) == "true"
-        self._is_end_turn_scheduled = False
-        """True while `_end_turn` is scheduled."""
+        self._is_send_scheduled = False
+        """True while `_on_turn_ended` is scheduled."""
         self._epoch = 0
         self._pending_commands = 0
         self._reads: set[Read[Any]] = set()
@@ -135,7 +135,7 @@ class SessionStream(SessionFrontend):
                 nursery.cancel_scope.cancel()
         finally:
             for read in self._reads:
-                read.abandoned = True
+                read.is_abandoned = True
             self._epoch += 1
             self._replies.drop()
 
@@ -147,29 +147,32 @@ class SessionStream(SessionFrontend):
     def _start_commands(self, batch: Batch) -> None:
         # Only for transactions does the validation time grow with the size.
         is_large = Kind.TXN in batch.kinds and any(map(is_slow_to_check, batch.requests))
-        if not self._node.leads:
+        if not self._node.is_leader:
             self._redirect_to_leader()
         elif (
-            is_large or self._has_alarm() or self._node.gates.write_stall is not None or not self._fits(batch)
+            is_large
+            or self._has_alarm()
+            or self._node.gates.write_stall is not None
+            or not self._take_quota(batch)
         ):
             self._slow_step = partial(self._check_and_submit, batch)
         else:
-            self._submit(self._checked(*check_batch(batch, self._service.writes.limits)))
+            self._submit(self._reply_to_refused(*check_batch(batch, self._service.writes.limits)))
 
     async def _check_and_submit(self, batch: Batch) -> None:
         if self._node.gates.write_stall is not None:
             await self._node.gates.write_stall.wait()
         bounds = self._service.writes.limits
-        group = self._checked(*await off_trio_if_large(batch.requests, check_batch, batch, bounds))
+        group = self._reply_to_refused(*await off_trio_if_large(batch.requests, check_batch, batch, bounds))
         quota = self._service.quota
         if self._has_alarm():
-            group = await self._allowed(group)
+            group = await self._apply_alarms(group)
         elif quota is not None and quota.is_near:
             fits = await quota.admit(await off_trio_if_large(group.requests, costs_of, group))
-            group = self._checked(*selected(group, fits, NO_SPACE))
+            group = self._reply_to_refused(*split_allowed(group, fits, NO_SPACE))
         self._submit(group)
 
-    def _fits(self, batch: Batch) -> bool:
+    def _take_quota(self, batch: Batch) -> bool:
         """True if the batch is certainly within the quota."""
         quota = self._service.quota
         if quota is None or not quota.is_near:
@@ -179,15 +182,15 @@ class SessionStream(SessionFrontend):
     def _has_alarm(self) -> bool:
         return self._node.gates.lacks_space or self._node.gates.is_corrupt
 
-    def _checked(self, group: Group, refused: Sequence[Result]) -> Group:
+    def _reply_to_refused(self, group: Group, refused: Sequence[Result]) -> Group:
         if refused:
             self._reply(refused)
         return group
 
-    async def _allowed(self, group: Group) -> Group:
+    async def _apply_alarms(self, group: Group) -> Group:
         """Return the commands that the active alarms permit, and refuse the rest."""
         select = without_changes if self._node.gates.is_corrupt else without_new_data
-        return self._checked(*await off_trio_if_large(group.requests, select, group))
+        return self._reply_to_refused(*await off_trio_if_large(group.requests, select, group))
 
     def _submit(self, group: Group) -> None:
         """Submit commands, split as needed to fit the limits of a log entry."""
@@ -195,7 +198,7 @@ class SessionStream(SessionFrontend):
             return
         for part, size_bytes in in_entries(group):
             self._pending_commands += 1
-            done = partial(self._finish, self._epoch, part)
+            done = partial(self._on_answer, self._epoch, part)
             self._node.submit(Submission(part, size_bytes, done, self._user_of(group)))
 
     def _user_of(self, group: Group) -> str:
@@ -215,14 +218,14 @@ class SessionStream(SessionFrontend):
         if any(is_slow_to_check(read.request) for read in others):
             self._slow_step = partial(self._check_and_read, gets, others)
         else:
-            self._read(gets, others, self._checked_reads(others))
+            self._read(gets, others, self._decode_reads(others))
 
     async def _check_and_read(
         self, gets: Mapping[ReadGroup, Sequence[Get]], others: Sequence[ReadRequest]
     ) -> None:
-        self._read(gets, others, await trio.to_thread.run_sync(self._checked_reads, others))
+        self._read(gets, others, await trio.to_thread.run_sync(self._decode_reads, others))
 
-    def _checked_reads(self, requests: Sequence[ReadRequest]) -> list[Read[Serialized] | Status]:
+    def _decode_reads(self, requests: Sequence[ReadRequest]) -> list[Read[Serialized] | Status]:
         """Return the `Read` or the error for each request. Thread-safe."""
         machine, refuses_large = self._service.state_machine, self._wants_small_replies
         checked: list[Read[Serialized] | Status] = []
@@ -247,23 +250,23 @@ class SessionStream(SessionFrontend):
         others: Sequence[ReadRequest],
         checked: Sequence[Read[Serialized] | Status],
     ) -> None:
-        reads: list[Read[Any]] = list(self._gets(gets))
+        reads: list[Read[Any]] = list(self._batch_gets(gets))
         for (read_id, _, _, min_revision, remaining_ms, client), read in zip(others, checked, strict=True):
             if isinstance(read, Status):
                 self._replies.add_read_results([ReadResult(read_id, read.code, read.text)])
-                self._schedule()
+                self._send_after_turn()
                 continue
             read.deadline = self._deadline(remaining_ms)
             read.min_revision = min_revision
             read.has_capacity = self._has_capacity_for_reads
             read.client = self, client
-            read.done = partial(self._finish_read, read_id, read)
+            read.done = partial(self._on_read, read_id, read)
             reads.append(read)
         self._reads.update(reads)
         self._pending_reads += sum([read.count for read in reads])
         self._node.read(*reads)
 
-    def _gets(self, gets: Mapping[ReadGroup, Sequence[Get]]) -> Iterator[Read[list[bytes]]]:
+    def _batch_gets(self, gets: Mapping[ReadGroup, Sequence[Get]]) -> Iterator[Read[list[bytes]]]:
         """Batch gets into few `Read`s, so that each get costs little more than its key and reply. A batch
         uses its latest deadline; each caller enforces its own."""
         for (is_serializable, min_revision, client), group in gets.items():
@@ -278,7 +281,7 @@ class SessionStream(SessionFrontend):
                     min_revision=min_revision,
                     deadline=self._deadline(max(remaining_ms) if all(remaining_ms) else 0),
                 )
-                read.done = partial(self._finish_reads, ids, read)
+                read.done = partial(self._on_reads, ids, read)
                 yield read
 
     def _get_all(self, keys: Sequence[bytes], reader: Reader, budget: Budget) -> list[bytes]:
@@ -292,12 +295,14 @@ class SessionStream(SessionFrontend):
     # `Headers`).
 
     @ends_its_call
-    def _finish(self, epoch: int, group: Group, answer: GroupResults | Refusal) -> None:
+    def _on_answer(self, epoch: int, group: Group, answer: GroupResults | Refusal) -> None:
         if epoch != self._epoch:
             return
         self._pending_commands -= 1
         if _COMPACT in group.kinds and not isinstance(answer, (Refusal, Written)):
-            answer = [self._unless_preempted(group, number, result) for number, result in enumerate(answer)]
+            answer = [
+                self._accept_if_preempted(group, number, result) for number, result in enumerate(answer)
+            ]
         if answer is Refusal.OVERLOADED:
             refused = refusal_status(answer)
             self._reply(
@@ -311,7 +316,7 @@ class SessionStream(SessionFrontend):
         elif isinstance(answer, Written):
             header = self._header_prefix()
             self._replies.add_written(Written(*answer[:3], header) if header else answer)
-            self._schedule()
+            self._send_after_turn()
         elif prefix := self._header_prefix() if group.session else self._registered_prefix(group):
             results = [
                 (session, sequence, code, text, prefix + body if code == OK else body, outcome)
@@ -321,7 +326,7 @@ class SessionStream(SessionFrontend):
         else:
             self._reply(named(Result, answer))
 
-    def _unless_preempted(self, group: Group, number: int, result: ResultFields) -> ResultFields:
+    def _accept_if_preempted(self, group: Group, number: int, result: ResultFields) -> ResultFields:
         """Turn the error of a compaction into success, if it was done already for lack of space."""
         session, sequence, _, _, _, _ = result
         compactor = self._service.compactor
@@ -333,14 +338,14 @@ class SessionStream(SessionFrontend):
 
     def _reply(self, results: Sequence[Result]) -> None:
         self._replies.add_results(results)
-        self._schedule()
+        self._send_after_turn()
 
     @ends_its_call
-    def _finish_read(self, read_id: int, read: Read[Any], answer: Serialized | Exception) -> None:
-        self._finish_reads((read_id,), read, answer if isinstance(answer, Exception) else [bytes(answer)])
+    def _on_read(self, read_id: int, read: Read[Any], answer: Serialized | Exception) -> None:
+        self._on_reads((read_id,), read, answer if isinstance(answer, Exception) else [bytes(answer)])
 
     @ends_its_call
-    def _finish_reads(self, ids: Sequence[int], read: Read[Any], answer: list[bytes] | Exception) -> None:
+    def _on_reads(self, ids: Sequence[int], read: Read[Any], answer: list[bytes] | Exception) -> None:
         self._reads.remove(read)
         self._pending_reads -= read.count
         if isinstance(answer, Exception):
@@ -355,7 +360,7 @@ class SessionStream(SessionFrontend):
             ]
             results = named(ReadResult, rows)
         self._replies.add_read_results(results)
-        self._schedule()
+        self._send_after_turn()
 
     def _redirect_to_leader(self) -> None:
         """Reject all pending commands with `not_leader`, naming the leader if it is known."""
@@ -369,19 +374,19 @@ class SessionStream(SessionFrontend):
                 client_urls=self._service.client_urls(leader) if leader else (),
             )
         )
-        self._schedule()
+        self._send_after_turn()
 
-    def _schedule(self) -> None:
+    def _send_after_turn(self) -> None:
         """Send all results of the node's current turn in one message, at the end of the turn."""
-        if self._is_end_turn_scheduled or self._replies.is_due:
+        if self._is_send_scheduled or self._replies.is_due:
             return
-        self._is_end_turn_scheduled = self._node.after_results(self._end_turn)
-        if not self._is_end_turn_scheduled:
+        self._is_send_scheduled = self._node.after_results(self._on_turn_ended)
+        if not self._is_send_scheduled:
             self._replies.send_soon()
 
     @ends_its_call
-    def _end_turn(self) -> None:
-        self._is_end_turn_scheduled = False
+    def _on_turn_ended(self) -> None:
+        self._is_send_scheduled = False
         self._replies.send_now()
 
     @ends_its_call
@@ -399,7 +404,7 @@ class SessionStream(SessionFrontend):
     async def _watch_leadership(self) -> None:
         while True:
             changed = self._node.soft_state_changed
-            if self._pending_commands and not self._node.leads:
+            if self._pending_commands and not self._node.is_leader:
                 self._redirect_to_leader()
             await changed.wait()
 

@@ -13,7 +13,7 @@ from raftd import config
 from raftd.duties.quota import WRITE_OVERHEAD_BYTES
 from raftd.node.node import Node
 from raftd.peers.links import COMMANDS, PeerLinks
-from raftd.services.request_decoding import adds_data, assign_lease_id, check_command
+from raftd.services.request_decoding import assign_lease_id, check_command, has_new_data
 from raftd.services.response_header import Headers
 from raftd.services.session_stream import SessionStreams
 from raftd.services.writes import Writes
@@ -71,7 +71,7 @@ class SessionWrites(UnaryWrites):
         result = await self._writes.execute(kind, request, self._writes.deadline(deadline), user)
         if result.code != errors.OK:
             raise Status(result.code, result.text, Outcome.NOT_DONE)
-        return bytes(self._reply(result.body, ""))
+        return bytes(self._complete_reply(result.body, ""))
 
     async def _validate(self, kind: Kind, request: bytes) -> None:
         try:
@@ -81,7 +81,7 @@ class SessionWrites(UnaryWrites):
         quota = self._streams.quota
         if quota is None or self._may_fit(request):
             return
-        is_new = await off_trio_if_large((request,), adds_data, kind, request)
+        is_new = await off_trio_if_large((request,), has_new_data, kind, request)
         if is_new and not all(await quota.admit([WRITE_OVERHEAD_BYTES + len(request)])):
             raise errors.NO_SPACE.not_done()
 
@@ -89,7 +89,7 @@ class SessionWrites(UnaryWrites):
         """False if a write exceeds a follower's quota, which may be lower than the one that the leader
         enforces."""
         quota = self._streams.quota
-        return quota is None or len(request) <= quota.left_bytes or self._node.leads
+        return quota is None or len(request) <= quota.left_bytes or self._node.is_leader
 
     async def _write_for_old_members(self, kind: Kind, request: bytes, call: Call) -> bytes:
         await self._validate(kind, request)
@@ -97,9 +97,9 @@ class SessionWrites(UnaryWrites):
             kind, assign_lease_id(kind, request), call.deadline, call.user
         )
 
-    def _failed(self, kind: Kind, request: bytes, call: Call, result: Result) -> None:
+    def _on_failed(self, kind: Kind, request: bytes, call: Call, result: Result) -> None:
         if not _LEADER_TOO_OLD.matches(result):
-            super()._failed(kind, request, call, result)
+            super()._on_failed(kind, request, call, result)
         elif result.outcome == Outcome.NOT_DONE:
             call.spawn(partial(self._write_for_old_members, kind, request, call))
         else:  # an earlier leader may have executed it, and a write without a session could repeat that
@@ -111,7 +111,7 @@ class SessionWrites(UnaryWrites):
     def _timeout_error(self) -> errors.Error:
         return errors.TIMEOUT if self._node.has_leader else errors.NO_LEADER
 
-    def _reply(self, body: bytes, peer: str) -> Serialized:
+    def _complete_reply(self, body: bytes, peer: str) -> Serialized:
         self.revision = max(self.revision, revision_of(body))
         return self._headers.complete_any(body if len(body) <= LARGE_MESSAGE_BYTES_MAX else Chunks([body]))
 
@@ -137,12 +137,12 @@ class SessionWrites(UnaryWrites):
         self._tried, self._attempt = self._node.soft_state, trio.CancelScope()
         if (leader := self._tried.leader) is None:
             raise errors.NO_LEADER.status()
-        if leader != self._node.raft.node_id:
+        if leader != self._node.node_id:
             return Attempt(self._links.commands(leader), self._attempt)
         method = Method.of(COMMANDS, raw=False)
         return Attempt(LocalStream(method, self._streams.member_stream, self._tasks), self._attempt)
 
-    async def attempt_ended(self, result: DriveResult) -> bool:
+    async def on_attempt_ended(self, result: DriveResult) -> bool:
         if result.error is not None and result.error.code == errors.UNIMPLEMENTED:
             self._pipeline.end_all(*_LEADER_TOO_OLD)
         if self._node.soft_state == self._tried:
@@ -153,5 +153,5 @@ class SessionWrites(UnaryWrites):
 
 def _network_s(node: Node, links: PeerLinks) -> float:
     # The leader's own round trip to a majority is not known on a follower, so assume the same again.
-    hops = 1 if node.leads else 2
-    return hops * links.quorum_round_trip_s(node.soft_state.leader, node.raft.voters)
+    hops = 1 if node.is_leader else 2
+    return hops * links.quorum_round_trip_s(node.soft_state.leader, node.voters)

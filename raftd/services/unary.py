@@ -54,23 +54,23 @@ class Unary:
     async def read(self, read: Read[bytes], deadline: float = math.inf) -> bytes:
         """Execute a read. As in etcd, a serializable read sees at least the writes made through this node, so
         a client that stays on one node never goes back in time."""
-        return self._headers.complete(await self.answered(read, deadline))
+        return self._headers.complete(await self.read_bare(read, deadline))
 
     async def read_any(self, read: Read[Serialized], deadline: float = math.inf) -> Serialized:
         """Like `read`, for a reply that may be in chunks."""
-        return self._headers.complete_any(await self.answered(read, deadline))
+        return self._headers.complete_any(await self.read_bare(read, deadline))
 
     async def read_latest(self, read: Read[bytes], deadline: float = math.inf) -> int | None:
         """Execute a read linearizably and return None. If the quorum is lost, execute it on everything that
         this node has applied, and return the number of further entries in its log."""
         with trio.CancelScope() as scope, self._node.quorum.cancelling(scope):
-            await self.answered(replace(read), deadline)
+            await self.read_bare(replace(read), deadline)
             return None
         applied_index = self._node.tables.applied_index
-        await self.answered(replace(read, linearizable=False, min_applied_index=applied_index), deadline)
-        return self._node.raft.last_index - applied_index
+        await self.read_bare(replace(read, linearizable=False, min_applied_index=applied_index), deadline)
+        return self._node.last_index - applied_index
 
-    async def answered(self, read: Read[R], deadline: float) -> R:
+    async def read_bare(self, read: Read[R], deadline: float) -> R:
         """Execute a read and return its result without adding the header."""
         self._prepare(read, deadline)
         return await run_read(self._node.read, read)
@@ -79,7 +79,7 @@ class Unary:
         """Like `read_any`, but finish a call with the reply."""
         self._prepare(read, call.deadline)
         read.done = partial(self._finish_read, call, read)
-        call.withdraw = partial(setattr, read, "abandoned", True)
+        call.withdraw = partial(setattr, read, "is_abandoned", True)
         self._node.read(read)
 
     def _finish_read(self, call: Call, read: Read[Serialized], answer: Serialized | Exception) -> None:

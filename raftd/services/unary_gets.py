@@ -64,8 +64,8 @@ class UnaryGets(ReadBatches):
     def _network_s(self) -> float:
         return self._quorum_round_trip_s()
 
-    def _execute(self, batch: Sequence[BatchedRead], now: float, answered: Callable[[], None]) -> None:
-        self._node.read(*self._reads(batch, [answered]))
+    def _execute(self, batch: Sequence[BatchedRead], now: float, on_answered: Callable[[], None]) -> None:
+        self._node.read(*self._reads(batch, [on_answered]))
 
     def _reads(
         self, batch: Sequence[BatchedRead], unanswered: list[Callable[[], None]]

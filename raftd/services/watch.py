@@ -85,7 +85,7 @@ class Watch:
         for stream in streams:
             stream.notify_resume_points()
         for stream in streams:
-            await stream.flushed()
+            await stream.wait_flushed()
 
     async def catch_up(self) -> bool:
         """Wait until this node has applied every write acknowledged before this call. Return False on
@@ -147,7 +147,7 @@ class WatchStream(WatchFrontend):
     def _watched_keys(self) -> Iterable[bytes]:
         return [watcher.key_range[0] for watcher in self._outbox.watchers.values()]
 
-    def _requests_arrived(self) -> None:
+    def _on_requests(self) -> None:
         self._is_caught_up = self._latest_revision = None
 
     async def _read_store_state(self, request: rpc_pb2.WatchCreateRequest) -> None:
@@ -175,12 +175,12 @@ class WatchStream(WatchFrontend):
     def _create(self, watch_id: int, request: rpc_pb2.WatchCreateRequest) -> None:
         next_revision = self._service.node.revision + 1
         watcher = Watcher(
-            self._outbox,
-            watch_id,
-            key_range(request.key, request.range_end),
-            request.start_revision or next_revision,
-            event_options(request),
-            request.progress_notify,
+            outbox=self._outbox,
+            id=watch_id,
+            key_range=key_range(request.key, request.range_end),
+            next_revision=request.start_revision or next_revision,
+            options=event_options(request),
+            progress_notify=request.progress_notify,
             wants_large_read=CLIENT_API_VERSION in self._stream.metadata,
         )
         self._hub.add(watcher)
@@ -222,7 +222,7 @@ class WatchStream(WatchFrontend):
             if self.has_capacity:
                 self._hub.notify_progress(self._outbox)
 
-    def _sent(self) -> None:
+    def _on_sent(self) -> None:
         _, lagging = self._hub.counts
         if lagging and self.backlog.size_bytes < RESUME_BELOW_BYTES:
             # Searching more watchers than are lagging would cost more than the catch-up's own search.

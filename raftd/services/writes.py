@@ -16,7 +16,7 @@ from raftd.kv.schema.log_entry import Group, Kind, Result, single
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, execute, refusal_status
 from raftd.peers.links import PeerLinks
-from raftd.services.request_decoding import adds_data
+from raftd.services.request_decoding import has_new_data
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
 from raftd.shared.frontend.parsing import off_trio_if_large
@@ -53,7 +53,7 @@ class Writes:
             leader = await self._leader(deadline)
             if trio.current_time() >= deadline:
                 raise errors.TIMEOUT.not_done()
-            if self._node.leads:
+            if self._node.is_leader:
                 answer = await self.execute_here(single(kind, request), deadline, user)
             else:
                 answer = await self._forward(leader, kind, request, deadline, user)
@@ -70,7 +70,7 @@ class Writes:
             raise errors.CORRUPT.not_done()
         if self._node.gates.lacks_space:
             kinds, requests = command.kinds, command.requests
-            if await off_trio_if_large(requests, lambda: any(map(adds_data, kinds, requests))):
+            if await off_trio_if_large(requests, lambda: any(map(has_new_data, kinds, requests))):
                 raise errors.NO_SPACE.not_done()
         answer = await execute(self._node, command, user, deadline)
         if Kind.AUTH in command.kinds and not isinstance(answer, Refusal):

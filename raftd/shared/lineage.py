@@ -63,13 +63,15 @@ class Lineage:
         return encoded
 
     def to_message(self) -> table_pb2.TableHistory:
-        forks = [table_pb2.TableFork(parent=it.parent, revision=it.revision) for it in self.ancestors]
+        forks = [table_pb2.TableFork(parent=fork.parent, revision=fork.revision) for fork in self.ancestors]
         return table_pb2.TableHistory(ancestors=forks)
 
     @classmethod
     def of_table(cls, update: table_pb2.TableUpdate) -> "Lineage":
         """Return the lineage that the first update of a leader table shows."""
-        return cls(update.cluster_id, tuple(Fork(it.parent, it.revision) for it in update.history.ancestors))
+        return cls(
+            update.cluster_id, tuple(Fork(fork.parent, fork.revision) for fork in update.history.ancestors)
+        )
 
 
 def ancestors_in(record: bytes, revision: int) -> tuple[Fork, ...]:

@@ -12,7 +12,6 @@ from raftd.node.node import Node
 from raftd.node.read import Read, read_nothing, run_read
 from raftd.peers.links import PeerLinks
 from raftd.shared import errors
-from raftd.shared.budgets import STALL_S
 from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S, POLL_S, RETRY_S
 from raftd.shared.log import get_logger
@@ -29,9 +28,9 @@ _BUSY = errors.Error(errors.UNAVAILABLE, "raftd: this node is already replacing 
 _AWAY = errors.Error(
     errors.FAILED_PRECONDITION, "raftd: another member is away, and this one would have to restart"
 )
-COMPACTION_WAIT_S: Final = STALL_S / 2
+COMPACTION_WAIT_S: Final = 30.0
 """How long a defragmentation waits for a compaction to finish."""
-PEERS_WAIT_S: Final = STALL_S
+PEERS_WAIT_S: Final = 60.0
 """How long it waits for the other members to be connected."""
 
 
@@ -111,7 +110,7 @@ class Defragmenter:
     @property
     def is_staying(self) -> bool:
         """False if this node is stopping, or may restart soon."""
-        return not (self._working.locked() or self._is_replacing() or self._node.leaving)
+        return not (self._working.locked() or self._is_replacing() or self._node.is_leaving)
 
     async def _until_peers_are_stable(self) -> None:
         """Wait until no other member is away or about to restart, so that defragmenting them one by one never
@@ -129,7 +128,7 @@ class Defragmenter:
         raise _AWAY.not_done()
 
     async def _are_peers_staying(self) -> bool:
-        request, deadline = ReclaimRequest(sender=self._node.raft.node_id), trio.current_time() + ATTEMPT_S
+        request, deadline = ReclaimRequest(sender=self._node.node_id), trio.current_time() + ATTEMPT_S
         try:
             for member in self._links.connected():
                 if not (await self._links.reclaim(member, request, deadline)).is_staying:

@@ -15,7 +15,7 @@ from raftd.node.node import Node
 from raftd.node.read import Read, read_nothing, run_read
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.limits import INTERVAL_S, MIB
+from raftd.shared.limits import MIB
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.tasks.awake_clock import awake_time
@@ -30,7 +30,7 @@ COPY_TTL_S: Final = 600.0
 keeps the log from being trimmed."""
 SNAPSHOT_BYTES_PER_S: Final = 64 * MIB
 """The rate limit per follower, which leaves bandwidth for other traffic."""
-UNUSED_CHECK_S: Final = 2 * INTERVAL_S
+UNUSED_CHECK_S: Final = 2.0
 """How often the sender checks whether its copy is still needed."""
 
 
@@ -76,7 +76,7 @@ class CopySender:
         out."""
         if offered.readers:
             return False
-        followers = self._node.raft.status().followers
+        followers = self._node.raft_status().followers
         all_replicate = all(follower.state is ProgressState.REPLICATE for follower in followers)
         return all_replicate or awake_time() - offered.read_at > COPY_TTL_S
 

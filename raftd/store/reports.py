@@ -44,7 +44,7 @@ class LogProgress:
         """True if a thread may be in `wait`."""
         reports.end_threads.append(self._wake)
 
-    def written(self, jobs: int) -> None:
+    def on_written(self, jobs: int) -> None:
         """Record that this many more jobs are on disk."""
         self._written += jobs
         if self._is_awaited:

@@ -342,7 +342,7 @@ class Store:
     @property
     def commit_began_s(self) -> float | None:
         """When the oldest LMDB commit in progress began (monotonic clock); None if there is none."""
-        began = [it.commit_began_s for it in (self.log, self.data)]
+        began = [database.commit_began_s for database in (self.log, self.data)]
         return min((began_s for began_s in began if began_s is not None), default=None)
 
     @property

@@ -92,7 +92,7 @@ class Writer:
     def _write_log(self, jobs: Sequence[WriteJob]) -> None:
         self._store.write_log([(job.hard_state, job.entries) for job in jobs])
         self._reports.report([Logged(job) for job in jobs])
-        self._log_progress.written(len(jobs))
+        self._log_progress.on_written(len(jobs))
 
 
 def _take(jobs: "queue.SimpleQueue[WriteJob | None]", taken: list[WriteJob], until: float | None) -> bool:

@@ -70,7 +70,7 @@ class Member:
     @property
     def leads(self) -> bool:
         """True if this node considers itself the leader."""
-        return self.is_running and self._node is not None and self._node.leads
+        return self.is_running and self._node is not None and self._node.is_leader
 
     def kill(self) -> None:
         """Stop the node abruptly: its connections break, and it does not transfer leadership. Its data is

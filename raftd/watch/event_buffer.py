@@ -214,7 +214,9 @@ def _compacted_by(entry: Entry) -> int:
 
 def from_revision(first: int, batches: list[EventBatch]) -> EventBatch:
     """Join consecutive batches into one that starts at `first`."""
-    changes = batches[0].changes if len(batches) == 1 else [it for batch in batches for it in batch.changes]
+    changes = (
+        batches[0].changes if len(batches) == 1 else [change for batch in batches for change in batch.changes]
+    )
     if batches[0].first < first:
         changes = [change for change in changes if change.revision >= first]
     return EventBatch(first, batches[-1].last, changes)

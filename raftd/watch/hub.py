@@ -55,9 +55,9 @@ class WatchersOutbox(Outbox):
     """The outbox of a stream, with the watchers that fill it."""
 
     def __init__(
-        self, ring: Callable[[], None], send_at_once: Callable[[Serialized], bool], backlog: Backlog
+        self, notify: Callable[[], None], send_at_once: Callable[[Serialized], bool], backlog: Backlog
     ) -> None:
-        super().__init__(ring, send_at_once, backlog)
+        super().__init__(notify, send_at_once, backlog)
         self.asked_progress: int | None = None
         """The minimum revision for the answer to the client's last progress request."""
         self.watchers: dict[int, Watcher] = {}
@@ -65,7 +65,7 @@ class WatchersOutbox(Outbox):
 
 @dataclass(slots=True, eq=False)
 class Watcher:
-    """One watch. It is synced while it has a `group` in the index, and has ended when it is not `active`."""
+    """One watch. It is synced while it has a `group` in the index, and `is_active` until it ends."""
 
     outbox: WatchersOutbox
     id: int
@@ -73,7 +73,7 @@ class Watcher:
     next_revision: int
     options: EventOptions = PLAIN
     progress_notify: bool = False
-    active: bool = True
+    is_active: bool = True
     is_quiet: bool = True
     """True if there has been no event since the last periodic progress notification."""
     group: "Group[Watcher] | None" = None
@@ -88,7 +88,7 @@ class Watcher:
         to this watcher. One that starts at a later revision gets none yet."""
         return self.group is not None and self.next_revision <= revision + 1
 
-    def wants(self, change: Change) -> bool:
+    def is_interested_in(self, change: Change) -> bool:
         if change.revision < self.next_revision:
             return False
         return not (self.options.no_delete if change.is_delete else self.options.no_put)
@@ -108,9 +108,9 @@ class Hub:
     ) -> None:
         self.revision = revision
         self.complete_revision = revision
-        self.changed: Callable[[], None] = lambda: None
+        self.on_lagging: Callable[[], None] = lambda: None
         """Called when a watcher starts lagging."""
-        self.watched: Callable[[bool], None] = lambda is_watched: None
+        self.on_watched: Callable[[bool], None] = lambda is_watched: None
         """Called when `is_watched` changes: before the first watcher or progress request, and after the
         last."""
         self._limits = limits
@@ -147,7 +147,7 @@ class Hub:
             self._sync(watcher)
         else:
             self._lagging[watcher] = None
-            self.changed()
+            self.on_lagging()
 
     def cancel(self, watcher: Watcher, *, compact_revision: int = 0, reason: str = "") -> None:
         """Cancel a watch and notify its client."""
@@ -166,8 +166,8 @@ class Hub:
 
     def remove(self, watcher: Watcher) -> None:
         """Remove a watcher without notifying its client. Idempotent."""
-        self.prev_kv_count -= watcher.options.prev_kv and watcher.active
-        watcher.active = False
+        self.prev_kv_count -= watcher.options.prev_kv and watcher.is_active
+        watcher.is_active = False
         watcher.outbox.watchers.pop(watcher.id, None)
         self._unsync(watcher)
         self._lagging.pop(watcher, None)
@@ -183,13 +183,13 @@ class Hub:
 
     def _start_watching(self) -> None:
         if not self.is_watched:
-            self.watched(True)
+            self.on_watched(True)
             self.is_watched = True
 
     def _stop_if_idle(self) -> None:
         if self.is_watched and not (self._synced_count or self._lagging or self._progress_requests):
             self.is_watched = False
-            self.watched(False)
+            self.on_watched(False)
 
     def _sync(self, watcher: Watcher) -> None:
         assert watcher.next_revision > self.revision, (watcher.next_revision, self.revision)
@@ -227,7 +227,7 @@ class Hub:
         self.complete_revision = batch.last
         self._answer_progress_requests()
 
-    def publish_failed(self, batch: EventBatch) -> Iterator[None]:
+    def on_publish_failed(self, batch: EventBatch) -> Iterator[None]:
         """After `publish` has failed, make the watchers that it did not serve lag, so that they get the
         events from the history."""
         yield from self._make_lagging(batch, b"", None)
@@ -249,7 +249,7 @@ class Hub:
         self._unsync(watcher)
         watcher.next_revision = next_revision
         self._lagging[watcher] = None
-        self.changed()
+        self.on_lagging()
 
     # Events from the history
 
@@ -267,7 +267,7 @@ class Hub:
         first = min(watcher.next_revision for watcher in chosen)
         return CatchUp(first, self.revision, any(watcher.options.prev_kv for watcher in chosen), chosen)
 
-    def caught_up(self, catch_up: "CatchUp", batch: EventBatch) -> Iterator[None]:
+    def deliver_history(self, catch_up: "CatchUp", batch: EventBatch) -> Iterator[None]:
         """Deliver a history batch to the chosen watchers, and sync those that have caught up. A new watcher
         of a compacted revision is cancelled even if its events still exist; one that was synced before is
         served as long as they do."""
@@ -300,7 +300,7 @@ class Hub:
                 self._lagging[watcher] = None
         self._answer_progress_requests()
 
-    def catch_up_failed(self, catch_up: "CatchUp", reason: str) -> Watcher | None:
+    def on_catch_up_failed(self, catch_up: "CatchUp", reason: str) -> Watcher | None:
         """Handle a failure to serve the chosen watchers. A single watcher is cancelled and returned. Several
         are served individually from now on, because only one of them may be the cause."""
         watchers = [watcher for watcher in catch_up.watchers if self._is_lagging(watcher)]
@@ -325,21 +325,21 @@ class Hub:
         for number, watcher in enumerate(watchers):
             if number % self._limits.slice_watchers == self._limits.slice_watchers - 1:
                 yield
-            if not watcher.active or (stuck is None and watcher.group is None):
+            if not watcher.is_active or (stuck is None and watcher.group is None):
                 continue
             begin = watcher.next_revision if watcher.next_revision > changes[0].revision else 0
             variant = watcher.options, begin
             parts = shared.get(variant)
             if parts is None:
                 parts = shared[variant] = yield from self._parts(watcher, changes)
-                if not watcher.active or (stuck is None and watcher.group is None):
+                if not watcher.is_active or (stuck is None and watcher.group is None):
                     continue
             if not parts:
                 continue
             if watcher.outbox.backlog.free_bytes <= 0 or (
                 watcher.options.prev_kv and any(change.with_prev is None for change in changes)
             ):
-                revision = next(change.revision for change in changes if watcher.wants(change))
+                revision = next(change.revision for change in changes if watcher.is_interested_in(change))
                 if stuck is None:
                     self._lag(watcher, revision)
                 else:
@@ -360,7 +360,7 @@ class Hub:
                     part[joined_pieces:] = [b"".join(part[joined_pieces:])]
                     joined_pieces += 1
                 yield
-            if not watcher.wants(change):
+            if not watcher.is_interested_in(change):
                 continue
             event = change.with_prev or change.event if watcher.options.prev_kv else change.event
             event = event if change.is_run else event_field(event)
@@ -420,7 +420,9 @@ class Hub:
                 continue
             if self.complete_revision < self.revision:
                 return  # `publish` is still running
-            if not all(it.has_all_through(self.complete_revision) for it in outbox.watchers.values()):
+            if not all(
+                watcher.has_all_through(self.complete_revision) for watcher in outbox.watchers.values()
+            ):
                 continue
             del self._progress_requests[outbox]
             outbox.asked_progress = None
@@ -443,7 +445,7 @@ def _assign(
             yield
         some = changes[first : first + CHANGES_PER_TURN]
         if only is not None:
-            if held := [change for change in some if only.holds(change.key)]:
+            if held := [change for change in some if only.has_key(change.key)]:
                 groups.setdefault(only, []).extend(held)
             continue
         for change in some:

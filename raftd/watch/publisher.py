@@ -63,18 +63,18 @@ class WatchedNode(Protocol):
 class Publisher:
     def __init__(self, node: WatchedNode) -> None:
         self.hub = Hub(
-            node.tables.applied_revision,
-            LIMITS,
-            lambda: node.revision,
-            lambda: node.tables.compacted_revision,
+            revision=node.tables.applied_revision,
+            limits=LIMITS,
+            answered_revision=lambda: node.revision,
+            compacted_revision=lambda: node.tables.compacted_revision,
         )
-        self.hub.watched = self._watched
-        self.hub.changed = self.wake_catch_up
+        self.hub.on_watched = self._on_watched
+        self.hub.on_lagging = self.wake_catch_up
         self._node = node
-        self._applied = EventBuffer(self.hub)
-        node.applier.before_compaction.append(self._applied.keep_before)
-        node.applier.after_apply.append(self._applied.add)
-        node.follow(self._entry_applied)
+        self._buffer = EventBuffer(self.hub)
+        node.applier.before_compaction.append(self._buffer.keep_before)
+        node.applier.after_apply.append(self._buffer.add)
+        node.follow(self._on_applied)
         self._arrived = trio.Event()
         """Set when there are events to publish."""
         self._lagging = trio.Event()
@@ -84,12 +84,12 @@ class Publisher:
         again."""
         self._lagging.set()
 
-    def _watched(self, is_watched: bool) -> None:
+    def _on_watched(self, is_watched: bool) -> None:
         self._node.is_watched = is_watched
         if is_watched:
             self.hub.skip_to(self._node.tables.applied_revision)
 
-    def _entry_applied(self, entry: Entry, applied: Applied) -> None:
+    def _on_applied(self, entry: Entry, applied: Applied) -> None:
         if self.hub.is_watched and applied.revision > self.hub.revision:
             self._arrived.set()
 
@@ -103,7 +103,7 @@ class Publisher:
         hub, tables = self.hub, self._node.tables
         limiter = trio.CapacityLimiter(1)
         if hub.complete_revision < hub.revision:  # this task has failed in the middle of a delivery
-            await _in_slices(hub.publish_failed(EventBatch(hub.complete_revision + 1, hub.revision, ())))
+            await _in_slices(hub.on_publish_failed(EventBatch(hub.complete_revision + 1, hub.revision, ())))
         while True:
             first, last = hub.revision + 1, tables.applied_revision
             if first > last or not hub.is_watched:
@@ -127,17 +127,17 @@ class Publisher:
                 await _in_slices(hub.publish(batch))
             except Exception as error:
                 log_failure(SERVED_FROM_HISTORY, error)
-                await _in_slices(hub.publish_failed(batch))
+                await _in_slices(hub.on_publish_failed(batch))
         await _free_if_huge(batch)
 
     async def _next_events(self, first: int, last: int, read: _ReadEvents) -> EventBatch:
         """Return the events from revision `first` on, from memory or from the tables."""
-        batch = self._applied.take(first, last)
+        batch = self._buffer.take(first, last)
         if batch is None:
-            last = self._applied.gap_end(first, last)
+            last = self._buffer.gap_end(first, last)
             batch = await read(first, last, self.hub.prev_kv_count > 0)
             if batch.compacted_revision > first:
-                batch = self._applied.kept(first) or batch
+                batch = self._buffer.kept(first) or batch
         return batch
 
     async def _catch_up(self) -> None:
@@ -153,9 +153,9 @@ class Publisher:
                 except FATAL_STORE_ERRORS:
                     raise
                 except RevisionTooLarge as error:
-                    hub.catch_up_failed(wanted, str(error))
+                    hub.on_catch_up_failed(wanted, str(error))
                 except Exception as error:
-                    cancelled = hub.catch_up_failed(wanted, unexpected(error).text)
+                    cancelled = hub.on_catch_up_failed(wanted, unexpected(error).text)
                     log_failure(
                         f"{len(wanted.watchers)} watches are served one by one"
                         if cancelled is None
@@ -179,7 +179,7 @@ class Publisher:
                 is_large=is_large,
                 ranges=ranges,
             )
-            await _in_slices(self.hub.caught_up(wanted, batch))
+            await _in_slices(self.hub.deliver_history(wanted, batch))
             await _free_if_huge(batch)
 
     async def _read(

@@ -34,7 +34,7 @@ class Group(Generic[T]):
         self.end = end
         self.members: dict[T, None] = {}
 
-    def holds(self, key: bytes) -> bool:
+    def has_key(self, key: bytes) -> bool:
         return self.start <= key and (self.end is None or key < self.end)
 
 
@@ -87,7 +87,7 @@ class RangeIndex(Generic[T]):
         if max(len(self._recent), self._emptied) > max(REBUILD_AFTER, len(self._tree) // 8):
             self._rebuild()
         for group in self._recent:
-            if group.members and group.holds(key):
+            if group.members and group.has_key(key):
                 yield group
         yield from self._search(key)
 

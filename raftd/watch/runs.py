@@ -28,7 +28,7 @@ def in_runs(changes: Iterable[Change], ranges: Collection[KeyRange]) -> Iterator
         revision = change.revision
         kind = revision, change.is_delete, bisect_right(bounds, change.key)
         if run and (kind != run_kind or run_bytes >= RUN_BYTES):
-            yield from _joined(run, ranges)
+            yield from _join(run, ranges)
             run, run_bytes = [], 0
         if count <= SEPARATE_CHANGES:
             yield change
@@ -36,10 +36,10 @@ def in_runs(changes: Iterable[Change], ranges: Collection[KeyRange]) -> Iterator
             run.append(change)
             run_kind, run_bytes = kind, run_bytes + len(change.with_prev or change.event)
     if run:
-        yield from _joined(run, ranges)
+        yield from _join(run, ranges)
 
 
-def _joined(run: list[Change], ranges: Collection[KeyRange]) -> list[Change]:
+def _join(run: list[Change], ranges: Collection[KeyRange]) -> list[Change]:
     first = run[0]
     if not any(start <= first.key and (end is None or first.key < end) for start, end in ranges):
         return []

@@ -54,20 +54,20 @@ class Fault(Exception):
 
 SERVES_ALL = {
     # What these do is the same for all clients, and depends on no request.
-    "raftd.watch.publisher.Publisher._entry_applied",
+    "raftd.watch.publisher.Publisher._on_applied",
     "raftd.watch.hub.Hub.next_catch_up",
-    "raftd.watch.hub.Hub.catch_up_failed",
-    "raftd.watch.hub.Hub.publish_failed",
+    "raftd.watch.hub.Hub.on_catch_up_failed",
+    "raftd.watch.hub.Hub.on_publish_failed",
     "raftd.services.keepalive_forwarding.KeepAliveForwarder._next_batch",
     "raftd.services.auth.authentication.Authenticator._applied",
     "proxyd.watch.upstream.Upstream.ask_progress",
     "proxyd.routing.keepalives._Renewal.settle",
-    "proxyd.routing.keepalives._Waiter.answered",
+    "proxyd.routing.keepalives._Waiter.on_answered",
     # These catch what goes wrong in the functions that they call.
     "raftd.watch.event_buffer.EventBuffer.add",
     "raftd.watch.event_buffer.EventBuffer.keep_before",
-    "raftd.shared.frontend.unary_writes.UnaryWrites._finish",
-    "proxyd.routing.reads.Reads._answered",
+    "raftd.shared.frontend.unary_writes.UnaryWrites._on_result",
+    "proxyd.routing.reads.Reads._on_answered",
     "raftd.services.unary.Unary._finish_read",
     "raftd.services.unary_gets.UnaryGets._finish",
     "raftd.services.unary_gets.UnaryGets._execute_serializable",
@@ -75,7 +75,7 @@ SERVES_ALL = {
     "raftd.shared.frontend.unary_reads.ReadBatches._release",
     "raftd.shared.frontend.unary_reads.ReadBatches._send",
     # These clean up after a call. What one of them leaves behind stays.
-    "proxyd.watch.shared_watches.SharedWatches.catch_up_ended",
+    "proxyd.watch.shared_watches.SharedWatches.on_catch_up_ended",
     "proxyd.watch.shared_watches.SharedWatches.detach",
     "proxyd.watch.shared_watches.SharedWatches.leave",
     "proxyd.watch.shared_watches.SharedWatches._drop",

@@ -89,7 +89,7 @@ class Node:
         outgoing += self.sync()
         if ready.committed:
             self.applied += ready.committed
-            self.raft.applied(ready.committed[-1].index)
+            self.raft.on_applied(ready.committed[-1].index)
         self.reads += ready.reads
         for load in ready.log_reads if self.loads_log else ():
             self.load(load)
@@ -99,10 +99,10 @@ class Node:
         """Answer a LogRead from what the disk has now."""
         disk, first = self.disk, load.first_index
         if first <= disk.base_index:
-            self.raft.log_trimmed(load.follower, disk.base_index, disk.term_at(disk.base_index))
+            self.raft.on_log_trimmed(load.follower, disk.base_index, disk.term_at(disk.base_index))
         else:
             entries = disk.entries[first - 1 : first + 9]
-            self.raft.log_loaded(load.follower, disk.term_at(first - 1), entries)
+            self.raft.on_log_loaded(load.follower, disk.term_at(first - 1), entries)
 
     def sync(self) -> list[Envelope]:
         """Finish the writes in flight, in order, unless the disk is held."""
@@ -114,9 +114,9 @@ class Node:
                 # In order with the entries, as in the store: a crash loses both or the later one.
                 self.disk.applied_index = ready.committed[-1].index
             if ready.entries:
-                self.raft.written(ready.entries[-1].index, ready.entries[-1].term)
+                self.raft.on_written(ready.entries[-1].index, ready.entries[-1].term)
             elif ready.hard_state is not None:
-                self.raft.written(0, 0)
+                self.raft.on_written(0, 0)
             outgoing += ready.messages_after_write
         return outgoing
 

@@ -32,11 +32,11 @@ def test_what_is_committed_but_not_applied_counts_as_waiting() -> None:
     raft.tick(1)
     raft.propose(b"v" * 900)
     raft.ready()
-    raft.written(2, 1)
+    raft.on_written(2, 1)
     assert raft.commit_index == 2
     assert isinstance(raft.propose(b"v" * 900), Overloaded)
     raft.ready()
-    raft.applied(2)
+    raft.on_applied(2)
     assert isinstance(raft.propose(b"v" * 900), Proposed)
 
 
@@ -49,9 +49,9 @@ def test_small_entries_that_wait_are_bounded_in_number() -> None:
         assert isinstance(raft.propose(b""), Proposed)
     assert isinstance(raft.propose(b""), Overloaded)
     raft.ready()
-    raft.written(3, 1)
+    raft.on_written(3, 1)
     assert [each.index for each in raft.ready().committed] == [1, 2, 3]
-    raft.applied(1)
+    raft.on_applied(1)
     assert isinstance(raft.propose(b""), Proposed)
     assert isinstance(raft.propose(b""), Overloaded)
 
@@ -81,7 +81,7 @@ def test_a_follower_that_applies_too_slowly_takes_no_more() -> None:
     size_bytes = 300 + ENTRY_OVERHEAD_BYTES
     last = next(index for index in range(1, 99) if append(index) < index) - 1
     assert 2000 < last * size_bytes <= 2000 + size_bytes
-    raft.applied(2)
+    raft.on_applied(2)
     assert append(last + 1) == last + 1
 
 
@@ -89,7 +89,7 @@ def test_a_follower_that_lags_is_not_sent_the_same_without_pause() -> None:
     cluster = Cluster(3, max_uncommitted_bytes=1000, max_append_bytes=400)
     cluster.elect(1)
     follower = cluster[3]
-    follower.applied = lambda index: None
+    follower.on_applied = lambda index: None
     for _ in range(12):
         cluster[1].propose(b"v" * 300)
         cluster.stabilize()
@@ -147,7 +147,7 @@ def test_a_log_read_names_where_to_begin_and_how_much() -> None:
         cluster.stabilize()
     cluster.heal()
     cluster.nodes[1].loads_log = False
-    cluster[1].stream_restored(3)
+    cluster[1].on_stream_restored(3)
     cluster.collect_messages()
     assert cluster.nodes[1].readys[-1].log_reads == [LogRead(3, 2, 150)]
     cluster.tick(10 * ELECTION_TIMEOUT_TICKS)
@@ -163,12 +163,12 @@ def test_what_was_loaded_for_a_position_that_moved_is_dropped() -> None:
         cluster.stabilize()
     cluster.heal()
     cluster.nodes[1].loads_log = False
-    cluster[1].stream_restored(3)
+    cluster[1].on_stream_restored(3)
     cluster.collect_messages()
     cluster.wire.clear()
-    cluster[1].log_loaded(3, 1, [entry(5, 1)])
+    cluster[1].on_log_loaded(3, 1, [entry(5, 1)])
     assert cluster.sent(AppendEntries) == []
-    cluster[1].log_loaded(2, 1, [entry(2, 1)])
+    cluster[1].on_log_loaded(2, 1, [entry(2, 1)])
     assert cluster.sent(AppendEntries) == []
 
 
@@ -182,12 +182,12 @@ def test_only_committed_entries_are_taken_from_the_store() -> None:
         cluster.stabilize()
     cluster.heal()
     cluster.nodes[1].loads_log = False
-    cluster[1].stream_restored(3)
+    cluster[1].on_stream_restored(3)
     cluster.collect_messages()
     cluster.wire.clear()
     (read,) = cluster.nodes[1].readys[-1].log_reads
     stale = [entry(index, 1, b"stale") for index in range(read.first_index, 40)]
-    cluster[1].log_loaded(3, 1, stale)
+    cluster[1].on_log_loaded(3, 1, stale)
     (append,) = cluster.sent(AppendEntries)[:1]
     assert append.entries[-1].index < 21
 
@@ -256,6 +256,6 @@ def test_ready_hands_out_everything_once() -> None:
     assert ready.hard_state == HardState(3, 1)
     assert [(e.index, e.kind) for e in ready.entries] == [(3, EntryKind.NOOP)]
     assert not raft.has_ready()
-    raft.written(3, 3)
+    raft.on_written(3, 3)
     assert [e.index for e in raft.ready().committed] == [2, 3]
     assert not raft.has_ready()

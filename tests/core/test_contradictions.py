@@ -35,7 +35,7 @@ def test_the_side_without_a_quorum_never_follows_the_second_leader(node):
 @pytest.mark.parametrize("node", [1, 2])
 def test_the_side_with_the_older_members_yields_to_the_second_leader(node):
     cluster = led_by_1(3)
-    cluster[node].note_change(50)
+    cluster[node].on_peer_ahead(50)
     assert not cluster[node].has_split_off, "it may merely be behind"
     cluster.ask(node, 3, Heartbeat(1, 0, 1))
     assert cluster[node].has_split_off
@@ -43,13 +43,13 @@ def test_the_side_with_the_older_members_yields_to_the_second_leader(node):
 
 def test_an_only_voter_cannot_have_missed_a_change():
     cluster = Cluster(1)
-    cluster[1].note_change(50)
+    cluster[1].on_peer_ahead(50)
     assert cluster[1].has_split_off
 
 
 def test_a_node_has_split_off_once_it_commits_another_entry_in_the_place_of_a_change():
     cluster = led_by_1(3)
-    cluster[1].note_change(cluster[1].last_index + 1)
+    cluster[1].on_peer_ahead(cluster[1].last_index + 1)
     assert not cluster[1].has_split_off
     cluster.put(1)
     cluster.stabilize()

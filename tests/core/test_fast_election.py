@@ -21,7 +21,7 @@ def cluster_with_dead_leader(size: int = 3, seed: int = 0) -> Cluster:
     cluster.elect(size)
     cluster.isolate(size)
     for node in range(1, size):
-        cluster[node].stream_broken(size)
+        cluster[node].on_stream_broken(size)
     return cluster
 
 
@@ -30,7 +30,7 @@ def test_waits_a_short_random_time() -> None:
     for seed in range(60):
         cluster = Cluster(3, seed)
         cluster.elect(3)
-        cluster[1].stream_broken(3)
+        cluster[1].on_stream_broken(3)
         waits.add(cluster[1].ticks_until_due())
     assert waits == set(SHORT)
 
@@ -39,7 +39,7 @@ def test_asks_for_pre_votes_after_it() -> None:
     cluster = Cluster(3)
     cluster.elect(3)
     cluster.wire.clear()
-    cluster[1].stream_broken(3)
+    cluster[1].on_stream_broken(3)
     cluster[1].tick(cluster[1].ticks_until_due())
     assert cluster.role(1) is Role.PRE_CANDIDATE
     assert cluster.sent(RequestVote) == [pre_vote(cluster, 1)] * 2
@@ -48,7 +48,7 @@ def test_asks_for_pre_votes_after_it() -> None:
 def test_a_heartbeat_calls_it_off() -> None:
     cluster = Cluster(3)
     cluster.elect(3)
-    cluster[1].stream_broken(3)
+    cluster[1].on_stream_broken(3)
     cluster[1].step(3, Heartbeat(1, 1, 9))
     assert cluster[1].ticks_until_due() >= ELECTION_TIMEOUT_TICKS
     assert cluster.ask(1, 2, pre_vote(cluster, 2)) == [RequestVoteReply(1, False, True)]
@@ -57,7 +57,7 @@ def test_a_heartbeat_calls_it_off() -> None:
 def test_only_the_leaders_stream_matters() -> None:
     cluster = Cluster(3)
     cluster.elect(3)
-    cluster[1].stream_broken(2)
+    cluster[1].on_stream_broken(2)
     assert cluster[1].ticks_until_due() >= ELECTION_TIMEOUT_TICKS - 1
 
 
@@ -65,7 +65,7 @@ def test_a_voter_grants_when_its_own_stream_is_broken() -> None:
     cluster = Cluster(3)
     cluster.elect(3)
     assert cluster.ask(2, 1, pre_vote(cluster, 1)) == [RequestVoteReply(1, False, True)]
-    cluster[2].stream_broken(3)
+    cluster[2].on_stream_broken(3)
     assert cluster.ask(2, 1, pre_vote(cluster, 1)) == [RequestVoteReply(2, True, True)]
 
 
@@ -78,11 +78,11 @@ def test_a_refused_candidate_asks_again_when_one_with_a_shorter_log_has_noticed_
     cluster.stabilize()
     cluster.heal()
     cluster.isolate(3)
-    cluster[2].stream_broken(3)
+    cluster[2].on_stream_broken(3)
     cluster[2].tick(cluster[2].ticks_until_due())
     cluster.stabilize()
     assert cluster.role(2) is Role.PRE_CANDIDATE
-    cluster[1].stream_broken(3)
+    cluster[1].on_stream_broken(3)
     cluster[1].tick(cluster[1].ticks_until_due())
     cluster.stabilize()
     assert cluster.leader() == 2
@@ -91,7 +91,7 @@ def test_a_refused_candidate_asks_again_when_one_with_a_shorter_log_has_noticed_
 def test_a_leader_with_quorum_contact_always_refuses() -> None:
     cluster = Cluster(3)
     cluster.elect(3)
-    cluster[1].stream_broken(3)
+    cluster[1].on_stream_broken(3)
     cluster[1].tick(8)
     cluster.stabilize()
     assert (cluster.leaders(), cluster.role(1)) == ([3], Role.PRE_CANDIDATE)
@@ -104,12 +104,12 @@ def test_at_most_one_fast_attempt_for_each_break() -> None:
     cluster = Cluster(3)
     cluster.elect(3)
     cluster.cut = {(3, 1), (1, 3)}
-    cluster[1].stream_broken(3)
+    cluster[1].on_stream_broken(3)
     cluster.tick(max(SHORT))
     assert cluster.role(1) is Role.PRE_CANDIDATE
     asked: list[RequestVote] = []
     for _ in range(ELECTION_TIMEOUT_TICKS - 1 - max(SHORT)):
-        cluster[1].stream_broken(3)
+        cluster[1].on_stream_broken(3)
         cluster[1].tick(1)
         asked += cluster.sent(RequestVote, 1)
         cluster.stabilize()
@@ -119,10 +119,10 @@ def test_at_most_one_fast_attempt_for_each_break() -> None:
 def test_a_repeated_report_of_one_break_does_not_draw_again() -> None:
     cluster = Cluster(3)
     cluster.elect(3)
-    cluster[1].stream_broken(3)
+    cluster[1].on_stream_broken(3)
     wait = cluster[1].ticks_until_due()
     for _ in range(20):
-        cluster[1].stream_broken(3)
+        cluster[1].on_stream_broken(3)
     assert cluster[1].ticks_until_due() == wait
 
 

@@ -59,7 +59,7 @@ def test_no_message_carries_a_term_that_is_not_on_disk() -> None:
     assert later == [HeartbeatReply, ReadIndex]
     cluster[1].step(2, Heartbeat(6, 0, 4))
     assert [e.message for e in cluster[1].ready().messages_after_write] == [HeartbeatReply(6, 4)]
-    cluster[1].written(0, 0)
+    cluster[1].on_written(0, 0)
     cluster[1].step(2, Heartbeat(6, 0, 5))
     assert [e.message for e in cluster[1].ready().messages] == [HeartbeatReply(6, 5)]
 
@@ -71,10 +71,10 @@ def test_an_earlier_write_does_not_cover_a_later_term() -> None:
     cluster[1].ready()
     cluster[1].step(3, Heartbeat(6, 0, 1))
     cluster[1].ready()
-    cluster[1].written(0, 0)
+    cluster[1].on_written(0, 0)
     cluster[1].step(3, Heartbeat(6, 0, 2))
     assert cluster[1].ready().messages == []
-    cluster[1].written(0, 0)
+    cluster[1].on_written(0, 0)
     cluster[1].step(3, Heartbeat(6, 0, 3))
     assert [e.message for e in cluster[1].ready().messages] == [HeartbeatReply(6, 3)]
 

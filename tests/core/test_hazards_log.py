@@ -161,9 +161,9 @@ def test_an_overwritten_write_makes_nothing_durable() -> None:
     raft.step(3, AppendEntries(3, 1, 1, 0, (entry(2, 3),)))
     raft.ready()
     assert raft.status().durable_index == 1
-    raft.written(3, 2)
+    raft.on_written(3, 2)
     assert raft.status().durable_index == 1
-    raft.written(2, 3)
+    raft.on_written(2, 3)
     assert raft.status().durable_index == 2
 
 
@@ -177,11 +177,11 @@ def test_a_write_that_was_overwritten_and_came_back_is_not_durable() -> None:
     raft.ready()
     raft.step(2, AppendEntries(4, 1, 1, 0, (entry(2, 2),)))
     raft.ready()
-    raft.written(2, 2)
+    raft.on_written(2, 2)
     assert raft.status().durable_index == 1
-    raft.written(2, 3)
+    raft.on_written(2, 3)
     assert raft.status().durable_index == 1
-    raft.written(2, 2)
+    raft.on_written(2, 2)
     assert raft.status().durable_index == 2
 
 
@@ -199,14 +199,14 @@ def test_one_report_may_stand_for_several_writes() -> None:
     for index in (2, 3, 4):
         raft.step(2, AppendEntries(1, index - 1, 1, 0, (entry(index, 1),)))
         raft.ready()
-    raft.written(4, 1)
+    raft.on_written(4, 1)
     assert raft.status().durable_index == 4
 
 
 def test_a_report_of_an_unknown_write_is_a_bug_of_the_node() -> None:
     raft = follower()
     with pytest.raises(AssertionError, match="no pending write ends with entry 7 of term 1"):
-        raft.written(7, 1)
+        raft.on_written(7, 1)
 
 
 def test_a_commit_beyond_the_log_is_not_believed() -> None:

@@ -141,8 +141,8 @@ def test_no_message_trips_an_assertion(seed: int) -> None:
             case 3:
                 node.disk.is_held = not node.disk.is_held
             case 4:
-                cluster[1].stream_broken(random.choice([2, 3]))
-                cluster[1].stream_restored(random.choice([2, 3]))
+                cluster[1].on_stream_broken(random.choice([2, 3]))
+                cluster[1].on_stream_restored(random.choice([2, 3]))
         cluster.collect_messages([1])
         cluster.wire.clear()
 

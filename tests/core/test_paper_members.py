@@ -36,7 +36,7 @@ def growing(current: Sequence[int], size: int) -> Cluster:
     for node_id in cluster.voters:
         replica = cluster[node_id]._replica
         replica.members._changes = [(0, Members(tuple(current)))]
-        replica._members_changed()
+        replica._on_members_changed()
         for other in others:
             cluster[node_id].admit(other)
         for member in current:
@@ -232,8 +232,8 @@ def test_answers_of_former_members_are_ignored(sender: int) -> None:
     cluster.tick(5)
     last_index = cluster[1].last_index
     cluster[1].step(sender, AppendEntriesReply(cluster[1].term, True, last_index, 0, 0, 0))
-    cluster[1].log_loaded(sender, 1, [Entry(1, 1, EntryKind.NOOP, b"")])
-    cluster[1].log_trimmed(sender, 1, 1)
+    cluster[1].on_log_loaded(sender, 1, [Entry(1, 1, EntryKind.NOOP, b"")])
+    cluster[1].on_log_trimmed(sender, 1, 1)
     assert cluster.ignored(1)["unknown sender"] >= 1
 
 

@@ -364,5 +364,5 @@ def test_a_single_voter_reads_at_once() -> None:
     raft.read_index(7)
     ready = raft.ready()
     assert ready.reads == []
-    raft.written(1, 1)
+    raft.on_written(1, 1)
     assert raft.ready().reads == [ReadState(7, 1)]

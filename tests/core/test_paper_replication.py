@@ -144,7 +144,7 @@ def test_figure_7(follower: tuple[int, ...], probes: int) -> None:
     cluster.isolate(2)
     cluster.elect(1)
     cluster.heal()
-    cluster[1].stream_restored(2)
+    cluster[1].on_stream_restored(2)
     refused = 0
     for _ in range(50):
         cluster.collect_messages()

@@ -47,7 +47,7 @@ def test_a_follower_behind_the_log_is_notified_and_asks_for_a_snapshot() -> None
     """ "The leader must occasionally send snapshots to followers that lag behind. This happens when the
     leader has already discarded the next log entry that it needs to send to a follower." (§7)"""
     cluster = lagging_follower()
-    cluster[1].stream_restored(3)
+    cluster[1].on_stream_restored(3)
     assert cluster.sent(LogStart) == [LogStart(1, 6, 1)]
     cluster.stabilize()
     assert cluster.snapshots_wanted(3) == [1]
@@ -58,7 +58,7 @@ def test_a_follower_that_lacks_nothing_but_trimmed_entries_before_is_served_from
     """The entry before the first one may be gone: its term is known."""
     cluster = lagging_follower()
     cluster.nodes[1].disk.base_index = 1
-    cluster[1].stream_restored(3)
+    cluster[1].on_stream_restored(3)
     cluster.stabilize()
     assert cluster.snapshots_wanted(3) == []
     cluster.assert_logs_equal()
@@ -67,7 +67,7 @@ def test_a_follower_that_lacks_nothing_but_trimmed_entries_before_is_served_from
 def test_no_entries_go_to_a_follower_that_needs_a_snapshot() -> None:
     """Nor is the disk asked again for each new entry."""
     cluster = lagging_follower()
-    cluster[1].stream_restored(3)
+    cluster[1].on_stream_restored(3)
     cluster.stabilize()
     for payload in (b"f", b"g", b"h"):
         cluster.put(1, payload)
@@ -82,7 +82,7 @@ def test_no_entries_go_to_a_follower_that_needs_a_snapshot() -> None:
 def test_the_leader_asks_again_at_intervals() -> None:
     """The follower may have installed a snapshot, or the question may be lost."""
     cluster = lagging_follower()
-    cluster[1].stream_restored(3)
+    cluster[1].on_stream_restored(3)
     cluster.stabilize()
     cluster.tick(RETRY_TICKS - 1)
     assert cluster.snapshots_wanted(3) == [1]
@@ -95,16 +95,16 @@ def test_the_leader_asks_again_at_intervals() -> None:
 
 def test_a_restored_stream_makes_the_leader_ask_at_once() -> None:
     cluster = lagging_follower()
-    cluster[1].stream_restored(3)
+    cluster[1].on_stream_restored(3)
     cluster.stabilize()
-    cluster[1].stream_restored(3)
+    cluster[1].on_stream_restored(3)
     cluster.stabilize()
     assert cluster.snapshots_wanted(3) == [1, 1]
 
 
 def test_a_follower_with_the_snapshot_is_brought_up_to_date() -> None:
     cluster = lagging_follower()
-    cluster[1].stream_restored(3)
+    cluster[1].on_stream_restored(3)
     cluster.stabilize()
     cluster.put(1, b"f")
     cluster.stabilize()
@@ -149,7 +149,7 @@ def test_all_restart_from_trimmed_logs() -> None:
 def pending_load(cluster: Cluster) -> LogRead:
     """Let the leader ask its disk for node 3, without an answer yet."""
     cluster.nodes[1].loads_log = False
-    cluster[1].stream_restored(3)
+    cluster[1].on_stream_restored(3)
     cluster.stabilize()
     return cluster.nodes[1].readys[-1].log_reads[0]
 
@@ -191,7 +191,7 @@ def test_a_late_answer_to_a_leader_of_a_later_term_says_nothing_wrong() -> None:
 def test_a_stream_that_is_restored_while_the_disk_is_read_changes_nothing() -> None:
     cluster = lagging_follower()
     load = pending_load(cluster)
-    cluster[1].stream_restored(3)
+    cluster[1].on_stream_restored(3)
     cluster.nodes[1].load(load)
     assert cluster.sent(LogStart) == [LogStart(1, 6, 1)]
     cluster.stabilize()
@@ -339,7 +339,7 @@ def test_entries_that_conflict_with_the_snapshot_are_dropped() -> None:
 def test_an_append_from_before_the_snapshot_shifts_nothing() -> None:
     """Hazard 56: it came late, and begins where the log no longer is."""
     cluster = lagging_follower()
-    cluster[1].stream_restored(3)
+    cluster[1].on_stream_restored(3)
     cluster.stabilize()
     cluster.install_snapshot(3, 1)
     last_index = cluster[3].last_index

@@ -12,8 +12,8 @@ def test_a_late_answer_still_answers() -> None:
     assert first is not None
     (second,) = forwarded.retry(term=3, now=10, retry_ticks=10)
     assert second.nonce != first.nonce
-    assert forwarded.answered(first.nonce) == [7]
-    assert forwarded.answered(second.nonce) == []
+    assert forwarded.take_round(first.nonce) == [7]
+    assert forwarded.take_round(second.nonce) == []
     assert forwarded.next_due_tick() is None
     assert forwarded.add(8)
     assert forwarded.ask(term=3, now=11, retry_ticks=10, expiry_ticks=60) is not None
@@ -26,5 +26,5 @@ def test_an_expired_request_is_forgotten_under_all_its_nonces() -> None:
     assert first is not None
     (second,) = forwarded.retry(term=3, now=10, retry_ticks=10)
     assert forwarded.expire(now=60) == [7]
-    assert forwarded.answered(first.nonce) == []
-    assert forwarded.answered(second.nonce) == []
+    assert forwarded.take_round(first.nonce) == []
+    assert forwarded.take_round(second.nonce) == []

@@ -63,7 +63,7 @@ def test_a_follower_that_falters_is_replaced_within_these_ticks(cluster: Cluster
 
 def test_a_follower_that_is_gone_is_replaced_at_once(cluster: Cluster) -> None:
     cluster.isolate(2)
-    cluster[1].stream_broken(2)
+    cluster[1].on_stream_broken(2)
     cluster.put(1)
     cluster.stabilize()
     assert cluster[1].commit_index == 3

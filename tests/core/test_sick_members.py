@@ -12,7 +12,7 @@ def test_a_healthy_member_wins_the_election(seed: int) -> None:
     cluster[2].set_sick(True)
     cluster.isolate(1)
     for follower in (2, 3):
-        cluster[follower].stream_broken(1)
+        cluster[follower].on_stream_broken(1)
     assert cluster.elect_any_but(1) == 3
 
 

@@ -132,12 +132,12 @@ def test_a_follower_with_a_hung_disk_forgets_a_silent_leader():
 def test_a_committed_entry_is_awaited_until_every_disk_has_it(slow):
     cluster = Cluster(3)
     cluster.elect(1)
-    assert not cluster[1].awaits_replicas(cluster[1].last_index)
+    assert not cluster[1].is_awaiting_replicas(cluster[1].last_index)
     hung(cluster, slow)
     cluster.put(1)
     cluster.stabilize()
     assert cluster[1].commit_index == cluster[1].last_index
-    assert cluster[1].awaits_replicas(cluster[1].last_index)
+    assert cluster[1].is_awaiting_replicas(cluster[1].last_index)
 
 
 def test_heartbeats_do_not_wait_for_the_disk() -> None:

@@ -15,7 +15,7 @@ def test_an_acknowledgement_is_not_deferred_if_it_lets_more_be_sent() -> None:
         cluster.put(1, b"v" * 100)
         cluster.stabilize()
     cluster.heal()
-    cluster[1].stream_restored(3)
+    cluster[1].on_stream_restored(3)
     answers = []
     while cluster[3].last_index < cluster[1].last_index or cluster.wire:
         answers += [cluster[1].can_defer(3, reply) for reply in cluster.sent(AppendEntriesReply, 3)]

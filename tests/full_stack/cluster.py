@@ -111,7 +111,7 @@ class Server:
     def term_led(self) -> int:
         """0 if it does not lead."""
         program = self._daemon.program
-        return program.node.raft.term if self.runs and program and program.node.leads else 0
+        return program.node.raft.term if self.runs and program and program.node.is_leader else 0
 
     @property
     def member_id(self) -> int:

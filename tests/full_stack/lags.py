@@ -44,8 +44,8 @@ class Lags:
         """When each change of the policy was first applied anywhere, by index."""
         create = Node.__init__
 
-        def create_and_observe(node: Node, *arguments: object) -> None:
-            create(node, *arguments)
+        def create_and_observe(node: Node, **arguments: object) -> None:
+            create(node, **arguments)
             if (server := cluster.servers.get(name_of(cluster.world.running.host))) is not None:
                 server.at_end = self._observe(node, server.at_end)
 

@@ -203,7 +203,7 @@ class Leader:
 
     def commit(self) -> None:
         if self.commit_index <= len(self.log.entries):
-            self.proposals.committed(self.log.entries[self.commit_index - 1])
+            self.proposals.on_committed(self.log.entries[self.commit_index - 1])
             self.commit_index += 1
 
     def append(self, kind: EntryKind) -> None:
@@ -225,13 +225,13 @@ class Leader:
             self.machine.apply(self.expected_tables, entry)
             if entry.kind is EntryKind.NOOP:
                 self.decisions.on_elected()
-            self.proposals.applied(entry, self.machine.apply(self.tables, entry))
+            self.proposals.on_applied(entry, self.machine.apply(self.tables, entry))
             return
         groups = self.groups.pop(entry.index)
         payload = encode_payload(decode_payload(entry.payload).cluster_time_ms, groups)
         expected = self.machine.apply(self.expected_tables, Entry(entry.index, TERM, entry.kind, payload))
         applied = self.machine.apply(self.tables, entry)
-        self.proposals.applied(entry, applied)
+        self.proposals.on_applied(entry, applied)
         assert applied.revision == expected.revision
         assert self.proposals.answered_revision >= applied.revision
         for group, results in zip(groups, expected.results, strict=True):

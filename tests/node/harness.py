@@ -70,8 +70,8 @@ class MemoryNetwork:
         self.isolated.add(node_id)
         for other in self.nodes:
             if other != node_id:
-                self.nodes[other].stream_broken(node_id)
-                self.nodes[node_id].stream_broken(other)
+                self.nodes[other].on_stream_broken(node_id)
+                self.nodes[node_id].on_stream_broken(other)
 
 
 class NodeLinks:
@@ -104,7 +104,7 @@ class Nodes:
 
     def _leaders(self) -> list[Node]:
         heard = [node for node in self.all if node.raft.node_id not in self.network.isolated]
-        leaders = [node for node in heard if node.leads]
+        leaders = [node for node in heard if node.is_leader]
         if len(leaders) == 1 and all(node.soft_state.leader == leaders[0].raft.node_id for node in heard):
             return leaders
         return []

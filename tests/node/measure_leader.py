@@ -73,7 +73,7 @@ def measure(batches: int, puts: int) -> dict[str, float]:
     decisions = Evaluator(LIMITS, ProposedState(lambda: None))
     decisions.on_elected()
     raft, proposals = Leader(), Proposals(decisions, 0, 1)
-    node = SimpleNamespace(submit=proposals.add, leads=True, after_results=lambda do: True)
+    node = SimpleNamespace(submit=proposals.add, is_leader=True, after_results=lambda do: True)
     headers = SimpleNamespace(prefix=header_prefix(1 << 63, 1 << 63, 7))
     service = cast(SessionStreams, SimpleNamespace(node=node, headers=headers))
     stream = SessionStream(service, cast(MessageStream, SimpleNamespace(metadata={}, user="", ticket=None)))
@@ -93,12 +93,12 @@ def measure(batches: int, puts: int) -> dict[str, float]:
         timed("encode", partial(proposals.propose, cast(Raft, raft), 1, logs_write_sets=True))
         if number == 0:  # a session's first entry is not evaluated ahead
             written = Written(SESSION, batch.sequences, 2)
-            proposals.applied(
+            proposals.on_applied(
                 raft.entries[-1], Applied([written], 2, 1 + puts, -1, False, (), highest_numbers=[puts])
             )
             stream._replies._close_message()
         else:
-            timed("results", partial(proposals.committed, raft.entries[-1]))
+            timed("results", partial(proposals.on_committed, raft.entries[-1]))
             timed("reply", stream._replies._close_message)
         stream._replies._full.clear()
     return {step: median(each) / puts for step, each in spent_s.items()}

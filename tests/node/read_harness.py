@@ -88,7 +88,7 @@ class Harness:
         return begun[0] if begun else None
 
     def end_round(self, token, index):
-        self.reads.round_ended(ReadState(token, index))
+        self.reads.on_round_ended(ReadState(token, index))
 
     def confirm(self, index):
         """Begin a round and end it at this index."""

@@ -139,10 +139,10 @@ async def test_the_log_says_why_a_leader_gave_up(tmp_path: Path, autojump_clock:
         with structlog.testing.capture_logs() as lines:
             old = await nodes.leader()
             old.transfer_leadership()
-            await until(lambda: not old.leads)
+            await until(lambda: not old.is_leader)
             new = await nodes.leader()
             nodes.network.isolate(new.raft.node_id)
-            await until(lambda: not new.leads)
+            await until(lambda: not new.is_leader)
     reasons = [line["reason"] for line in lines if line["event"] == "role changed" and "reason" in line]
     assert reasons == ["there is a newer term", "no contact with a majority"]
 
@@ -156,7 +156,7 @@ async def test_turns_that_come_late_depose_nobody(tmp_path: Path, autojump_clock
         for late_ms in range(200, 300):
             autojump_clock.jump(late_ms / 1000)
             await trio.sleep(0.2 + late_ms / 10_000)
-            assert (leader.leads, leader.raft.term) == (True, term)
+            assert (leader.is_leader, leader.raft.term) == (True, term)
 
 
 async def test_an_idle_node_sleeps(
@@ -191,7 +191,7 @@ async def test_a_leader_that_was_stopped_for_longer_steps_down(
     async with running_nodes(tmp_path) as nodes:
         leader = await nodes.leader()
         autojump_clock.jump(0.4)
-        await until(lambda: not leader.leads)
+        await until(lambda: not leader.is_leader)
 
 
 async def test_leadership_moves_on_request(tmp_path: Path, autojump_clock: MockClock) -> None:
@@ -199,7 +199,7 @@ async def test_leadership_moves_on_request(tmp_path: Path, autojump_clock: MockC
     async with running_nodes(tmp_path) as nodes:
         old = await nodes.leader()
         old.transfer_leadership()
-        await until(lambda: not old.leads)
+        await until(lambda: not old.is_leader)
         assert await nodes.leader() is not old
 
 

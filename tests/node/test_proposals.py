@@ -77,7 +77,7 @@ class Client:
 
     def apply(self, entry: Entry) -> None:
         groups = decode_payload(entry.payload).groups if entry.kind is EntryKind.COMMANDS else []
-        self.proposals.applied(entry, applied(*(results(*group.requests) for group in groups)))
+        self.proposals.on_applied(entry, applied(*(results(*group.requests) for group in groups)))
 
 
 def requests_of(entry: Entry) -> list[bytes]:
@@ -186,7 +186,7 @@ class PutClient(Client):
         return submission
 
     def commit(self, entry: Entry) -> None:
-        self.proposals.committed(entry)
+        self.proposals.on_committed(entry)
 
     def written(self, first: int, count: int = 1) -> Written:
         """The first put makes revision 2."""
@@ -200,8 +200,8 @@ def test_puts_are_answered_when_they_are_committed() -> None:
     first = client.log.entries[0]
     client.commit(first)
     assert not client.answers, "its session may be anything"
-    assert client.proposals.awaits_more_than(0)
-    client.proposals.applied(first, applied(client.written(1), revision=2))
+    assert client.proposals.has_waiters_after(0)
+    client.proposals.on_applied(first, applied(client.written(1), revision=2))
     assert client.answers == {"first": client.written(1)}
     for name in ("second", "third"):
         client.submit(name, name.encode())
@@ -212,7 +212,7 @@ def test_puts_are_answered_when_they_are_committed() -> None:
     assert client.answers["second"] == client.written(2)
     assert client.answers["third"] == client.written(3)
     assert len(client.proposals) == 0
-    assert not client.proposals.awaits_more_than(1)
+    assert not client.proposals.has_waiters_after(1)
     assert (client.proposals.answered_index, client.proposals.answered_revision) == (3, 4)
 
 
@@ -221,14 +221,14 @@ def test_only_the_committed_entry_is_answered() -> None:
     client = PutClient()
     client.submit("known", b"1")
     client.propose()
-    client.proposals.applied(client.log.entries[0], applied(client.written(1), revision=2))
+    client.proposals.on_applied(client.log.entries[0], applied(client.written(1), revision=2))
     client.submit("lost", b"2")
     client.propose()
     others = Entry(2, 2, EntryKind.NOOP, b"")
     client.commit(others)
     assert "lost" not in client.answers
-    assert client.proposals.awaits_more_than(1)
-    client.proposals.applied(others, applied(revision=2))
+    assert client.proposals.has_waiters_after(1)
+    client.proposals.on_applied(others, applied(revision=2))
     assert client.answers["lost"] is Refusal.OVERWRITTEN
 
 
@@ -316,7 +316,7 @@ def test_too_few_results_are_noticed() -> None:
     client.submit("one", b"1")
     client.propose()
     with pytest.raises(ValueError, match="longer than argument 1"):
-        client.proposals.applied(client.log.entries[0], applied(results(b"1"), results(b"2")))
+        client.proposals.on_applied(client.log.entries[0], applied(results(b"1"), results(b"2")))
 
 
 @pytest.mark.parametrize("refusal", Refusal)

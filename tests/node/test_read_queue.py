@@ -91,7 +91,7 @@ async def test_a_read_withdrawn_during_another_answer_is_counted_once(mock_clock
         leaving = it.read("leaving", linearizable=False)
 
         def leave(_: object) -> None:
-            leaving.abandoned = True
+            leaving.is_abandoned = True
 
         late = Read(read_nothing, leave, linearizable=False, deadline=trio.current_time())
         it.reads.add([late, leaving])
@@ -188,8 +188,8 @@ async def test_a_thread_that_is_left_behind_is_known(mock_clock: MockClock) -> N
     async with harness() as it:
         it.ask("slow", hold, cost=Cost.SCAN, linearizable=False)
         await trio.to_thread.run_sync(reading.wait, 60)
-    assert it.reads.workers.uses_store
+    assert it.reads.workers.is_using_store
     release.set()
     with trio.fail_after(60):
-        while it.reads.workers.uses_store:
+        while it.reads.workers.is_using_store:
             await trio.lowlevel.checkpoint()

@@ -134,7 +134,7 @@ async def test_a_withdrawn_read_is_not_answered(mock_clock: MockClock) -> None:
     async with harness() as it:
         waiting = it.ask("waiting")
         running = it.ask("running", linearizable=False)
-        waiting.abandoned = running.abandoned = True
+        waiting.is_abandoned = running.is_abandoned = True
         await wait_all_tasks_blocked()
         mock_clock.jump(RETRY_S)
         it.reads.expire()
@@ -182,7 +182,7 @@ async def test_rounds_overlap_only_over_a_slow_network(mock_clock, network_s, ro
             test.ask(number)
             tokens.append(test.begin_round())
         assert tokens[rounds:] == [None] * (5 - rounds)
-        assert not test.reads.needs_turn
+        assert not test.reads.is_turn_needed
         for token in tokens[:rounds]:
             test.end_round(token, 0)
         test.confirm(0)

@@ -296,6 +296,16 @@ def test_nothing_is_raised_where_a_group_is_caught() -> None:
                 assert not raised, f"{module} line {node.lineno}"
 
 
+def test_only_its_own_package_reaches_into_the_raft_of_a_node() -> None:
+    """All others ask `Node`."""
+    assert not [
+        f"{module} line {node.lineno}"
+        for module, path in python_modules()
+        for node in nodes(path)
+        if isinstance(node, ast.Attribute) and node.attr == "raft" and not within(module, {"raftd.node"})
+    ]
+
+
 def test_a_module_says_what_it_is_for() -> None:
     assert not [
         name

@@ -140,5 +140,5 @@ async def setting(bare: Setting) -> Setting:
     """A running proxy that knows three healthy nodes; n1 leads in term 1."""
     bare.cluster.elect(1, term=1)
     await until(lambda: bare.proxy.table.leader and len(bare.proxy.endpoints.links) == 3)
-    await until(lambda: all(link.connected for link in bare.proxy.endpoints.links.values()))
+    await until(lambda: all(link.is_connected for link in bare.proxy.endpoints.links.values()))
     return bare

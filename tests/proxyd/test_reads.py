@@ -312,13 +312,13 @@ def test_what_a_connection_saw_is_the_highest_revision_of_all_replies() -> None:
     first = RangeResponse(header=node).SerializeToString()
     connection = ConnectionState()
     for revisions in ([7], [300, 299, 300], [(1 << 63) - 2, (1 << 63) - 1, 5]):
-        connection.saw(
+        connection.on_replies(
             first + RangeResponse(header=ResponseHeader(revision=revision), count=1).SerializeToString()
             for revision in revisions
         )
         assert connection.revision == max(revisions)
     alone = ConnectionState()
-    alone.saw([RangeResponse(header=ResponseHeader(revision=4)).SerializeToString(), b""])
+    alone.on_replies([RangeResponse(header=ResponseHeader(revision=4)).SerializeToString(), b""])
     assert alone.revision == 4
 
 

@@ -382,8 +382,8 @@ async def test_measuring_continues_after_a_command_without_an_answer(
     """Its client has resumed the session elsewhere."""
     durations = Latencies()
     sample = StreamSample(durations)
-    sample.begins(1, 1, alone=True)
+    sample.on_arrived(1, 1, alone=True)
     for number in range(config.CALLS_PER_SAMPLE):
-        sample.begins(2, number, alone=True)
-    sample.answered(2, [config.CALLS_PER_SAMPLE - 1])
+        sample.on_arrived(2, number, alone=True)
+    sample.on_answered(2, [config.CALLS_PER_SAMPLE - 1])
     assert list(durations.cumulative())[-1] == ("+Inf", 1)

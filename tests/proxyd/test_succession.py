@@ -31,7 +31,7 @@ def follows(table, address, lineage, now=0.0, **fields):
 
 
 def successor_of(previous, lineage, now=0.0):
-    previous.lost(N1)
+    previous.on_lost(N1)
     assert follows(previous, N1, lineage, now)
     table = LeaderTable(endpoints=ENDPOINTS)
     table.succeed(previous, N1, update_of(lineage, N1), now)
@@ -48,7 +48,7 @@ def table():
 
 def test_a_stale_node_that_answers_first_does_not_take_the_proxy_elsewhere(table):
     assert not follows(table, N2, FORCED, leader=0)
-    table.lost(N1)
+    table.on_lost(N1)
     assert follows(table, N2, FORCED, leader=0)
 
 
@@ -59,7 +59,7 @@ def test_another_cluster_in_the_place_of_the_successor_is_followed_at_once(table
 
 @pytest.mark.parametrize("lineage", [FIRST, STRANGER], ids=["abandoned", "empty"])
 def test_a_cluster_that_is_away_is_not_left_for_one_at_other_addresses(table, lineage):
-    table.lost(N1)
+    table.on_lost(N1)
     for now in (0.0, 1e6):
         assert not follows(table, N2, lineage, now)
         assert not follows(table, ADDED, lineage, now)
@@ -67,7 +67,7 @@ def test_a_cluster_that_is_away_is_not_left_for_one_at_other_addresses(table, li
 
 def test_a_restore_that_was_undone_stays_abandoned(table):
     table = successor_of(table, FIRST)
-    table.lost(N1)
+    table.on_lost(N1)
     assert not follows(table, N2, RESTORED)
     assert follows(table, N2, FORCED)
 
@@ -77,10 +77,10 @@ def test_a_cluster_is_gone_once_another_has_answered_in_the_place_of_its_majorit
     table = LeaderTable(endpoints=ENDPOINTS)
     own = update_of(RESTORED, N1, N2, ADDED)
     table.observe(N1, own, 0.0)
-    table.lost(N1)
+    table.on_lost(N1)
     assert not follows(table, N1, lineage)
     table.observe(N1, own, 1.0)
-    table.lost(N1)
+    table.on_lost(N1)
     assert not follows(table, ADDED, lineage)
     assert not follows(table, N2, Lineage(9))
     assert follows(table, N2, lineage)
@@ -89,7 +89,7 @@ def test_a_cluster_is_gone_once_another_has_answered_in_the_place_of_its_majorit
 def test_a_member_is_displaced_at_the_address_that_the_proxy_dials():
     table = LeaderTable(endpoints=["alias:2379"])
     table.observe("alias:2379", update_of(FIRST, N1), 0.0)
-    table.lost("alias:2379")
+    table.on_lost("alias:2379")
     with pytest.raises(Replaced):
         table.observe("alias:2379", update_of(STRANGER, N1), 1.0)
 
@@ -97,7 +97,7 @@ def test_a_member_is_displaced_at_the_address_that_the_proxy_dials():
 def test_the_address_of_a_successor_is_watched_once(table):
     assert table.addresses_after_recovery() == [N1]
     changed = table.changed
-    table.lost(N1)
+    table.on_lost(N1)
     assert changed.is_set()
     assert table.addresses_after_recovery() == []
 
@@ -113,14 +113,14 @@ def alone():
 def test_a_restored_cluster_is_followed_at_an_endpoint_that_never_answered(alone):
     assert not follows(alone, N2, RESTORED, 1.0)  # the leader's death is not known yet
     alone.observe(N1, update_of(FORCED, N1), 1.01)
-    alone.lost(N1)
+    alone.on_lost(N1)
     assert follows(alone, N2, RESTORED, 2.0)
 
 
 def test_a_restored_cluster_is_followed_after_a_lost_minority_has_stopped(alone):
     assert not follows(alone, N2, RESTORED, 1.0)
     alone.observe(N1, update_of(FORCED, N1, leader=0), 60.0)
-    alone.lost(N1)
+    alone.on_lost(N1)
     assert follows(alone, N2, RESTORED, 61.0)
 
 
@@ -128,10 +128,10 @@ def test_a_cluster_that_ran_beside_this_one_at_a_wrong_endpoint_is_never_followe
     copy = STRANGER.forked(8, 5)
     assert not follows(alone, N2, copy, 1.0)
     alone.observe(N1, update_of(FORCED, N1), 2.0)
-    alone.lost(N1)
+    alone.on_lost(N1)
     assert not follows(alone, N2, copy, 3.0)
     table = successor_of(alone, RESTORED, 4.0)
-    table.lost(N1)
+    table.on_lost(N1)
     assert not follows(table, N2, copy, 5.0)
     assert follows(table, N2, STRANGER.forked(9, 5), 6.0)
 
@@ -145,7 +145,7 @@ def test_a_cluster_with_users_is_not_left_for_an_unrelated_one_without(lineage, 
     table, own, other = LeaderTable(endpoints=ENDPOINTS), update_of(FIRST, N1), update_of(lineage, N1)
     own.policy, other.policy = 7, policy
     table.observe(N1, own, 0.0)
-    table.lost(N1)
+    table.on_lost(N1)
     with pytest.raises(ForeignCluster) as raised:
         table.observe(N1, other, 1.0)
     assert (raised.type is Replaced) == is_followed

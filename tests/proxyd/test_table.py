@@ -58,7 +58,7 @@ def test_a_stale_leader_does_not_come_back_when_the_new_one_is_lost() -> None:
     table = LeaderTable()
     say(table, N1, 5, 1)
     say(table, N3, 6, 3)
-    table.lost(N3)
+    table.on_lost(N3)
     assert table.leader is None
     say(table, N1, 5, 1)
     assert table.leader is None
@@ -98,7 +98,7 @@ def test_a_leader_that_resigned_while_it_was_not_heard() -> None:
     table = LeaderTable()
     for address in IDS:
         say(table, address, 5, 1)
-    table.lost(N1)
+    table.on_lost(N1)
     assert table.leader == Leader(1, 5)
     say(table, N1, 5, 0)
     assert table.leader is None
@@ -129,7 +129,7 @@ def test_of_several_addresses_of_one_node_the_live_one_is_dialled() -> None:
     del IDS["localhost:2371"]
     assert table.leader_address() == N1
     assert len(table.live_nodes()) == 1
-    table.lost(N1)
+    table.on_lost(N1)
     assert table.leader_address() == "localhost:2371"
 
 

@@ -340,10 +340,10 @@ class Shown:
         for watch in watches:
             self.put_events(watch, encoded, last)
 
-    def paused(self, watch: ClientWatch) -> None:
+    def on_paused(self, watch: ClientWatch) -> None:
         self.is_paused = True
 
-    def compacted(self, watch: ClientWatch, compact_revision: int) -> None:
+    def on_compacted(self, watch: ClientWatch, compact_revision: int) -> None:
         raise AssertionError("nothing is compacted here")
 
 
@@ -370,7 +370,7 @@ def test_a_paused_watch_remembers_how_far_its_feed_had_come() -> None:
     sink = Shown()
     watch = ClientWatch(sink, 0, feed.key_range, 1)
     feed.join(watch)
-    feed.reached(100)
+    feed.on_progress(100)
     sink.has_capacity = False
     feed.take(EventBatch([Part(WatchResponse(events=[put(105)]))]))
     assert sink.is_paused

@@ -355,7 +355,7 @@ EDITS = (
         0,
         "a proxy retries a refused watch and tells nobody",
         "proxyd/watch/upstream.py",
-        "self._failed(feed, refusal)",
+        "self._on_failed(feed, refusal)",
         "pass",
         "tests/proxyd/test_watch_service.py::test_a_refusal_by_every_node_reaches_the_client",
     ),

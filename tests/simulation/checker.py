@@ -297,9 +297,9 @@ class Checker:
             log.append(entry)
             term_before = entry.term
             if entry.kind is EntryKind.MEMBERSHIP:
-                self._members_changed(node, view, entry)
+                self._on_members_changed(node, view, entry)
 
-    def _members_changed(self, node: "Node", view: View, entry: Entry) -> None:
+    def _on_members_changed(self, node: "Node", view: View, entry: Entry) -> None:
         """A leader makes one change after the other (thesis §4.1), and none before it has committed an entry
         in its term: there might be another change that it does not know of."""
         if view.role is Role.LEADER and entry.term == view.term:

@@ -38,7 +38,7 @@ class Writer:
     def proposed(self, index: int, term: int, payload: bytes) -> None:
         self._last_index = index
         if b"@" not in payload:
-            self._evaluator.proposed(index, [self._group(payload)])
+            self._evaluator.on_proposed(index, [self._group(payload)])
 
     def _group(self, payload: bytes) -> Group:
         return Group.of(0, 0, [Command(Kind.PUT, 0, b"", payload)])
@@ -57,5 +57,5 @@ class Writer:
         evaluated = _EVALUATED.fullmatch(entry.payload)
         if evaluated is not None:
             require(int(evaluated[1]) == self._revision, "Evaluated Writes", entry, "makes", self._revision)
-        self._evaluator.applied(entry.index, Applied([], 0, self._revision, -1, False, ()))
+        self._evaluator.on_applied(entry.index, Applied([], 0, self._revision, -1, False, ()))
         return evaluated is not None

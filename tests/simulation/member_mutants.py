@@ -20,7 +20,7 @@ class _ChangesAtOnce(Leader):
     def _change_at_once(self, payload: bytes) -> Proposed | NotLeader | Overloaded:
         outcome = self.propose(payload, EntryKind.MEMBERSHIP)
         if isinstance(outcome, Proposed):
-            self._replica.entries_appended(self._replica.log.entries_after(outcome.index - 1))
+            self._replica.on_entries_appended(self._replica.log.entries_after(outcome.index - 1))
             self._update_members()
         return outcome
 

@@ -280,7 +280,7 @@ class _NeverAsksAgain(Leader):
     def _probe_stalled(self) -> None:
         pass
 
-    def stream_restored(self, peer: int) -> None:
+    def on_stream_restored(self, peer: int) -> None:
         pass
 
 
@@ -357,8 +357,8 @@ class _BeginsWhenElected(Evaluator):
         self._is_leader = True
         self.revision = self._last_revision
 
-    def applied(self, index: int, applied: Applied) -> None:
-        super().applied(index, applied)
+    def on_applied(self, index: int, applied: Applied) -> None:
+        super().on_applied(index, applied)
         self._last_revision = applied.revision
 
 

@@ -171,11 +171,11 @@ class Node:
         self._checker.stepped(self)
 
     def lose_stream(self, peer: int) -> None:
-        self.core.stream_broken(peer)
+        self.core.on_stream_broken(peer)
         self._checker.stepped(self)
 
     def restore_stream(self, peer: int) -> None:
-        self.core.stream_restored(peer)
+        self.core.on_stream_restored(peer)
         self._checker.stepped(self)
 
     def transfer(self, to: int | None) -> bool:
@@ -189,7 +189,7 @@ class Node:
         first_index = log_read.first_index
         require(0 < first_index <= len(log), "LogRead", self, "asks for", first_index, "of durable", len(log))
         if first_index <= disk.base_index:
-            self.core.log_trimmed(log_read.follower, disk.base_index, disk.term_at(disk.base_index))
+            self.core.on_log_trimmed(log_read.follower, disk.base_index, disk.term_at(disk.base_index))
             self._checker.stepped(self)
             return
         entries: list[Entry] = []
@@ -199,7 +199,7 @@ class Node:
             if entries and size > log_read.max_bytes:
                 break
             entries.append(entry)
-        self.core.log_loaded(log_read.follower, disk.term_at(first_index - 1), entries)
+        self.core.on_log_loaded(log_read.follower, disk.term_at(first_index - 1), entries)
         self._checker.stepped(self)
 
     def turn(self) -> bool:
@@ -243,7 +243,7 @@ class Node:
                 self._checker.applied(self, entry, self.digest)
                 self._surroundings.applied(self, entry)
             if job.committed:
-                self.core.applied(self.applied_index)
+                self.core.on_applied(self.applied_index)
                 self._checker.stepped(self)
         if self._waiting_reads:
             self._serve_reads()
@@ -255,10 +255,10 @@ class Node:
             for envelope in job.after:
                 self._depart(envelope)
             if job.entries:
-                raft.written(job.entries[-1].index, job.entries[-1].term)
+                raft.on_written(job.entries[-1].index, job.entries[-1].term)
                 self._checker.stepped(self)
             elif job.hard_state is not None:
-                raft.written(0, 0)
+                raft.on_written(0, 0)
                 self._checker.stepped(self)
 
     def _depart(self, envelope: Envelope) -> None:

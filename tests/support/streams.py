@@ -63,7 +63,7 @@ class InMemoryStream:
     async def idle(self) -> None:
         await trio.lowlevel.checkpoint()
 
-    def takes_now(self) -> bool:
+    def is_writable(self) -> bool:
         return len(self.other._arrived) < self._message_limit
 
     def offer(self, message: Any) -> bool:

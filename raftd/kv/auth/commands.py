@@ -68,7 +68,7 @@ def _delete_user(policy: Policy, request: auth_pb2.AuthUserDeleteRequest) -> Pol
     if policy.enabled and request.name == ROOT:
         raise errors.INVALID_AUTH_MANAGEMENT.status()
     _user(policy, request.name)
-    return _next(policy, users={name: it for name, it in policy.users.items() if name != request.name})
+    return _next(policy, users={name: user for name, user in policy.users.items() if name != request.name})
 
 
 def _change_password(policy: Policy, request: auth_pb2.AuthUserChangePasswordRequest) -> Policy:
@@ -111,7 +111,7 @@ def _delete_role(policy: Policy, request: auth_pb2.AuthRoleDeleteRequest) -> Pol
     _permissions(policy, request.role)
     return _next(
         policy,
-        roles={name: it for name, it in policy.roles.items() if name != request.role},
+        roles={name: role for name, role in policy.roles.items() if name != request.role},
         users={name: _without_role(user, request.role) for name, user in policy.users.items()},
     )
 
@@ -123,14 +123,14 @@ def _grant_permission(policy: Policy, request: auth_pb2.AuthRoleGrantPermissionR
     keys = interval(given.key, given.range_end)
     if not given.key or (keys is not None and keys.end is not None and keys.end <= keys.start):
         raise errors.INVALID_AUTH_MANAGEMENT.status()
-    others = [it for it in _permissions(policy, request.name) if it[1:] != given[1:]]
-    permissions = tuple(sorted((*others, given), key=lambda it: it[1:]))
+    others = [permission for permission in _permissions(policy, request.name) if permission[1:] != given[1:]]
+    permissions = tuple(sorted((*others, given), key=lambda permission: permission[1:]))
     return _next(policy, roles={**policy.roles, request.name: permissions})
 
 
 def _revoke_permission(policy: Policy, request: auth_pb2.AuthRoleRevokePermissionRequest) -> Policy:
     before = _permissions(policy, request.role)
-    left = tuple(it for it in before if it[1:] != (request.key, request.range_end))
+    left = tuple(permission for permission in before if permission[1:] != (request.key, request.range_end))
     if len(left) == len(before):
         raise errors.PERMISSION_NOT_GRANTED.status()
     return _next(policy, roles={**policy.roles, request.role: left})
@@ -173,4 +173,4 @@ def _with_user(policy: Policy, name: str, user: User) -> Policy:
 
 
 def _without_role(user: User, role: str) -> User:
-    return user._replace(roles=tuple(it for it in user.roles if it != role))
+    return user._replace(roles=tuple(name for name in user.roles if name != role))

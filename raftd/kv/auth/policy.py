@@ -88,7 +88,7 @@ class Policy:
             enabled,
             revision,
             {name: User(password, tuple(its_roles)) for name, password, its_roles in users},
-            {name: tuple(Permission(*it) for it in permissions) for name, permissions in roles},
+            {name: tuple(Permission(*fields) for fields in permissions) for name, permissions in roles},
             token_key,
             version,
         )

@@ -48,9 +48,9 @@ class _Session(NamedTuple):
 class Evaluator:
     """Tracks the state after the leader's last entry: the revision, and the recently active sessions.
 
-    For each group that it is about to propose, in order, the caller calls `uses_new_numbers` and, if that
-    holds, `evaluate`. It reports deferred groups to `proposed` once they are in the log, and every entry to
-    `applied`.
+    For each group that it is about to propose, in order, the caller calls `claim_numbers` and, if that
+    succeeds, `evaluate`. It reports deferred groups to `on_proposed` once they are in the log, and every
+    entry to `on_applied`.
     """
 
     def __init__(self, limits: Limits, keys: ProposedState, policy: Policy | None = None) -> None:
@@ -100,7 +100,7 @@ class Evaluator:
 
     # Events of the log.
 
-    def proposed(self, index: int, groups: Iterable[Group]) -> None:
+    def on_proposed(self, index: int, groups: Iterable[Group]) -> None:
         """Record an entry with deferred groups."""
         for group in groups:
             if Kind.REGISTER in group.kinds:
@@ -111,10 +111,10 @@ class Evaluator:
                     self._evicting_index = index
             elif group.session and group.session not in self._sessions:
                 self._sessions_in_log[group.session] = index
-            if not keeps_keys(group):
+            if not has_no_key_changes(group):
                 self.revision, self._deferred_index = None, index
 
-    def applied(self, index: int, applied: Applied) -> None:
+    def on_applied(self, index: int, applied: Applied) -> None:
         """Record the effects of an applied entry."""
         self.policy = applied.policy or self.policy
         if not self._is_leader:
@@ -155,7 +155,7 @@ class Evaluator:
         """False if further groups should wait for the next turn."""
         return self._keys.has_capacity
 
-    def uses_new_numbers(self, cluster_time_ms: int, group: Group, user: str = "") -> bool:
+    def claim_numbers(self, cluster_time_ms: int, group: Group, user: str = "") -> bool:
         """Return True if the group's session certainly exists and none of its commands is a retry."""
         if not group.session:
             return True
@@ -185,14 +185,14 @@ class Evaluator:
         are deferred."""
         if self.revision is None or not group.sequences:
             return None
-        if self.policy.enabled and not self._permits(group, user):
+        if self.policy.enabled and not self._is_permitted(group, user):
             return None
         write_set = evaluate_group(group, self._keys, self.revision, self.bugs)
         if write_set is not None:
             self.revision += write_set.revisions
         return write_set
 
-    def _permits(self, group: Group, user: str) -> bool:
+    def _is_permitted(self, group: Group, user: str) -> bool:
         """Return True if the user is certainly authorized for the whole group."""
         authorizer = Authorizer(self.policy, user, None)
         try:
@@ -203,6 +203,6 @@ class Evaluator:
         return True
 
 
-def keeps_keys(group: Group) -> bool:
+def has_no_key_changes(group: Group) -> bool:
     """Return True if no command of the group can change a key or the revision."""
     return _KEEP_KEYS.issuperset(group.kinds)

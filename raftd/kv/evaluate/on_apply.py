@@ -57,7 +57,7 @@ class _ViewKeySpace(KeySpace):
 
     def holds(self, compare: Compare) -> bool:
         key_values = self._view.key_values(compare.key, compare.range_end)
-        return holds(compare, next(key_values, None)) and all(holds(compare, it) for it in key_values)
+        return holds(compare, next(key_values, None)) and all(holds(compare, other) for other in key_values)
 
     def admit(self, operations: list[Operation]) -> None:
         for operation in operations:

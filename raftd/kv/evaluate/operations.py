@@ -92,8 +92,14 @@ def delete_of(request: rpc_pb2.DeleteRangeRequest) -> Operation:
 
 def txn_of(request: rpc_pb2.TxnRequest) -> Txn:
     compares = [
-        Compare(it.result, it.target, target_field(it.target, it), it.key, it.range_end)
-        for it in request.compare
+        Compare(
+            compare.result,
+            compare.target,
+            target_field(compare.target, compare),
+            compare.key,
+            compare.range_end,
+        )
+        for compare in request.compare
     ]
     return Txn(compares, _operations_of(request.success), _operations_of(request.failure))
 

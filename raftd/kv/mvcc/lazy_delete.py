@@ -100,7 +100,7 @@ def finish_oldest(transaction: Transaction, state: State) -> None:
 
 def finish_lease(transaction: Transaction, state: State, lease_id: int) -> None:
     """Run the deletion of a lease's keys to its end, if there is one."""
-    while any(it[FIELDS_OF_RANGE:] == (lease_id,) for it in state.deletions):
+    while any(fields[FIELDS_OF_RANGE:] == (lease_id,) for fields in state.deletions):
         finish_oldest(transaction, state)
 
 

@@ -64,7 +64,12 @@ class MaskedReader:
     def _deletion(self) -> Tombstone | None:
         """The range tombstone; None once the deletion has finished."""
         return next(
-            (it for it in map(tombstone_of, self._state.deletions) if it.revision == self._revision), None
+            (
+                tombstone
+                for tombstone in map(tombstone_of, self._state.deletions)
+                if tombstone.revision == self._revision
+            ),
+            None,
         )
 
     def get(self, table: str, key: bytes) -> Any:

@@ -87,7 +87,8 @@ class RangeScan:
             found = key_encoding.count(self._view.reader, *self._keys, self._view.has_links)
             if found is not None:
                 found += sum(
-                    (it.old_revision_key != NO_REVISION_KEY) - it.exists for it in self._changed.values()
+                    (change.old_revision_key != NO_REVISION_KEY) - change.exists
+                    for change in self._changed.values()
                 )
         if found is None:
             found = sum(1 for _ in self._view.revision_keys(self._key, self._range_end, self._revision))
@@ -125,7 +126,8 @@ class RangeScan:
         no changed row."""
         assert self._keys is not None
         changed = {
-            key_encoding.find(self._view.reader, key): it.old_revision_key for key, it in since.items()
+            key_encoding.find(self._view.reader, key): change.old_revision_key
+            for key, change in since.items()
         }
         then = [
             (physical, revision_key)

@@ -419,9 +419,12 @@ class MvccStore(View):
 
     def write_in_revision(self, changes: Sequence[Change]) -> None:
         """Write changes of the current command, at its next sub-revisions."""
-        positions = [(it.revision, sub) for sub, it in enumerate(changes, self._changes)]
+        positions = [(change.revision, sub) for sub, change in enumerate(changes, self._changes)]
         self._write(
-            [it.key for it in changes], [it.value for it in changes], [it.lease for it in changes], positions
+            [change.key for change in changes],
+            [change.value for change in changes],
+            [change.lease for change in changes],
+            positions,
         )
         self._changes += len(changes)
 

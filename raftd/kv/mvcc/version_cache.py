@@ -32,8 +32,10 @@ class VersionCache:
         others = [lives[number] for number in missing]
         versions = list(map(self._old.get, others))
         if not all(versions):
-            unknown = iter(read([live for live, it in zip(others, versions, strict=True) if it is None]))
-            versions = [it or next(unknown) for it in versions]
+            unknown = iter(
+                read([live for live, version in zip(others, versions, strict=True) if version is None])
+            )
+            versions = [version or next(unknown) for version in versions]
         for number, version in zip(missing, versions, strict=True):
             found[number] = version
         self._keep(others, cast(list[bytes], versions))

@@ -185,7 +185,9 @@ def _sorted(rows: Iterator[Any], by: Callable[[Any], Any], order: int, limit: in
 def _with_values(view: View, rows: Iterator[Row]) -> Iterator[tuple[bytes, Row]]:
     for physicals, lives in in_columns(rows):
         key_values = map(kv_pb2.KeyValue.FromString, view.versions(live_revision_keys(lives)))
-        yield from zip([it.value for it in key_values], zip(physicals, lives, strict=True), strict=True)
+        yield from zip(
+            [key_value.value for key_value in key_values], zip(physicals, lives, strict=True), strict=True
+        )
 
 
 def _number(target: int, row: Row) -> int:

@@ -45,12 +45,12 @@ class Core:
     headers: Headers
 
     def quorum_round_trip_s(self) -> float:
-        return self.links.quorum_round_trip_s(self.node.soft_state.leader, self.node.raft.voters)
+        return self.links.quorum_round_trip_s(self.node.soft_state.leader, self.node.voters)
 
     def update_peers(self) -> None:
         """Update the peer links to the current membership. Stops serving if this node is no longer a
         member."""
-        cluster, node_id = self.membership.cluster, self.node.raft.node_id
+        cluster, node_id = self.membership.cluster, self.node.node_id
         if cluster.member(node_id) is None:
             self.links.is_removed.set()
         others = [member for member in self.membership.reachable_members if member.id != node_id]
@@ -78,42 +78,42 @@ def build_core(
         PeerIdentity(node_id, cluster.cluster_id, address, configuration.leader_priority),
         {},
         receive=lambda sender, messages: node.receive(sender, messages),
-        broken=lambda peer: node.stream_broken(peer),
-        restored=lambda peer: node.stream_restored(peer),
+        broken=lambda peer: node.on_stream_broken(peer),
+        restored=lambda peer: node.on_stream_restored(peer),
         dial=security.dial,
-        admit=lambda peer: node.raft.admit(peer),
-        ahead=lambda index: node.raft.note_change(index),
+        admit=lambda peer: node.admit_peer(peer),
+        ahead=lambda index: node.on_peer_ahead(index),
         configured={name: address_of(url) for name, url in configuration.members.items()},
     )
     clients = Clients(configuration.slow_request_s, configuration.audit_log, load=lambda: _load(node, store))
     admission, slow_work = FairAdmission(clients), SlowWork(configuration.slow_apply_s)
     node: Node = Node(
-        _raft_config(configuration, node_id, cluster),
-        recovered,
-        store,
-        partial(WriterThread, store),
-        state_machine,
-        links,
-        random.Random(),
-        slow_work,
-        admission.unsent,
-        membership.name_of,
+        raft_config=_raft_config(configuration, node_id, cluster),
+        recovered=recovered,
+        store=store,
+        start_writer=partial(WriterThread, store),
+        state_machine=state_machine,
+        links=links,
+        seed=random.Random(),
+        slow_work=slow_work,
+        unsent=admission.unsent,
+        name_of=membership.name_of,
     )
-    node.follow(membership.applied)
+    node.follow(membership.on_applied)
     writes = Writes(node, links, configuration.election_timeout_ms, configuration.limits)
     headers = Headers(node, membership.cluster_id, node_id)
     core = Core(
-        configuration,
-        store,
-        state_machine,
-        membership,
-        lineage,
-        links,
-        admission,
-        slow_work,
-        node,
-        writes,
-        headers,
+        configuration=configuration,
+        store=store,
+        state_machine=state_machine,
+        membership=membership,
+        lineage=lineage,
+        links=links,
+        admission=admission,
+        slow_work=slow_work,
+        node=node,
+        writes=writes,
+        headers=headers,
     )
     node.reads.network_s = core.quorum_round_trip_s
     core.update_peers()

@@ -68,42 +68,60 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
     )
     calls = _calls(core, duties)
     authenticator = Authenticator(
-        node, core.state_machine, calls.unary, duties.token_renewals, clients.forget_callers
+        node=node,
+        state_machine=core.state_machine,
+        unary=calls.unary,
+        renewals=duties.token_renewals,
+        policy_changed=clients.forget_callers,
     )
     clients.user_of = authenticator.user_name
     pacing = SendPacing(limits.WATCH_SENDS_PER_TURN, trio.lowlevel.checkpoint)
     watch = Watch(
-        node,
-        duties.publisher,
-        pacing,
-        headers,
-        configuration.election_timeout_ms,
+        node=node,
+        publisher=duties.publisher,
+        pacing=pacing,
+        headers=headers,
+        election_timeout_ms=configuration.election_timeout_ms,
         is_restored=bool(core.lineage.ancestors or restored_from(core.store)),
         progress_s=configuration.watch_progress_s,
     )
-    members = Cluster(node, core.membership, core.links, duties.changes, core.writes, headers)
+    members = Cluster(
+        node=node,
+        membership=core.membership,
+        links=core.links,
+        changes=duties.changes,
+        writes=core.writes,
+        headers=headers,
+    )
     backup_age = BackupAge()
     unguarded = [
         *_data_services(core, duties, calls),
         watch.service(),
         members.service(),
         *_operator_services(core, duties, calls.unary, security, backup_age),
-        Auth(node, authenticator, calls.unary, duties.token_renewals, headers, backup_age).service(),
+        Auth(
+            node=node,
+            authenticator=authenticator,
+            unary=calls.unary,
+            renewals=duties.token_renewals,
+            headers=headers,
+            backup_age=backup_age,
+        ).service(),
     ]
     guarded = [service.wrapped(authenticator.guarded) for service in unguarded]
-    health = Health(node, guarded, lambda: node.leaving or node.stands_aside)
+    health = Health(node, guarded, lambda: node.is_leaving or node.is_standing_aside)
     return Services(
         for_clients=with_reflection([*guarded, health.service()]),
         for_peers=MemberParts(
-            core.links,
-            core.writes,
-            duties.leases,
-            duties.copies,
-            members,
-            duties.alarms,
-            duties.comparison,
-            calls.streams,
-            duties.reclamation,
+            links=core.links,
+            writes=core.writes,
+            leases=duties.leases,
+            copies=duties.copies,
+            cluster=members,
+            alarms=duties.alarms,
+            comparison=duties.comparison,
+            sessions=calls.streams,
+            reclamation=duties.reclamation,
         ),
         metrics=_metrics(core, duties, security),
         members=members,
@@ -116,23 +134,37 @@ def _calls(core: Core, duties: Duties) -> _Calls:
     node, writes, headers = core.node, core.writes, core.headers
     quota = Quota(node, core.store, duties.alarms)
     streams = SessionStreams(
-        node, writes, core.state_machine, headers, core.membership, quota, duties.compactor
+        node=node,
+        writes=writes,
+        state_machine=core.state_machine,
+        headers=headers,
+        membership=core.membership,
+        quota=quota,
+        compactor=duties.compactor,
     )
-    session_writes = SessionWrites(node, core.links, writes, streams, headers)
-    gets = UnaryGets(node, writes, headers, core.quorum_round_trip_s, lambda: session_writes.revision)
+    session_writes = SessionWrites(
+        node=node, links=core.links, writes=writes, streams=streams, headers=headers
+    )
+    gets = UnaryGets(
+        node=node,
+        writes=writes,
+        headers=headers,
+        quorum_round_trip_s=core.quorum_round_trip_s,
+        written_revision=lambda: session_writes.revision,
+    )
     return _Calls(streams, session_writes, gets, Unary(node, writes, session_writes, headers))
 
 
 def _data_services(core: Core, duties: Duties, calls: _Calls) -> list[Service]:
     backend = NodeBackend(
-        core.node,
-        calls.unary,
-        core.writes,
-        calls.session_writes,
-        calls.gets,
-        duties.renewals,
-        duties.ttl_queries,
-        core.headers,
+        node=core.node,
+        unary=calls.unary,
+        writes=core.writes,
+        session_writes=calls.session_writes,
+        gets=calls.gets,
+        renewals=duties.renewals,
+        ttl_queries=duties.ttl_queries,
+        headers=core.headers,
     )
     queues = KeyQueues(calls.unary, core.state_machine, duties.publisher)
     return [
@@ -148,29 +180,35 @@ def _operator_services(
     core: Core, duties: Duties, unary: Unary, security: Security, backup_age: BackupAge
 ) -> list[Service]:
     node = core.node
-    alarms = AlarmCalls(duties.alarms, core.links, core.membership, core.writes, node.raft.node_id)
+    alarms = AlarmCalls(
+        alarms=duties.alarms,
+        links=core.links,
+        membership=core.membership,
+        writes=core.writes,
+        own_id=node.node_id,
+    )
     table = LeaderTable(
-        node,
-        core.membership,
-        core.lineage,
-        core.configuration.election_timeout_ms,
-        partial(_counters, core, security),
-        alarms.raised,
-        core.quorum_round_trip_s,
-        security,
-        backup_age,
-        duties.reporter.report,
+        node=node,
+        membership=core.membership,
+        lineage=core.lineage,
+        election_timeout_ms=core.configuration.election_timeout_ms,
+        counters=partial(_counters, core, security),
+        alarms=alarms.raised,
+        quorum_round_trip_s=core.quorum_round_trip_s,
+        certificates=security,
+        backup_age=backup_age,
+        node_report=duties.reporter.report,
     )
     maintenance = Maintenance(
-        node,
-        core.writes,
-        unary,
-        core.state_machine,
-        core.headers,
-        core.store,
-        alarms,
-        duties.defragmenter.defragment,
-        security.warnings,
+        node=node,
+        writes=core.writes,
+        unary=unary,
+        state_machine=core.state_machine,
+        headers=core.headers,
+        store=core.store,
+        alarms=alarms,
+        defragment=duties.defragmenter.defragment,
+        warnings=security.warnings,
     )
     usage = Usage(core.admission, unary, core.state_machine, backup_age)
     return [table.service(), usage.service(), maintenance.service()]
@@ -179,7 +217,7 @@ def _operator_services(
 def _counters(core: Core, security: Security) -> dict[str, int]:
     return {
         "reads_served": core.node.reads.served,
-        **{f"raft_{reason}": count for reason, count in core.node.raft.status().ignored_messages.items()},
+        **{f"raft_{reason}": count for reason, count in core.node.raft_status().ignored_messages.items()},
         **core.links.counters,
         **security.counters(),
     }
@@ -187,15 +225,15 @@ def _counters(core: Core, security: Security) -> dict[str, int]:
 
 def _metrics(core: Core, duties: Duties, security: Security) -> NodeMetrics:
     return NodeMetrics(
-        core.node,
-        core.store,
-        core.links,
-        duties.publisher.hub,
-        security,
-        core.membership,
-        duties.fetcher,
-        duties.alarms,
-        core.admission,
-        duties.copies,
-        core.slow_work,
+        node=core.node,
+        store=core.store,
+        links=core.links,
+        hub=duties.publisher.hub,
+        security=security,
+        membership=core.membership,
+        fetcher=duties.fetcher,
+        alarms=duties.alarms,
+        admission=core.admission,
+        copies=duties.copies,
+        slow_work=core.slow_work,
     )

@@ -143,7 +143,7 @@ class Cluster:
         while trio.current_time() < deadline:
             change.age_ms = min(int((trio.current_time() - began_at) * 1000), AGE_MAX_MS)
             leader = self._node.soft_state.leader
-            if self._node.leads:
+            if self._node.is_leader:
                 reply = await self._changes.execute(change, deadline)
             elif leader is not None:
                 remaining_s = deadline - trio.current_time() - limits.DEADLINE_MARGIN_S
@@ -165,7 +165,7 @@ class Cluster:
         except Status as failed:
             if self._node.soft_state.leader is not None or not errors.TIMEOUT.matches(failed):
                 raise
-        name = self._membership.name_of(self._node.raft.node_id)
+        name = self._membership.name_of(self._node.node_id)
         text = (
             f"member {name} has the cluster's data, but no quorum: start the members that are down. If a "
             'majority has lost its data, run `clientctl doctor`, and see "no quorum" in the runbook'
@@ -187,7 +187,7 @@ class Cluster:
             may_retry = failed.outcome == Outcome.NOT_DONE or change.action == _Change.UPDATE
             if may_retry and failed.code == errors.UNAVAILABLE:
                 return _NOT_DONE
-            if change.action == _Change.REMOVE and change.id == self._node.raft.node_id:
+            if change.action == _Change.REMOVE and change.id == self._node.node_id:
                 # Peers disconnect from a removed member, which loses the reply.
                 with trio.move_on_at(deadline):
                     await self._links.is_removed.wait()

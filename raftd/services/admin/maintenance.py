@@ -83,10 +83,10 @@ class Maintenance:
             dbSizeInUse=space.used_bytes,
             dbSizeQuota=self._alarms.quota_bytes,
             leader=leader or 0,
-            raftIndex=self._node.raft.commit_index,
-            raftTerm=self._node.raft.term,
+            raftIndex=self._node.commit_index,
+            raftTerm=self._node.term,
             raftAppliedIndex=self._node.tables.applied_index,
-            isLearner=self._node.raft.node_id not in self._node.raft.voters,
+            isLearner=self._node.is_learner,
             errors=[
                 *([] if leader else [errors.NO_LEADER.text]),
                 *map(_as_text, self._alarms.raised()),
@@ -141,9 +141,9 @@ class Maintenance:
         raise refusal(request)
 
     async def move_leader(self, request: rpc_pb2.MoveLeaderRequest, call: Call) -> rpc_pb2.MoveLeaderResponse:
-        if not self._node.leads:
+        if not self._node.is_leader:
             raise errors.NOT_LEADER.status()
-        if request.targetID not in self._node.raft.voters:
+        if request.targetID not in self._node.voters:
             raise errors.BAD_LEADER_TRANSFEREE.status()
         if request.targetID == self._node.soft_state.leader:
             return rpc_pb2.MoveLeaderResponse()

@@ -71,4 +71,4 @@ class Usage:
             return self._state_machine.sizes(reader, parsed, call.user).SerializeToString()
 
         read = Read(run, cost=Cost.SCAN, client=client_of(call))
-        return await self._unary.answered(read, call.deadline)
+        return await self._unary.read_bare(read, call.deadline)

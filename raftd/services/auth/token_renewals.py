@@ -111,7 +111,7 @@ class TokenRenewals:
                     is_stale = self.lifetime.expiry_s(node.cluster_time_ms()) > self.expiry_s()
                     if is_stale and node.policy.enabled and node.formats.knows_renewals:
                         await self._write(Kind.RENEW_TOKENS, b"", math.inf)
-            is_settling = node.leads and not node.is_settled
+            is_settling = node.is_leader and not node.is_settled
             pause_s = INTERVAL_S if is_settling else min(HOUSEKEEPING_S, self.lifetime.period_s)
             with trio.move_on_after(pause_s):
                 await changed.wait()

@@ -152,7 +152,7 @@ class ClientAccount(Holder):
                 ticket.defer(size_bytes)
                 return False
         call.ticket = None  # break the reference cycle
-        self._clients.ended(client, call)
+        self._clients.on_ended(client, call)
         if call.method.is_long:
             client.streams -= 1
             self.admission.streams -= 1
@@ -162,10 +162,10 @@ class ClientAccount(Holder):
             ticket.log_slow(now)
         return True
 
-    def refused(self, call: Call, status: Status) -> None:
+    def on_refused(self, call: Call, status: Status) -> None:
         if errors.is_refusal(status):
             client = self._clients.named(self.client.user, call)
-            self._clients.refused(client, call, call.method.name, b"", status)
+            self._clients.on_refused(client, call, call.method.name, b"", status)
 
     def count_messages(self, call: Call, received_bytes: int, sent_bytes: int) -> None:
         client = client_of(call)
@@ -180,7 +180,7 @@ class ClientAccount(Holder):
         if change_bytes > 0 and not has_share(held_bytes, lanes.queued_bytes, budgets.BUFFER_BYTES):
             raise queue_is_full()
 
-    def dropped(self, status: Status) -> None:
+    def on_dropped(self, status: Status) -> None:
         self.client.refusals += 1
         self._clients.refusals += 1
 
@@ -280,4 +280,4 @@ def identify_again(call: Call) -> None:
 def record_refusal(stream: ServedStream, operation: str, request: bytes, status: Status) -> None:
     """Count and audit a request that was refused without ending its stream."""
     if (ticket := ticket_of(stream)) is not None:
-        ticket.account.admission.clients.refused(ticket.client, ticket.call, operation, request, status)
+        ticket.account.admission.clients.on_refused(ticket.client, ticket.call, operation, request, status)

@@ -33,7 +33,9 @@ class BatchTicket(Ticket):
     def __init__(self, meter: "StreamMeter", batch: Batch | None, reads: Sequence[Read]) -> None:
         lanes = meter.admission.lanes
         if batch is None:
-            super().__init__(meter.client, lanes.reads, len(reads), sum([len(it.request) for it in reads]))
+            super().__init__(
+                meter.client, lanes.reads, len(reads), sum([len(read.request) for read in reads])
+            )
         else:
             super().__init__(meter.client, lanes.commands, len(batch.kinds), sum(map(len, batch.requests)))
         self.meter = meter
@@ -43,13 +45,15 @@ class BatchTicket(Ticket):
         self.last: int = reads[-1].id if batch is None else batch.sequences[-1]
 
     def start(self) -> None:
-        self.meter.decided(self, None)
+        self.meter.on_decided(self, None)
 
     def refuse(self, status: Status) -> None:
-        self.meter.decided(self, status)
+        self.meter.on_decided(self, status)
 
     def remaining_s(self) -> float:
-        sent_ms = [it.remaining_ms for it in self.reads] if self.batch is None else self.batch.remaining_ms
+        sent_ms = (
+            [read.remaining_ms for read in self.reads] if self.batch is None else self.batch.remaining_ms
+        )
         # Its stream is not read meanwhile, so one without a deadline can wait for ever.
         return max(sent_ms) / 1000 - (time.monotonic() - self.began_at) if all(sent_ms) else math.inf
 
@@ -63,12 +67,12 @@ class BatchTicket(Ticket):
 class StreamMeter:
     """One client's session stream, whose call has `ticket`. The owner must call `close`."""
 
-    def __init__(self, ticket: CallTicket, admitted: Admitted) -> None:
+    def __init__(self, ticket: CallTicket, on_admitted: Admitted) -> None:
         self.admission = ticket.account.admission
         self.client = ticket.client
         self._clients = self.admission.clients
         self._call = ticket.call
-        self._admitted = admitted
+        self._on_admitted = on_admitted
         self._waiting: BatchTicket | None = None
         self._flights: dict[int, dict[int, BatchTicket]] = {}
         """The batches in flight, by session, and by the number of the last operation."""
@@ -78,34 +82,34 @@ class StreamMeter:
         self.admission.sweeps[self._sweep] = None
 
     def admit(self, batch: Batch | None, reads: Sequence[Read]) -> None:
-        """Pass a batch to `admitted`, now or in its turn. The next one must wait until then."""
+        """Pass a batch to `on_admitted`, now or in its turn. The next one must wait until then."""
         ticket = BatchTicket(self, batch, reads)
         if ticket.last in self._flights.get(ticket.session, ()):
-            self._admitted(batch, reads, None)  # a retry of one in flight is not counted again
+            self._on_admitted(batch, reads, None)  # a retry of one in flight is not counted again
         else:
             self._waiting = ticket
             self.admission.admit(ticket)
 
-    def decided(self, ticket: BatchTicket, refusal: Status | None) -> None:
+    def on_decided(self, ticket: BatchTicket, refusal: Status | None) -> None:
         self._waiting = None
         self._flights.setdefault(ticket.session, {})[ticket.last] = ticket
         if self._clients.audit is not None and ticket.session:
-            numbers = [it.id for it in ticket.reads] if ticket.batch is None else ticket.batch.sequences
+            numbers = [read.id for read in ticket.reads] if ticket.batch is None else ticket.batch.sequences
             for index, number in enumerate(numbers):
                 self._audited[ticket.session, number] = ticket.operation(index)
-        self._admitted(ticket.batch, ticket.reads, refusal)
+        self._on_admitted(ticket.batch, ticket.reads, refusal)
 
     # Results.
 
-    def written(self, written: Written) -> None:
+    def on_written(self, written: Written) -> None:
         if self._audited:
-            self.answered(written.results())
+            self.on_results(written.results())
         elif flights := self._flights.get(written.session):
             for sequence in written.sequences:
                 if sequence in flights:
                     self._finish(flights[sequence], 0, False)
 
-    def answered(self, results: Sequence[Result]) -> None:
+    def on_results(self, results: Sequence[Result]) -> None:
         for session, sequence, code, text, body, outcome in results:
             is_refused = False
             if code or self._audited:
@@ -116,7 +120,7 @@ class StreamMeter:
             if flights is not None and sequence in flights:
                 self._finish(flights[sequence], len(body), is_refused)
 
-    def read(self, results: Sequence[ReadResult]) -> None:
+    def on_read_results(self, results: Sequence[ReadResult]) -> None:
         flights = self._flights.get(_READS, {})
         for number, code, text, body in results:
             is_refused = False
@@ -129,7 +133,7 @@ class StreamMeter:
         """Count and audit the result of one operation. Return True if it is a refusal."""
         operation, request = self._audited.pop((session, number), ("Session", b""))
         if isinstance(answer, Status) and errors.is_refusal(answer):
-            self._clients.refused(self.client, self._call, operation, request, answer)
+            self._clients.on_refused(self.client, self._call, operation, request, answer)
             return True
         if self._clients.audit is not None and session != _READS and operation != "Session":
             self._clients.audit.add(caller_of(self.client, self._call), operation, request, answer)

@@ -45,14 +45,14 @@ class Holder(Account):
     def count_unsent(self, change_bytes: int) -> None:
         self.unsent_bytes += change_bytes
         self.client.unsent_bytes += change_bytes
-        self.unsent.changed(self, change_bytes)
+        self.unsent.on_changed(self, change_bytes)
 
     def belongs_to(self, client: Client) -> None:
         self.client.unsent_bytes -= self.unsent_bytes
         self.client = client
         client.unsent_bytes += self.unsent_bytes
 
-    def dropped(self, status: Status) -> None:
+    def on_dropped(self, status: Status) -> None:
         """Called when stalled responses have been ended."""
 
 
@@ -109,7 +109,7 @@ class UnsentBytes(Admission):
         to read that, and meanwhile the others need the reserve."""
         return self.total_bytes - self._overshoot_bytes
 
-    def changed(self, holder: Holder, change_bytes: int) -> None:
+    def on_changed(self, holder: Holder, change_bytes: int) -> None:
         was_within_budget = self.total_bytes < BUFFER_BYTES
         self.total_bytes += change_bytes
         excess_bytes = max(0, self.total_bytes - BUFFER_BYTES)
@@ -167,7 +167,7 @@ class UnsentBytes(Admission):
                 stall_s, status = float(STALL_S), _STALLED
             with Contained("connection", holder.connection.close, peer=holder.connection.peer):
                 if holder.connection.drop_stalled(stall_s, status):
-                    holder.dropped(status)
+                    holder.on_dropped(status)
                     for read in list(self.deferred.get(holder, ())):
                         read.refuse(status)
 

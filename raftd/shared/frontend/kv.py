@@ -9,7 +9,7 @@ from raftd.shared.frontend.backend import Backend
 from raftd.shared.frontend.parsing import is_slow_to_check, parse
 from raftd.shared.frontend.range_stream import stream_range
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.session.fast_codec import begins_with_write, plain_get
+from raftd.shared.session.fast_codec import has_leading_write, plain_get
 from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call, Start
 from raftd.shared.transport.service import Service
@@ -34,7 +34,7 @@ class KV:
         descriptor = rpc_pb2.DESCRIPTOR.services_by_name["KV"]
         streams = {"RangeStream": partial(stream_range, self.range)}
         # etcd's client does not retry RangeStream, so a graceful stop has to wait for it.
-        return Service(descriptor, streams, starts, starts, finite=streams)
+        return Service(descriptor, handlers=streams, starts=starts, raw=starts.keys(), finite=streams.keys())
 
     def put(self, request: bytes, call: Call) -> None:
         self._backend.write(Kind.PUT, request, call)
@@ -47,7 +47,7 @@ class KV:
             self._backend.get(request, key, serializable, call)
 
     def txn(self, request: bytes, call: Call) -> None:
-        if begins_with_write(request):  # parsing would cost a proxy a tenth of the call
+        if has_leading_write(request):  # parsing would cost a proxy a tenth of the call
             self._backend.write(Kind.TXN, request, call)
         elif is_slow_to_check(request):
             call.spawn(

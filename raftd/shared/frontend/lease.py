@@ -14,14 +14,13 @@ from raftd.shared.frontend.backend import (
     fail_without_leader,
     wants_leader,
 )
-from raftd.shared.limits import COMMANDS_AT_ONCE
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call, Start
 from raftd.shared.transport.service import Handler, Service
 from raftd.shared.transport.stream import StreamEnded
 
-KEEPALIVES_AT_ONCE: Final = COMMANDS_AT_ONCE // 4
+KEEPALIVES_AT_ONCE: Final = 1024
 """How many of one stream's leases are renewed together."""
 
 
@@ -45,7 +44,9 @@ class Lease:
             "LeaseLeases": self._backend.leases,
         }
         handlers = {**queries, "LeaseKeepAlive": self.keep_alive}
-        return Service(rpc_pb2.DESCRIPTOR.services_by_name["Lease"], handlers, [*starts, *queries], starts)
+        return Service(
+            rpc_pb2.DESCRIPTOR.services_by_name["Lease"], handlers, starts=starts, raw=[*starts, *queries]
+        )
 
     async def keep_alive(self, call: Call) -> None:
         """Answer keepalives in order until the client half-closes. A lease that the caller may not renew ends

@@ -7,14 +7,13 @@ import trio
 from google.protobuf.message import DecodeError, Message
 
 from raftd.shared import errors
-from raftd.shared.budgets import SMALL_BYTES
 from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
 
 _Request = TypeVar("_Request", bound=Message)
 _Checked = TypeVar("_Checked")
 _P = ParamSpec("_P")
-CHECKED_INLINE_BYTES_MAX: Final = SMALL_BYTES // 2
+CHECKED_INLINE_BYTES_MAX: Final = 8 * 1024
 
 
 def is_slow_to_check(request: bytes) -> bool:

@@ -18,8 +18,13 @@ def with_reflection(services: Sequence[Service]) -> list[Service]:
         module.DESCRIPTOR.services_by_name["ServerReflection"]
         for module in (reflection_pb2, reflection_alpha_pb2)
     ]
-    reflection = _Reflection([*(it.name for it in services), *(it.full_name for it in descriptors)])
-    return [*services, *(Service(it, {"ServerReflectionInfo": reflection.serve}) for it in descriptors)]
+    reflection = _Reflection(
+        [*(service.name for service in services), *(descriptor.full_name for descriptor in descriptors)]
+    )
+    return [
+        *services,
+        *(Service(descriptor, {"ServerReflectionInfo": reflection.serve}) for descriptor in descriptors),
+    ]
 
 
 def _with_imports(files: Iterable[FileDescriptor]) -> dict[str, FileDescriptor]:
@@ -62,7 +67,7 @@ class _Reflection:
             case _:
                 raise KeyError
         files = _with_imports([file]).values()
-        response.file_descriptor_response.file_descriptor_proto.extend(it.serialized_pb for it in files)
+        response.file_descriptor_response.file_descriptor_proto.extend(file.serialized_pb for file in files)
 
 
 def _file_with(symbol: str) -> FileDescriptor:

@@ -63,6 +63,6 @@ def send_at_once(stream: MessageStream, pacing: SendPacing, message: Serialized)
     """Send a message directly if the stream is idle. Return False to leave it to the stream's writer, which
     also detects a disconnected client."""
     try:
-        return stream.takes_now() and pacing.may_send_at_once() and stream.offer(message)
+        return stream.is_writable() and pacing.may_send_at_once() and stream.offer(message)
     except (StreamEnded, Status):
         return False

@@ -31,8 +31,8 @@ class Replies:
     """The unsent results of one stream. They are batched into messages, and count for `holder` until they are
     sent. `meter` is told of each.
 
-    The owner runs `run` as a task, and calls `send_now` or `send_soon` after adding results. `sent` is called
-    after each message is sent.
+    The owner runs `run` as a task, and calls `send_now` or `send_soon` after adding results. `on_sent` is
+    called after each message is sent.
     """
 
     def __init__(
@@ -40,12 +40,12 @@ class Replies:
         stream: MessageStream,
         holder: Holder | None,
         meter: StreamMeter | None,
-        sent: Callable[[], None],
+        on_sent: Callable[[], None],
     ) -> None:
         self.backlog = Backlog(holder, BACKLOG_BYTES_MAX)
         self.meter = meter
         self._stream = stream
-        self._sent = sent
+        self._on_sent = on_sent
         self._results: list[Result] = []
         self._written: list[Written] = []
         self._read_results: list[ReadResult] = []
@@ -64,47 +64,47 @@ class Replies:
     def add_results(self, results: Sequence[Result], header_bytes: int = 0) -> None:
         """Add results of commands; `header_bytes` of each body are shared by all of them."""
         if self.meter is not None:
-            self.meter.answered(results)
+            self.meter.on_results(results)
         self._results += results
         overhead_bytes = RESULT_OVERHEAD_BYTES - header_bytes
-        self._added(sum([overhead_bytes + len(body) + len(text) for _, _, _, text, body, _ in results]))
+        self._on_added(sum([overhead_bytes + len(body) + len(text) for _, _, _, text, body, _ in results]))
 
     def add_written(self, written: Written) -> None:
         if self.meter is not None:
-            self.meter.written(written)
+            self.meter.on_written(written)
         self._written.append(written)
-        self._added(RESULT_OVERHEAD_BYTES + written.size_bytes)
+        self._on_added(RESULT_OVERHEAD_BYTES + written.size_bytes)
 
     def add_read_results(self, results: Sequence[ReadResult]) -> None:
         if self.meter is not None:
-            self.meter.read(results)
+            self.meter.on_read_results(results)
         sizes = [RESULT_OVERHEAD_BYTES + len(body) + len(text) for _, _, text, body in results]
         if sum(sizes) <= SERVER_LIMITS.message_bytes_max:
             self._read_results += results
-            self._added(sum(sizes))
+            self._on_added(sum(sizes))
             return
         for result, size_bytes in zip(results, sizes, strict=True):
             self._read_results.append(result)
-            self._added(size_bytes)
+            self._on_added(size_bytes)
 
     def set_not_leader(self, not_leader: NotLeader) -> None:
         """Notify the client that this node is not the leader, and will not execute its pending commands."""
         if self.meter is not None:
             self.meter.drop_commands()
         self._not_leader = not_leader
-        self._added(RESULT_OVERHEAD_BYTES)
+        self._on_added(RESULT_OVERHEAD_BYTES)
 
     def send_now(self) -> None:
         """Send the buffered results now. If earlier messages are queued or the stream is busy, leave it to
         `run`."""
-        if self._full or not self._open_bytes or not self._stream.takes_now():
+        if self._full or not self._open_bytes or not self._stream.is_writable():
             self._due.set()
             return
         self._close_message()
         contents, size_bytes = self._full.popleft()
         with suppress(StreamEnded, Status):  # the receiving task gets the same error
             self._stream.offer(encode_reply(*contents))
-        self._on_sent(size_bytes)
+        self._release(size_bytes)
 
     def send_soon(self) -> None:
         """Schedule `run` to send whatever is buffered when it next runs."""
@@ -125,7 +125,7 @@ class Replies:
                 await self._stream.send(reply)
                 del contents, reply  # it may be large, and the client slow
                 await self._stream.idle()
-                self._on_sent(size_bytes)
+                self._release(size_bytes)
 
     def drop(self) -> None:
         """Release the unsent results and the batches in flight after the stream has ended."""
@@ -134,7 +134,7 @@ class Replies:
             self.meter.close()
             self.meter = None
 
-    def _added(self, size_bytes: int) -> None:
+    def _on_added(self, size_bytes: int) -> None:
         self._open_bytes += size_bytes
         self.backlog.add(size_bytes)
         if (
@@ -149,6 +149,6 @@ class Replies:
         self._results, self._read_results, self._not_leader, self._written = [], [], None, []
         self._open_bytes = 0
 
-    def _on_sent(self, size_bytes: int) -> None:
+    def _release(self, size_bytes: int) -> None:
         self.backlog.add(-size_bytes)
-        self._sent()
+        self._on_sent()

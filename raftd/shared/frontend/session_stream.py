@@ -36,13 +36,15 @@ class SessionFrontend(ABC):
     def __init__(self, stream: ServedStream) -> None:
         self._stream = stream
         ticket = ticket_of(stream)
-        meter = None if ticket is None else StreamMeter(ticket, self._admitted)
-        self._replies = Replies(stream, account_of(stream), meter, self._on_reply_sent)
+        meter = None if ticket is None else StreamMeter(ticket, self._on_admitted)
+        self._replies = Replies(
+            stream=stream, holder=account_of(stream), meter=meter, on_sent=self._on_reply_sent
+        )
         self._requests: deque[Request] = deque()
         self._reads_left: Sequence[Read] = ()
         self._batches_left: deque[Batch] = deque()
         """These two are the rest of the current request."""
-        self._awaits_admission = False
+        self._is_awaiting_admission = False
         self._slow_step: Callable[[], Awaitable[None]] | None = None
         """Set by a subclass that has to wait before it can start something. Later requests wait too."""
         self._changed = trio.Event()
@@ -51,12 +53,12 @@ class SessionFrontend(ABC):
         """Handle requests until the client half-closes."""
         with suppress(StreamEnded):
             while True:
-                await self._stream.pass_all(self._arrived)
+                await self._stream.pass_all(self._on_requests)
                 while self._is_behind():
                     if self._slow_step is not None:
                         await self._slow_step()
                         self._slow_step = None
-                    elif self._must_wait():
+                    elif self._is_blocked():
                         await self._wait_change()
                     else:
                         await trio.lowlevel.checkpoint()
@@ -66,22 +68,22 @@ class SessionFrontend(ABC):
         self._changed = trio.Event()
         await self._changed.wait()
 
-    def _arrived(self, requests: Sequence[Request]) -> Sequence[Request] | None:
+    def _on_requests(self, requests: Sequence[Request]) -> Sequence[Request] | None:
         self._requests.extend(requests)
         self._start_some()
         return () if self._is_behind() else None
 
     def _is_behind(self) -> bool:
         has_parts = bool(self._requests or self._reads_left or self._batches_left)
-        return has_parts or self._awaits_admission or self._slow_step is not None
+        return has_parts or self._is_awaiting_admission or self._slow_step is not None
 
-    def _must_wait(self) -> bool:
-        return self._awaits_admission or self._slow_step is not None or self._is_full()
+    def _is_blocked(self) -> bool:
+        return self._is_awaiting_admission or self._slow_step is not None or self._is_full()
 
     def _start_some(self) -> None:
         """Start the next requests, but few enough that other work is not stalled."""
         cost = 0
-        while cost < COMMANDS_AT_ONCE and self._is_behind() and not self._must_wait():
+        while cost < COMMANDS_AT_ONCE and self._is_behind() and not self._is_blocked():
             if self._reads_left:
                 capacity = self._read_capacity()
                 reads, self._reads_left = self._reads_left[:capacity], self._reads_left[capacity:]
@@ -100,13 +102,13 @@ class SessionFrontend(ABC):
 
     def _admit(self, batch: Batch | None, reads: Sequence[Read]) -> None:
         if self._replies.meter is None or not (batch is None or batch.kinds):
-            self._admitted(batch, reads, None)
+            self._on_admitted(batch, reads, None)
         else:
-            self._awaits_admission = True
+            self._is_awaiting_admission = True
             self._replies.meter.admit(batch, reads)
 
-    def _admitted(self, batch: Batch | None, reads: Sequence[Read], refusal: Status | None) -> None:
-        self._awaits_admission = False
+    def _on_admitted(self, batch: Batch | None, reads: Sequence[Read], refusal: Status | None) -> None:
+        self._is_awaiting_admission = False
         self._changed.set()
         try:
             if refusal is not None:
@@ -123,7 +125,10 @@ class SessionFrontend(ABC):
             self._replies.add_read_results([ReadResult(read.id, code, text) for read in reads])
         else:
             self._replies.add_results(
-                [Result(batch.session, it, code, text, outcome=Outcome.NOT_DONE) for it in batch.sequences]
+                [
+                    Result(batch.session, sequence, code, text, outcome=Outcome.NOT_DONE)
+                    for sequence in batch.sequences
+                ]
             )
         self._replies.send_soon()
 

@@ -46,8 +46,8 @@ class ReadBatches(ABC):
         self._timer = trio.CancelScope()
 
     @abstractmethod
-    def _execute(self, batch: Sequence[BatchedRead], now: float, answered: Callable[[], None]) -> None:
-        """Start the reads and finish their calls later. Call `answered` once, with the first results."""
+    def _execute(self, batch: Sequence[BatchedRead], now: float, on_answered: Callable[[], None]) -> None:
+        """Start the reads and finish their calls later. Call `on_answered` once, with the first results."""
 
     @abstractmethod
     def _network_s(self) -> float:
@@ -90,13 +90,13 @@ class ReadBatches(ABC):
         else:
             self._poller.call_later(self._send)
 
-    def _answered(self, reads: int, sent_at: float) -> None:
+    def _on_answered(self, reads: int, sent_at: float) -> None:
         self._unanswered = max(0, self._unanswered - 1)
         self._unanswered_reads = max(0, self._unanswered_reads - reads)
         network_s = self._network_s()
         self._on_the_wire = min(int(network_s * 1000), _BATCHES_ON_THE_WIRE_MAX)
         now = trio.current_time()
-        self._delay.answered(now, now - sent_at - network_s)
+        self._delay.on_answered(now, now - sent_at - network_s)
         if self._delay.due_at == math.inf:
             self._send()
 
@@ -109,9 +109,9 @@ class ReadBatches(ABC):
         self._unanswered_reads += len(batch)
         self._expected = min(self._unanswered_reads, _EXPECTED_READS_MAX)
         try:
-            self._execute(batch, now, partial(self._answered, len(batch), now))
+            self._execute(batch, now, partial(self._on_answered, len(batch), now))
         except Exception as error:
-            # Start counting afresh, because `answered` may or may not be called.
+            # Start counting afresh, because `on_answered` may or may not be called.
             self._unanswered = self._unanswered_reads = 0
             end_all([call for call, _, _ in batch], error)
 

@@ -46,7 +46,7 @@ class UnaryWrites(ABC):
             raise errors.TOO_MANY_REQUESTS.not_done()
         session = self._sessions.get(call.user) or self._open_session(call.user)
         withdraw = session.begin(
-            kind, request, self._deadline(call.deadline), partial(self._finish, kind, request, call)
+            kind, request, self._deadline(call.deadline), partial(self._on_result, kind, request, call)
         )
         if not call.is_finished:
             call.withdraw = withdraw
@@ -67,18 +67,18 @@ class UnaryWrites(ABC):
         session = self._sessions[user] = Session(self._pipeline, _SESSION_LIMITS, user)
         return session
 
-    def _finish(self, kind: Kind, request: bytes, call: Call, result: Result) -> None:
-        self._pipeline.batching.caller_answered()
+    def _on_result(self, kind: Kind, request: bytes, call: Call, result: Result) -> None:
+        self._pipeline.batching.on_caller_answered()
         try:
             if result.outcome == Outcome.DEFINITE and result.code == errors.OK:
                 self.executed += 1
-                call.finish(self._reply(result.body, call.peer))
+                call.finish(self._complete_reply(result.body, call.peer))
             else:
-                self._failed(kind, request, call, result)
+                self._on_failed(kind, request, call, result)
         except Exception as error:  # it must not fail the other writes of the reply
             call.fail(error)
 
-    def _failed(self, kind: Kind, request: bytes, call: Call, result: Result) -> None:
+    def _on_failed(self, kind: Kind, request: bytes, call: Call, result: Result) -> None:
         call.finish(self._status_of(result))
 
     def _status_of(self, result: Result) -> Status:
@@ -103,6 +103,6 @@ class UnaryWrites(ABC):
         """Return the error for a write that timed out and is certainly not done."""
 
     @abstractmethod
-    def _reply(self, body: bytes, peer: str) -> Serialized:
+    def _complete_reply(self, body: bytes, peer: str) -> Serialized:
         """Return the reply to a successful write of the client at `peer`, and record its revision: as at a
         single etcd node, the client's serializable reads must see it from now on."""

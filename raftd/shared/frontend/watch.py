@@ -98,7 +98,7 @@ class WatchFrontend(ABC):
             with suppress(StreamEnded):
                 while True:
                     messages = await self._stream.receive_all()
-                    self._requests_arrived()
+                    self._on_requests()
                     self._is_in_burst = len(messages) >= BURST_REQUESTS_MIN
                     for number, message in enumerate(messages, 1):
                         if number % REQUESTS_PER_STEP == 0:
@@ -172,10 +172,10 @@ class WatchFrontend(ABC):
                         outbox.take()
                     self._capacity_freed.set()
                     self._outbox_shrank.unpark_all()
-                    self._sent()
+                    self._on_sent()
         self._nursery.cancel_scope.cancel()  # the client has disconnected
 
-    async def flushed(self) -> None:
+    async def wait_flushed(self) -> None:
         """Wait until all queued responses have been handed to the network, or the stream has ended."""
         while self._served is not None and len(self._served):
             await self._outbox_shrank.park()
@@ -196,7 +196,7 @@ class WatchFrontend(ABC):
         """Return the first key of each watch."""
 
     @abstractmethod
-    def _requests_arrived(self) -> None:
+    def _on_requests(self) -> None:
         """Discard cached reads of the store: only requests that arrive together may share one."""
 
     @abstractmethod
@@ -224,5 +224,5 @@ class WatchFrontend(ABC):
         """Send a progress notification once all of the stream's watches have caught up."""
 
     @abstractmethod
-    def _sent(self) -> None:
+    def _on_sent(self) -> None:
         """Resume the watches that were paused by backpressure, if there is capacity again."""

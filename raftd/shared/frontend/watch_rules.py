@@ -72,7 +72,8 @@ def refusal_of(reason: str) -> Status:
     _, _, text = reason.partition(" desc = ")
     statuses = [Status(code, text) for code in range(len(CODE_NAMES))]
     return next(
-        (it for it in statuses if refusal_text(it) == reason), Status(errors.INVALID_ARGUMENT, reason)
+        (status for status in statuses if refusal_text(status) == reason),
+        Status(errors.INVALID_ARGUMENT, reason),
     )
 
 

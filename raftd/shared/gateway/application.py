@@ -126,7 +126,7 @@ class Gateway:
         try:
             call.identity = exchange.admit(route.method.path)
         except Status as refused:
-            exchange.account.refused(call, refused)
+            exchange.account.on_refused(call, refused)
             raise
         requests = await self._parsed(exchange, route)
         self._traffic.count_messages(received_bytes=sum(map(len, requests)))

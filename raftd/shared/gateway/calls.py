@@ -27,7 +27,7 @@ class _Replies:
         self.unsent_bytes += _size_bytes(messages)
         self.changed.set()
 
-    def taken(self, stream: Stream, size: int) -> None:
+    def on_taken(self, stream: Stream, size: int) -> None:
         """Do nothing: all requests have already been read, so there is no flow control."""
 
 
@@ -48,11 +48,11 @@ async def call_stream(
     call.request = None if route.method.client_streaming else serialized.pop(0)
     replies = _Replies()
     call.carry(replies, Stream(0, 0))
-    call.arrived(serialized, True)
+    call.on_messages(serialized, True)
 
     async def answer() -> None:
         await call.run(account)
-        call.over()
+        call.on_closed()
         replies.changed.set()
 
     async with trio.open_nursery() as nursery:

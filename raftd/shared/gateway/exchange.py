@@ -7,7 +7,7 @@ from typing import Final
 import trio
 
 from raftd.shared import errors
-from raftd.shared.budgets import SMALL_BYTES, STALL_S
+from raftd.shared.budgets import STALL_S
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import TOKEN_METADATA
 from raftd.shared.gateway.encoding import compact
@@ -40,7 +40,7 @@ HTTP_STATUSES: Final = {
 BODY_BYTES: Final = LARGE_MESSAGE_BYTES_MAX * 4 // 3
 """The largest request body. It allows for base64, and is large enough that an oversized request hits the
 usual size check first."""
-_REQUEST_OVERHEAD_BYTES: Final = 2 * SMALL_BYTES
+_REQUEST_OVERHEAD_BYTES: Final = 32 * 1024
 _JSON: Final = b"application/json"
 _METADATA_PREFIX: Final = "grpc-metadata-"
 

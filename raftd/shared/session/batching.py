@@ -45,7 +45,7 @@ class BatchDelay:
         """True if the last answer is too old for its callers to be still expected."""
         return now - self._answered_at > self._hold_max_s
 
-    def answered(self, now: float, busy_s: float) -> None:
+    def on_answered(self, now: float, busy_s: float) -> None:
         """Record how long a message took. The time on the network must not count, because larger batches
         would not shorten it."""
         self._answered_at = now
@@ -76,16 +76,16 @@ class CommandBatching:
 
     def is_due(self, unsent: int, in_flight: int) -> bool:
         """True if the unsent commands are as many as all other active callers, or are a full batch."""
-        callers = in_flight + self._returning if self.expects_callers else in_flight
+        callers = in_flight + self._returning if self.is_expecting_callers else in_flight
         full_batch = max(self._worth, in_flight // _MESSAGES_IN_FLIGHT)
         return unsent > 0 and unsent >= min(callers, full_batch)
 
     @property
-    def expects_callers(self) -> bool:
+    def is_expecting_callers(self) -> bool:
         """Only a burst of answers counts, because independent callers would wait for each other."""
         return self._returning >= BURST
 
-    def caller_answered(self) -> None:
+    def on_caller_answered(self) -> None:
         """Record that a caller in another process has its answer, and may call again soon."""
         self._returning += 1
 
@@ -93,18 +93,18 @@ class CommandBatching:
         if self.delay.is_idle(now):
             self._returning = 0
 
-    def sent(self, now: float, ahead: int) -> None:
+    def on_sent(self, now: float, ahead: int) -> None:
         """Record a message with commands, which follows `ahead` commands in flight."""
         self._returning = 0
         if self._timed_at == math.inf:
             self._timed_at, self._ahead_of_timed = now, ahead
 
-    def answered(self, now: float, count: int) -> None:
+    def on_answered(self, now: float, count: int) -> None:
         self._ahead_of_timed -= count
         if self._ahead_of_timed < 0 and self._timed_at != math.inf:
             network_s = 0.0 if self._network_s is None else self._network_s()
-            self.delay.answered(now, now - self._timed_at - network_s)
+            self.delay.on_answered(now, now - self._timed_at - network_s)
             self._timed_at = math.inf
 
-    def stream_ended(self) -> None:
+    def on_stream_ended(self) -> None:
         self._timed_at, self._returning = math.inf, 0

@@ -283,7 +283,7 @@ class PendingCommands:
 
     # Failures and timeouts
 
-    def stream_ended(self, *, unprocessed: bool) -> None:
+    def on_stream_ended(self, *, unprocessed: bool) -> None:
         """Requeue the unanswered commands for the next stream, in order.
 
         `unprocessed` means that the server certainly did not read them.

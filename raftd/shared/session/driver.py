@@ -26,7 +26,7 @@ class Route(Protocol):
     async def next_attempt(self) -> Attempt:
         """Wait until a stream is needed, and return it. Raises Status if there is no server."""
 
-    async def attempt_ended(self, result: DriveResult) -> bool:
+    async def on_attempt_ended(self, result: DriveResult) -> bool:
         """React to the end of an attempt, and pause before the next. Return False to make no more."""
 
 
@@ -45,5 +45,5 @@ async def keep_driving(pipeline: Pipeline, route: Route) -> None:
             result = DriveResult(error=error)
         except (OSError, StreamEnded):
             pass  # like a stream that has ended without a reason
-        if not await route.attempt_ended(result):
+        if not await route.on_attempt_ended(result):
             return

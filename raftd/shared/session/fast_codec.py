@@ -57,7 +57,7 @@ def plain_get(request: bytes) -> tuple[bytes, bool] | None:
     return None
 
 
-def begins_with_write(txn: bytes) -> bool:
+def has_leading_write(txn: bytes) -> bool:
     """True if the first success operation of a serialized TxnRequest is a put or a delete. False is
     inconclusive. Detecting malformed bytes is left to protobuf."""
     at = 0

@@ -97,7 +97,7 @@ class PendingOperations:
             self._backoff_s = min(max(self._backoff_s * 2, self.limits.pause_min_s), self.limits.pause_max_s)
             self.paused_until = now + self._backoff_s * self._jitter()
 
-    def stream_ended(self, *, unprocessed: bool = False) -> None:
+    def on_stream_ended(self, *, unprocessed: bool = False) -> None:
         """Requeue the unanswered operations for the next stream, in order.
 
         `unprocessed` means that the server certainly did not read them, for example because it lacks the
@@ -105,8 +105,8 @@ class PendingOperations:
         """
         self.paused_until = -math.inf
         self.unavailable_reason = ""
-        self.commands.stream_ended(unprocessed=unprocessed)
-        self.reads.stream_ended()
+        self.commands.on_stream_ended(unprocessed=unprocessed)
+        self.reads.on_stream_ended()
 
     def expire(self, now: float) -> None:
         """Fail the operations whose deadlines have passed."""

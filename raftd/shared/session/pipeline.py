@@ -98,7 +98,7 @@ class Pipeline:
         return self._pending.totals.size
 
     @property
-    def connected(self) -> bool:
+    def is_connected(self) -> bool:
         """True while there is a stream."""
         return self._stream is not None
 
@@ -137,9 +137,9 @@ class Pipeline:
 
     def gather(self, queue: CommandQueue, count: int, size: int, deadline: float) -> None:
         """Record that commands were added to a queue. It is asked for them when the next message is due."""
-        if self.batching.expects_callers and not self.queues.gathered:
+        if self.batching.is_expecting_callers and not self.queues.gathered:
             self.batching.forget_callers_if_idle(trio.current_time())
-        self.queues.added(queue, count, size, deadline)
+        self.queues.on_added(queue, count, size, deadline)
         self._on_added()
 
     def take(
@@ -272,8 +272,8 @@ class Pipeline:
                 nursery.cancel_scope.cancel()
         finally:
             self._stream = None
-            self.batching.stream_ended()
-            self._pending.stream_ended(unprocessed=_was_never_read(end))
+            self.batching.on_stream_ended()
+            self._pending.on_stream_ended(unprocessed=_is_unread(end))
             self._on_capacity_freed()
         return end
 
@@ -283,7 +283,7 @@ class Pipeline:
             while True:
                 self._work = trio.Event()
                 now = trio.current_time()
-                is_due = self._is_due() or self.batching.delay.is_over(now, self._unsent())
+                is_due = self._is_due() or self.batching.delay.is_over(now, self._count_unsent())
                 if is_due and (request := self._next_request(now)) is not None:
                     await stream.send(request)
                     await trio.lowlevel.checkpoint()
@@ -299,17 +299,17 @@ class Pipeline:
                     # This process may have been descheduled: first read what has arrived meanwhile.
                     await trio.lowlevel.checkpoint()
 
-    def _unsent(self) -> int:
+    def _count_unsent(self) -> int:
         return self._pending.commands.unsent + self.queues.gathered
 
     def _is_due(self) -> bool:
         """True if a message should be sent now, or as soon as the current backoff ends. Reads never wait."""
         pending = self._pending
-        return bool(pending.reads.unsent) or self.batching.is_due(self._unsent(), pending.commands.sent)
+        return bool(pending.reads.unsent) or self.batching.is_due(self._count_unsent(), pending.commands.sent)
 
     def _hold(self) -> None:
         """Start the timer for unsent commands, if there are any and it is not running."""
-        if self.batching.delay.due_at == math.inf and (unsent := self._unsent()):
+        if self.batching.delay.due_at == math.inf and (unsent := self._count_unsent()):
             self.batching.delay.start(trio.current_time(), unsent)
             self._send_timer.deadline = min(self._send_timer.deadline, self.batching.delay.due_at)
 
@@ -323,7 +323,7 @@ class Pipeline:
         ahead = commands.sent
         request = self._pending.next_request(now)
         if commands.sent > ahead:
-            self.batching.sent(now, ahead)
+            self.batching.on_sent(now, ahead)
         return request
 
     def _fill_gathered(self, now: float) -> None:
@@ -351,7 +351,7 @@ class Pipeline:
                 summary = self._pending.receive(reply, now)
             finally:
                 self._is_busy = False
-            self.batching.answered(now, sent - self._pending.commands.sent)
+            self.batching.on_answered(now, sent - self._pending.commands.sent)
             served = served or summary.served
             self.replies_served += summary.served
             self._on_capacity_freed()
@@ -403,7 +403,7 @@ class Pipeline:
                 self._work.set()
             return
         while self._is_due():
-            request = self._next_request(trio.current_time()) if self._stream.takes_now() else None
+            request = self._next_request(trio.current_time()) if self._stream.is_writable() else None
             if request is None:
                 self._work.set()  # `_send` waits for the stream, or for the backoff to end
                 return
@@ -422,7 +422,7 @@ class Pipeline:
             self._capacity_waiters.unpark(count=free)
 
 
-def _was_never_read(end: DriveResult) -> bool:
+def _is_unread(end: DriveResult) -> bool:
     """True if no server read anything from the stream: there was no connection, no such service, or the
     credentials were rejected."""
     if end.served or end.error is None:

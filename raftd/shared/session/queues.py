@@ -35,7 +35,7 @@ class CommandQueues:
         self.blocked: dict[CommandQueue, None] = {}
         """The queues whose commands wait for a registration or for capacity."""
 
-    def added(self, queue: CommandQueue, count: int, size: int, deadline: float) -> None:
+    def on_added(self, queue: CommandQueue, count: int, size: int, deadline: float) -> None:
         self.gathering[queue] = None
         self.gathered += count
         self.count += count
@@ -43,7 +43,7 @@ class CommandQueues:
         if deadline < self.deadline:
             self.deadline = deadline
 
-    def removed(self, count: int, size: int) -> None:
+    def on_removed(self, count: int, size: int) -> None:
         self.count -= count
         self.size_bytes -= size
 

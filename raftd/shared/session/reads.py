@@ -136,7 +136,7 @@ class PendingReads:
             self.unsent = retries | self.unsent
         return [(finish, named(ReadResult, ended)) for finish, ended in deliveries]
 
-    def stream_ended(self) -> None:
+    def on_stream_ended(self) -> None:
         """Requeue the unanswered reads for the next stream, in order."""
         self.unsent, self._sent = self._sent | self.unsent, {}
 

@@ -168,7 +168,7 @@ class Session(CommandQueue):
 
         The next command must be the same one. It gets the same sequence number, so it is not executed twice.
         """
-        self._registration = registration = _Registration(session, self._finish)
+        self._registration = registration = _Registration(session, self._on_results)
         self._pipeline.resume(session, registration.numbering.first_outstanding, registration.finish)
 
     def abandon(self) -> None:
@@ -205,7 +205,7 @@ class Session(CommandQueue):
         bytes_max = self._pipeline.limits.request_bytes_max
         sizes = list(takewhile(bytes_max.__ge__, [len(request) for _, request, _, _ in commands]))
         queued, queued_bytes = len(self._queue), self._pipeline.queues.size_bytes
-        count = how_many_fit(sizes, lambda size, count: self._fits(size + queued_bytes, count + queued))
+        count = how_many_fit(sizes, lambda size, count: self._has_room(size + queued_bytes, count + queued))
         self._enqueue([_Command(self, *command) for command in commands[:count]])
         return count
 
@@ -250,7 +250,7 @@ class Session(CommandQueue):
         else:
             for command in commands:
                 del self._queue[command]
-        self._pipeline.queues.removed(len(commands), sum([command.size for command in commands]))
+        self._pipeline.queues.on_removed(len(commands), sum([command.size for command in commands]))
         return commands
 
     def fill(self, now: float) -> bool:
@@ -265,7 +265,7 @@ class Session(CommandQueue):
         for command in self._queue:
             if command.deadline <= now:
                 late.append(command)
-            elif self._fits(size := size + command.size, len(fitting) + 1):
+            elif self._has_room(size := size + command.size, len(fitting) + 1):
                 fitting.append(command)
             else:
                 break  # later ones wait too, so that small requests cannot starve a large one
@@ -289,7 +289,7 @@ class Session(CommandQueue):
 
     # The window
 
-    def _fits(self, size: int, count: int) -> bool:
+    def _has_room(self, size: int, count: int) -> bool:
         limits = self._limits
         return (
             self._registration is not None
@@ -325,7 +325,7 @@ class Session(CommandQueue):
             self._window_bytes -= command.size
         return commands
 
-    def _finish(self, registration: _Registration, ended: Results) -> None:
+    def _on_results(self, registration: _Registration, ended: Results) -> None:
         results = each_of(ended)
         commands = self._settle(registration, [result.sequence for result in results])
         retries = []
@@ -351,15 +351,15 @@ class Session(CommandQueue):
             self._registered = trio.Event()
             left_s = max(next(iter(self._queue)).deadline - now, self._limits.registration_timeout_min_s)
             ends_at = now + min(left_s, self._limits.registration_timeout_max_s)
-            self._pipeline.register(ends_at, self._finish_registration, self._user)
+            self._pipeline.register(ends_at, self._on_registered, self._user)
 
-    def _finish_registration(self, result: Result) -> None:
+    def _on_registered(self, result: Result) -> None:
         assert self._registered is not None, "no registration is in flight"
         self._registered.set()
         self._registered = None
         if result.outcome == Outcome.DEFINITE and result.code == errors.OK:
             registered = Registered.FromString(result.body)
-            self._registration = _Registration(registered.session, self._finish)
+            self._registration = _Registration(registered.session, self._on_results)
             self.cluster_id = registered.cluster_id
         elif not errors.TIMEOUT.matches(result):  # after a timeout, `fill` tries again
             # Even if the registration's own outcome is unknown, the commands that need it were never sent.

@@ -40,7 +40,7 @@ class Account:
         """Called when a call has finished, before its result is sent. Return False to withhold the result."""
         return True
 
-    def refused(self, call: Call, status: Status) -> None:
+    def on_refused(self, call: Call, status: Status) -> None:
         """Called for a call that is refused before `admit`."""
 
     def count_messages(self, call: Call, received_bytes: int, sent_bytes: int) -> None:

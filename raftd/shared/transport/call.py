@@ -154,10 +154,10 @@ class Call(StreamMessages):
         """See `ServedStream`."""
         return status_for(error, self._log)
 
-    def takes_now(self) -> bool:
+    def is_writable(self) -> bool:
         """False once the call has been ended, so that results produced meanwhile do not precede its
         status."""
-        return self.ended_by is None and super().takes_now()
+        return self.ended_by is None and super().is_writable()
 
     def at_end(self, callback: Callable[[], None]) -> None:
         """Call `callback` when the call ends, for whatever reason."""

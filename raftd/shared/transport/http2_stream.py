@@ -27,7 +27,7 @@ class Carrier(Protocol):
 
     def send_messages(self, stream: Stream, messages: Sequence[Serialized]) -> None: ...
 
-    def taken(self, stream: Stream, size: int) -> None: ...
+    def on_taken(self, stream: Stream, size: int) -> None: ...
 
 
 class StreamMessages:
@@ -58,7 +58,7 @@ class StreamMessages:
         self._outcomes: list[outcome.Outcome[Sequence[Any]]] = []
         """The result of `_consumer` for the caller of `pass_all`: leftover messages, or an exception."""
 
-    def arrived(self, messages: list[bytes], ended: bool) -> None:
+    def on_messages(self, messages: list[bytes], ended: bool) -> None:
         self._arrived += messages
         self._has_ended |= ended
         if self._consumer is not None and self._arrived:
@@ -77,7 +77,7 @@ class StreamMessages:
         if self._writable:
             self._writable.unpark_all()
 
-    def over(self) -> None:
+    def on_closed(self) -> None:
         """Close both directions. Messages that have already arrived can still be read."""
         self._has_ended = self._is_closed = True
         self._arrival.unpark_all()
@@ -96,7 +96,7 @@ class StreamMessages:
             if self._has_ended:
                 raise self._end()
             await self._arrival.park()
-        return decoded(self._decode, self._taken())
+        return decoded(self._decode, self._take_arrived())
 
     async def pass_all(self, take: _Take) -> Sequence[Any]:
         await trio.lowlevel.checkpoint_if_cancelled()
@@ -118,7 +118,7 @@ class StreamMessages:
 
     def _pass_on(self, take: _Take) -> None:
         try:
-            left = take(decoded(self._decode, self._taken()))
+            left = take(decoded(self._decode, self._take_arrived()))
         except Exception as error:
             self._outcomes.append(outcome.Error(error))
         else:
@@ -128,9 +128,9 @@ class StreamMessages:
         self._consumer = None
         self._arrival.unpark_all()
 
-    def _taken(self) -> list[bytes]:
+    def _take_arrived(self) -> list[bytes]:
         messages, self._arrived = self._arrived, []
-        self._carrier.taken(self._stream, self._stream.untaken_bytes)
+        self._carrier.on_taken(self._stream, self._stream.untaken_bytes)
         return messages
 
     def offer(self, message: Any) -> bool:
@@ -170,10 +170,10 @@ class StreamMessages:
     async def idle(self) -> None:
         """Does not yield to other tasks when the stream is idle."""
         await trio.lowlevel.checkpoint_if_cancelled()
-        while not (self._is_closed or self.takes_now()):
+        while not (self._is_closed or self.is_writable()):
             await self._writable.park()
 
-    def takes_now(self) -> bool:
+    def is_writable(self) -> bool:
         return not self._stream.unsent and self._carrier.unsent_bytes == 0
 
 

@@ -53,8 +53,8 @@ class _LocalCall(Call):
         self._client = client
 
     def _conclude(self) -> None:
-        self.over()
-        self._client.over()
+        self.on_closed()
+        self._client.on_closed()
 
     def _nursery(self) -> trio.Nursery:
         return self._tasks
@@ -91,11 +91,11 @@ class _Direction:
         self._delivered_bytes = self.unsent_bytes
         self._stream.is_delivering = True
         try:
-            self._receiver.arrived(messages, False)
+            self._receiver.on_messages(messages, False)
         finally:
             self._stream.is_delivering = False
 
-    def taken(self, stream: Stream, size: int) -> None:
+    def on_taken(self, stream: Stream, size: int) -> None:
         self.opposite.release()
 
     def release(self) -> None:

@@ -46,28 +46,45 @@ class Method:
         request, reply = GetMessageClass(descriptor.input_type), GetMessageClass(descriptor.output_type)
         is_stream = descriptor.client_streaming or descriptor.server_streaming
         return cls(
-            path_of(descriptor),
-            descriptor.client_streaming,
-            descriptor.server_streaming,
-            _as_is if raw else _encoder(request),
-            _as_is if raw else request.FromString,
-            _as_is if raw else _encoder(reply),
-            _as_is if raw else reply.FromString,
-            is_stream,
-            descriptor.name,
-            is_stream or waits,
-            is_finite,
+            path=path_of(descriptor),
+            client_streaming=descriptor.client_streaming,
+            server_streaming=descriptor.server_streaming,
+            encode_request=_as_is if raw else _encoder(request),
+            decode_request=_as_is if raw else request.FromString,
+            encode_reply=_as_is if raw else _encoder(reply),
+            decode_reply=_as_is if raw else reply.FromString,
+            is_stream=is_stream,
+            name=descriptor.name,
+            is_long=is_stream or waits,
+            is_finite=is_finite,
         )
 
     @classmethod
     def unknown(cls, path: str) -> "Method":
         """Return a method known only by its path, which is called with serialized bytes."""
-        return cls(path, True, True, _as_is, _as_is, _as_is, _as_is, True)
+        return cls(
+            path=path,
+            client_streaming=True,
+            server_streaming=True,
+            encode_request=_as_is,
+            decode_request=_as_is,
+            encode_reply=_as_is,
+            decode_reply=_as_is,
+            is_stream=True,
+        )
 
     @classmethod
     def unary(cls, path: str) -> "Method":
         """Like `unknown`, for one request and one reply."""
-        return cls(path, False, False, _as_is, _as_is, _as_is, _as_is)
+        return cls(
+            path=path,
+            client_streaming=False,
+            server_streaming=False,
+            encode_request=_as_is,
+            decode_request=_as_is,
+            encode_reply=_as_is,
+            decode_reply=_as_is,
+        )
 
 
 def path_of(descriptor: MethodDescriptor) -> str:

@@ -30,6 +30,7 @@ class Service:
         self,
         descriptor: ServiceDescriptor,
         handlers: Mapping[str, Handler],
+        *,
         raw: Collection[str] = (),
         starts: Mapping[str, Start] | None = None,
         waiting: Collection[str] = (),
@@ -59,7 +60,9 @@ class Service:
             for name, (method, start) in self.methods.items()
             if start is not unimplemented
         }
-        return Service(self._descriptor, {}, self._raw, starts, self._waiting, self._finite)
+        return Service(
+            self._descriptor, {}, raw=self._raw, starts=starts, waiting=self._waiting, finite=self._finite
+        )
 
 
 def in_task(handler: Handler) -> Start:

@@ -66,7 +66,7 @@ class MessageStream(Protocol):
         A sender that outpaces the network can batch its data meanwhile, and send it in one message.
         """
 
-    def takes_now(self) -> bool:
+    def is_writable(self) -> bool:
         """True if nothing is queued, so that `offer` would succeed and the message be sent at once."""
 
     def offer(self, message: Any) -> bool:

@@ -77,7 +77,7 @@ class Clients:
         client.address = address
         return client
 
-    def ended(self, client: Client, call: Call) -> None:
+    def on_ended(self, client: Client, call: Call) -> None:
         """Record a call that has its reply or status."""
         request, status, operation = call.request or b"", call.status, call.method.name
         reply_bytes = 0 if call.reply is None else len(call.reply)
@@ -85,7 +85,7 @@ class Clients:
         client.sent_bytes += reply_bytes
         is_refused = status is not None and errors.is_refusal(status)
         if status is not None and is_refused:
-            self.refused(client, call, operation, request, status)
+            self.on_refused(client, call, operation, request, status)
         elif (
             self.audit is not None
             and operation in CHANGES
@@ -96,7 +96,7 @@ class Clients:
         if self.samples.countdown <= 0:
             self.samples.add(client.name, operation, request, reply_bytes, is_refused)
 
-    def refused(self, client: Client, call: Call, operation: str, request: bytes, status: Status) -> None:
+    def on_refused(self, client: Client, call: Call, operation: str, request: bytes, status: Status) -> None:
         """Record a request that was refused for its credentials, its permissions or a limit."""
         client.refusals += 1
         self.refusals += 1

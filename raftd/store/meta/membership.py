@@ -112,13 +112,13 @@ def encode_membership(cluster: ClusterIdentity) -> bytes:
     the removed ids and a member's last two fields."""
     members = [[m.id, m.name, list(m.peer_urls), list(m.client_urls)] for m in cluster.members]
     document: list[Any] = [1, cluster.cluster_id, members]
-    expected = [[it.id, it.expected_name] for it in cluster.members if it.expected_name]
+    expected = [[member.id, member.expected_name] for member in cluster.members if member.expected_name]
     optional: list[Any] = [cluster.payload_format, expected]
     if (declared := cluster.declaration) is not None:
         optional.append([declared.generation, declared.members])
     while optional and not optional[-1]:
         optional.pop()
-    if cluster.removed or optional or any(it.role or it.directory_id for it in cluster.members):
+    if cluster.removed or optional or any(member.role or member.directory_id for member in cluster.members):
         for fields, member in zip(members, cluster.members, strict=True):
             fields += [int(member.role), member.directory_id]
         document = [MEMBERSHIP_FORMAT, cluster.cluster_id, members, list(cluster.removed), *optional]
@@ -134,7 +134,9 @@ def decode_membership(payload: bytes, table: str, index: int | str) -> ClusterId
             raise CorruptRecord(table, index, f"membership format {version!r} is not known")
         removed, payload_format = tuple(rest[0]) if rest else (), int(rest[1]) if len(rest) > 1 else 0
         expected = dict(rest[2]) if len(rest) > 2 else {}
-        decoded = tuple(replace(_member(*it), expected_name=str(expected.get(it[0], ""))) for it in members)
+        decoded = tuple(
+            replace(_member(*fields), expected_name=str(expected.get(fields[0], ""))) for fields in members
+        )
         declaration = _declaration(*rest[3]) if len(rest) > 3 else None
         return ClusterIdentity(cluster_id, decoded, removed, payload_format, declaration)
     except (ValueError, TypeError, AssertionError) as error:

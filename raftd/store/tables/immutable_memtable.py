@@ -117,7 +117,7 @@ class ImmutableMemtable:
         if _NOT_READ not in crcs:
             return crcs
         not_read = sorted(key for key, crc in zip(keys, crcs, strict=True) if crc == _NOT_READ)
-        found, records = columns([(bytes(key), bytes(it)) for key, it in cursor.getmulti(not_read)])
+        found, records = columns([(bytes(key), bytes(record)) for key, record in cursor.getmulti(not_read)])
         read = dict(zip(found, crcs_of(records), strict=True))
         return [read.get(key) if crc == _NOT_READ else crc for key, crc in zip(keys, crcs, strict=True)]
 

@@ -8,7 +8,7 @@ from raftd.kv.evaluate.parser import OPERATIONS_MAX, parse_single_key_write
 from raftd.services.request_decoding import check_command
 from raftd.shared.errors import TOO_MANY_OPERATIONS, Status
 from raftd.shared.etcd.transactions import is_read_only
-from raftd.shared.session.fast_codec import begins_with_write
+from raftd.shared.session.fast_codec import has_leading_write
 from raftd.shared.session.messages import Kind
 from tests.kv.operations import random_delete_range, random_put, random_txn
 from tests.support.kv.parsing import (
@@ -53,7 +53,7 @@ def test_valid_and_damaged_requests_are_read_as_by_protobuf_or_not_at_all(seed):
 def test_the_updates_of_kubernetes_are_read(revision, value_bytes):
     data = update(revision, bytes(value_bytes)).SerializeToString()
     assert is_read_as_by_protobuf(Kind.TXN, data)
-    assert begins_with_write(data)
+    assert has_leading_write(data)
 
 
 def test_a_transaction_of_very_many_operations_is_not_read():
@@ -69,7 +69,7 @@ def test_no_read_is_taken_for_a_write():
     for _ in range(1000):
         request = random_txn(random, 9)
         data = request.SerializeToString()
-        writes += begins_with_write(data)
-        assert not (begins_with_write(data) and is_read_only(request))
-        assert begins_with_write(damaged(random, data)) in (True, False)
+        writes += has_leading_write(data)
+        assert not (has_leading_write(data) and is_read_only(request))
+        assert has_leading_write(damaged(random, data)) in (True, False)
     assert writes > 100

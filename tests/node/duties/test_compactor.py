@@ -119,7 +119,7 @@ class BusyNode:
     """A slow leader with enough old versions for this many compaction steps."""
 
     def __init__(self, steps: int, answer_s: float) -> None:
-        self.leads, self.tables = True, self
+        self.is_leader, self.tables = True, self
         self.soft_state_changed = trio.Event()
         self.steps, self._answer_s = steps, answer_s
         self.in_flight = self.max_in_flight = 0

@@ -27,7 +27,7 @@ def small_gain(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def until_restarted(member: Member, server: object) -> None:
     with trio.fail_after(BOUND_S):
-        await until(lambda: member.server is not server and member.node.runs)
+        await until(lambda: member.server is not server and member.node.is_running)
 
 
 @pytest.mark.sample("1")

@@ -106,7 +106,7 @@ async def test_a_sick_member_serves_what_it_can_without_a_healthy_majority(tmp_p
         else:
             await second.stop()
         await until(lambda: is_open(sick))
-        await until(lambda: any(it.node.leads and it.node.gates.lacks_space for it in members.all))
+        await until(lambda: any(it.node.is_leader and it.node.gates.lacks_space for it in members.all))
         assert await refused(sick, KV["Put"], PUT) == NO_SPACE
         assert await sick.get(b"old") == b"v"
         assert (await sick.call(KV["DeleteRange"], rpc_pb2.DeleteRangeRequest(key=b"old"))).deleted == 1

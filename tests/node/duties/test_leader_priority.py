@@ -44,13 +44,13 @@ async def test_the_highest_healthy_priority_leads_and_the_arbiter_comes_last(tmp
     async with serving(tmp_path, 3, started=0) as members:
         arbiter, middle, preferred = members.all
         await start(members, -1, 0, 5)
-        await until(lambda: preferred.node.leads)
+        await until(lambda: preferred.node.is_leader)
         await preferred.stop()
-        await until(lambda: middle.node.leads)
+        await until(lambda: middle.node.is_leader)
         await arbiter.put(b"k", b"v")
         members.start(preferred)
         await preferred.process.is_ready.wait()
-        await until(lambda: preferred.node.leads)
+        await until(lambda: preferred.node.is_leader)
         for member in members.all:
             member.process.shutdown_forced = True
             await member.stop()
@@ -70,7 +70,7 @@ async def test_a_member_that_lags_is_not_handed_over_to(tmp_path, quick, monkeyp
         await until(lambda: not duty._health[lagging.node.raft.node_id].is_stable(trio.current_time() + 3600))
         monkeypatch.setattr("raftd.duties.leader_priority.PRIORITY_STABLE_S", 0.0)
         with structlog.testing.capture_logs() as log:
-            await until(lambda: other.node.leads)
+            await until(lambda: other.node.is_leader)
         handed_to = {line["member"] for line in log if line["event"].startswith("handing over")}
         assert handed_to == {f"{other.node.raft.node_id:x}"}
 

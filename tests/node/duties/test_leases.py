@@ -96,7 +96,7 @@ async def cluster_of(directory: Path) -> AsyncIterator[Cluster]:
         leases = {node: Leases(node, ELECTION_TIMEOUT_MS) for node in nodes.all}
         for each in leases.values():
             nursery.start_soon(supervise, each.run)
-        assert not any(node.leads for node in nodes.all)  # so they will see the no-op of the first term
+        assert not any(node.is_leader for node in nodes.all)  # so they will see the no-op of the first term
         yield Cluster(nodes, leases)
         nursery.cancel_scope.cancel()
 
@@ -151,7 +151,7 @@ async def test_a_leader_that_is_cut_off_renews_nothing(tmp_path: Path, autojump_
         await cluster.grant(1, 60)
         old = await cluster.nodes.leader()
         cluster.nodes.network.isolate(old.raft.node_id)
-        assert old.leads
+        assert old.is_leader
         with contextlib.suppress(errors.Status):
             assert await cluster.ask(1, renew=True, node=old) is None
 

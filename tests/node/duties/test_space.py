@@ -15,7 +15,7 @@ from raftd.duties.space_alarm import QUOTA_ALARM_MIN_S, SPACE_CHECK_S, SpaceAlar
 from raftd.kv.schema.log_entry import Command, Group
 from raftd.node.health import Health
 from raftd.node.write_gates import WriteGates
-from raftd.services.request_decoding import adds_data, without_new_data
+from raftd.services.request_decoding import has_new_data, without_new_data
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import MIB
@@ -103,7 +103,7 @@ def test_a_cleared_alarm_returns_if_the_disk_is_full_or_the_data_grow() -> None:
     ],
 )
 def test_which_commands_add_data(kind: Kind, request_: Any, adds: bool) -> None:
-    assert adds_data(kind, request_.SerializeToString()) is adds
+    assert has_new_data(kind, request_.SerializeToString()) is adds
 
 
 def test_the_other_commands_of_a_batch_are_kept() -> None:
@@ -180,12 +180,13 @@ async def test_a_new_leader_knows_who_is_over_quota(tmp_path: Path, disks: dict[
 def a_follower():
     raft = SimpleNamespace(node_id=1, voters=(1, 2))
     return SimpleNamespace(
-        leads=False,
+        is_leader=False,
         gates=WriteGates(),
         applier=SimpleNamespace(after_apply=[]),
         reads=SimpleNamespace(),
         health=Health(raft, 1, tuple),
-        raft=raft,
+        node_id=raft.node_id,
+        voters=raft.voters,
     )
 
 

@@ -142,8 +142,8 @@ async def test_members_defragment_one_after_the_other(
         await leader.call(KV["DeleteRange"], rpc_pb2.DeleteRangeRequest(key=b"large", range_end=b"largf"))
         await leader.call(KV["Compact"], rpc_pb2.CompactionRequest(revision=43, physical=True))
         with trio.fail_after(BOUND_S):
-            while any(it.server in servers or not it.node.runs for it in members.all):
-                assert sum(not it.node.runs or it.node.leaving for it in members.all) <= 1
+            while any(it.server in servers or not it.node.is_running for it in members.all):
+                assert sum(not it.node.is_running or it.node.is_leaving for it in members.all) <= 1
                 await trio.sleep(0.005)
         for member in members.all:
             assert size(member) < before / 4

@@ -121,7 +121,7 @@ def test_a_member_is_spoken_to_as_soon_as_the_log_names_it() -> None:
     membership = Membership(CLUSTER, StateMachine(), MemoryTransaction(TABLES), [entry])
     assert [member.id for member in membership.members] == [1, 2, 3]
     assert [member.id for member in membership.reachable_members] == [1, 2, 3, NEW_ID]
-    membership.applied(entry, None)
+    membership.on_applied(entry, None)
     assert membership.members == membership.reachable_members == added.members
 
 

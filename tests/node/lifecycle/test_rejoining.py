@@ -177,7 +177,7 @@ async def test_without_a_leader_only_a_declaration_that_removes_nobody_is_reache
         first, second = members.all
         await join(members, second)
         await second.stop()
-        await until(lambda: not first.node.leads)
+        await until(lambda: not first.node.is_leader)
         declared = dict(second.configuration.members)
         with trio.fail_after(BOUND_S):
             await reconcile(client, declared, timeout_s=0, only_remove=True)

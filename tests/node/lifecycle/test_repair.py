@@ -70,7 +70,7 @@ async def test_damage_at_two_of_three_members_stops_nobody(tmp_path: Path) -> No
             members.start(member)
             await member.process.is_ready.wait()
         leader = next(member for member in members.all if member not in harmed)
-        while not leader.node.leads:
+        while not leader.node.is_leader:
             request = rpc_pb2.MoveLeaderRequest(targetID=leader.node.raft.node_id)
             with suppress(Status):
                 await (await members.leader()).call(MOVE_LEADER, request)
@@ -137,7 +137,7 @@ async def test_an_older_copy_is_refused_by_the_next_leader_too(tmp_path: Path) -
         shutil.rmtree(directory)
         shutil.copytree(tmp_path / "image", directory)
         (await members.leader()).node.transfer_leadership(other.node.raft.node_id)
-        await until(lambda: other.node.leads)
+        await until(lambda: other.node.is_leader)
         members.start(follower)
         await follower.process.is_ready.wait()
         await until_rejoined(members, follower, node_id)

@@ -100,7 +100,7 @@ async def test_a_change_of_users_is_flushed_at_once(tmp_path, monkeypatch):
 @pytest.mark.parametrize(("index", "term", "is_pending"), [(6, 2, True), (7, 2, False), (6, 3, False)])
 def test_a_replay_ends_when_the_change_is_applied_or_overwritten(index, term, is_pending):
     replay = PolicyReplay([Entry(7, 2, EntryKind.COMMANDS, encode_payload(0, [single(Kind.AUTH, b"")]))])
-    replay.applied(Entry(index, term, EntryKind.NOOP, b""))
+    replay.on_applied(Entry(index, term, EntryKind.NOOP, b""))
     assert replay.is_pending == is_pending
 
 

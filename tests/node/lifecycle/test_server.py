@@ -151,7 +151,7 @@ async def about_to_end(
                 with trio.fail_after(BOUND_S):
                     await member.process.is_ready.wait()
             (member.server,) = made
-            await until(lambda: member.node.leads)
+            await until(lambda: member.node.is_leader)
             yield member
             await trio.sleep_forever()
     assert member.node.has_left_store

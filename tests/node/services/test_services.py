@@ -357,7 +357,7 @@ async def test_leadership_is_moved_where_it_was_asked_to(tmp_path: Path) -> None
         assert (await refused(followers[0], move, to(target)))[:2] == errors.NOT_LEADER
         assert (await refused(leader, move, to(99)))[:2] == errors.BAD_LEADER_TRANSFEREE
         await leader.call(move, to(leader.node.raft.node_id))
-        assert leader.node.leads
+        assert leader.node.is_leader
         await leader.call(move, to(target))
         assert (await members.leader()).node.raft.node_id == target
         await leader.put(b"k", b"v")

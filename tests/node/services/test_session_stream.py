@@ -324,7 +324,7 @@ async def test_a_stream_advances_while_others_hold_all_the_memory(
             request = rpc_pb2.RangeRequest(key=b"k").SerializeToString()
             await client.stream.send(encode_request(reads=[Read(number, request) for number in range(many)]))
             stream = client.served._stream
-            await until(lambda: leader.reads._held and not stream.takes_now())
+            await until(lambda: leader.reads._held and not stream.is_writable())
             assert client.served._replies.backlog.size_bytes < 2 * budgets.SMALL_BYTES
             with trio.fail_after(60):
                 while len(client.reads) < many:

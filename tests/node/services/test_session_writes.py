@@ -89,9 +89,9 @@ async def test_users_that_share_a_batch_keep_their_permissions(tmp_path, monkeyp
                     nursery.start_soon(call, "root", rpc_pb2.RangeRequest(key=b"secret", serializable=True))
                     nursery.start_soon(denied, rpc_pb2.RangeRequest(key=b"secret", serializable=True))
             leader = (await channel.members.leader()).node
-            led = channel.node.leads
+            led = channel.node.is_leader
             leader.transfer_leadership(None if led else channel.node.raft.node_id)
-            await until(lambda led=led: channel.node.has_leader and channel.node.leads != led)
+            await until(lambda led=led: channel.node.has_leader and channel.node.is_leader != led)
         assert (await call("root", rpc_pb2.RangeRequest(key=b"secret"))).kvs[0].version == 40
 
 

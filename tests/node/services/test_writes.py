@@ -40,7 +40,7 @@ class Process:
     replies: list[Reply | Status] = field(default_factory=list)
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         return self.soft_state.role is Role.LEADER
 
     def submit(self, submission: Submission) -> None:

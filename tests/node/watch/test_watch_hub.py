@@ -64,7 +64,7 @@ class Bench:
         if wanted is None:
             return False
         found = self.read(wanted.first, wanted.last, prev=wanted.wants_prev, only=wanted.only)
-        for _ in self.hub.caught_up(wanted, found):
+        for _ in self.hub.deliver_history(wanted, found):
             pass
         return True
 
@@ -321,7 +321,7 @@ def test_a_compaction_takes_nothing_that_was_read_before_it() -> None:
     found = bench.read(wanted.first, wanted.last)
     bench.write(b"b")
     bench.compacted_revision = 3
-    for _ in bench.hub.caught_up(wanted, found):
+    for _ in bench.hub.deliver_history(wanted, found):
         pass
     assert client.events(1) == [(2, b"a/1"), (2, b"a/2")]
     assert client.events(2) == []

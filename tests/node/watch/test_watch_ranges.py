@@ -12,7 +12,7 @@ RANGES = st.tuples(KEYS, st.one_of(st.none(), st.just(b"\x00"), KEYS)).map(
 )
 
 
-def holds(range_: KeyRange, key: bytes) -> bool:
+def has_key(range_: KeyRange, key: bytes) -> bool:
     start, end = range_
     return start <= key and (end is None or key < end)
 
@@ -39,7 +39,7 @@ def test_the_index_finds_what_a_linear_scan_finds(
             members[number] = (range_, index.add(range_, number))
         key = keys[number % len(keys)]
         found = sorted(member for group in index.matching(key) for member in group.members)
-        assert found == [member for member, (range_, _) in sorted(members.items()) if holds(range_, key)]
+        assert found == [member for member, (range_, _) in sorted(members.items()) if has_key(range_, key)]
 
 
 def test_members_of_one_range_share_a_group() -> None:

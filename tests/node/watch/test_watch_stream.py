@@ -502,14 +502,14 @@ async def test_a_watch_that_cannot_be_served_ends_alone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Watches of the past are served together. If that fails, one after the other is tried."""
-    caught_up = Hub.caught_up
+    caught_up = Hub.deliver_history
 
     def fail_for_one(hub: Hub, catch_up: CatchUp, batch: EventBatch) -> Iterator[None]:
         if any(watcher.key_range == key_range(b"bad", b"") for watcher in catch_up.watchers):
             raise IndexError
         return caught_up(hub, catch_up, batch)
 
-    monkeypatch.setattr(Hub, "caught_up", fail_for_one)
+    monkeypatch.setattr(Hub, "deliver_history", fail_for_one)
     async with one_client(tmp_path) as (nodes, client):
         for key in (b"a", b"bad", b"b"):
             await put(nodes, key)

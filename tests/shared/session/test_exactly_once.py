@@ -122,7 +122,7 @@ class ExactlyOnce(RuleBasedStateMachine):
             reply = Reply()
             reply.not_leader.leader = 3
             assert self.pending.receive(reply, self.now).not_leader is not None
-        self.pending.stream_ended()
+        self.pending.on_stream_ended()
         self.current = None
         self.results.clear()
 

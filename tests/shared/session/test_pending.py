@@ -116,7 +116,7 @@ def test_unavailable_is_not_final_for_a_write_that_may_have_been_done() -> None:
     pending, results = operations(), list[Result]()
     add(pending, 1, results, deadline=1.0)
     pending.next_request(0.0)
-    pending.stream_ended()
+    pending.on_stream_ended()
     pending.next_request(0.1)
     pending.receive(answer(Outcome.NOT_DONE, errors.UNAVAILABLE), 0.98)
     assert not results
@@ -174,7 +174,7 @@ def test_outcomes_after_a_retry(outcome: Outcome, code: int, told: Outcome | Non
     pending, results = operations(), list[Result]()
     add(pending, 1, results)
     pending.next_request(0.0)
-    pending.stream_ended()
+    pending.on_stream_ended()
     pending.next_request(0.0)
     pending.receive(answer(outcome, code), 0.0)
     assert [result.outcome for result in results] == ([] if told is None else [told])
@@ -186,7 +186,7 @@ def test_a_retry_that_the_leader_rejects_is_no_reason_to_leave_it(error: errors.
     pending = operations()
     add(pending, 1, [])
     pending.next_request(0.0)
-    pending.stream_ended()
+    pending.on_stream_ended()
     pending.next_request(0.0)
     summary = pending.receive(answer(Outcome.NOT_DONE, error.code), 0.0)
     assert (summary.again, summary.unavailable) == (True, False)
@@ -207,7 +207,7 @@ def test_kept_reads_go_to_the_next_upstream() -> None:
     request = pending.next_request(0.0)
     assert request is not None
     assert [(read.txn, read.min_revision) for read in asked(request).reads] == [(True, 5)]
-    pending.stream_ended()
+    pending.on_stream_ended()
     request = pending.next_request(0.0)
     assert request is not None
     (read,) = asked(request).reads
@@ -223,7 +223,7 @@ def test_not_leader_comes_after_the_results_beside_it() -> None:
     reply = answer(Outcome.DEFINITE, errors.OK)
     reply.not_leader.CopyFrom(NotLeader(leader=2, term=3))
     assert pending.receive(reply, 0.0).not_leader == NotLeader(leader=2, term=3)
-    pending.stream_ended()
+    pending.on_stream_ended()
     assert [result.sequence for result in results] == [1]
     assert sequences(pending.next_request(0.0)) == [(7, [2])]
 
@@ -236,7 +236,7 @@ def test_resending_keeps_the_order() -> None:
     for sequence in range(1, 11):
         add(pending, sequence, results)
     pending.next_request(0.0)
-    pending.stream_ended()
+    pending.on_stream_ended()
     sent = []
     while (request := pending.next_request(0.0)) is not None:
         sent += sequences(request)[0][1]
@@ -247,7 +247,7 @@ def test_upstream_without_the_service_leaves_no_doubt() -> None:
     pending, results = operations(), list[Result]()
     add(pending, 1, results)
     pending.next_request(0.0)
-    pending.stream_ended(unprocessed=True)
+    pending.on_stream_ended(unprocessed=True)
     pending.end_all(errors.UNIMPLEMENTED, "no such service")
     assert [(result.outcome, result.code) for result in results] == [(Outcome.NOT_DONE, errors.UNIMPLEMENTED)]
 

@@ -128,7 +128,7 @@ def test_remaining_time_is_computed_for_each_attempt() -> None:
     request = pending.next_request(9.0)
     assert request is not None
     assert [command.remaining_ms for command in asked(request).batches[0].commands] == [1000, 0]
-    pending.stream_ended()
+    pending.on_stream_ended()
     request = pending.next_request(9.9999)
     assert request is not None
     assert [command.remaining_ms for command in asked(request).batches[0].commands] == [1, 0]

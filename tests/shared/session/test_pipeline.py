@@ -119,7 +119,7 @@ async def test_unanswered_operations_move_to_the_next_upstream(autojump_clock: M
             theirs.close(Status(errors.UNAVAILABLE, "reset") if end == "failed" else None)
         await trio.testing.wait_all_tasks_blocked()
         assert len(ends) == 1
-        assert not pipeline.connected
+        assert not pipeline.is_connected
         second, theirs = in_memory_pair()
         nursery.start_soon(drive, pipeline, second, ends)
         again = await theirs.receive_all()

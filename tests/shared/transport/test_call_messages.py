@@ -115,6 +115,6 @@ async def test_what_a_cancelled_caller_has_not_taken_comes_first() -> None:
         nursery.start_soon(messages.pass_all, list)
         await wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
-        messages.arrived([b"1"], ended=False)
-    messages.arrived([b"2"], ended=False)
+        messages.on_messages([b"1"], ended=False)
+    messages.on_messages([b"2"], ended=False)
     assert [await messages.pass_all(list) for _ in range(2)] == [[b"1"], [b"2"]]

@@ -66,7 +66,7 @@ async def test_a_server_that_complains_is_asked_less_often(
         connection = DialedConnection(
             Mock(unsent_bytes=0), "127.0.0.1:1", "http", 1, Liveness(2, 1, without_calls=True)
         )
-        connection._arrived(frames.frame(frames.SETTINGS, 0, 0, b"") + complaint)
+        connection._on_data(frames.frame(frames.SETTINGS, 0, 0, b"") + complaint)
         asked = await pinged_at(monkeypatch, "127.0.0.1:1", 2)
         assert asked == pytest.approx([2, 2 + pause_s, 2 + 2 * pause_s, 3 + 2 * pause_s])
     assert await pinged_at(monkeypatch, "127.0.0.1:2", 0) == pytest.approx([2, 3])

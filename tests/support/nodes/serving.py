@@ -156,10 +156,10 @@ class Members:
         await until(
             lambda: (
                 len({it.node.soft_state.leader for it in running}) == 1
-                and any(member.node.leads for member in running)
+                and any(member.node.is_leader for member in running)
             )
         )
-        return next(member for member in running if member.node.leads)
+        return next(member for member in running if member.node.is_leader)
 
     async def followers(self) -> list[Member]:
         leader = await self.leader()

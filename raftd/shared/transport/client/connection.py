@@ -76,7 +76,7 @@ class DialedStream(StreamMessages):
     def close(self) -> None:
         """Cancel the call unless it has ended. Messages that have already arrived can still be read."""
         if not self._is_closed:
-            self.over()
+            self.on_closed()
             self._connection.leave_stream(self._stream)
 
     def _end(self) -> Exception:
@@ -129,9 +129,9 @@ class DialedConnection:
     def start(self) -> None:
         """Send the preface, and start receiving."""
         self._output.send()
-        self._socket.read_by(self._arrived, REPLIES_READ_BYTES)
+        self._socket.read_by(self._on_data, REPLIES_READ_BYTES)
 
-    def _arrived(self, data: bytes) -> None:
+    def _on_data(self, data: bytes) -> None:
         self._received_at = time.monotonic()
         try:
             if data:
@@ -218,7 +218,7 @@ class DialedConnection:
                     if event.messages:
                         owner.reply = event.messages[0]
                 elif owner is not None:  # None if the caller has gone
-                    owner.arrived(event.messages, False)
+                    owner.on_messages(event.messages, False)
             elif kind is Ended:
                 failure = None if event.code == 0 else _status(event.code, event.text, event.metadata)
                 self._finish(event.stream, failure, event.metadata)
@@ -304,7 +304,7 @@ class DialedConnection:
         self._http2.widen_window(stream, extra_bytes)
         self._send_soon()
 
-    def taken(self, stream: Stream, size: int) -> None:
+    def on_taken(self, stream: Stream, size: int) -> None:
         self._http2.taken(stream, size)
         if self._http2.outgoing.frames:
             self._send_soon()

@@ -64,10 +64,10 @@ class Traffic:
         self._received_bytes += received_bytes
         self._sent_bytes += sent_bytes
 
-    def opened(self, connection: Counted) -> None:
+    def on_opened(self, connection: Counted) -> None:
         self._open.add(connection)
 
-    def closed(self, connection: Counted) -> None:
+    def on_closed(self, connection: Counted) -> None:
         """Add a closed connection's bytes to the totals. Idempotent."""
         if connection in self._open:
             self._open.discard(connection)
@@ -77,9 +77,9 @@ class Traffic:
     @property
     def received_bytes(self) -> int:
         """The total received from clients, including the HTTP/2 framing of gRPC."""
-        return self._received_bytes + sum(it.received_bytes for it in self._open)
+        return self._received_bytes + sum(connection.received_bytes for connection in self._open)
 
     @property
     def sent_bytes(self) -> int:
         """The total sent to clients."""
-        return self._sent_bytes + sum(it.sent_bytes for it in self._open)
+        return self._sent_bytes + sum(connection.sent_bytes for connection in self._open)

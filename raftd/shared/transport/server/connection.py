@@ -119,7 +119,7 @@ class ServedConnection:
     def unsent_bytes(self) -> int:
         return self._output.unsent_bytes
 
-    def arrived(self, data: bytes) -> None:
+    def on_data(self, data: bytes) -> None:
         """Process data from the client; empty if it has disconnected."""
         self.received_bytes += len(data)
         try:
@@ -143,7 +143,7 @@ class ServedConnection:
             self._interval_began = now
             self._http2.new_interval()
             return
-        self.port.refused("slowed down: too many control frames", self.peer)
+        self.port.on_refused("slowed down: too many control frames", self.peer)
         self._socket.pause()
         self.port.tasks.start_soon(self._resume_later, self._interval_began + INTERVAL_S)
 
@@ -153,7 +153,7 @@ class ServedConnection:
             if not self._socket.is_closed:
                 self._http2.new_interval()
                 self._interval_began = when
-                self._socket.read_by(self.arrived)
+                self._socket.read_by(self.on_data)
 
     def drop_stalled(self, stall_s: float, status: Status) -> bool:
         now, outgoing = awake_time(), self._http2.outgoing
@@ -220,7 +220,7 @@ class ServedConnection:
         self._output.close()
         self._account.close()
         self._on_close(self)
-        self.port.traffic.closed(self)
+        self.port.traffic.on_closed(self)
         self.has_ended.set()
 
     # Input.
@@ -243,7 +243,7 @@ class ServedConnection:
                 self._http2.take_no_more()
                 self._finish_if_idle()
             elif kind is Broken:
-                self.port.refused(f"not HTTP/2: {event.text}", self.peer)
+                self.port.on_refused(f"not HTTP/2: {event.text}", self.peer)
         # The sender's ping waits behind its long message, perhaps in a middlebox, so show it a sign of life.
         if self._http2.is_receiving and (now := trio.current_time()) - self._pinged_at >= CHECK_S:
             self._pinged_at = now
@@ -272,7 +272,7 @@ class ServedConnection:
                 raise stopping()
         except Status as refused:
             route.calls.ended[refused.code] += 1
-            self._account.refused(call, refused)
+            self._account.on_refused(call, refused)
             self._end(stream, refused)
             return
         if event.timeout is not None and (timeout_s := grpc.parse_timeout(event.timeout)) is not None:
@@ -311,7 +311,7 @@ class ServedConnection:
             return  # already refused
         if call.is_page or call.method.client_streaming:
             self._account.count_messages(call, sum(map(len, messages)), 0)
-            call.arrived(messages, ended)
+            call.on_messages(messages, ended)
             return
         stream.untaken_bytes = 0
         if call.request is None and len(messages) == 1:
@@ -358,7 +358,7 @@ class ServedConnection:
                 self._http2.reply(stream, call.reply)
             self._output.send_soon(alone=not self._unary_calls)
         if call.is_carried:
-            call.over()
+            call.on_closed()
         else:
             # Break the cycle between call and stream, or a large reply would stay until a full garbage
             # collection.
@@ -387,7 +387,7 @@ class ServedConnection:
             # Events for many streams tend to come in bursts.
             self._output.send_soon(alone=len(self._http2.streams) <= options.FEW_STREAMS)
 
-    def taken(self, stream: Stream, size: int) -> None:
+    def on_taken(self, stream: Stream, size: int) -> None:
         self._http2.taken(stream, size)
         self._output.send_soon(alone=not self._unary_calls)
 
@@ -396,7 +396,7 @@ class ServedConnection:
         self._output.resume()
         if self._is_paused and not self._socket.is_closed and not self._output.unsent_bytes:
             self._is_paused = False
-            self._socket.read_by(self.arrived)
+            self._socket.read_by(self.on_data)
         for stream in self._http2.streams.values():
             _notify_writable(stream)
 
@@ -443,7 +443,7 @@ class ServedConnection:
             return
         if call.has_begun:
             if call.is_carried:
-                call.over()
+                call.on_closed()
             call.end(client_left())
         else:
             self._drop(call, CANCELLED)

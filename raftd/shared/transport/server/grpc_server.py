@@ -91,14 +91,14 @@ async def serve(
     try:
         ports = await _listen_on_all(addresses, priority, admission, listeners)
         port = Port(
-            services,
-            application,
-            guard,
-            log_failure,
-            receive_bytes,
-            traffic or Traffic(),
-            admission,
-            streams_max,
+            services=services,
+            application=application,
+            guard=guard,
+            log_failure=log_failure,
+            receive_bytes=receive_bytes,
+            traffic=traffic or Traffic(),
+            admission=admission,
+            streams_max=streams_max,
         )
         server = GrpcServer(port, serves_http2)
         async with trio.open_nursery() as port.tasks:
@@ -203,21 +203,30 @@ class GrpcServer:
                 if reason := self._port.why_not(certificate):
                     self._port.handshake_failed(reason, peer)  # its calls fail with the same reason
                 connection = served = ServedConnection(
-                    self._port, wrapped, peer, certificate, self.connections.discard
+                    port=self._port,
+                    connected=wrapped,
+                    peer=peer,
+                    certificate=certificate,
+                    on_close=self.connections.discard,
                 )
                 self.connections.add(served)
-                self._port.traffic.opened(served)
+                self._port.traffic.on_opened(served)
                 while not served.is_greeted and not wrapped.is_closed:
-                    served.arrived(data)
+                    served.on_data(data)
                     data = b"" if served.is_greeted else await wrapped.receive()
                 if not wrapped.is_closed:
-                    wrapped.read_by(served.arrived)
+                    wrapped.read_by(served.on_data)
                 return  # the poller serves the connection from here on
             if is_http1(data) and self._port.application is not None:
                 opening.stop()
                 scope, identity = self._port.scope_of(peer, certificate), self._port.identity_in(certificate)
                 connection = Http1Connection(
-                    wrapped, self._port.application, scope, self._port.admission, peer, identity
+                    connected=wrapped,
+                    application=self._port.application,
+                    scope=scope,
+                    admission=self._port.admission,
+                    peer=peer,
+                    identity=identity,
                 )
                 self._web_connections[connection] = certificate
                 try:
@@ -226,10 +235,10 @@ class GrpcServer:
                     del self._web_connections[connection]
             elif data.startswith(TLS_RECORD):
                 wrapped.send(answer_in_text("this port is plaintext: use http://"))
-                self._port.refused("speaks TLS, and this port is plaintext", peer)
+                self._port.on_refused("speaks TLS, and this port is plaintext", peer)
             elif data:
                 wrapped.send(answer_in_text("this port speaks gRPC, which is HTTP/2"))
-                self._port.refused("speaks neither HTTP/2 nor HTTP/1.1", peer)
+                self._port.on_refused("speaks neither HTTP/2 nor HTTP/1.1", peer)
         except BaseException:
             wrapped.close()
             if connection is not None:

@@ -21,7 +21,15 @@ from raftd.shared.transport.write_coalescing import Output
 
 def page_method(path: str) -> Method:
     """Return a placeholder method for a plain HTTP request."""
-    return Method(path, False, False, bytes, bytes, lambda reply: b"", bytes)
+    return Method(
+        path=path,
+        client_streaming=False,
+        server_streaming=False,
+        encode_request=bytes,
+        decode_request=bytes,
+        encode_reply=lambda reply: b"",
+        decode_reply=bytes,
+    )
 
 
 class Http2Responder:

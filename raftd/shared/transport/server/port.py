@@ -75,7 +75,7 @@ class Port:
         scheme = "https" if is_tls else "http"
         return {"client": (host.strip("[]"), int(port)), "admit": admit, "scheme": scheme}
 
-    def refused(self, reason: str, peer: str) -> None:
+    def on_refused(self, reason: str, peer: str) -> None:
         """Log a connection that cannot be served."""
         if self.guard is not None:
             self.guard.refused_connection(reason, peer)
