@@ -178,6 +178,7 @@ class Reads:
             self._route(replace(batch, failed_at=frozenset()))
 
     def _route(self, batch: _Batch) -> None:
+        """Send a batch to a node, or queue it. An unexpected error fails only its reader."""
         if batch.reader.has_left:
             return
         try:
@@ -229,6 +230,13 @@ class Reads:
             batch.reader.fail(error)
 
     def _deliver(self, batch: _Batch, member_id: int, results: Sequence[ReadResult]) -> None:
+        """Pass a node's results on to their reader, except those that are retried.
+
+        If the reader has no capacity, the results are dropped and their reads held. Reading again later is
+        safe and costs the proxy no memory, whereas pausing the node's stream would stall all the clients that
+        share it. The revisions are recorded before the client can see them, so that its next serializable
+        read cannot go back behind them.
+        """
         reader = batch.reader
         if any(result.code != errors.OK for result in results):
             results = self._final_results(batch, member_id, results)

@@ -171,7 +171,12 @@ class Feed:
         watch.next_revision = max(watch.next_revision, self.next_revision)
 
     def take(self, answer: EventBatch) -> None:
-        """Deliver events from a node, skipping duplicates."""
+        """Deliver events from a node, skipping duplicates.
+
+        A watch whose client is full leaves the feed, so that it delays no other, and catches up later.
+        `leave` moves a watch up to the feed's `next_revision`, which is why that advances only after the
+        delivery: otherwise such a watch would skip the batch that it could not take.
+        """
         batch = answer.since(self.next_revision)
         if batch is None:
             return

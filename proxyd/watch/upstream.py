@@ -335,6 +335,13 @@ class Upstream:
                     await trio.lowlevel.checkpoint()
 
     def _handle(self, response: WatchResponse) -> bool:
+        """Process a node's response. Return False if the stream should be left for another node.
+
+        A response without a watch id is a refusal, or else the answer to a progress request. That answer
+        covers only the watches that the node had created by then, so only confirmed feeds advance; any other
+        would skip events. It also shows that the node has survived those feeds, so the next suspect is tried
+        now. With one suspect at a time, a crash points at the feed that caused it.
+        """
         if response.watch_id == INVALID_WATCH_ID:
             if response.canceled:
                 return self._handle_refusal(response.cancel_reason)

@@ -14,7 +14,7 @@ from raftd.core.messages import Entry, EntryKind
 from raftd.core.progress import ProgressState
 from raftd.core.proposal import ChangeInProgress, NotLeader, Overloaded, Proposed
 from raftd.duties.alarms import Alarms
-from raftd.duties.member_rules import Situation, changed, removal_refusal
+from raftd.duties.member_rules import Situation, apply_change, removal_refusal
 from raftd.kv.applied import Applied
 from raftd.kv.schema.log_entry import COMMANDS_FORMAT, Kind, single
 from raftd.node.membership import Membership
@@ -140,7 +140,7 @@ class MemberChanges:
                 if change.action == change.DECLARE and began_at < self._declared_at:
                     return self._reply(0)  # the reply has the later declaration
                 before, term = self._membership.cluster, self._node.term
-                after, member_id = changed(before, change, self._situation())
+                after, member_id = apply_change(before, change, self._situation())
                 if change.action == change.JOIN:
                     self._asked_at = {it: at for it, at in self._asked_at.items() if after.member(it)}
                     self._asked_at[member_id] = trio.current_time()

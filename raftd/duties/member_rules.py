@@ -46,7 +46,7 @@ class Situation:
     """The new URLs that members have lately announced for themselves, and that are not recorded yet."""
 
 
-def changed(
+def apply_change(
     cluster: ClusterIdentity, change: MemberChange, situation: Situation
 ) -> tuple[ClusterIdentity, int]:
     """Return the cluster after the change, and the id of the affected member. Raises Status."""

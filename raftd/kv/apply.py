@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError
 
 from raftd.core.messages import Entry
 from raftd.kv.auth.authorization import Authorizer
-from raftd.kv.auth.commands import changed
+from raftd.kv.auth.commands import apply_change
 from raftd.kv.auth.policy import POLICY_VERSION, Policy
 from raftd.kv.auth.token_renewals import renew
 from raftd.kv.evaluate.on_apply import apply_txn, apply_write
@@ -188,7 +188,7 @@ class EntryApplier:
         results: list[ResultFields] = []
         for sequence, kind, key, request in _commands(group):
             if session is None:
-                result = _expired(session_id, sequence)
+                result = _expired_result(session_id, sequence)
             elif kind == _CLOSE:
                 sessions.close(session)
                 session = None
@@ -212,6 +212,13 @@ class EntryApplier:
             self._batch = WriteBatch()
 
     def _execute(self, session: int, sequence: int, kind: int, key: bytes, request: bytes) -> ResultFields:
+        """Execute one command, and return its result. It takes effect entirely or not at all.
+
+        A refusal needs no undoing, because every command makes all its checks before its first write. A bug
+        can strike halfway, so everything that a command may change is saved first. Every node meets the same
+        bug at the same command; if that stopped them, the cluster could never get past this entry. So the
+        command is undone, and its result is an error.
+        """
         if not key:
             self._write_batch()
         state, policy = self._state.fields(), self.policy
@@ -227,9 +234,9 @@ class EntryApplier:
                 else:
                     body = _EXECUTORS[kind](self, request)
             except Status as status:
-                return self._refused(Result(session, sequence, status.code, status.text))
+                return self._end_refused(Result(session, sequence, status.code, status.text))
             except DecodeError:
-                return self._refused(Result(session, sequence, INVALID_ARGUMENT, MALFORMED_REQUEST_TEXT))
+                return self._end_refused(Result(session, sequence, INVALID_ARGUMENT, MALFORMED_REQUEST_TEXT))
         except BUGS as bug:
             self._transaction.undo()
             self._state.restore(state)
@@ -243,7 +250,7 @@ class EntryApplier:
         self._store.end()
         return session, sequence, OK, "", body, _DEFINITE
 
-    def _refused(self, result: Result) -> ResultFields:
+    def _end_refused(self, result: Result) -> ResultFields:
         assert not self._store.has_changes, f"{result.text}, after a write"
         self._transaction.keep()
         return result
@@ -277,7 +284,7 @@ class EntryApplier:
         return header_only(self._store.revision)
 
     def _change_policy(self, data: bytes) -> bytes:
-        after = changed(self.policy, data)
+        after = apply_change(self.policy, data)
         if after is not self.policy:
             self._save_policy(after)
         return header_only(self._store.revision)
@@ -325,7 +332,7 @@ def _commands(group: Group) -> Iterator[tuple[int, int, bytes, bytes]]:
     return zip(group.sequences, group.kinds, group.keys, group.requests, strict=True)
 
 
-def _expired(session: int, sequence: int) -> ResultFields:
+def _expired_result(session: int, sequence: int) -> ResultFields:
     return Result(
         session, sequence, FAILED_PRECONDITION, SESSION_UNKNOWN_TEXT, outcome=Outcome.SESSION_EXPIRED
     )

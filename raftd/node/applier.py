@@ -98,10 +98,10 @@ class Applier:
         self._has_background_work = state_machine.is_deleting(self.tables)
         self._has_flush_ended = False
         self._worker_job: Callable[[], None] | None = None
-        """What the state is lent for, or is about to be."""
+        """The job for which the state is lent, or is about to be lent."""
         self._job_ready = trio.lowlevel.ParkingLot()
         self._lending = trio.Lock()
-        """Held while the state is lent. It is fair, so who waits for a view gets it before the next loan."""
+        """Held while the state is lent. It is fair, so a waiting `view` is served before the next loan."""
         self._in_use = threading.Lock()
         """Held by the worker, which a stopping node may have abandoned."""
         self._is_closed = self._has_failed = False
@@ -155,7 +155,12 @@ class Applier:
         """Do what is due: apply a slice of entries, begin or end a flush, or lend the state.
 
         `is_awaited` means that somebody waits for the entries. `is_flush_requested` is asked after they are
-        applied.
+        applied, because one of them may ask for a flush.
+
+        A finished flush is ended first, since that may end a stall, and the next flush cannot begin before.
+        Lending comes last, and only once: from then on the loop must leave the state alone. A background step
+        that is due goes ahead of an entry that needs the worker, or a steady flow of such entries would keep
+        a lazy deletion from ever finishing.
         """
         is_due, self._is_due = self._is_due, False
         if self._worker_job is not None:
@@ -234,7 +239,12 @@ class Applier:
         self._job_ready.unpark()
 
     async def run(self) -> None:
-        """Lend the state to a worker thread whenever `step` asks for it, until cancelled."""
+        """Lend the state to a worker thread whenever `step` asks for it, until cancelled.
+
+        The turn that follows a loan runs before the lock is released. It reports what the worker has applied,
+        so nobody who waits in `view` gets a state that is ahead of what `on_applied` has been told. If this
+        task is cancelled, `is_lent` stays True, because the abandoned worker may still be writing.
+        """
         # Our own limiter, because Trio's default one may be exhausted.
         limiter = trio.CapacityLimiter(1)
         while True:

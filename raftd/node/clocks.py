@@ -20,7 +20,7 @@ class TurnClock:
         self._config = config
         self._awake = trio.Event()
         self._alarm = trio.CancelScope()
-        """Its deadline ends the task's sleep."""
+        """The scope in which the node's task sleeps. Moving its deadline moves the next turn."""
         self.ticked_at = self._due_at = self._wake_at = self._moved_at = 0.0
 
     def start(self) -> None:

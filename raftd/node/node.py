@@ -23,6 +23,7 @@ from raftd.core.ready import LogRead, Ready, Role, SoftState
 from raftd.core.status import RaftStatus
 from raftd.kv import StateMachine
 from raftd.kv.applied import Applied
+from raftd.kv.auth.policy import Policy
 from raftd.kv.evaluate.evaluator import Evaluator
 from raftd.kv.evaluate.proposed_state import ProposedState
 from raftd.kv.mvcc.store import View
@@ -70,6 +71,14 @@ class Node:
     the result. The rest of the process asks the node.
     """
 
+    soft_state_changed: trio.Event
+    """Set, and replaced, whenever role, term, leader, health or `is_leaving` changes."""
+    policy: Policy
+    """Users, roles and permissions, as of the last applied entry."""
+    applied: list[OnApplied]
+    """Called on the Trio thread after each entry is applied. Use `follow` for one that keeps state."""
+    on_snapshot_needed: Callable[[int], None]
+    """Called repeatedly with the leader's id while its log no longer has the entries that this node lacks."""
     leader_changes = 0
     """The number of leaders that this node has seen, itself included."""
     is_leaving = False
@@ -111,13 +120,11 @@ class Node:
         self._log = log.bind(node=f"{raft_config.node_id:x}")
         self.soft_state = SoftState(self.raft.role, self.raft.term, self.raft.leader)
         self.soft_state_changed = trio.Event()
-        """Set, and replaced, whenever role, term, leader, health or `is_leaving` changes."""
 
         with store.read() as reader:
             self.tables = ApplyProgress(recovered.applied_index, recovered.base_term, state_machine, reader)
             self._cluster_clock = ClusterClock(state_machine.cluster_time_ms(reader))
             self.policy = state_machine.policy(reader)
-            """Users, roles and permissions, as of the last applied entry."""
         self.gates = WriteGates()
         self.health = Health(self.raft, raft_config.election_timeout_ticks, self.announce)
         self.formats = Formats(lambda: self.policy, lambda: links.payload_format)
@@ -140,14 +147,10 @@ class Node:
         self.reads = ReadScheduler(
             store, self.applier, self.tables, self._clock.wake, slow_work, unsent or UnsentBytes()
         )
-        self.applied: list[OnApplied] = [self._log_if_slow]
-        """Called on the Trio thread after each entry is applied. Use `follow` for one that keeps state."""
+        self.applied = [self._log_if_slow]
         self.rebuilds: dict[OnApplied, OnApplied] = {}
 
-        self.needs_snapshot: Callable[[int], None] = void
-        """Called repeatedly with the leader's id while its log no longer has the entries that this node
-        lacks."""
-
+        self.on_snapshot_needed = void
         self._arrived: list[Callable[[], None]] = []
         """Inputs for Raft, queued for the next turn."""
         self._after_results: list[Callable[[], None]] = []
@@ -422,8 +425,13 @@ class Node:
         self._turn_now()
 
     def _turn_now(self) -> None:
-        """Run a turn on the current task, or schedule one if a turn is running. Errors are raised by the
-        node's own task."""
+        """Run a turn on the current task, or schedule one if a turn is running.
+
+        A turn calls back into services, which may submit more work. Turns must not nest, so that work only
+        wakes the node's task. The current task may be serving a client or a peer, and an error of the turn is
+        none of its business: it is kept in `_failure`, no further turn runs, and the node's own task raises
+        it.
+        """
         if self._nursery is None or self._is_turning or self._failure is not None:
             self._clock.wake()
             return
@@ -440,6 +448,20 @@ class Node:
             self._clock.wake()
 
     def _turn(self, nursery: trio.Nursery) -> None:
+        """Process everything that has happened since the last turn. The order matters:
+
+        1. Completions from other threads come first, so that the rest of the turn works with what is durable
+           and applied by now.
+        2. Messages come before ticks. A heartbeat that has already arrived must reset the election timer
+           before that timer is checked.
+        3. Proposals and read rounds follow, when the node's role is up to date, and before Raft's output is
+           taken, so that they leave in this turn.
+        4. Applying comes after that output, because neither the peers nor the clients of evaluated writes
+           wait for it.
+        5. Last, the writer and Raft learn whether anybody waits for them. A log write that nobody waits for
+           does not wake this thread, and the leader may delay the entries of a follower that neither the
+           quorum nor a reader needs.
+        """
         writer = self._writer
         self._take_reports()
         self.applier.report_results()
@@ -488,7 +510,14 @@ class Node:
         )
 
     def _act_on(self, ready: Ready, nursery: trio.Nursery) -> None:
-        """Carry out a `Ready`, in the order that `raftd.core.ready` requires."""
+        """Carry out a `Ready`, in the order that `raftd.core.ready` requires.
+
+        A new role is announced first, so that the callbacks below see it. `messages` leave before the log
+        write begins, which lets the followers' disks work while the leader's does. `messages_after_write` are
+        promises about this node's disk, such as votes and acknowledgements. They wait for this write or, if
+        there is none, for the last one in flight: sent earlier, they could commit an entry that a crash then
+        loses.
+        """
         if ready.soft_state is not None:
             self._change_soft_state(ready.soft_state)
         if ready.committed:
@@ -507,7 +536,7 @@ class Node:
         for log_read in ready.log_reads:
             nursery.start_soon(self._load_log, log_read)
         if ready.snapshot_from is not None:
-            self.needs_snapshot(ready.snapshot_from)
+            self.on_snapshot_needed(ready.snapshot_from)
 
     def _take_reports(self) -> None:
         for report in self._writer.take_reports():
@@ -525,6 +554,13 @@ class Node:
         return self.state_machine.view(applier.tables) if applier.is_readable else None
 
     def _on_applied(self, entry: Entry, applied: Applied) -> None:
+        """Tell the rest of the node that an entry has been applied.
+
+        The node's own state is updated first, because the callbacks in `applied` read it. They in turn run
+        before the entry's deferred commands are answered, so a client that has been granted a lease, for
+        example, finds it known to whoever counts it down. A callback that fails does not stop the node,
+        unless the store has failed, or its state cannot be rebuilt.
+        """
         self.tables.on_applied(entry, applied)
         self.policy_replay.on_applied(entry)
         if applied.policy is not None and applied.policy is not self.policy:

@@ -166,9 +166,15 @@ class Proposals:
 
     def propose(self, raft: Raft, cluster_time_ms: int, *, logs_write_sets: bool) -> None:
         """Propose the waiting commands, in as few entries as the limits allow. They keep waiting while Raft
-        has too much in flight. `logs_write_sets` means that all members can read write sets."""
+        has too much in flight. `logs_write_sets` means that all members can read write sets.
+
+        Evaluating a command changes the evaluator's state as if the command were in the log already. So Raft
+        is asked first whether it would take an entry of this size, and the submissions leave `waiting` only
+        once it has. It may still refuse, because write sets can be larger than their commands. The evaluator
+        must then forget what it has evaluated, or later commands would see writes that no log contains.
+        """
         self._evaluator.begin_turn()
-        while self.waiting and self._evaluator.has_capacity:  # else the new entry's commit brings a turn
+        while self.waiting and self._evaluator.has_capacity:  # the rest waits for the next turn
             batch = self._next_batch()
             refusal = raft.refusal(sum(submission.size_bytes for submission in batch))
             if refusal is not None:
@@ -188,7 +194,7 @@ class Proposals:
                 users = proposed.users + users
                 payload = encode_payload(cluster_time_ms, proposed.commands + deferred, users=users)
             entry = raft.propose(payload)
-            if not isinstance(entry, Proposed):  # the replies have made it too large for now
+            if not isinstance(entry, Proposed):
                 if revision is not None:
                     self._evaluator.forget_last(self._last_index)
                 return
@@ -199,16 +205,33 @@ class Proposals:
             self._in_log[entry.index][entry.term] = proposed
 
     def _build_entry(self, batch: Sequence[Submission], cluster_time_ms: int) -> _Proposed:
-        """Build the next entry: first the write sets, then the deferred groups."""
+        """Evaluate the leading submissions of `batch`, and return what the next entry will hold. Those that
+        it leaves out keep waiting.
+
+        Every node applies an entry's write sets first, and its deferred commands after them. So once one
+        command is deferred, no later one may be evaluated into this entry: it would take effect ahead of its
+        predecessor. A submission can be split at that point. Its evaluated commands go into the write sets,
+        and their results wait in `_Deferred.known` for those of the rest.
+
+        What happens to the submissions after a deferred command depends on that command:
+
+        - If it changes no key, as a lease grant does not, the evaluator still knows the state after it. The
+          entry then ends before the next submission that changes keys, which can be evaluated into the next
+          entry. Deferring that one too would stop all evaluation until this entry is applied.
+        - If it may change keys, nothing can be evaluated until it is applied, so the rest of the batch is
+          deferred with it.
+
+        `claim_numbers` is called for deferred submissions too. Otherwise the evaluator would take a retry of
+        one of them for a new command, and it would run twice.
+        """
         evaluator = self._evaluator
         proposed = _Proposed(cluster_time_ms)
         size_bytes = 0
-        is_known = evaluator.revision is not None
-        """False after a deferred command that may change keys."""
+        is_state_known = evaluator.revision is not None
         for submission in batch:
             group = submission.group
-            if proposed.deferred and is_known and not has_no_key_changes(group):
-                break  # it can be evaluated if it goes into the next entry
+            if proposed.deferred and is_state_known and not has_no_key_changes(group):
+                break
             is_new = evaluator.claim_numbers(cluster_time_ms, group, submission.user)
             first_revision = (evaluator.revision or 0) + 1
             write_set = (
@@ -223,9 +246,9 @@ class Proposals:
                 proposed.revision = first_revision - 1 + write_set.revisions
             results = () if write_set is None else write_set.results(first_revision)
             if write_set is None or not is_whole:
-                others = group.between(count, len(group.sequences)) if count else group
-                proposed.deferred.append(_Deferred(submission, others, results))
-                is_known = is_known and has_no_key_changes(others)
+                rest = group.between(count, len(group.sequences)) if count else group
+                proposed.deferred.append(_Deferred(submission, rest, results))
+                is_state_known = is_state_known and has_no_key_changes(rest)
                 continue
             proposed.evaluated.append(submission)
             proposed.results.append(results)
@@ -235,7 +258,14 @@ class Proposals:
         return proposed
 
     def on_committed(self, entry: Entry) -> None:
-        """Answer the commands of a committed entry whose results are already known."""
+        """Answer the commands of a committed entry whose results are already known.
+
+        The term must match as well as the index, because another leader's entry may have been committed in
+        the place of ours. These replies leave before the entry is applied, so `answered_index` moves first: a
+        serializable read waits for that index, and thereby sees the write that its client has just been told
+        of. If anybody is left waiting at this index, `_awaited_index` has the entry applied without the usual
+        delay.
+        """
         pending = self._in_log.get(entry.index)
         if pending is None:
             return

@@ -49,7 +49,7 @@ class Read(Generic[R]):
     is_inline_only: bool = False
     """Fail with REPLY_TOO_LARGE if the event loop cannot answer, so that the caller sends a separate call."""
     min_revision: int = 0
-    """For read-your-writes."""
+    """The read waits until this revision is applied, so that a client sees its own writes."""
     min_applied_index: int = 0
     """Like `min_revision`, but also covers writes that create no revision."""
     deadline: float = math.inf
@@ -75,7 +75,11 @@ def read_nothing(reader: Reader, budget: Budget) -> bytes:
 
 
 async def run_read(submit: Callable[[Read[R]], None], read: Read[R]) -> R:
-    """Submit a read and return its reply. Raises what the read raises, or Status at its deadline."""
+    """Submit a read and return its reply. Raises what the read raises, or Status at its deadline.
+
+    The scheduler lifts the deadline of a read that it leaves to a worker, because a large range may rightly
+    take longer. That is why the deadline is checked again when it has passed.
+    """
     future: Future[R | Exception] = Future()
     read.done = future.set
     deadline = read.deadline

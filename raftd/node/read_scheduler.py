@@ -124,6 +124,9 @@ class ReadScheduler:
     def begin_round(self, raft: Raft) -> None:
         """Start one ReadIndex round for all reads that have arrived, if a leader is known.
 
+        A read never joins a round that has begun. The leader may have chosen that round's index before a
+        write that was acknowledged before the read arrived, and the read would miss it.
+
         A round costs the cluster more than several small reads, so as in etcd, the reads that arrive during
         one share the next. Only over a slow network do rounds overlap.
         """
@@ -227,7 +230,12 @@ class ReadScheduler:
 
     def _serve_on_loop(self) -> None:
         """Run queued reads until the slice is used up. While a worker has the state, they wait for the turn
-        that follows its return."""
+        that follows its return.
+
+        A read whose client has no capacity is held before it runs, not after, so that it takes no memory for
+        a reply. Running it later is safe, because its indexes are only a minimum: a newer state is as
+        correct.
+        """
         while self._for_loop and not self._applier.is_lent:
             if self._slice_rows >= SLICE_ROWS:
                 self._wake()

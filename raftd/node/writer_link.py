@@ -84,7 +84,7 @@ class WriterLink:
     def start(self) -> None:
         call_on_trio = event_loop.call_from_thread()
 
-        def done(reports: list[Report]) -> None:
+        def on_reports(reports: list[Report]) -> None:
             """Receive reports, on one of the writer's threads."""
             self._reports.append(reports)
             # Set before checking what is awaited, which a turn may be changing concurrently. At worst that
@@ -95,7 +95,7 @@ class WriterLink:
                 with contextlib.suppress(trio.RunFinishedError):
                     call_on_trio(self._turn)
 
-        self._writer = self._start(done)
+        self._writer = self._start(on_reports)
 
     async def close(self) -> None:
         assert self._writer is not None, "only a writer that has been started can be closed"

@@ -87,7 +87,11 @@ def plain_gets(
 
 
 def check_batch(batch: Batch, limits: Limits = ADMITTED) -> tuple[Group, Sequence[Result]]:
-    """Return the valid commands of a batch, and error results for the rest."""
+    """Return the valid commands of a batch, and error results for the rest.
+
+    This is where a `Batch`, the form on the wire, becomes a `Group`, the form in the log. A plain put is
+    split into its key and value here, once, so that nothing later has to parse it.
+    """
     session, refused = batch.session, []
     sequences, kinds, keys, requests = [], [], [], []
     for sequence, kind, request in zip(batch.sequences, batch.kinds, batch.requests, strict=True):

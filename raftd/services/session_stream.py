@@ -20,7 +20,7 @@ from raftd.kv.schema.tables import Reader
 from raftd.kv.schema.write_set import ResultFields
 from raftd.node.membership import Membership
 from raftd.node.node import Node
-from raftd.node.proposals import Refusal, Submission, in_entries, refusal_status
+from raftd.node.proposals import Refusal, Submission, in_entries
 from raftd.node.read import Budget, Read
 from raftd.services.reads import range_read, txn_read
 from raftd.services.request_decoding import (
@@ -37,7 +37,7 @@ from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
 from raftd.shared.admission.admission import client_of
 from raftd.shared.budgets import OPERATIONS
-from raftd.shared.errors import COMPACTED, NO_SPACE, OK, PERMISSION_DENIED_ERROR, Status
+from raftd.shared.errors import COMPACTED, NO_SPACE, OK, PERMISSION_DENIED_ERROR, TOO_MANY_REQUESTS, Status
 from raftd.shared.frontend.parsing import is_slow_to_check, off_trio_if_large, parse
 from raftd.shared.frontend.session_stream import SessionFrontend
 from raftd.shared.http2.chunks import Serialized
@@ -116,7 +116,7 @@ class SessionStream(SessionFrontend):
         self._user = stream.user
         self._wants_small_replies = stream.metadata.get(SMALL_REPLIES) == "true"
         self._is_send_scheduled = False
-        """True while `_on_turn_ended` is scheduled."""
+        """True if the node will call `_on_turn_ended` when its current turn has delivered its results."""
         self._epoch = 0
         self._pending_commands = 0
         self._reads: set[Read[Any]] = set()
@@ -145,6 +145,12 @@ class SessionStream(SessionFrontend):
         return READS_PER_STREAM_MAX - self._pending_reads
 
     def _start_commands(self, batch: Batch) -> None:
+        """Validate a batch and submit it, at once unless it has to wait for something.
+
+        It has to if a transaction is too large to validate on the event loop, during an alarm or a write
+        stall, and if the quota must be measured first. It then becomes the stream's slow step, so later
+        batches cannot overtake it.
+        """
         # Only for transactions does the validation time grow with the size.
         is_large = Kind.TXN in batch.kinds and any(map(is_slow_to_check, batch.requests))
         if not self._node.is_leader:
@@ -160,6 +166,11 @@ class SessionStream(SessionFrontend):
             self._submit(self._reply_to_refused(*check_batch(batch, self._service.writes.limits)))
 
     async def _check_and_submit(self, batch: Batch) -> None:
+        """Do what `_start_commands` could not do without waiting.
+
+        The alarms are read after the waits, because a write stall may end in one. Nothing is awaited between
+        `Quota.admit` and `_submit`, so that the quota's next measurement counts these commands.
+        """
         if self._node.gates.write_stall is not None:
             await self._node.gates.write_stall.wait()
         bounds = self._service.writes.limits
@@ -173,7 +184,7 @@ class SessionStream(SessionFrontend):
         self._submit(group)
 
     def _take_quota(self, batch: Batch) -> bool:
-        """True if the batch is certainly within the quota."""
+        """Charge a batch to the quota and return True, if it certainly fits without a new measurement."""
         quota = self._service.quota
         if quota is None or not quota.is_near:
             return True
@@ -183,6 +194,7 @@ class SessionStream(SessionFrontend):
         return self._node.gates.lacks_space or self._node.gates.is_corrupt
 
     def _reply_to_refused(self, group: Group, refused: Sequence[Result]) -> Group:
+        """Send the results of the commands that a check has refused, and return the group of the others."""
         if refused:
             self._reply(refused)
         return group
@@ -208,7 +220,8 @@ class SessionStream(SessionFrontend):
         return self._service.headers.prefix
 
     def _registered_prefix(self, group: Group) -> bytes:
-        """Return what tells a client the lineage of the session that `group` registers, if it does."""
+        """If a group registers a session, return the field that names the cluster's lineage in the reply;
+        otherwise nothing."""
         if set(group.kinds) != {Kind.REGISTER}:
             return b""
         return session_pb2.Registered(cluster_id=self._service.headers.cluster_id).SerializeToString()
@@ -296,35 +309,51 @@ class SessionStream(SessionFrontend):
 
     @ends_its_call
     def _on_answer(self, epoch: int, group: Group, answer: GroupResults | Refusal) -> None:
+        """Queue the replies to a group that was submitted in `epoch`. The node answers in one of three ways:
+
+        - `Written`: all commands were puts, and succeeded. They stay in this compact form on the wire.
+        - `Refusal`: no command was done.
+        - One result for each command, in any other case.
+        """
         if epoch != self._epoch:
             return
         self._pending_commands -= 1
-        if _COMPACT in group.kinds and not isinstance(answer, (Refusal, Written)):
-            answer = [
-                self._accept_if_preempted(group, number, result) for number, result in enumerate(answer)
-            ]
-        if answer is Refusal.OVERLOADED:
-            refused = refusal_status(answer)
-            self._reply(
-                [
-                    Result(group.session, sequence, refused.code, refused.text, outcome=Outcome.NOT_DONE)
-                    for sequence in group.sequences
-                ]
-            )
-        elif isinstance(answer, Refusal):
-            self._redirect_to_leader()
-        elif isinstance(answer, Written):
+        if isinstance(answer, Written):
             header = self._header_prefix()
             self._replies.add_written(Written(*answer[:3], header) if header else answer)
             self._send_after_turn()
-        elif prefix := self._header_prefix() if group.session else self._registered_prefix(group):
+        elif isinstance(answer, Refusal):
+            self._on_refusal(group, answer)
+        else:
+            self._reply(self._complete_results(group, answer))
+
+    def _on_refusal(self, group: Group, refusal: Refusal) -> None:
+        """Tell the client that a group was not done. Overload concerns only this group. Any other refusal
+        means that this node has lost its leadership, so the client is sent to the leader with all its pending
+        commands."""
+        if refusal is Refusal.OVERLOADED:
+            code, text = TOO_MANY_REQUESTS
+            self._reply(
+                [
+                    Result(group.session, sequence, code, text, outcome=Outcome.NOT_DONE)
+                    for sequence in group.sequences
+                ]
+            )
+        else:
+            self._redirect_to_leader()
+
+    def _complete_results(self, group: Group, results: Sequence[ResultFields]) -> list[Result]:
+        """Return results as the client gets them: with this node's header fields in each successful one."""
+        if _COMPACT in group.kinds:
+            results = [
+                self._accept_if_preempted(group, number, result) for number, result in enumerate(results)
+            ]
+        if prefix := self._header_prefix() if group.session else self._registered_prefix(group):
             results = [
                 (session, sequence, code, text, prefix + body if code == OK else body, outcome)
-                for session, sequence, code, text, body, outcome in answer
+                for session, sequence, code, text, body, outcome in results
             ]
-            self._reply(named(Result, results))
-        else:
-            self._reply(named(Result, answer))
+        return named(Result, results)
 
     def _accept_if_preempted(self, group: Group, number: int, result: ResultFields) -> ResultFields:
         """Turn the error of a compaction into success, if it was done already for lack of space."""
@@ -346,6 +375,8 @@ class SessionStream(SessionFrontend):
 
     @ends_its_call
     def _on_reads(self, ids: Sequence[int], read: Read[Any], answer: list[bytes] | Exception) -> None:
+        """Queue the results of the requests that one `Read` has answered. An empty body stands for a key that
+        the user may not read."""
         self._reads.remove(read)
         self._pending_reads -= read.count
         if isinstance(answer, Exception):
@@ -363,7 +394,11 @@ class SessionStream(SessionFrontend):
         self._send_after_turn()
 
     def _redirect_to_leader(self) -> None:
-        """Reject all pending commands with `not_leader`, naming the leader if it is known."""
+        """Reject all pending commands with `not_leader`, naming the leader if it is known.
+
+        This does not claim that they were not done: some may be in the log, and commit under the next leader.
+        The client sends them there under the same numbers, and gets their stored results.
+        """
         self._epoch += 1
         self._pending_commands = 0
         leader = self._node.soft_state.leader

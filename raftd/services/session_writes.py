@@ -52,18 +52,23 @@ class SessionWrites(UnaryWrites):
         self._headers = headers
         self._tasks: trio.Nursery
         self._tried = node.soft_state
-        """The state at the start of the current attempt, which `_attempt` cancels."""
+        """The leader and term for which the current stream was opened. Cancelling `_attempt` ends it."""
         self._attempt = trio.CancelScope()
         self.revision = 0
         """The highest revision returned for a write through this node."""
 
     def write(self, kind: Kind, request: bytes, call: Call) -> None:
-        """Execute a write, and finish its call. Raises Status."""
+        """Execute a write, and finish its call. Raises Status.
+
+        Normally the write goes straight into its user's session, and only the leader validates it. This node
+        validates it first, on a task, if there is no leader, so that an invalid write need not wait for one,
+        or if the write may exceed this node's own limits, which can differ from the leader's.
+        """
         if not self._links.all_take_commands:
             call.spawn(partial(self._write_for_old_members, kind, request, call))
         elif self._node.has_leader and len(request) <= REQUEST_BYTES_MAX and self._may_fit(request):
-            self.add(kind, request, call)  # the leader validates it
-        else:  # an invalid one need not wait for a leader, and the limits are this node's
+            self.add(kind, request, call)
+        else:
             call.spawn(partial(self._validate, kind, request), lambda _: self.add(kind, request, call))
 
     async def write_without_session(self, kind: Kind, request: bytes, deadline: float, user: str) -> bytes:
@@ -126,13 +131,15 @@ class SessionWrites(UnaryWrites):
                     self._attempt.cancel()
 
     def _is_current(self) -> bool:
+        """True if the current stream is still the one to use."""
         state, tried = self._node.soft_state, self._tried
         if state.leader is None:
             return len(self._pipeline) > 0  # the old leader alone may know a command's outcome
         return (state.leader, state.term) == (tried.leader, tried.term)
 
     async def next_attempt(self) -> Attempt:
-        """See `raftd.shared.session.driver.Route`."""
+        """Wait until a write is pending, and return a stream to the leader. Raises Status if there is
+        none."""
         await self._pipeline.wait_for_work()
         self._tried, self._attempt = self._node.soft_state, trio.CancelScope()
         if (leader := self._tried.leader) is None:

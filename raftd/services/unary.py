@@ -38,7 +38,7 @@ class Unary:
 
     @property
     def limits(self) -> Limits:
-        """See `Writes`."""
+        """The limits on the requests that this node admits to the log."""
         return self._writes.limits
 
     async def write(self, kind: Kind, request: bytes, deadline: float = math.inf, user: str = "") -> bytes:

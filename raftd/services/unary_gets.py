@@ -15,6 +15,13 @@ from raftd.shared.frontend.unary_reads import BatchedRead, ReadBatches, end_all
 from raftd.shared.transport.call import Call
 
 
+class _FirstAnswer:
+    """A batch may become several reads, which share this. The first to finish takes the batch's callback."""
+
+    def __init__(self, on_answered: Callable[[], None]) -> None:
+        self.on_answered: Callable[[], None] | None = on_answered
+
+
 class UnaryGets(ReadBatches):
     """Gets of one key's latest version. `add` takes the key of a linearizable one as the request.
 
@@ -36,7 +43,8 @@ class UnaryGets(ReadBatches):
         self._headers = headers
         self._written_revision = written_revision
         self._serializable: list[BatchedRead] | None = None
-        """The further serializable gets of this round of the poller, once it has had one."""
+        """The serializable gets that wait for the end of the poller's round. None until the round's first
+        one, which does not wait."""
 
     def add_serializable(self, key: bytes, call: Call) -> None:
         """Read a key at once if it is the first of its round, and otherwise with the rest of the round."""
@@ -54,7 +62,7 @@ class UnaryGets(ReadBatches):
 
     def _execute_serializable(self, batch: Sequence[BatchedRead]) -> None:
         try:
-            reads = self._reads(batch, [])
+            reads = self._reads(batch, None)
             for read in reads:
                 read.linearizable, read.min_revision = False, self._written_revision()
             self._node.read(*reads)
@@ -65,28 +73,28 @@ class UnaryGets(ReadBatches):
         return self._quorum_round_trip_s()
 
     def _execute(self, batch: Sequence[BatchedRead], now: float, on_answered: Callable[[], None]) -> None:
-        self._node.read(*self._reads(batch, [on_answered]))
+        self._node.read(*self._reads(batch, _FirstAnswer(on_answered)))
 
     def _reads(
-        self, batch: Sequence[BatchedRead], unanswered: list[Callable[[], None]]
+        self, batch: Sequence[BatchedRead], first_answer: _FirstAnswer | None
     ) -> list[Read[list[bytes]]]:
         by_user: dict[str, list[BatchedRead]] = {}
         for get in batch:
             by_user.setdefault(get[0].user, []).append(get)
         return [
-            self._read(user, gets[first : first + config.GETS_PER_BATCH], unanswered)
+            self._read(user, gets[first : first + config.GETS_PER_BATCH], first_answer)
             for user, gets in by_user.items()
             for first in range(0, len(gets), config.GETS_PER_BATCH)
         ]
 
     def _read(
-        self, user: str, gets: list[BatchedRead], unanswered: list[Callable[[], None]]
+        self, user: str, gets: list[BatchedRead], first_answer: _FirstAnswer | None
     ) -> Read[list[bytes]]:
         """Return one read for several gets. It uses the latest deadline; each client enforces its own."""
         calls = [call for call, _, _ in gets]
         return Read(
             partial(self._get_all, [key for _, key, _ in gets], user),
-            partial(self._finish, calls, unanswered),
+            partial(self._finish, calls, first_answer),
             count=len(calls),
             deadline=self._writes.deadline(max([call.deadline for call in calls])),
             client=user,
@@ -96,15 +104,16 @@ class UnaryGets(ReadBatches):
         return self._node.state_machine.get_all(reader, keys, user)
 
     def _finish(
-        self, calls: list[Call], unanswered: list[Callable[[], None]], answer: list[bytes] | Exception
+        self, calls: list[Call], first_answer: _FirstAnswer | None, answer: list[bytes] | Exception
     ) -> None:
         try:
             self._answer(calls, answer)
         except Exception as error:  # it must not end the node's turn
             end_all(calls, error)
-        if unanswered:
+        if first_answer is not None and first_answer.on_answered is not None:
             # Not from within the read scheduler, which the next batch would reenter.
-            self._poller.call_soon(unanswered.pop())
+            self._poller.call_soon(first_answer.on_answered)
+            first_answer.on_answered = None
 
     def _answer(self, calls: list[Call], answer: list[bytes] | Exception) -> None:
         if isinstance(answer, Exception):

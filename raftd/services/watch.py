@@ -166,9 +166,8 @@ class WatchStream(WatchFrontend):
     def _reason_to_refuse(self, request: rpc_pb2.WatchCreateRequest) -> str:
         if self._may_watch(key_range(request.key, request.range_end)):
             return ""
-        if (
-            not self._is_caught_up
-        ):  # this node may have missed a grant, and clients never resume a refused watch
+        if not self._is_caught_up:
+            # This node may have missed a grant, and clients never resume a refused watch.
             raise errors.NO_LEADER.status()
         return PERMISSION_DENIED_REASON
 
@@ -213,7 +212,8 @@ class WatchStream(WatchFrontend):
         return self._service.headers.complete_any(message)
 
     def notify_resume_points(self) -> None:
-        """See `Hub.notify_resume_points`."""
+        """Tell the client from which revision it can resume its watches, because the stream is about to
+        end."""
         self._hub.notify_resume_points(self._outbox)
 
     async def _notify_progress(self) -> None:

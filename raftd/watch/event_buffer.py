@@ -91,6 +91,15 @@ class EventBuffer:
             self._add_gap(applied.revision)
 
     def _add(self, transaction: Reader, applied: Applied) -> None:
+        """Queue an entry's events, or a gap in their place.
+
+        Applying never waits for watchers, and never keeps unbounded memory for them. Whatever does not fit
+        becomes a gap, which the publisher reads from the tables when it gets there. The first line does the
+        same for the revisions that were applied while nobody watched, so that the queue has no holes.
+
+        This may run on a worker while the Trio thread takes from the queue. That is why the size is the
+        difference of two counters, each of which only one side writes.
+        """
         self._add_gap(applied.first_revision - 1)
         has_capacity = self._added_bytes - self._taken_bytes < config.WATCH_QUEUED_BYTES
         found = changes_of(transaction, applied, wants_prev=self._hub.prev_kv_count > 0)
@@ -124,6 +133,12 @@ class EventBuffer:
             log_failure("watchers that missed the compacted events are cancelled", error)
 
     def _keep_before(self, transaction: Reader, entry: Entry) -> None:
+        """Read the gaps that the hub has not reached, as far as the entry compacts.
+
+        Their events exist only in the tables. Without this, a compaction right after a large write would
+        cancel watchers that have kept up. At most `MAX_KEPT_BATCHES` are saved; watchers that need more are
+        cancelled as compacted.
+        """
         self._add_gap(State.load(transaction).revision)
         while self._gaps and self._gaps[0].last <= self._hub.revision:
             self._gaps.popleft()

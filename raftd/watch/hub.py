@@ -12,6 +12,7 @@ sends the outboxes to the clients. Long operations are generators, which yield t
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from raftd.kv.mvcc.events import Change, EventFilter
@@ -79,7 +80,7 @@ class Watcher:
     group: "Group[Watcher] | None" = None
     was_synced: bool = False
     start_revision: int = 0
-    """Its first `next_revision`. A client that has seen no event resumes from there."""
+    """The revision at which the watch began. A client that has seen no event resumes from there."""
     wants_large_read: bool = False
     """True until the first events are sent, if the client expects them in one large response."""
 
@@ -212,7 +213,13 @@ class Hub:
             self.revision = self.complete_revision = max(self.revision, revision)
 
     def publish(self, batch: EventBatch) -> Iterator[None]:
-        """Deliver a batch to the synced watchers. Exhaust the iterator before publishing the next batch."""
+        """Deliver a batch to the synced watchers. Exhaust the iterator before publishing the next batch.
+
+        Other tasks add watchers while this yields. `revision` therefore moves first: a watcher that needs any
+        of this batch then counts as lagging, and does not join a delivery that is half over.
+        `complete_revision` moves last, because a progress notification promises that all events up to it have
+        been sent.
+        """
         assert batch.first == self.revision + 1, (batch.first, self.revision)
         self.revision = batch.last
         if batch.compacted_revision > batch.first:
@@ -223,7 +230,7 @@ class Hub:
             groups: dict[Group[Watcher], list[Change]] = {}
             yield from _assign(batch.changes, self._synced, groups)
             for group, changes in groups.items():
-                yield from self._deliver(list(group.members), changes, batch.last)
+                yield from self._deliver(list(group.members), changes, batch.last, hold_back=self._lag)
         self.complete_revision = batch.last
         self._answer_progress_requests()
 
@@ -268,9 +275,17 @@ class Hub:
         return CatchUp(first, self.revision, any(watcher.options.prev_kv for watcher in chosen), chosen)
 
     def deliver_history(self, catch_up: "CatchUp", batch: EventBatch) -> Iterator[None]:
-        """Deliver a history batch to the chosen watchers, and sync those that have caught up. A new watcher
-        of a compacted revision is cancelled even if its events still exist; one that was synced before is
-        served as long as they do."""
+        """Deliver a batch from the history to the chosen watchers, and sync those that have caught up.
+
+        A new watcher of a compacted revision is cancelled even if its events still exist; one that was synced
+        before is served as long as they do.
+
+        Watchers may have been cancelled since they were chosen, and `revision` may have moved on, so both are
+        checked anew. The last loop does not yield. A watcher is compared with `revision` and joins the synced
+        ones in one step, so no batch can be published in between and be missed. The loop also moves watchers
+        that had no events in the batch past it, but not the stuck ones, which would skip the events that they
+        could not take.
+        """
         compacted_revision = max(batch.compacted_revision, self._compacted_revision())
         index: RangeIndex[Watcher] = RangeIndex()
         for watcher in catch_up.watchers:
@@ -286,8 +301,9 @@ class Hub:
         groups: dict[Group[Watcher], list[Change]] = {}
         yield from _assign(batch.changes, index, groups)
         stuck: set[Watcher] = set()
+        hold_back = partial(_note_stuck, stuck)
         for group, changes in groups.items():
-            yield from self._deliver(list(group.members), changes, batch.last, stuck)
+            yield from self._deliver(list(group.members), changes, batch.last, hold_back=hold_back)
         for watcher in catch_up.watchers:
             if not self._is_lagging(watcher) or watcher in stuck:
                 continue
@@ -317,38 +333,46 @@ class Hub:
     # Delivery
 
     def _deliver(
-        self, watchers: Iterable[Watcher], changes: list[Change], last: int, stuck: set[Watcher] | None = None
+        self,
+        watchers: Iterable[Watcher],
+        changes: list[Change],
+        last: int,
+        *,
+        hold_back: Callable[[Watcher, int], None],
     ) -> Iterator[None]:
-        """Put the changes into the watchers' outboxes. A synced watcher with a full outbox starts lagging; a
-        lagging one is added to `stuck`."""
+        """Put the changes, which cover the revisions up to `last`, into the outboxes of the watchers of one
+        range.
+
+        The events are encoded once for all watchers that have the same options and need the same revisions.
+        Encoding may yield, and a client may cancel its watch at any yield, so `is_active` is checked only
+        afterwards.
+
+        A watcher gets all of its events or none. It gets none if its outbox is full, or if it wants previous
+        values and the changes were collected without them. `hold_back` is then called with the revision of
+        the first event that it misses, and must see to it that the history serves the watcher from there.
+        """
         shared: dict[tuple[EventOptions, int], list[Serialized]] = {}
         for number, watcher in enumerate(watchers):
             if number % self._limits.slice_watchers == self._limits.slice_watchers - 1:
                 yield
-            if not watcher.is_active or (stuck is None and watcher.group is None):
-                continue
             begin = watcher.next_revision if watcher.next_revision > changes[0].revision else 0
             variant = watcher.options, begin
             parts = shared.get(variant)
             if parts is None:
-                parts = shared[variant] = yield from self._parts(watcher, changes)
-                if not watcher.is_active or (stuck is None and watcher.group is None):
-                    continue
-            if not parts:
+                parts = shared[variant] = yield from self._encode_events(watcher, changes)
+            if not (parts and watcher.is_active):
                 continue
             if watcher.outbox.backlog.free_bytes <= 0 or (
                 watcher.options.prev_kv and any(change.with_prev is None for change in changes)
             ):
                 revision = next(change.revision for change in changes if watcher.is_interested_in(change))
-                if stuck is None:
-                    self._lag(watcher, revision)
-                else:
-                    watcher.next_revision = revision
-                    stuck.add(watcher)
+                hold_back(watcher, revision)
                 continue
             self._send(watcher, parts, last)
 
-    def _parts(self, watcher: Watcher, changes: Iterable[Change]) -> Generator[None, None, list[Serialized]]:
+    def _encode_events(
+        self, watcher: Watcher, changes: Iterable[Change]
+    ) -> Generator[None, None, list[Serialized]]:
         """Return the events that the watcher wants, one blob for each message."""
         parts: list[Serialized] = []
         part: list[bytes] = []
@@ -414,6 +438,12 @@ class Hub:
                 outbox.put(control_response(header_only(revision), watcher.id))
 
     def _answer_progress_requests(self) -> None:
+        """Answer the progress requests that can be answered now.
+
+        The answer tells the client that every watch of its stream has had all events up to a revision, and
+        the client may resume from there. So it waits while one of them lags, and while a batch is half
+        delivered.
+        """
         for outbox in list(self._progress_requests):
             assert outbox.asked_progress is not None
             if self.complete_revision < max(outbox.asked_progress, outbox.shown_revision):
@@ -429,6 +459,12 @@ class Hub:
             outbox.shown_revision = self.complete_revision
             outbox.put(control_response(header_only(self.complete_revision), INVALID_WATCH_ID))
         self._stop_if_idle()
+
+
+def _note_stuck(stuck: set[Watcher], watcher: Watcher, next_revision: int) -> None:
+    """Leave a lagging watcher at the first event that it could not take."""
+    watcher.next_revision = next_revision
+    stuck.add(watcher)
 
 
 def _message_of(pieces: list[bytes], joined_pieces: int) -> Serialized:

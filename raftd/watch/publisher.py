@@ -114,6 +114,12 @@ class Publisher:
                 await self._publish_from(first, last, partial(self._read, limiter, holding))
 
     async def _publish_from(self, first: int, last: int, read: _ReadEvents) -> None:
+        """Publish the next batch of events, which begins at `first` and ends at `last` or earlier.
+
+        An error in reading or delivering it must neither lose events nor stop all watches. So the hub moves
+        on regardless, and the watchers that were not served start lagging. The history then serves them, one
+        by one if that fails too, and only a watch that fails alone is cancelled.
+        """
         hub = self.hub
         try:
             batch = await self._next_events(first, last, read)

@@ -59,7 +59,7 @@ SERVES_ALL = {
     "raftd.watch.hub.Hub.on_catch_up_failed",
     "raftd.watch.hub.Hub.on_publish_failed",
     "raftd.services.keepalive_forwarding.KeepAliveForwarder._next_batch",
-    "raftd.services.auth.authentication.Authenticator._applied",
+    "raftd.services.auth.authentication.Authenticator._on_applied",
     "proxyd.watch.upstream.Upstream.ask_progress",
     "proxyd.routing.keepalives._Renewal.settle",
     "proxyd.routing.keepalives._Waiter.on_answered",

@@ -1,6 +1,7 @@
 """Enforces the structure that docs/design/architecture.md describes: layers and import rules."""
 
 import ast
+import re
 import sys
 from collections.abc import Iterable, Iterator
 from functools import cache
@@ -304,6 +305,20 @@ def test_only_its_own_package_reaches_into_the_raft_of_a_node() -> None:
         for node in nodes(path)
         if isinstance(node, ast.Attribute) and node.attr == "raft" and not within(module, {"raftd.node"})
     ]
+
+
+def test_the_methods_that_the_page_names_exist() -> None:
+    named = set(re.findall(r"`([A-Z]\w+)\.(\w+)`", (ROOT / "docs/design/architecture.md").read_text()))
+    classes = [node for _, path in python_modules() for node in nodes(path) if isinstance(node, ast.ClassDef)]
+    defined = {
+        (node.name, part.attr if isinstance(part, ast.Attribute) else part.name)
+        for node in classes
+        for part in ast.walk(node)
+        if isinstance(part, ast.FunctionDef | ast.AsyncFunctionDef)
+        or (isinstance(part, ast.Attribute) and isinstance(part.ctx, ast.Store))
+    }
+    assert named
+    assert not named - defined
 
 
 def test_a_module_says_what_it_is_for() -> None:

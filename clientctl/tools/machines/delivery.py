@@ -80,7 +80,14 @@ class Delivery:
         self._outcomes: defaultdict[str, Outcome] = defaultdict(Outcome)
 
     def run(self) -> dict[str, Outcome]:
-        """Deliver, and return the outcomes by machine. Raises CertificatesRefused or OSError."""
+        """Deliver, and return the outcomes by machine. Raises CertificatesRefused or OSError.
+
+        Whatever can be refused without asking a machine is refused first, so that such a mistake changes
+        none. The folders are installed before the cluster is looked at, so that revocations take effect
+        whatever its state. No node is started until it is known whether a cluster exists, because empty nodes
+        would found a second one. A step that is blocked skips the later steps that concern the cluster, but
+        not the restarts of the other services.
+        """
         certificates = self._folders.certificates
         # The operator may have added the lists of a machine without SSH to its folder.
         lists = (read_text(path) or "" for path in certificates.directory.glob("*/*.crl"))
@@ -100,7 +107,6 @@ class Delivery:
         self._stop_revoked(
             machine for machine in revoked if machine.role is not Role.NODE and machine.hosts[0] in in_use
         )
-        # Early, so that revocations take effect whatever the state of the cluster.
         self._install()
         self._stop_revoked(machine for machine in self._folders.revoked() if machine.role is not Role.NODE)
         try:
@@ -172,7 +178,7 @@ class Delivery:
             gone = [machine.name for machine in self._folders.retiring() if machine.name in failed]
             hint = f"; if {gone[0]} has no data, run `clientctl certs revoke {gone[0]}`" if gone else ""
             raise Blocked(f"not started, because a new cluster needs {', '.join(failed)}{hint}")
-        # So may one that is served by other means.
+        # A node without SSH may have such data too, and cannot be asked, so then no node is retired.
         if all(machine.ssh for machine in self._folders.in_service().of(Role.NODE)):
             self._retire_nodes(members=())
         self._ask_all(

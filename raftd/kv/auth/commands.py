@@ -28,7 +28,7 @@ def encode_change(method: str, request: bytes) -> bytes:
     return encoded
 
 
-def changed(policy: Policy, command: bytes) -> Policy:
+def apply_change(policy: Policy, command: bytes) -> Policy:
     """Return the policy after a command of kind AUTH; the same object if nothing has changed. Raises
     Status."""
     method, serialized = unpack(command)

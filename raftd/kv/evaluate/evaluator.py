@@ -156,7 +156,13 @@ class Evaluator:
         return self._keys.has_capacity
 
     def claim_numbers(self, cluster_time_ms: int, group: Group, user: str = "") -> bool:
-        """Return True if the group's session certainly exists and none of its commands is a retry."""
+        """Record a group's sequence numbers as used and return True, if its session certainly exists and none
+        of its commands is a retry.
+
+        A write set is applied unconditionally, so deduplication has to happen here, without the stored
+        results. In any doubt the session is forgotten: this group and the session's later ones are deferred,
+        and meet the real session table at apply time. `learn_sessions` then makes the session known again.
+        """
         if not group.session:
             return True
         known = self._sessions.pop(group.session, None)

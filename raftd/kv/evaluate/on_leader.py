@@ -51,6 +51,7 @@ def evaluate_group(group: Group, state: ProposedState, revision: int, bugs: list
         state.end_lookups()
     if not counts:
         return None
+    # A column that holds only its default stays empty in the log.
     leases = [change.lease for change in changes]
     return WriteSet(
         group.session,

@@ -126,8 +126,8 @@ def _with_old_versions(
     already removed some."""
     for first in range(0, len(written), _BATCH_ROWS):
         part = written[first : first + _BATCH_ROWS]
-        revision_keys = [row.predecessor for row in part if NO_REVISION_KEY < row.predecessor < below]
-        revision_keys += [row.revision_key for row in part if row.is_delete and row.revision_key < below]
+        revision_keys = [new.predecessor for new in part if NO_REVISION_KEY < new.predecessor < below]
+        revision_keys += [new.revision_key for new in part if new.is_delete and new.revision_key < below]
         found = (
             zip(revision_keys, transaction.get_all(REVISIONS, revision_keys), strict=True)
             if revision_keys

@@ -41,7 +41,12 @@ def check_range(request: rpc_pb2.RangeRequest) -> None:
 
 
 def check_put(put: rpc_pb2.PutRequest | Operation, limits: Limits) -> None:
-    """The rules for every put."""
+    """The rules for every put.
+
+    They run when a node admits a put, with that node's `limits`, and again with `LIMITS` when a deferred put
+    is applied. A new rule must refuse nothing under `LIMITS`: members of different releases would apply the
+    same entry differently. So make it depend on a field of `Limits` that only `ADMITTED` tightens.
+    """
     _check_key(put.key)
     if put.ignore_value and put.value:
         raise VALUE_PROVIDED.status()

@@ -81,7 +81,7 @@ class State:
             return (_FORMAT_WITH_POLICY, *fields)
         if not self.deletions:
             return (_FORMAT, *fields[:-2])
-        of_leases = any(len(fields) > FIELDS_OF_RANGE for fields in self.deletions)
+        of_leases = any(len(deletion) > FIELDS_OF_RANGE for deletion in self.deletions)
         return (_FORMAT_ENDING_LEASE if of_leases else _FORMAT_DELETING, *fields[:-1])
 
     def row_before_bump(self) -> tuple[Any, ...]:

@@ -58,7 +58,7 @@ def build_duties(core: Core, dial: Dial) -> Duties:
     leases = Leases(node, timeout_ms)
     publisher = Publisher(node)
     fetcher = SnapshotFetcher(store, links)
-    node.needs_snapshot = fetcher.need
+    node.on_snapshot_needed = fetcher.need
     defragmenter = Defragmenter(node, store, links, fetcher)
     space_alarm = SpaceAlarm(min(configuration.quota_bytes, store.capacity_bytes))
     alarms = Alarms(node, links, store, space_alarm, compacts=compacts)
@@ -76,40 +76,19 @@ def build_duties(core: Core, dial: Dial) -> Duties:
         defragmenter=defragmenter,
         alarms=alarms,
         changes=MemberChanges(
-            node=node,
-            membership=core.membership,
-            links=links,
-            alarms=alarms,
-            election_timeout_ms=timeout_ms,
-            replace_after_s=configuration.auto_replace_after_s,
+            node, core.membership, links, alarms, timeout_ms, configuration.auto_replace_after_s
         ),
-        comparison=CorruptionCheck(
-            node=node,
-            links=links,
-            alarms=alarms,
-            fetcher=fetcher,
-            store=store,
-            interval_s=configuration.corrupt_check_s,
-        ),
+        comparison=CorruptionCheck(node, links, alarms, fetcher, store, configuration.corrupt_check_s),
         absent_nodes=absent,
         revision_times=times,
-        reporter=Reporter(
-            configuration=configuration,
-            node=node,
-            membership=core.membership,
-            links=links,
-            store=store,
-            alarm=space_alarm,
-            absent=absent,
-            times=times,
-        ),
+        reporter=Reporter(configuration, node, core.membership, links, store, space_alarm, absent, times),
         reclamation=SpaceReclamation(
-            node=node,
-            links=links,
-            store=store,
-            alarm=space_alarm,
-            compactor=compactor,
-            defragmenter=defragmenter,
+            node,
+            links,
+            store,
+            space_alarm,
+            compactor,
+            defragmenter,
             compacts=compacts,
             defragment_after_s=configuration.auto_defrag_after_s,
         ),

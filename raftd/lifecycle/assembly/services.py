@@ -68,11 +68,7 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
     )
     calls = _calls(core, duties)
     authenticator = Authenticator(
-        node=node,
-        state_machine=core.state_machine,
-        unary=calls.unary,
-        renewals=duties.token_renewals,
-        policy_changed=clients.forget_callers,
+        node, core.state_machine, calls.unary, duties.token_renewals, clients.forget_callers
     )
     clients.user_of = authenticator.user_name
     pacing = SendPacing(limits.WATCH_SENDS_PER_TURN, trio.lowlevel.checkpoint)
@@ -85,28 +81,14 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
         is_restored=bool(core.lineage.ancestors or restored_from(core.store)),
         progress_s=configuration.watch_progress_s,
     )
-    members = Cluster(
-        node=node,
-        membership=core.membership,
-        links=core.links,
-        changes=duties.changes,
-        writes=core.writes,
-        headers=headers,
-    )
+    members = Cluster(node, core.membership, core.links, duties.changes, core.writes, headers)
     backup_age = BackupAge()
     unguarded = [
         *_data_services(core, duties, calls),
         watch.service(),
         members.service(),
         *_operator_services(core, duties, calls.unary, security, backup_age),
-        Auth(
-            node=node,
-            authenticator=authenticator,
-            unary=calls.unary,
-            renewals=duties.token_renewals,
-            headers=headers,
-            backup_age=backup_age,
-        ).service(),
+        Auth(node, authenticator, calls.unary, duties.token_renewals, headers, backup_age).service(),
     ]
     guarded = [service.wrapped(authenticator.guarded) for service in unguarded]
     health = Health(node, guarded, lambda: node.is_leaving or node.is_standing_aside)

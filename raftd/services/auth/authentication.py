@@ -149,7 +149,7 @@ class Authenticator:
         """The open streams and other long-running calls, each with its method's requirement."""
         self._tokens: dict[str, _Token] = {}
         self._policy_changed = policy_changed
-        node.follow(self._applied)
+        node.follow(self._on_applied)
 
     def guarded(self, method: Method, start: Start) -> Start:
         """Return an implementation that runs `start` only for permitted callers, with the user in
@@ -244,7 +244,7 @@ class Authenticator:
             refusal = errors.NO_LEADER  # other members may know the user or the token
         if refusal is not None:
             raise refusal.not_done()
-        # The policy may have changed during the read, before `_applied` could know of this call.
+        # The policy may have changed during the read, before `_on_applied` could know of this call.
         if _generation(self._node.policy) <= _generation(policy):
             return policy
         return await self._admit(call, need, linearizable=False)
@@ -263,7 +263,7 @@ class Authenticator:
         is_permitted = policy.is_root(user) if need is Need.ROOT else policy.name_of(user) in policy.users
         return None if is_permitted else errors.PERMISSION_DENIED_ERROR
 
-    def _applied(self, entry: Entry, applied: Applied) -> None:
+    def _on_applied(self, entry: Entry, applied: Applied) -> None:
         policy, before = applied.policy, self._policy
         if (expires_s := self._lifetime.expiry_s(applied.cluster_time_ms)) > self._expiry_s:
             self._expiry_s = expires_s

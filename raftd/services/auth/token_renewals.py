@@ -39,13 +39,13 @@ class TokenRenewals:
         self._added = trio.Event()
         self._renewed_until_s: dict[bytes, int] = {}
         """With a short lifetime: the expiries by digest, earliest first."""
-        node.follow(self._applied)
+        node.follow(self._on_applied)
 
     def renewed_until_s(self, token: str, stored_s: int) -> int:
         """Return the expiry that a token's last renewal gave it. `stored_s` is the one in the tables."""
         return self._renewed_until_s.get(digest_of(token), 0) if self.lifetime.is_short else stored_s
 
-    def _applied(self, entry: Entry, applied: Applied) -> None:
+    def _on_applied(self, entry: Entry, applied: Applied) -> None:
         for digest in applied.renewed_tokens if self.lifetime.is_short else ():
             self._renewed_until_s.pop(digest, None)
             self._renewed_until_s[digest] = self.lifetime.expiry_s(applied.cluster_time_ms)

@@ -41,7 +41,7 @@ class FairAdmission(Admission):
         self.unsent = unsent or UnsentBytes()
         self.lanes = Lanes()
         self.accounts: dict[ClientAccount, None] = {}
-        """Those of the open connections."""
+        """The accounts of the open connections."""
         self.sweeps: dict[Callable[[float], None], None] = {}
         """Called after each window, with the time of `time.monotonic`."""
         self.streams = 0

@@ -30,8 +30,8 @@ def choose_victims(candidates: Iterable[Candidate]) -> list[Candidate]:
         by_owner.setdefault(candidate.owner, []).append(candidate)
     owned = max(by_owner.values(), key=len, default=[])
     count = min(len(owned) // EVICTED_FROM, EVICTED_FROM**2)
-    if idle := [account for account in owned if not account.connection.has_calls]:
-        return sorted(idle, key=lambda account: account.used_at)[:count]
+    if idle := [candidate for candidate in owned if not candidate.connection.has_calls]:
+        return sorted(idle, key=lambda candidate: candidate.used_at)[:count]
     if 2 * len(owned) > sum(map(len, by_owner.values())):
-        return sorted(owned, key=lambda account: -account.used_at)[:count]
+        return sorted(owned, key=lambda candidate: -candidate.used_at)[:count]
     return []

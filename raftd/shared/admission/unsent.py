@@ -95,7 +95,7 @@ class UnsentBytes(Admission):
         self._reserved: dict[Ticket, int] = {}
         """The deferred reads that run again. Their holders' bytes include these sizes."""
         self._holders: dict[Holder, None] = {}
-        """Those that have unsent bytes."""
+        """The holders that have unsent bytes."""
         self._has_holders = trio.Event()
         self._builders = trio.lowlevel.ParkingLot()
         self._will_restart = False

@@ -22,7 +22,7 @@ RESULT_OVERHEAD_BYTES: Final = 64
 
 
 _Contents = tuple[list[Result], list[ReadResult], NotLeader | None, list[Written]]
-"""Those of one message, as `encode_reply` takes them."""
+"""The contents of one message, in the order of the arguments of `encode_reply`."""
 BACKLOG_BYTES_MAX: Final = budgets.CACHE_BYTES // 4
 """The replies that may wait for one session stream."""
 

@@ -43,7 +43,7 @@ class SessionFrontend(ABC):
         self._requests: deque[Request] = deque()
         self._reads_left: Sequence[Read] = ()
         self._batches_left: deque[Batch] = deque()
-        """These two are the rest of the current request."""
+        """The reads and the batches of the current request that have not been started."""
         self._is_awaiting_admission = False
         self._slow_step: Callable[[], Awaitable[None]] | None = None
         """Set by a subclass that has to wait before it can start something. Later requests wait too."""
@@ -69,11 +69,14 @@ class SessionFrontend(ABC):
         await self._changed.wait()
 
     def _on_requests(self, requests: Sequence[Request]) -> Sequence[Request] | None:
+        """Start what can be started at once. Return None to keep receiving in this callback, or an empty
+        sequence to wake `_receive`, which does not read the stream again until it has started the rest."""
         self._requests.extend(requests)
         self._start_some()
         return () if self._is_behind() else None
 
     def _is_behind(self) -> bool:
+        """True if something that has arrived has not been started."""
         has_parts = bool(self._requests or self._reads_left or self._batches_left)
         return has_parts or self._is_awaiting_admission or self._slow_step is not None
 
@@ -81,7 +84,13 @@ class SessionFrontend(ABC):
         return self._is_awaiting_admission or self._slow_step is not None or self._is_full()
 
     def _start_some(self) -> None:
-        """Start the next requests, but few enough that other work is not stalled."""
+        """Start the next requests, but few enough that other work is not stalled.
+
+        A request is taken apart into its reads and its batches, and those start strictly in order: while one
+        waits for admission or for a slow step, everything behind it waits too. That keeps a session's
+        commands in the order in which they were sent. It also bounds the memory, because the stream is not
+        read meanwhile.
+        """
         cost = 0
         while cost < COMMANDS_AT_ONCE and self._is_behind() and not self._is_blocked():
             if self._reads_left:
@@ -108,6 +117,7 @@ class SessionFrontend(ABC):
             self._replies.meter.admit(batch, reads)
 
     def _on_admitted(self, batch: Batch | None, reads: Sequence[Read], refusal: Status | None) -> None:
+        """Start a batch of commands, or else of reads, or answer it with the admission's refusal."""
         self._is_awaiting_admission = False
         self._changed.set()
         try:
@@ -117,7 +127,7 @@ class SessionFrontend(ABC):
                 self._start_reads(reads)
             else:
                 self._start_commands(batch)
-        except Exception as error:  # the lanes serve all clients
+        except Exception as error:  # it must end only this stream, not the admission that serves all
             self._stream.fail(error)
 
     def _refuse_all(self, batch: Batch | None, reads: Sequence[Read], code: int, text: str) -> None:

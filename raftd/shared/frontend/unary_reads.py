@@ -22,9 +22,10 @@ BatchedRead = tuple[Call, bytes, bool]
 """A call, its request, and whether that is a transaction."""
 
 _BATCHES_IN_FLIGHT: Final = 2
-"""One for each follower."""
+"""How many batches may be unanswered at once: one for each follower of a cluster of three."""
 _BATCHES_ON_THE_WIRE_MAX: Final = 16 * _BATCHES_IN_FLIGHT
-"""One more may be in flight for each millisecond that a read spends on the network, up to this many."""
+"""One more batch may be in flight for each millisecond that a read spends on the network, up to this
+many."""
 _EXPECTED_READS_MAX: Final = 4 * READ_BATCH_MIN
 """A batch never waits for more reads than this."""
 
@@ -54,7 +55,14 @@ class ReadBatches(ABC):
         """Return the network's share of the time for a read."""
 
     def add(self, request: bytes, call: Call, txn: bool) -> None:
-        """Add a call to the next batch."""
+        """Add a call to the next batch.
+
+        Most clients send their next read when they have the last answer, so the reads that were in flight
+        when the last batch left tell how many to expect. With few clients nothing waits: the first read
+        releases the batch at the end of the poller's round, with whatever else that round has brought. With
+        many, the first read starts a timer, and the batch leaves when all have returned or the timer ends.
+        After an idle period the estimate is dropped, or a lone read would wait for clients that have gone.
+        """
         self._batch.append((call, request, txn))
         count = len(self._batch)
         may_wait = count == 1 and self._expected >= READ_BATCH_MIN

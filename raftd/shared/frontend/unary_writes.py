@@ -33,7 +33,7 @@ class UnaryWrites(ABC):
     def __init__(self, pipeline: Pipeline) -> None:
         self._pipeline = pipeline
         self._sessions: dict[str, Session] = {}
-        """By user, least recently added first."""
+        """The session of each user, in the order in which they were opened."""
         self.executed = 0
 
     def add(self, kind: Kind, request: bytes, call: Call) -> None:
@@ -68,6 +68,11 @@ class UnaryWrites(ABC):
         return session
 
     def _on_result(self, kind: Kind, request: bytes, call: Call, result: Result) -> None:
+        """Finish a call with its command's result.
+
+        The batching hears of the answer first: a caller that has its reply is likely to call again, and the
+        next message waits a moment for such callers.
+        """
         self._pipeline.batching.on_caller_answered()
         try:
             if result.outcome == Outcome.DEFINITE and result.code == errors.OK:
@@ -79,9 +84,12 @@ class UnaryWrites(ABC):
             call.fail(error)
 
     def _on_failed(self, kind: Kind, request: bytes, call: Call, result: Result) -> None:
+        """Finish a call whose command was refused, was not done, or has an unknown outcome."""
         call.finish(self._status_of(result))
 
     def _status_of(self, result: Result) -> Status:
+        """Return what a stock client is told about a result other than success. Such a client may ignore the
+        outcome in the trailer, so the code alone must not mislead it."""
         error = errors.Error(result.code or errors.UNAVAILABLE, result.text or errors.TIMEOUT.text)
         if result.outcome == Outcome.UNKNOWN:
             # Stock clients take any other code for a rejection, and might retry a write that was done.

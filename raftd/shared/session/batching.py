@@ -82,7 +82,8 @@ class CommandBatching:
 
     @property
     def is_expecting_callers(self) -> bool:
-        """Only a burst of answers counts, because independent callers would wait for each other."""
+        """True if enough callers were just answered that the next message should wait for them. Fewer than a
+        burst do not count, or independent callers would wait for each other."""
         return self._returning >= BURST
 
     def on_caller_answered(self) -> None:
@@ -100,6 +101,8 @@ class CommandBatching:
             self._timed_at, self._ahead_of_timed = now, ahead
 
     def on_answered(self, now: float, count: int) -> None:
+        """Record that `count` commands have their results. The timed message is answered once more commands
+        have ended than were ahead of it."""
         self._ahead_of_timed -= count
         if self._ahead_of_timed < 0 and self._timed_at != math.inf:
             network_s = 0.0 if self._network_s is None else self._network_s()

@@ -228,7 +228,12 @@ class PendingCommands:
     def receive(
         self, results: Sequence[Result], written: Sequence[Written], now: float, summary: ReplySummary
     ) -> list[Ended]:
-        """Process results from the current stream, ignoring those for commands that were not sent on it."""
+        """Process results from the current stream, ignoring those for commands that were not sent on it.
+
+        A `Written` stays in one piece if all its puts are still awaited, which lets a proxy relay it without
+        building a result for each. If a caller has withdrawn one, it is expanded and filtered like the other
+        results.
+        """
         deliveries: list[Ended] = []
         others: list[Result] = []
         for puts in written:
@@ -374,7 +379,14 @@ def each_of(results: Results) -> Sequence[Result]:
 
 
 def _final_result(session: _Session, command: PendingCommand, result: Result, now: float) -> Result | None:
-    """For a response other than DEFINITE, return the result to report to the caller, or None to retry."""
+    """For a response other than DEFINITE, return the result to report to the caller, or None to retry.
+
+    A response speaks only of the attempt that it answers. If an earlier attempt went unanswered, that one may
+    have entered the log, and passing on "not done" would invite the caller to repeat a write that has
+    happened. So such a command is retried under its number until a server gives the stored result, or refuses
+    it for a reason that every server would have had for the earlier attempt too. At its deadline, `expire`
+    reports it as unknown.
+    """
     _, number, code, text, body, outcome = result
     uncertain_attempts = session.uncertain_attempts.get(number, 0)
     if outcome == Outcome.UNKNOWN and code == errors.UNAVAILABLE:

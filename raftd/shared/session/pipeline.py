@@ -104,7 +104,8 @@ class Pipeline:
 
     @property
     def received_bytes(self) -> int:
-        """Those of the current stream; see `MessageStream`."""
+        """The bytes received on the current stream, including incomplete messages; 0 between streams. While
+        it grows, the server is alive."""
         return 0 if self._stream is None else self._stream.received_bytes
 
     @property
@@ -314,6 +315,8 @@ class Pipeline:
             self._send_timer.deadline = min(self._send_timer.deadline, self.batching.delay.due_at)
 
     def _next_request(self, now: float) -> Request | None:
+        """Stop the batching timer, number the gathered commands, and return the next message, if there is
+        one."""
         if self.batching.delay.due_at != math.inf:
             self.batching.delay.stop()
             if now >= self._pending.paused_until:
@@ -340,6 +343,12 @@ class Pipeline:
             self._is_busy = was_busy
 
     async def _receive(self, stream: MessageStream, leave_when_unavailable: bool) -> DriveResult:
+        """Process replies until the stream ends, or a reply says that it should be left.
+
+        A reply that arrives alone is processed by the connection's callback, without waking this task.
+        Several are handed to the task, which yields between them. `take` cannot return from this function, so
+        it leaves the reason to stop in `ends`.
+        """
         served = False
         ends: list[DriveResult] = []
 
@@ -394,10 +403,22 @@ class Pipeline:
             self._earlier_deadline.set()
 
     def _send_now(self) -> None:
+        """Send the messages that are due, on the caller's task.
+
+        This spares a lone write a switch to the sending task. That task, `_send`, is left with whatever has
+        to wait: for a stream that is not writable, for a backoff, or for the batching timer, which the last
+        line starts.
+
+        Nothing is sent while `_is_busy`, because the caller is then a callback in the middle of a reply or of
+        a queue, and the operations that further callbacks add should share its message.
+
+        Between streams, the commands still move from their sessions' queues into the pipeline. A queue fails
+        a late command as not done, and only the pipeline knows that a resumed command may have run already.
+        """
         if self._is_busy:
             return
         if self._stream is None:
-            while self.queues.gathering:  # a resumed command must not fail in its queue, as not done
+            while self.queues.gathering:
                 self._fill_gathered(trio.current_time())
             if len(self):
                 self._work.set()

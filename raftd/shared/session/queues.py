@@ -29,9 +29,9 @@ class CommandQueues:
         self.gathered = 0
         """The commands that have arrived for the next message."""
         self.deadline = math.inf
-        """No command has an earlier one."""
+        """No queued command has an earlier deadline than this."""
         self.gathering: dict[CommandQueue, None] = {}
-        """The queues with such commands."""
+        """The queues that have gathered commands for the next message."""
         self.blocked: dict[CommandQueue, None] = {}
         """The queues whose commands wait for a registration or for capacity."""
 

@@ -254,6 +254,13 @@ class Session(CommandQueue):
         return commands
 
     def fill(self, now: float) -> bool:
+        """Number the queued commands that fit in the window, and pass them to the pipeline. Return True if
+        some remain.
+
+        A command gets its number only here, and not when it arrives. While it has none, no server can have
+        seen it, so it can fail as not done, or be withdrawn without a trace. Late commands are failed last,
+        because their callbacks may add commands to the queue that is being walked.
+        """
         if self._pipeline.refusal is not None:
             self.end_all(*self._pipeline.refusal)
         if self._registration is None:
@@ -290,6 +297,8 @@ class Session(CommandQueue):
     # The window
 
     def _has_room(self, size: int, count: int) -> bool:
+        """True if the window and the pipeline can take `count` more commands of `size` bytes in all. A single
+        command may exceed the window's bytes if it is alone, or it could never be sent."""
         limits = self._limits
         return (
             self._registration is not None
@@ -326,6 +335,15 @@ class Session(CommandQueue):
         return commands
 
     def _on_results(self, registration: _Registration, ended: Results) -> None:
+        """Pass final results to their callers, and queue the commands of an expired session again.
+
+        All numbers are settled before the first callback runs, so that a command which the callback adds
+        finds the window open, and carries the new `first_outstanding`.
+
+        SESSION_EXPIRED arrives here only for a command of which no attempt can have run: for any other, the
+        pipeline has turned it into UNKNOWN. Only that makes it safe to send the command under a new number in
+        a new session. It returns to the front of the queue, ahead of the commands that arrived after it.
+        """
         results = each_of(ended)
         commands = self._settle(registration, [result.sequence for result in results])
         retries = []

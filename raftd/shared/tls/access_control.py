@@ -171,7 +171,7 @@ class Guard:
         """Count and log a connection from `peer` that cannot be served."""
         self._refusals.report("connection refused", listener=self._listener, peer=peer, reason=reason)
 
-    def handshake_failed(self, reason: str, peer: str) -> None:
+    def on_handshake_failed(self, reason: str, peer: str) -> None:
         """Count and log a client at `peer` whose certificate or TLS handshake was rejected."""
         self._refusals.report("TLS handshake failed", listener=self._listener, peer=peer, reason=reason)
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftd.duties.member_rules import Situation, changed
+from raftd.duties.member_rules import Situation, apply_change
 from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.peer_pb2 import MemberChange
@@ -24,7 +24,9 @@ ALL = Situation(reachable=(1, 2, 3), caught_up=(2, 3), new_id=NEW_ID)
 def change(
     action: str, cluster: ClusterIdentity = CLUSTER, situation: Situation = ALL, **fields: object
 ) -> ClusterIdentity:
-    after, _ = changed(cluster, MemberChange(action=MemberChange.Action.Value(action), **fields), situation)
+    after, _ = apply_change(
+        cluster, MemberChange(action=MemberChange.Action.Value(action), **fields), situation
+    )
     assert decode_membership(encode_membership(after), "log", 1) == after
     return after
 

@@ -4,7 +4,7 @@ import pytest
 
 from raftd import config
 from raftd.core.messages import Entry, EntryKind
-from raftd.duties.member_rules import Situation, changed
+from raftd.duties.member_rules import Situation, apply_change
 from raftd.kv import TABLES, StateMachine
 from raftd.node.membership import Membership
 from raftd.shared import errors
@@ -128,11 +128,13 @@ def test_a_member_is_spoken_to_as_soon_as_the_log_names_it() -> None:
 def test_an_expected_name_is_replicated_until_the_member_joins() -> None:
     cluster = ClusterIdentity(1, (Member(1, "n1", ("http://n1:2380",), ()),))
     urls, situation = ["http://n2:2380"], Situation([1], [], 2)
-    added, _ = changed(cluster, MemberChange(action=MemberChange.ADD, peer_urls=urls, name="n2"), situation)
+    added, _ = apply_change(
+        cluster, MemberChange(action=MemberChange.ADD, peer_urls=urls, name="n2"), situation
+    )
     assert decode_membership(encode_membership(added), "", 0) == added
     assert (added.members[1].name, added.members[1].expected_name) == ("", "n2")
     join = MemberChange(action=MemberChange.JOIN, peer_urls=urls, name="other", directory_id=9)
-    joined, _ = changed(added, join, situation)
+    joined, _ = apply_change(added, join, situation)
     assert (joined.members[1].name, joined.members[1].expected_name) == ("other", "")
 
 

@@ -10,7 +10,7 @@ import trio
 from structlog.testing import capture_logs
 
 from raftd import config
-from raftd.duties.member_rules import Situation, changed
+from raftd.duties.member_rules import Situation, apply_change
 from raftd.peers.bootstrap import Introductions, canonical
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -30,7 +30,7 @@ def test_one_change_removes_the_silent_member_and_admits_the_node() -> None:
     new = after.member(NEW_ID)
     assert (after.voters, after.removed) == ((1, 2), (3,))
     assert (new.name, new.role, new.directory_id) == ("n3", MemberRole.JOINING, 99)
-    again = changed(after, MemberChange(action=MemberChange.JOIN, **N3), replace(SILENT, new_id=78))
+    again = apply_change(after, MemberChange(action=MemberChange.JOIN, **N3), replace(SILENT, new_id=78))
     assert again == (after, NEW_ID)
 
 

@@ -21,7 +21,7 @@ from raftd.shared.outcomes import Outcome
 from raftd.shared.tasks.awake_clock import awake_time, sleep_awake
 from raftd.shared.tasks.interrupts import uninterrupted
 from raftd.shared.transport.call import OUTCOME_TRAILER, text_metadata
-from raftd.shared.transport.client.ping_backoff import COMPLAINT, complained, ping_pause_s
+from raftd.shared.transport.client.ping_backoff import COMPLAINT, on_complaint, ping_pause_s
 from raftd.shared.transport.http2_stream import StreamMessages
 from raftd.shared.transport.method import Method
 from raftd.shared.transport.options import FEW_STREAMS, Liveness
@@ -243,7 +243,7 @@ class DialedConnection:
 
     def _go_away(self, event: GoingAway) -> None:
         if event.text == COMPLAINT:
-            complained(self._authority)
+            on_complaint(self._authority)
         self._stop_new_calls()
         for stream in list(self._http2.streams.values()):
             if stream.id > event.last_stream:

@@ -28,7 +28,7 @@ def ping_pause_s(address: str, wanted_s: float) -> float:
     return max(wanted_s, _pauses.get({}).get(address, 0.0))
 
 
-def complained(address: str) -> None:
+def on_complaint(address: str) -> None:
     """Ping a server less often from its next connection on."""
     pauses = _pauses.get({})
     longer_s = 2 * pauses.pop(address) if address in pauses else PING_PAUSE_S

@@ -154,12 +154,12 @@ class GrpcServer:
                     await self._accept_tls(connected, tls, peer)
                     certificate = tls.peer_certificate()
                     if reason := await self._port.guard.peer_objection(certificate, host):
-                        self._port.handshake_failed(f"certificate: {reason}", peer)
+                        self._port.on_handshake_failed(f"certificate: {reason}", peer)
                         return
                 await self._serve_protocol(connected, tls, peer, certificate, opening)
                 is_served = True
             except ssl.SSLError as error:
-                self._port.handshake_failed(explained(error), peer)
+                self._port.on_handshake_failed(explained(error), peer)
             except OSError:
                 pass  # the client has disconnected
             finally:
@@ -175,7 +175,7 @@ class GrpcServer:
             raise ConnectionResetError
         if first != TLS_RECORD[:1]:
             connected.send(answer_in_text("this port speaks TLS: use https://"))
-            self._port.handshake_failed("the other side does not speak TLS", peer)
+            self._port.on_handshake_failed("the other side does not speak TLS", peer)
             raise ConnectionResetError
         await handshake(connected, tls)
 
@@ -201,13 +201,9 @@ class GrpcServer:
                 if not self._serves_http2:
                     raise ConnectionResetError
                 if reason := self._port.why_not(certificate):
-                    self._port.handshake_failed(reason, peer)  # its calls fail with the same reason
+                    self._port.on_handshake_failed(reason, peer)  # its calls fail with the same reason
                 connection = served = ServedConnection(
-                    port=self._port,
-                    connected=wrapped,
-                    peer=peer,
-                    certificate=certificate,
-                    on_close=self.connections.discard,
+                    self._port, wrapped, peer, certificate, self.connections.discard
                 )
                 self.connections.add(served)
                 self._port.traffic.on_opened(served)
@@ -221,12 +217,7 @@ class GrpcServer:
                 opening.stop()
                 scope, identity = self._port.scope_of(peer, certificate), self._port.identity_in(certificate)
                 connection = Http1Connection(
-                    connected=wrapped,
-                    application=self._port.application,
-                    scope=scope,
-                    admission=self._port.admission,
-                    peer=peer,
-                    identity=identity,
+                    wrapped, self._port.application, scope, self._port.admission, peer, identity
                 )
                 self._web_connections[connection] = certificate
                 try:

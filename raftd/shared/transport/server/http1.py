@@ -155,7 +155,7 @@ class Http1Connection:
             await self._answer(event)
             if self._malformed is not None:
                 await self._refuse(self._malformed)
-            await self._drained(0)
+            await self._drain(0)
             while self._http.their_state is h11.SEND_BODY and self._http.next_event() is not h11.NEED_DATA:
                 pass  # skip the unread body; if more is to come, the connection is closed
         except h11.RemoteProtocolError as error:
@@ -205,7 +205,7 @@ class Http1Connection:
             self._write(h11.Data(data=body))
         if is_last:
             self._write(h11.EndOfMessage())
-        await self._drained(STREAM_BYTES)
+        await self._drain(STREAM_BYTES)
 
     async def _write_in_pieces(self, body: Chunks) -> None:
         """Send one HTTP chunk. Other tasks run after each piece, which may have to be encrypted."""
@@ -218,7 +218,7 @@ class Http1Connection:
                 self._socket.send(piece)
                 self._recount()
                 await trio.lowlevel.checkpoint()
-                await self._drained(STREAM_BYTES)
+                await self._drain(STREAM_BYTES)
         except BaseException:
             self._socket.close()  # nothing can follow half a chunk
             raise
@@ -231,7 +231,7 @@ class Http1Connection:
             self._socket.send(data)
             self._recount()
 
-    async def _drained(self, max_bytes: int) -> None:
+    async def _drain(self, max_bytes: int) -> None:
         while self._socket.unsent_bytes > max_bytes:
             self._writable = trio.Event()
             await self._writable.wait()
@@ -244,4 +244,4 @@ class Http1Connection:
                 error.error_status_hint, [(b"content-type", b"text/plain"), length, (b"connection", b"close")]
             )
             await self.write(text, is_last=True)
-            await self._drained(0)
+            await self._drain(0)

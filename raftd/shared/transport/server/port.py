@@ -80,7 +80,7 @@ class Port:
         if self.guard is not None:
             self.guard.refused_connection(reason, peer)
 
-    def handshake_failed(self, reason: str, peer: str) -> None:
+    def on_handshake_failed(self, reason: str, peer: str) -> None:
         """Log a client whose TLS handshake or certificate was rejected."""
         if self.guard is not None:
-            self.guard.handshake_failed(reason, peer)
+            self.guard.on_handshake_failed(reason, peer)
