@@ -1,7 +1,7 @@
 """`bench profile`: the CPU cost of an operation in microseconds, by program and thread.
 
-Each thread of a node handles one stage of a write: the main thread does the networking and runs Raft, one
-thread writes the log, one applies entries, and one flushes the tables. The kernel accounts their CPU time
+Each thread of a node handles one stage of a write: the main thread does the networking, runs Raft and
+applies entries, one thread writes the log, and one flushes the tables. The kernel accounts their CPU time
 anyway, so measuring adds no overhead.
 """
 

@@ -20,10 +20,10 @@ async def test_each_part_has_its_share() -> None:
         shares[name] = float(value.replace(",", ""))
     assert [name.partition(":")[0] for name in shares] == [
         *("load generator", "proxyd"),
-        *["leader"] * 4,
-        *["followers"] * 4,
+        *["leader"] * 3,
+        *["followers"] * 3,
         *("all of them", "puts per second"),
     ]
     parts = [value for name, value in shares.items() if name not in ("all of them", "puts per second")]
     assert sum(parts) == pytest.approx(shares["all of them"], rel=0.05)
-    assert shares["leader: receive, propose, replicate, answer"] > 0
+    assert shares["leader: receive, propose, replicate, apply, answer"] > 0

@@ -39,7 +39,7 @@ async def blocks_after_a_round(members, library, channel):
         await until(
             lambda tables=tables: tables.compacted_revision == revision and tables.is_compaction_flushed
         )
-    # The apply thread drops the flushed memtables when it next runs.
+    # The node drops the flushed memtables in its next turn.
     revision = (await library.put("key0", "x")).header.revision
     await until(lambda: all(it.node.tables.applied_revision == revision for it in members.all))
     gc.collect()

@@ -276,7 +276,7 @@ def test_a_read_is_refused_only_for_what_it_would_send() -> None:
 
 
 def test_where_a_transaction_may_write_rows_count_for_more() -> None:
-    """A transaction that writes blocks the apply thread; a read-only one does not."""
+    """A transaction that writes holds up all later entries; a read-only one does not."""
     replica = Replica(Limits(max_read_bytes=2500, applied_row_bytes=1000))
     for number in range(4):
         replica.call(PutRequest(key=b"k%d" % number))
