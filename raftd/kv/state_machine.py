@@ -150,7 +150,7 @@ class StateMachine:
         """Return the serialized reply to a Range that has passed `check_range`, in chunks. Its header holds
         only the revision.
 
-        Raises Status. That is REPLY_TOO_LARGE if the reply is estimated at more than `expected_bytes_max`.
+        Raises Status, or `LargeReplyExpected` if the reply is estimated at more than `expected_bytes_max`.
         """
         view = self._view_of_range(reader, user, request)
         return execute_range(view, request, self.limits.max_reply_bytes, expected_bytes_max)

@@ -5,8 +5,8 @@ from typing import Final
 
 from raftd import config
 from raftd.kv import StateMachine
-from raftd.kv.limits import ADMITTED, Limits
-from raftd.kv.requests.ranges import has_filter, is_by_key
+from raftd.kv.limits import Limits
+from raftd.kv.requests.ranges import LargeReplyExpected, has_filter, is_by_key
 from raftd.kv.requests.validation import check_range, check_txn
 from raftd.kv.schema.tables import Reader
 from raftd.node.read import Budget, Cost, Read
@@ -65,7 +65,7 @@ def txn_read(
     state_machine: StateMachine,
     request: rpc_pb2.TxnRequest,
     user: str,
-    limits: Limits = ADMITTED,
+    limits: Limits,
     *,
     refuses_large: bool = False,
 ) -> Read[Serialized]:
@@ -96,25 +96,19 @@ def _read_of_unknown_size(
     last_budget = Budget.WORKER if refuses_large else Budget.UNLIMITED
 
     def run(reader: Reader, budget: Budget) -> Serialized | None:
+        is_unlimited = budget is Budget.UNLIMITED
         try:
             return joined(
-                execute(
-                    reader,
-                    budget,
-                    config.AFFORDABLE_REPLY_BYTES if budget is Budget.UNLIMITED else large_bytes,
-                )
+                execute(reader, budget, config.AFFORDABLE_REPLY_BYTES if is_unlimited else large_bytes)
             )
-        except Status as refused:
-            if not errors.REPLY_TOO_LARGE.matches(refused):
-                raise
-            if budget is Budget.UNLIMITED and config.AFFORDABLE_REPLY_BYTES < REPLY_BYTES_MAX:
-                size = f"{config.AFFORDABLE_REPLY_BYTES / MIB:.0f} MiB, this node's limit for its memory"
-                raise Status(
-                    refused.code, refused.text.replace(f"{REPLY_BYTES_MAX // MIB} MiB", size)
-                ) from None
-            if budget is last_budget:
-                raise
-            return None
+        except LargeReplyExpected:
+            if budget is not last_budget:
+                return None
+        code, text = errors.REPLY_TOO_LARGE
+        if is_unlimited and config.AFFORDABLE_REPLY_BYTES < REPLY_BYTES_MAX:
+            size = f"{config.AFFORDABLE_REPLY_BYTES / MIB:.0f} MiB, this node's limit for its memory"
+            text = text.replace(f"{REPLY_BYTES_MAX // MIB} MiB", size)
+        raise Status(code, text)
 
     return Read(run, cost=Cost.RANGE, linearizable=linearizable)
 

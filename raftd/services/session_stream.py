@@ -15,6 +15,7 @@ from raftd import config
 from raftd.duties.compactor import Compactor
 from raftd.duties.quota import WRITE_OVERHEAD_BYTES, Quota
 from raftd.kv import StateMachine
+from raftd.kv.limits import Limits
 from raftd.kv.schema.log_entry import Group, GroupResults, Written
 from raftd.kv.schema.tables import Reader
 from raftd.kv.schema.write_set import ResultFields
@@ -231,14 +232,17 @@ class SessionStream(SessionFrontend):
         if any(is_slow_to_check(read.request) for read in others):
             self._slow_step = partial(self._check_and_read, gets, others)
         else:
-            self._read(gets, others, self._decode_reads(others))
+            self._read(gets, others, self._decode_reads(others, self._service.writes.limits))
 
     async def _check_and_read(
         self, gets: Mapping[ReadGroup, Sequence[Get]], others: Sequence[ReadRequest]
     ) -> None:
-        self._read(gets, others, await trio.to_thread.run_sync(self._decode_reads, others))
+        limits = self._service.writes.limits
+        self._read(gets, others, await trio.to_thread.run_sync(self._decode_reads, others, limits))
 
-    def _decode_reads(self, requests: Sequence[ReadRequest]) -> list[Read[Serialized] | Status]:
+    def _decode_reads(
+        self, requests: Sequence[ReadRequest], limits: Limits
+    ) -> list[Read[Serialized] | Status]:
         """Return the `Read` or the error for each request. Thread-safe."""
         machine, refuses_large = self._service.state_machine, self._wants_small_replies
         checked: list[Read[Serialized] | Status] = []
@@ -246,7 +250,7 @@ class SessionStream(SessionFrontend):
             try:
                 if request.txn:
                     txn = parse(rpc_pb2.TxnRequest, request.request)
-                    read = txn_read(machine, txn, self._user, refuses_large=refuses_large)
+                    read = txn_read(machine, txn, self._user, limits, refuses_large=refuses_large)
                     read.origin = client_of(self._stream).name, "Txn", txn
                 else:
                     asked = parse(rpc_pb2.RangeRequest, request.request)

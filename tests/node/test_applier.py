@@ -6,6 +6,7 @@ from functools import partial
 import pytest
 import trio
 
+from raftd.kv.limits import ADMITTED
 from raftd.kv.schema.log_entry import Kind
 from raftd.node import applier
 from raftd.node.read import run_read
@@ -74,7 +75,7 @@ async def fill(node, count=KEYS, lease=0):
 
 
 async def read(node, request):
-    make = txn_read if isinstance(request, TxnRequest) else range_read
+    make = partial(txn_read, limits=ADMITTED) if isinstance(request, TxnRequest) else range_read
     return bytes(await run_read(node.read, make(node.state_machine, request, "")))
 
 

@@ -44,6 +44,10 @@ _value_of: Final[Callable[[tuple[bytes, Row]], bytes]] = itemgetter(0)
 _row_of: Final[Callable[[tuple[bytes, Row]], Row]] = itemgetter(1)
 
 
+class LargeReplyExpected(Exception):
+    """A reply would probably exceed the size that its caller is prepared for. The request is not at fault."""
+
+
 def execute_range(
     view: View,
     request: rpc_pb2.RangeRequest,
@@ -52,8 +56,8 @@ def execute_range(
 ) -> list[bytes]:
     """Return the serialized reply in chunks, with `header.revision`. `request` has passed `check_range`.
 
-    Raises Status for an unreadable revision. Raises REPLY_TOO_LARGE if the reply exceeds `bytes_max`, or
-    its estimate exceeds `expected_bytes_max`.
+    Raises Status for an unreadable revision. Raises REPLY_TOO_LARGE if the reply exceeds `bytes_max`, and
+    `LargeReplyExpected` if its estimate exceeds `expected_bytes_max`.
     """
     revision = view.readable(request.revision)
     if revision == view.revision and _is_get(request):  # a third of the cost of a scan of one key
@@ -94,8 +98,7 @@ def execute_range(
 
 
 class _ReplyBuilder:
-    """Accumulates the keys of a reply. Methods raise Status when its size, or its estimate, exceeds the
-    limit."""
+    """Accumulates the keys of a reply. Methods raise when its size, or its estimate, exceeds the limit."""
 
     def __init__(self, expected_keys: int, bytes_max: float, expected_bytes_max: float) -> None:
         self._expected_keys = expected_keys
@@ -124,8 +127,10 @@ class _ReplyBuilder:
         self._size_bytes += len(self.parts[-1])
         keys = self._expected_keys if self._keys >= SIZE_SAMPLE_KEYS else self._keys
         expected_bytes = self._size_bytes * keys / self._keys
-        if self._size_bytes > self._bytes_max or expected_bytes > self._expected_bytes_max:
+        if self._size_bytes > self._bytes_max:
             raise REPLY_TOO_LARGE.status()
+        if expected_bytes > self._expected_bytes_max:
+            raise LargeReplyExpected
 
 
 def execute_gets(view: View, keys: Sequence[bytes]) -> list[bytes]:

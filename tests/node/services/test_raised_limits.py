@@ -58,6 +58,23 @@ async def test_what_is_above_the_bounds_is_refused(tmp_path: Path) -> None:
         assert (await refused(member, KV["Put"], large))[:2] == errors.REQUEST_TOO_LARGE
 
 
+@pytest.mark.parametrize("limit", [50, 200])
+@pytest.mark.parametrize("kind", ["request_range", "request_put"])
+async def test_the_limit_on_operations_is_the_same_through_a_proxy(tmp_path, limit, kind):
+    def txn(count):
+        return rpc_pb2.TxnRequest(success=[{kind: {"key": b"%d" % number}} for number in range(count)])
+
+    async with serving(tmp_path, 1, max_txn_operations=limit) as members, proxy_of(members) as address:
+        (member,) = members.all
+        assert len((await member.call(KV["Txn"], txn(limit))).responses) == limit
+        assert (await refused(member, KV["Txn"], txn(limit + 1)))[:2] == errors.TOO_MANY_OPERATIONS
+        async with connect(address, isolated=True) as channel:
+            await channel.unary(KV["Txn"], txn(limit), timeout=BOUND_S, wait_for_ready=True)
+            with pytest.raises(Status) as raised:
+                await channel.unary(KV["Txn"], txn(limit + 1), timeout=BOUND_S)
+            assert errors.TOO_MANY_OPERATIONS.matches(raised.value)
+
+
 async def test_a_member_of_an_older_release_keeps_the_bounds_low(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
