@@ -143,8 +143,8 @@ def error_of_unary_write(status: Status) -> KeyValueError:
     """
     if status.code == errors.RESOURCE_EXHAUSTED and "received message larger than max" in status.text:
         return InvalidRequest(status.code, status.text)  # the server's gRPC layer has refused to read it
-    is_not_done = status.outcome == Outcome.NOT_DONE or (
-        status.outcome is None and (status.code in _INVALID or _rejected_before_execution(status))
+    is_not_done = status.known_outcome == Outcome.NOT_DONE or (
+        status.known_outcome is None and (status.code in _INVALID or _rejected_before_execution(status))
     )
     if is_not_done:
         return not_done(status.code, status.text)
@@ -158,7 +158,7 @@ def names_no_leader(status: Status) -> bool:
 
 def not_done(code: int, text: str) -> NotDone:
     """Return the exception for an operation that had no effect."""
-    if errors.Error(code, text) == errors.NO_SPACE:
+    if errors.NO_SPACE.matches(errors.Error(code, text)):
         return NoSpace(code, text)
     return InvalidRequest(code, text) if code in _INVALID else NotDone(code, text)
 

@@ -204,7 +204,7 @@ class _UserLink:
             raise _as_retryable(status) from status
 
     def _discard(self, token: Mapping[str, str], refusal: Status) -> None:
-        if refusal.outcome is None:
+        if refusal.known_outcome is None:
             self._user.refused(token)
         else:
             # Only raftd reports an outcome, and it accepts the placeholder while authentication is disabled.

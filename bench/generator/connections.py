@@ -160,7 +160,7 @@ class EtcdConnection:
         if status.code in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED) and turn == self._turn:
             self._turn += 1
         name = CODE_NAMES[status.code] if 0 <= status.code < len(CODE_NAMES) else f"code {status.code}"
-        not_done = status.outcome == Outcome.NOT_DONE
+        not_done = status.known_outcome == Outcome.NOT_DONE
         return OperationFailed(f"{name}: {status.text}", not_done=not_done)
 
 

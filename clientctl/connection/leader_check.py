@@ -144,7 +144,7 @@ async def with_leader_check(
         finally:
             tasks.cancel_scope.cancel()
     if is_leaderless and isinstance(failure, Status) and _is_timeout(failure):
-        raise Status(failure.code, f"{failure.text}: {errors.NO_LEADER.text}", failure.outcome)
+        raise Status(failure.code, f"{failure.text}: {errors.NO_LEADER.text}", failure.known_outcome)
     raise failure
 
 

@@ -136,7 +136,7 @@ class SharedLink:
             self._leaderless = self.address
         elif self._leaderless == self.address:
             self._leaderless = None
-        if error.outcome == Outcome.NOT_DONE and not names_no_leader(error):
+        if error.known_outcome == Outcome.NOT_DONE and not names_no_leader(error):
             self._failing_since = min(self._failing_since, trio.current_time())
         else:
             self._failing_since = math.inf

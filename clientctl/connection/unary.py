@@ -49,7 +49,7 @@ def call_on(
 
 def was_turned_away(status: Status) -> bool:
     """True if a call found no connection or no leader, and had no effect. Another server may take it."""
-    is_refused = errors.NO_LEADER.matches(status) and status.outcome != Outcome.UNKNOWN
+    is_refused = errors.NO_LEADER.matches(status) and status.known_outcome != Outcome.UNKNOWN
     return is_refused or never_sent(status)
 
 

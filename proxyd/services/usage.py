@@ -20,7 +20,7 @@ from raftd.shared.usage.registry import WINDOW_S
 
 _USAGE: Final = usage_pb2.DESCRIPTOR.services_by_name["Usage"]
 _AUTH_STATUS: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["AuthStatus"]
-UNSUPPORTED_PAUSE_S: Final = 60 * WINDOW_S
+UNSUPPORTED_PAUSE_S: Final = 300.0
 """The pause in the reports to a node that has rejected one."""
 
 

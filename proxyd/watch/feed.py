@@ -170,7 +170,7 @@ class Feed:
         watch.feed = None
         watch.next_revision = max(watch.next_revision, self.next_revision)
 
-    def take(self, answer: EventBatch) -> None:
+    def deliver(self, answer: EventBatch) -> None:
         """Deliver events from a node, skipping duplicates.
 
         A watch whose client is full leaves the feed, so that it delays no other, and catches up later.

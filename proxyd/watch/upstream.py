@@ -337,10 +337,14 @@ class Upstream:
     def _handle(self, response: WatchResponse) -> bool:
         """Process a node's response. Return False if the stream should be left for another node.
 
-        A response without a watch id is a refusal, or else the answer to a progress request. That answer
-        covers only the watches that the node had created by then, so only confirmed feeds advance; any other
-        would skip events. It also shows that the node has survived those feeds, so the next suspect is tried
-        now. With one suspect at a time, a crash points at the feed that caused it.
+        Events, and all else that concerns one watch, go to `_handle_for_feed`. A response without a watch id
+        is a refusal, or else the answer to a progress request. That answer covers only the watches that the
+        node had created by then, so only confirmed feeds advance; any other would skip events.
+
+        A feed is a *suspect* if the previous node died after it had been sent the feed, and before it had
+        served it: the feed's history may have been too much for that node. The answer shows that this node is
+        still alive with the feeds that it has, so it is given the next suspect now. With one suspect at a
+        time, a crash points at the feed that caused it.
         """
         if response.watch_id == INVALID_WATCH_ID:
             if response.canceled:
@@ -402,7 +406,7 @@ class Upstream:
             self._served += 1
             try:
                 if (batch := fragments.add(response)) is not None:
-                    feed.take(batch)
+                    feed.deliver(batch)
                     feed.on_served()
                 else:
                     fragments.prepare({watch.options for watch in feed.members})

@@ -147,6 +147,7 @@ class Leader:
             return refusal
         assert self._term == self._replica.term, f"leader of {self._term} in term {self._replica.term}"
         now = self._replica.now
+        # Delaying messages pays only if more entries arrive within the delay: at this pace, at least two do.
         self._is_in_burst = 2 * (now - self._proposed_tick) <= self._replica.config.batch_ticks
         self._proposed_tick = self._last_request_tick = now
         entry = self._replica.log.append_new(self._term, kind, payload)
@@ -317,6 +318,7 @@ class Leader:
         # §5.4.2: "only log entries from the leader's current term are committed by counting replicas".
         if index > log.commit_index and index >= self._first_index:
             log.commit_to(index)
+            # The rest only tells `SendDelay` which followers have the entry, and how many the quorum needed.
             needed = majority(len(acknowledged) + 1) - (log.durable_index >= index)
             voters = self._replica.voters
             holders = [

@@ -118,11 +118,16 @@ class EntryApplier:
         return self._store.deleted
 
     def run(self, payload: Payload) -> list[GroupResults]:
-        """Apply the payload and return the results of each group, those of the write sets first."""
+        """Apply the payload and return the results of each group, those of the write sets first.
+
+        A divergence does not stop the entry. It is only reported, at the end, because a deletion of a key
+        that this member lacks shows only when the batch is written.
+        """
         self._sessions.expire()
         revision = self._state.revision
         results = [self._apply_write_set(group) for group in payload.write_sets]
-        for group, self._user in zip(payload.groups, payload.users or repeat(""), strict=False):
+        for group, user in zip(payload.groups, payload.users or repeat(""), strict=False):
+            self._user = user
             results.append(self._in_session(group) if group.session else self._without_session(group))
         self._write_batch()
         self._sessions.save()

@@ -1,7 +1,7 @@
 """The limits that affect the results of commands.
 
-They are part of the replicated state's definition: all nodes of a cluster must use the same values, so none
-of them is configurable.
+`LIMITS` is part of the replicated state's definition: all nodes of a cluster must apply entries with the same
+values, so it is not configurable. What a node admits to the log is that node's own choice (`ADMITTED`).
 """
 
 from dataclasses import dataclass, replace

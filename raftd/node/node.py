@@ -204,7 +204,7 @@ class Node:
             self._after_results.append(do)
         return self._is_turning
 
-    def _end_results(self) -> None:
+    def _run_after_results(self) -> None:
         while self._after_results:
             do = self._after_results.pop()
             try:
@@ -438,7 +438,7 @@ class Node:
         self._is_turning = True
         try:
             self._turn(self._nursery)
-            self._end_results()
+            self._run_after_results()
         except Exception as error:
             self._failure = error
         self._is_turning = False
@@ -524,7 +524,7 @@ class Node:
             self.applier.add(ready.committed)
             for entry in ready.committed:
                 self.proposals.on_committed(entry)
-            self._end_results()  # reply first: clients need nothing of what follows
+            self._run_after_results()  # reply first: clients need nothing of what follows
         if ready.messages:
             self._links.send(ready.messages)
         if ready.hard_state is not None or ready.entries:

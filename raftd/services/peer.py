@@ -99,7 +99,7 @@ class PeerService:
             answer = await parts.writes.execute_here(command, deadline, request.user)
         except Status as failed:
             outcome = {None: Reply.DECIDED, Outcome.NOT_DONE: Reply.NOT_DONE}.get(
-                failed.outcome, Reply.UNKNOWN
+                failed.known_outcome, Reply.UNKNOWN
             )
             return Reply(outcome=outcome, code=failed.code, text=failed.text)
         if answer is Refusal.OVERLOADED:

@@ -96,7 +96,7 @@ class Writes:
         try:
             reply = await self._links.forward(leader, forwarded, deadline)
         except Status as failed:
-            if failed.outcome == Outcome.NOT_DONE:
+            if failed.known_outcome == Outcome.NOT_DONE:
                 return Refusal.NOT_LEADER
             raise errors.TIMEOUT_CONNECTION_LOST.unknown() from failed
         match reply.outcome:

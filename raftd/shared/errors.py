@@ -53,7 +53,9 @@ CODE_NAMES: Final = (
     "UNAUTHENTICATED",
 )
 
-OUTCOME_TEXTS: Final = {Outcome.NOT_DONE: "not-done", Outcome.UNKNOWN: "unknown"}
+NOT_DONE_OUTCOME: Final = "not-done"
+UNKNOWN_OUTCOME: Final = "unknown"
+OUTCOME_TEXTS: Final = {Outcome.NOT_DONE: NOT_DONE_OUTCOME, Outcome.UNKNOWN: UNKNOWN_OUTCOME}
 """The outcomes that a failed call can have, as its trailer spells them."""
 OUTCOMES_BY_TEXT: Final = {text: outcome for outcome, text in OUTCOME_TEXTS.items()}
 
@@ -71,23 +73,31 @@ class Failure(Protocol):
 class Status(Exception):
     """A call failed.
 
-    `code` is the numeric gRPC status code, and `text` its message. `outcome` is set for writes: NOT_DONE
-    (it certainly had no effect) or UNKNOWN (it may have happened). Otherwise it is None. Programs may also
-    give it as the trailer spells it.
+    `code` is the numeric gRPC status code, and `text` its message. `known_outcome` is set for writes:
+    NOT_DONE (it certainly had no effect) or UNKNOWN (it may have happened). Otherwise it is None.
     """
 
     def __init__(self, code: int, text: str, outcome: Outcome | str | None = None) -> None:
         if isinstance(outcome, str):
             outcome = OUTCOMES_BY_TEXT[outcome]
         assert outcome is None or outcome in OUTCOME_TEXTS, outcome
-        super().__init__(code, text, outcome)
+        super().__init__(code, text, None if outcome is None else OUTCOME_TEXTS[outcome])
         self.code = code
         self.text = text
-        self.outcome: Outcome | None = outcome
+        self.known_outcome: Outcome | None = outcome
+
+    @property
+    def outcome(self) -> str | None:
+        """The outcome as the trailer spells it, which is how users of `proto.errors` give and compare it."""
+        return None if self.known_outcome is None else OUTCOME_TEXTS[self.known_outcome]
+
+    @outcome.setter
+    def outcome(self, text: str | None) -> None:
+        self.known_outcome = None if text is None else OUTCOMES_BY_TEXT[text]
 
     def __str__(self) -> str:
         name = CODE_NAMES[self.code] if 0 <= self.code < len(CODE_NAMES) else f"code {self.code}"
-        outcome = "" if self.outcome is None else f" (outcome: {OUTCOME_TEXTS[self.outcome]})"
+        outcome = "" if self.outcome is None else f" (outcome: {self.outcome})"
         return f"{name}: {self.text}{outcome}"
 
 
@@ -105,7 +115,9 @@ def status_for(error: Exception, log_failure: Callable[[Exception], None]) -> St
     if isinstance(error, ExceptionGroup):  # several of the handler's tasks failed at once
         statuses = [status_for(inner, log_failure) for inner in error.exceptions]
         # Never report a write as not done while another task does not know its outcome.
-        return max(statuses, key=lambda status: (status.outcome == Outcome.UNKNOWN, status.code == INTERNAL))
+        return max(
+            statuses, key=lambda status: (status.known_outcome == Outcome.UNKNOWN, status.code == INTERNAL)
+        )
     if isinstance(error, Status) and 0 < error.code < len(CODE_NAMES):
         return error
     log_failure(error)
@@ -264,22 +276,5 @@ def never_sent(status: Status) -> bool:
     The text alone is no proof, because a server may forward another server's error. The transport therefore
     marks its own errors with an outcome.
     """
-    unavailable = status.code == UNAVAILABLE and status.outcome == Outcome.NOT_DONE
+    unavailable = status.code == UNAVAILABLE and status.known_outcome == Outcome.NOT_DONE
     return unavailable and status.text.startswith("failed to connect")
-
-
-class _OutcomeText(str):
-    """An outcome as programs spell it that import this module as `proto.errors`. They compare it both with a
-    trailer and with `Status.outcome`, so it equals either."""
-
-    __hash__ = str.__hash__
-
-    def __eq__(self, other: object) -> bool:
-        return other is OUTCOMES_BY_TEXT[str(self)] or str(self) == other
-
-    def __ne__(self, other: object) -> bool:
-        return not self == other
-
-
-NOT_DONE_OUTCOME: Final[str] = _OutcomeText(OUTCOME_TEXTS[Outcome.NOT_DONE])
-UNKNOWN_OUTCOME: Final[str] = _OutcomeText(OUTCOME_TEXTS[Outcome.UNKNOWN])

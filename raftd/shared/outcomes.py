@@ -15,7 +15,7 @@ class Outcome(IntEnum):
     NOT_DONE = 1
     """The command was not executed and will not be: it never entered the log."""
     UNKNOWN = 2
-    """The outcome is unknown: this attempt was not executed, or its reply is lost. The text says which."""
+    """The command may have been executed, in this attempt or an earlier one, but its result is not known."""
     SESSION_EXPIRED = 3
     """The session is unknown or has expired. This attempt had no effect; the outcome of earlier attempts is
     unknown."""

@@ -191,7 +191,7 @@ class EventBuffer:
         head = self._queue[0] if self._queue else None
         return min(head.last, last) if isinstance(head, Gap) else last
 
-    def kept(self, first: int) -> EventBatch | None:
+    def take_kept(self, first: int) -> EventBatch | None:
         """Return the events from `first` on that were saved before a compaction, if any."""
         while self._kept and self._kept[0].last < first:
             self._kept.popleft()

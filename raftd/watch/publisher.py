@@ -143,7 +143,7 @@ class Publisher:
             last = self._buffer.gap_end(first, last)
             batch = await read(first, last, self.hub.prev_kv_count > 0)
             if batch.compacted_revision > first:
-                batch = self._buffer.kept(first) or batch
+                batch = self._buffer.take_kept(first) or batch
         return batch
 
     async def _catch_up(self) -> None:

@@ -46,7 +46,7 @@ class Register:
                     await seed.choice(members).put(self.key, b"%d" % value)
                 except Status as failed:
                     # No connection breaks here and no deadline passes, so nothing may be left unknown.
-                    if failed.outcome != Outcome.NOT_DONE:
+                    if failed.known_outcome != Outcome.NOT_DONE:
                         raise
                     continue
                 break

@@ -322,7 +322,7 @@ def test_too_few_results_are_noticed() -> None:
 @pytest.mark.parametrize("refusal", Refusal)
 def test_every_refusal_is_certainly_not_done(refusal: Refusal) -> None:
     status = refusal_status(refusal)
-    assert status.outcome == Outcome.NOT_DONE
+    assert status.known_outcome == Outcome.NOT_DONE
     assert status.text.startswith("etcdserver: ")
 
 

@@ -356,9 +356,9 @@ def test_a_node_that_repeats_itself_changes_nothing() -> None:
     feed = Feed((b"a", b""), 1, Kept(), prev_kv=False)
     early, late = Shown(), Shown()
     feed.join(ClientWatch(early, 0, feed.key_range, 1))
-    feed.take(EventBatch([Part(WatchResponse(events=[put(1), put(2)]))]))
-    feed.take(EventBatch([Part(WatchResponse(events=[put(1), put(2), put(3)]))]))
-    feed.take(EventBatch([Part(WatchResponse(events=[put(2)]))]))
+    feed.deliver(EventBatch([Part(WatchResponse(events=[put(1), put(2)]))]))
+    feed.deliver(EventBatch([Part(WatchResponse(events=[put(1), put(2), put(3)]))]))
+    feed.deliver(EventBatch([Part(WatchResponse(events=[put(2)]))]))
     assert feed.next_revision == 4
     feed.join(ClientWatch(late, 0, feed.key_range, 1))
     assert early.shown == late.shown == [1, 2, 3]
@@ -372,7 +372,7 @@ def test_a_paused_watch_remembers_how_far_its_feed_had_come() -> None:
     feed.join(watch)
     feed.on_progress(100)
     sink.has_capacity = False
-    feed.take(EventBatch([Part(WatchResponse(events=[put(105)]))]))
+    feed.deliver(EventBatch([Part(WatchResponse(events=[put(105)]))]))
     assert sink.is_paused
     assert watch.feed is None
     assert watch.next_revision == 101

@@ -222,7 +222,7 @@ async def test_without_a_leader_the_deadline_ends_a_write(autojump_clock: MockCl
     with pytest.raises(Status) as raised:
         await put.wait()
     assert (raised.value.code, raised.value.text) == errors.NO_LEADER
-    assert raised.value.outcome == Outcome.NOT_DONE
+    assert raised.value.known_outcome == Outcome.NOT_DONE
     assert put.took_s == pytest.approx(1.98, abs=0.006)
 
 
@@ -247,7 +247,7 @@ async def test_an_unanswered_write_is_unknown_at_its_deadline(
     with pytest.raises(Status) as raised:
         await put.wait()
     assert (raised.value.code, raised.value.text) == errors.TIMEOUT
-    assert raised.value.outcome == Outcome.UNKNOWN
+    assert raised.value.known_outcome == Outcome.UNKNOWN
     assert len(setting.cluster.executed) == 2
 
 
@@ -255,7 +255,7 @@ async def test_hasleader_refuses_instead_of_waiting(autojump_clock: MockClock, b
     with pytest.raises(Status) as raised:
         await bare.put(b"k", metadata={"hasleader": "true"})
     assert (raised.value.code, raised.value.text) == errors.NO_LEADER
-    assert raised.value.outcome == Outcome.NOT_DONE
+    assert raised.value.known_outcome == Outcome.NOT_DONE
 
 
 async def test_errors_of_raftd_pass_unchanged(autojump_clock: MockClock, setting: Setting) -> None:
@@ -268,7 +268,7 @@ async def test_errors_of_raftd_pass_unchanged(autojump_clock: MockClock, setting
     with pytest.raises(Status) as raised:
         await setting.put(b"")
     assert (raised.value.code, raised.value.text) == errors.KEY_NOT_PROVIDED
-    assert raised.value.outcome == Outcome.NOT_DONE
+    assert raised.value.known_outcome == Outcome.NOT_DONE
 
 
 async def test_too_many_writes_are_refused_at_once(
@@ -284,7 +284,7 @@ async def test_too_many_writes_are_refused_at_once(
     with pytest.raises(Status) as raised:
         await setting.put(b"one more")
     assert (raised.value.code, raised.value.text) == errors.TOO_MANY_REQUESTS
-    assert raised.value.outcome == Outcome.NOT_DONE
+    assert raised.value.known_outcome == Outcome.NOT_DONE
     for put in puts:
         with pytest.raises(Status):
             await put.wait()
@@ -326,7 +326,7 @@ async def test_an_unknown_outcome_never_has_the_code_of_a_rejection(
     with pytest.raises(Status) as raised:
         await put.wait()
     assert len(setting.cluster.executed) == 2
-    assert (raised.value.code, raised.value.outcome) == (errors.UNAVAILABLE, Outcome.UNKNOWN)
+    assert (raised.value.code, raised.value.known_outcome) == (errors.UNAVAILABLE, Outcome.UNKNOWN)
 
 
 async def test_closing_ends_the_sessions(autojump_clock: MockClock, setting: Setting) -> None:

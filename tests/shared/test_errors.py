@@ -33,7 +33,7 @@ def test_a_bug_beside_a_status_is_logged():
 
 def test_an_error_makes_a_new_exception_each_time():
     made = [errors.TIMEOUT.status(), errors.TIMEOUT.not_done(), errors.TIMEOUT.unknown()]
-    assert [status.outcome for status in made] == [None, Outcome.NOT_DONE, Outcome.UNKNOWN]
+    assert [status.known_outcome for status in made] == [None, Outcome.NOT_DONE, Outcome.UNKNOWN]
     assert all(map(errors.TIMEOUT.matches, made))
     assert errors.TIMEOUT.not_done() is not errors.TIMEOUT.not_done()
 
@@ -55,6 +55,6 @@ def test_an_error_matches_by_code_and_text():
 def test_the_old_spellings_of_an_outcome_work(old, other, text):
     assert old == text
     for status in (public.Status(*public.TIMEOUT, old), public.Status(*public.TIMEOUT, outcome=text)):
-        assert (status.outcome == old, status.outcome != old) == (True, False)
-        assert (status.outcome == other, status.outcome != other) == (False, True)
+        assert type(status.outcome) is str
+        assert status.outcome == status.args[2] == text != other
         assert str(status) == f"UNAVAILABLE: etcdserver: request timed out (outcome: {text})"

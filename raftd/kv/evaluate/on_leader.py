@@ -67,7 +67,7 @@ def evaluate_group(group: Group, state: ProposedState, revision: int, bugs: list
 
 def _evaluate(kind: int, key: bytes, request: bytes, keys: KeySpace) -> bytes:
     """Return a command's reply as `WriteSet.replies` holds it."""
-    if key:  # a plain put is its own write set
+    if key:  # only a plain put has its key in this column, and `request` is then just its value
         keys.write(key, request, 0)
         return b""
     txn = parse_single_key_write(kind, request)

@@ -99,7 +99,7 @@ class AlarmCalls:
         reason = "there is no connection to it" if isinstance(failed, NotConnected) else failed.text
         # Not UNAVAILABLE, or a proxy would retry until the caller's deadline.
         text = f"raftd: member {self._membership.name_of(member)} does not answer: {reason}"
-        return Status(errors.FAILED_PRECONDITION, text, failed.outcome)
+        return Status(errors.FAILED_PRECONDITION, text, failed.known_outcome)
 
 
 def _alarm_member(member: int, alarm: rpc_pb2.AlarmType.ValueType) -> rpc_pb2.AlarmMember:

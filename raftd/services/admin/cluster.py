@@ -184,7 +184,7 @@ class Cluster:
         except Status as failed:
             # Changing the leader's URLs closes the connection to it, which may lose the reply. An update is
             # safe to retry.
-            may_retry = failed.outcome == Outcome.NOT_DONE or change.action == _Change.UPDATE
+            may_retry = failed.known_outcome == Outcome.NOT_DONE or change.action == _Change.UPDATE
             if may_retry and failed.code == errors.UNAVAILABLE:
                 return _NOT_DONE
             if change.action == _Change.REMOVE and change.id == self._node.node_id:

@@ -35,6 +35,8 @@ class Outbox:
         return self.shown_revision
 
     def put(self, *messages: Serialized) -> None:
+        """Send a lone message at once if nothing is queued. Otherwise queue the messages for the stream's
+        writer task."""
         was_empty = not self._messages
         if was_empty and len(messages) == 1 and self._send_at_once(messages[0]):
             return

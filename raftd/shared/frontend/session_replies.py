@@ -24,7 +24,7 @@ RESULT_OVERHEAD_BYTES: Final = 64
 _Contents = tuple[list[Result], list[ReadResult], NotLeader | None, list[Written]]
 """The contents of one message, in the order of the arguments of `encode_reply`."""
 BACKLOG_BYTES_MAX: Final = budgets.CACHE_BYTES // 4
-"""The replies that may wait for one session stream."""
+"""The replies that may wait for one session stream. Like every queue, it shrinks with the server's memory."""
 
 
 class Replies:

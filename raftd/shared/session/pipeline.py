@@ -290,7 +290,7 @@ class Pipeline:
                     await trio.lowlevel.checkpoint()
                     await stream.idle()
                     continue
-                self._hold()
+                self._start_batch_timer()
                 paused_until = self._pending.paused_until
                 with trio.CancelScope(
                     deadline=paused_until if paused_until > now else self.batching.delay.due_at
@@ -308,7 +308,7 @@ class Pipeline:
         pending = self._pending
         return bool(pending.reads.unsent) or self.batching.is_due(self._count_unsent(), pending.commands.sent)
 
-    def _hold(self) -> None:
+    def _start_batch_timer(self) -> None:
         """Start the timer for unsent commands, if there are any and it is not running."""
         if self.batching.delay.due_at == math.inf and (unsent := self._count_unsent()):
             self.batching.delay.start(trio.current_time(), unsent)
@@ -432,7 +432,7 @@ class Pipeline:
                 self._stream.offer(request)
             except (StreamEnded, Status):
                 return  # `_receive` gets the same error after the earlier replies
-        self._hold()
+        self._start_batch_timer()
 
     def _on_capacity_freed(self) -> None:
         if self.queues.blocked and not self._is_busy:

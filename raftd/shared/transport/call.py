@@ -29,7 +29,7 @@ Start = Callable[[Any, "Call"], None]
 and must arrange for `call.finish` to be called. An exception fails the call."""
 
 OUTCOME_TRAILER: Final = "outcome"
-"""The trailer that carries `Status.outcome`."""
+"""The trailer that carries `Status.known_outcome`."""
 
 NOT_CONNECTED_TEXT: Final = "failed to connect to all addresses"
 NOT_RESOLVED_TEXT: Final = "errors resolving "

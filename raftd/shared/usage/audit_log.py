@@ -39,7 +39,7 @@ _UNCERTAIN: Final = (
     *(errors.INTERNAL, errors.UNAVAILABLE),
 )
 QUEUED_BYTES_MAX: Final = 2 * budgets.CACHE_BYTES
-"""Beyond this backlog, records are dropped and counted."""
+"""Beyond this backlog, records are dropped and counted. It shrinks with the server's memory."""
 
 
 class Caller(NamedTuple):
@@ -175,7 +175,9 @@ def _line(record: _Record) -> dict[str, Any] | None:
 def _result_of(status: Status) -> str:
     if errors.is_refusal(status):
         return "refused"
-    is_unknown = status.outcome == Outcome.UNKNOWN or (status.outcome is None and status.code in _UNCERTAIN)
+    is_unknown = status.known_outcome == Outcome.UNKNOWN or (
+        status.known_outcome is None and status.code in _UNCERTAIN
+    )
     return "unknown" if is_unknown else "failed"
 
 

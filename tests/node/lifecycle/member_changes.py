@@ -34,5 +34,5 @@ def change(
 def refusal(action: str, *arguments: object, **fields: object) -> tuple[int, str]:
     with pytest.raises(Status) as refused:
         change(action, *arguments, **fields)
-    assert refused.value.outcome == Outcome.NOT_DONE
+    assert refused.value.known_outcome == Outcome.NOT_DONE
     return refused.value.code, refused.value.text

@@ -26,7 +26,7 @@ MAX_TTL_S = LIMITS.max_lease_ttl_s
 async def refused(member: Member, method: Any, request: Any) -> tuple[int, str]:
     with pytest.raises(Status) as raised:
         await member.call(method, request)
-    assert raised.value.outcome == Outcome.NOT_DONE
+    assert raised.value.known_outcome == Outcome.NOT_DONE
     return raised.value.code, raised.value.text
 
 

@@ -63,7 +63,7 @@ class Process:
     async def fail(self, seconds: float = 1.0) -> tuple[int, str, str | None]:
         with pytest.raises(Status) as raised:
             await self.write(seconds)
-        return raised.value.code, raised.value.text, raised.value.outcome
+        return raised.value.code, raised.value.text, raised.value.known_outcome
 
 
 def leading() -> Process:

@@ -111,7 +111,7 @@ async def test_a_wait_ends_unless_its_caller_is_patient_and_leaves_nothing_behin
     first, refused, patient = (Put(lanes, client, 10**6, started, it) for it in (0, 0, 60))
     assert client.queued_bytes == lanes.queued_bytes > 2 * 10**6
     lanes.expire(clock[0] + REQUEST_TIMEOUT_S + 1)
-    assert (refused.refusal.outcome, patient.refusal) == (Outcome.NOT_DONE, None)
+    assert (refused.refusal.known_outcome, patient.refusal) == (Outcome.NOT_DONE, None)
     first.release()
     await wait_all_tasks_blocked()
     assert started == [first, patient]

@@ -236,7 +236,9 @@ async def test_a_flood_beyond_the_queue_is_refused_by_name_and_not_done(server, 
             try:
                 await good.unary(KV["Put"], rpc.PutRequest(key=b"f", value=bytes(200_000)))
             except Status as refused:
-                refusals.append((refused.code, refused.text.rpartition("limit of ")[2], refused.outcome))
+                refusals.append(
+                    (refused.code, refused.text.rpartition("limit of ")[2], refused.known_outcome)
+                )
 
         async with trio.open_nursery() as nursery:
             for _ in range(60):

@@ -96,7 +96,7 @@ async def test_what_tls_does_not_trust_is_not_served(listener: Listener) -> None
     async with listener.running():
         for issued in untrusted(listener).values():
             refusal = await refusal_of(listener, issued)
-            assert (refusal.code, refusal.outcome) == (errors.UNAVAILABLE, Outcome.NOT_DONE)
+            assert (refusal.code, refusal.known_outcome) == (errors.UNAVAILABLE, Outcome.NOT_DONE)
         await listener.put(issue(listener.callers))
 
 
@@ -114,7 +114,7 @@ async def test_what_is_trusted_but_wrong_is_refused_with_its_reason(listener: Li
         for reason, issued in wrong.items():
             with structlog.testing.capture_logs() as logs:
                 refusal = await refusal_of(listener, issued)
-            assert (refusal.code, refusal.outcome) == (errors.UNAUTHENTICATED, Outcome.NOT_DONE)
+            assert (refusal.code, refusal.known_outcome) == (errors.UNAUTHENTICATED, Outcome.NOT_DONE)
             assert reason in refusal.text
             [line] = [line for line in logs if line["event"] == "call refused"]
             assert reason in line["reason"]
@@ -194,7 +194,7 @@ async def test_plaintext_to_tls_and_the_reverse(listener: Listener) -> None:
         async with connect(listener.address, isolated=True) as channel:
             with pytest.raises(Status) as failure:
                 await channel.unary(UNARY, PUT, timeout=BOUND_S)
-            assert failure.value.outcome == Outcome.NOT_DONE
+            assert failure.value.known_outcome == Outcome.NOT_DONE
         assert not listener.host.calls
     listener.guard = Guard("clients", None, CLIENT_ROLES, RefusalLog())
     async with listener.running():
@@ -234,7 +234,7 @@ async def test_a_client_names_what_is_wrong_with_the_server(listener: Listener, 
             # Versions of OpenSSL spell it differently.
             expected = f"failed to connect to all addresses: TLS handshake failed: {reason}( \\(.*\\))?"
             assert re.fullmatch(expected, refusal.text)
-            assert refusal.outcome == Outcome.NOT_DONE
+            assert refusal.known_outcome == Outcome.NOT_DONE
 
 
 async def test_new_certificates_serve_new_connections_and_old_ones_continue(

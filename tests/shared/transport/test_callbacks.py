@@ -131,7 +131,10 @@ async def test_a_refusal_travels_with_its_outcome(monkeypatch: pytest.MonkeyPatc
     async with starting(monkeypatch) as (_, channel):
         with pytest.raises(Status) as refused:
             await put(channel, b"refuse")
-        assert (refused.value.code, refused.value.text, refused.value.outcome) == (*REFUSAL, Outcome.NOT_DONE)
+        assert (refused.value.code, refused.value.text, refused.value.known_outcome) == (
+            *REFUSAL,
+            Outcome.NOT_DONE,
+        )
 
 
 @pytest.mark.parametrize("key", [b"bug", b"bug after a wait"])

@@ -101,7 +101,10 @@ async def test_a_status_travels_with_text_and_outcome(method: MethodDescriptor, 
     async with hosting_and_calling() as (host, channel):
         with pytest.raises(Status) as failure:
             await call(channel, method, wish)
-        assert (failure.value.code, failure.value.text, failure.value.outcome) == (*REFUSAL, Outcome.NOT_DONE)
+        assert (failure.value.code, failure.value.text, failure.value.known_outcome) == (
+            *REFUSAL,
+            Outcome.NOT_DONE,
+        )
         assert host.failures == []
 
 
@@ -219,7 +222,7 @@ async def test_a_call_to_a_stopped_server_is_unavailable_and_certainly_not_done(
     async with connect(host.address, isolated=True) as channel:
         with pytest.raises(Status) as failure:
             await call(channel, UNARY, b"do")
-    assert (failure.value.code, failure.value.outcome) == (UNAVAILABLE, Outcome.NOT_DONE)
+    assert (failure.value.code, failure.value.known_outcome) == (UNAVAILABLE, Outcome.NOT_DONE)
 
 
 async def test_a_forwarded_connect_failure_says_nothing_of_the_outcome() -> None:
@@ -235,7 +238,7 @@ async def test_a_forwarded_connect_failure_says_nothing_of_the_outcome() -> None
             async with connect(f"127.0.0.1:{port}", isolated=True) as channel:
                 with pytest.raises(Status) as failure:
                     await call(channel, UNARY, b"do")
-                assert (failure.value.code, failure.value.outcome) == (UNAVAILABLE, Outcome.UNKNOWN)
+                assert (failure.value.code, failure.value.known_outcome) == (UNAVAILABLE, Outcome.UNKNOWN)
             nursery.cancel_scope.cancel()
 
 
@@ -251,7 +254,7 @@ async def test_cancelled_by_the_server_is_unavailable() -> None:
             async with connect(f"127.0.0.1:{port}", isolated=True) as channel:
                 with pytest.raises(Status, match="not your doing") as failure:
                     await call(channel, UNARY, b"do")
-                assert (failure.value.code, failure.value.outcome) == (UNAVAILABLE, None)
+                assert (failure.value.code, failure.value.known_outcome) == (UNAVAILABLE, None)
             nursery.cancel_scope.cancel()
 
 

@@ -299,7 +299,7 @@ async def test_a_call_on_a_channel_that_was_closed() -> None:
         for method in (UNARY, BIDIRECTIONAL):
             with pytest.raises(Status) as failure:
                 await call(channel, method, b"do")
-            assert (failure.value.code, failure.value.outcome) == (UNAVAILABLE, Outcome.NOT_DONE)
+            assert (failure.value.code, failure.value.known_outcome) == (UNAVAILABLE, Outcome.NOT_DONE)
 
 
 @pytest.mark.parametrize("wait_for_ready", [False, True])
@@ -314,7 +314,7 @@ async def test_a_channel_that_is_closed_while_it_connects_keeps_no_connection(mo
     async def expect_refusal(channel):
         with pytest.raises(Status, match="the channel was closed") as refused:
             await channel.unary(UNARY, rpc_pb2.PutRequest(key=b"do"), wait_for_ready=wait_for_ready)
-        assert refused.value.outcome == Outcome.NOT_DONE
+        assert refused.value.known_outcome == Outcome.NOT_DONE
 
     monkeypatch.setattr(Server, "_open", open_slowly)
     async with hosting() as host, trio.open_nursery() as nursery:

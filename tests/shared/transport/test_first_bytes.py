@@ -128,7 +128,7 @@ async def test_a_server_that_hangs_is_unavailable(monkeypatch):
         async with connect(f"127.0.0.1:{silent.getsockname()[1]}", isolated=True) as channel:
             with pytest.raises(Status) as failure:
                 await call(channel, UNARY, b"do")
-    assert (failure.value.code, failure.value.outcome) == (UNAVAILABLE, Outcome.NOT_DONE)
+    assert (failure.value.code, failure.value.known_outcome) == (UNAVAILABLE, Outcome.NOT_DONE)
 
 
 def test_alpn_is_offered():

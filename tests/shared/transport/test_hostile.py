@@ -136,7 +136,7 @@ async def test_a_server_process_that_is_killed_fails_the_calls_of_its_clients() 
                 server.send_signal(signal.SIGKILL)
                 with pytest.raises(Status) as failure:
                     await stream.receive_all()
-                assert (failure.value.code, failure.value.outcome) == (UNAVAILABLE, None)
+                assert (failure.value.code, failure.value.known_outcome) == (UNAVAILABLE, None)
         finally:
             server.kill()
             with trio.CancelScope(shield=True):

@@ -178,7 +178,10 @@ async def test_our_client_at_a_stock_server(stock_server):
             assert (await ask(rpc_pb2.PutRequest(value=value))).prev_kv.value == value
             with pytest.raises(Status) as refused:
                 await ask(rpc_pb2.PutRequest(key=b"refuse"))
-            assert (refused.value.text, refused.value.outcome) == ("gibt es nicht – 100 %", Outcome.NOT_DONE)
+            assert (refused.value.text, refused.value.known_outcome) == (
+                "gibt es nicht – 100 %",
+                Outcome.NOT_DONE,
+            )
             messages = [batch(b"x" * size) for size in (0, 1, 70_000, 2_000_000, 3)]
             async with channel.stream(BIDIRECTIONAL) as stream:
                 for message in messages:
@@ -209,5 +212,5 @@ async def test_what_is_no_grpc_server():
                 with pytest.raises(Status) as failure:
                     await call(channel, UNARY, b"do")
                 assert failure.value.code in (UNAVAILABLE, INTERNAL)
-                assert failure.value.outcome == Outcome.NOT_DONE
+                assert failure.value.known_outcome == Outcome.NOT_DONE
             nursery.cancel_scope.cancel()

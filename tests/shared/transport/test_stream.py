@@ -105,7 +105,7 @@ async def test_the_end_comes_after_what_was_sent_and_to_both(error: Status | Non
         with pytest.raises(StreamEnded if error is None else Status) as caught:
             await end.receive_all()
         if isinstance(caught.value, Status):
-            assert (caught.value.code, caught.value.text, caught.value.outcome) == (
+            assert (caught.value.code, caught.value.text, caught.value.known_outcome) == (
                 14,
                 "gone",
                 Outcome.UNKNOWN,

@@ -16,7 +16,7 @@ async def refused(member: Member, *arguments: Any, **options: Any) -> tuple[int,
     """Code, text and outcome of a call that fails."""
     with pytest.raises(Status) as raised:
         await member.call(*arguments, **options)
-    return raised.value.code, raised.value.text, raised.value.outcome
+    return raised.value.code, raised.value.text, raised.value.known_outcome
 
 
 async def grant(member: Member, ttl_s: int = 60, lease: int = 0) -> rpc_pb2.LeaseGrantResponse:

@@ -335,7 +335,7 @@ def _deadline(timeout: float | None) -> float:
 
 def _copy(failure: Status) -> Status:
     """Copy a failure for another caller, since an exception carries its traceback."""
-    return Status(failure.code, failure.text, failure.outcome)
+    return Status(failure.code, failure.text, failure.known_outcome)
 
 
 def _not_sent(reason: str) -> Status:

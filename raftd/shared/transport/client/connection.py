@@ -82,7 +82,7 @@ class DialedStream(StreamMessages):
     def _end(self) -> Exception:
         assert self._is_finished, "the stream is used after its block"
         error = self._error
-        return StreamEnded() if error is None else Status(error.code, error.text, error.outcome)
+        return StreamEnded() if error is None else Status(error.code, error.text, error.known_outcome)
 
 
 class DialedConnection:
@@ -339,7 +339,7 @@ class DialedConnection:
         streams = list(self._http2.streams.values())
         self._http2.streams.clear()
         for stream in streams:
-            self._finish(stream, Status(reason.code, reason.text, reason.outcome))
+            self._finish(stream, Status(reason.code, reason.text, reason.known_outcome))
         self._output.close()
         self._watching.cancel()
         while self._pings:

@@ -367,7 +367,7 @@ class ServedConnection:
             self._finish_if_idle()
 
     def _end(self, stream: Stream, status: Status) -> None:
-        outcome = status.outcome
+        outcome = status.known_outcome
         if outcome is None and status.text.startswith(NOT_SENT_TEXTS):
             # This is another call's failure being passed on. Our client would mistake it for its own, and
             # conclude that nothing was done.
