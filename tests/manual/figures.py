@@ -4,7 +4,6 @@ import json
 import re
 import sys
 import textwrap
-from functools import partial
 from pathlib import Path
 
 from bench.results.compare_tables import (
@@ -35,6 +34,10 @@ COMPARED = ("etcd", "stock")
 FAULTS = {"kill": "killed", "pause": "silent", "term": "stopped gracefully"}
 BUSY_PUTS, BUSY_GETS, STEADY_PUTS = "put, 64 clients", "linearizable get, 64 clients", "put, 200 per second"
 BUSY_LISTS, LOCKS = "list of ten keys, 64 clients", "take and release a free lock, 1 client"
+BUSY_LOCKS = "take and release a free lock, 64 clients"
+CONTENDED_LOCK = "hand over a contended lock, 64 clients"
+FASTER_PUTS = "put, 500 per second"
+FAILOVER_LABELS = {"proxy": "raftd, Python library", "stock": "raftd, etcd's calls", "etcd": "etcd"}
 LINE_WIDTH = 130
 
 
@@ -46,6 +49,13 @@ def ratio_text(runs, task, path, figure=rate_of):
     shown = round(found.median, 1)
     is_behind = shown < 1 if figure is rate_of else shown > 1
     return f"**{shown}**" if is_behind else str(shown)
+
+
+def bold_if_behind(values, texts, is_rate=False):
+    """Return the texts for etcd and raftd, the second in bold if its value is the worse one."""
+    (theirs, ours), (their_text, our_text) = values, texts
+    is_behind = ours < theirs if is_rate else ours > theirs
+    return their_text, f"**{our_text}**" if is_behind else our_text
 
 
 def rounds_and_errors(document):
@@ -117,27 +127,32 @@ def busiest(document):
     return table(["µs of CPU per operation", "etcd", *map(PATHS.get, paths)], rows)
 
 
-def failovers(document, faults=tuple(FAULTS)):
+def failovers(document):
     rows = []
-    for fault in faults:
+    for fault in FAULTS:
         results = [document["failover"][fault][path] for path in COMPARED]
-        gaps = (result["summary_ms"]["unavailable"] for result in results)
+        gaps = [result["summary_ms"]["unavailable"] for result in results]
+        texts = [f"{gap['p50']:,.0f} / {gap['max']:,.0f}" for gap in gaps]
         failed = (sum(result["errors"].values()) for result in results)
         rows += [
             [
                 f"leader {FAULTS[fault]}: ms without a write, median / worst",
-                *(f"{gap['p50']:,.0f} / {gap['max']:,.0f}" for gap in gaps),
+                *bold_if_behind([gap["p50"] for gap in gaps], texts),
             ],
-            [f"leader {FAULTS[fault]}: failed writes", *(f"{count:,}" for count in failed)],
+            [f"leader {FAULTS[fault]}: writes that returned an error", *(f"{count:,}" for count in failed)],
         ]
     return table([f"in {document['flags']['trials']} trials", "etcd", "raftd"], rows)
 
 
 def distances(*documents):
+    def medians(runs, task):
+        values = [round(cell(runs, task, path).median(p50_of), 1) for path in COMPARED]
+        return bold_if_behind(values, map(str, values))
+
     rows = [
         [
             f"{task}, {document['flags']['round_trip_ms']:g} ms apart",
-            *(f"{cell(document['runs'], task, path).median(p50_of):.1f}" for path in COMPARED),
+            *medians(document["runs"], task),
         ]
         for document in documents
         for task in task_names(document["runs"])
@@ -148,17 +163,35 @@ def distances(*documents):
 def summary(production, plaintext):
     """Return the README's table of speed. What was measured under both conditions is shown under both."""
 
+    def pair(values, form, is_rate=False):
+        return bold_if_behind(values, [format(value, form) for value in values], is_rate)
+
     def row(title, task, figure, form):
-        cells = (cell(its["runs"], task, path) for its in (production, plaintext) for path in COMPARED)
-        return [title, *(format(found.median(figure), form) if found else "" for found in cells)]
+        texts = [title]
+        for document in (production, plaintext):
+            cells = [cell(document["runs"], task, path) for path in COMPARED]
+            values = [found.median(figure) for found in cells if found]
+            texts += pair(values, form, is_rate=figure is rate_of) if values else ("", "")
+        return texts
+
+    def mebibytes(run):
+        return run["anonymous_bytes"] / 2**20
+
+    def idle(document):
+        return pair([document["idle_cpu_share"][path] for path in ("etcd", "proxy")], ".0%")
 
     rows = [
         row("puts per second, 64 clients", BUSY_PUTS, rate_of, ",.0f"),
         row("linearizable gets per second, 64 clients", BUSY_GETS, rate_of, ",.0f"),
         row("lists of ten keys per second, 64 clients", BUSY_LISTS, rate_of, ",.0f"),
         row("free locks taken and released per second, 1 client", LOCKS, rate_of, ",.0f"),
+        row("free locks taken and released per second, 64 clients", BUSY_LOCKS, rate_of, ",.0f"),
+        row("handovers of one lock per second, 64 clients", CONTENDED_LOCK, rate_of, ",.0f"),
         row("ms for a put at 200 per second, median", STEADY_PUTS, p50_of, ".1f"),
         row("ms for a put at 200 per second, p99", STEADY_PUTS, p99_of, ".1f"),
+        row("ms for a put at 500 per second, median", FASTER_PUTS, p50_of, ".1f"),
+        row("MiB allocated by all servers, while 64 clients put", BUSY_PUTS, mebibytes, ",.0f"),
+        ["share of a core that all servers use when idle", *idle(production), *idle(plaintext)],
     ]
     return table(["", "etcd, TLS", "raftd, TLS", "etcd, plaintext", "raftd, plaintext"], rows)
 
@@ -177,7 +210,7 @@ def plain_python(document):
 
 
 BLOCKS = {
-    (README, "failovers"): (partial(failovers, faults=("kill", "pause")), "plaintext"),
+    (README, "failovers"): (failovers, "plaintext"),
     (README, "summary"): (summary, "production", "plaintext"),
     (README, "machine"): (machine, "production"),
     (README, "plain"): (plain_python, "uncompiled"),
@@ -214,12 +247,14 @@ def fill_pages(root, documents):
 
 def draw(folder, document):
     figure, ((axes,),) = new_figure(1)
-    ways = {path: document["ways"][path] for path in ("stock-leader", "stock", "proxy", "etcd")}
+    ways = {path: f"raftd, {place}" for path, place in PATHS.items()} | {"etcd": "etcd"}
     _draw_rates(axes, document | {"ways": ways})
     save_figure(figure, folder / "latency.png")
     figure, (panels,) = new_figure(2)
     for axes, fault in zip(panels, ("kill", "pause"), strict=True):
-        _draw_failovers(axes, f"The leader is {FAULTS[fault]}", document["failover"][fault])
+        results = document["failover"][fault]
+        labelled = {path: results[path] | {"title": label} for path, label in FAILOVER_LABELS.items()}
+        _draw_failovers(axes, f"The leader is {FAULTS[fault]}", labelled)
     save_figure(figure, folder / "failover.png")
 
 

@@ -37,7 +37,7 @@ def made_up_results(flags):
     runs = [
         {"round": number, "task": task.name, "way": path.name, "clients": task.clients}
         | {"rate": task.rate or task.share_of_peer, "generator": "compiled", "limited": False, "errors": {}}
-        | {"ops_per_s": RATE.get(path.name, 500), "busiest_cpu_s_per_1000": 0.1}
+        | {"ops_per_s": RATE.get(path.name, 500), "busiest_cpu_s_per_1000": 0.1, "anonymous_bytes": 2**27}
         | {"latency_ms": dict.fromkeys(("p50", "p99"), LATENCY_MS.get(path.name, 1.0))}
         for number, task, path in order(flags["rounds"], chosen)
     ]
@@ -48,6 +48,7 @@ def made_up_results(flags):
         "ways": titles(),
         "runs": runs,
         "failover": dict.fromkeys(FAULTS, dict.fromkeys(FAILOVER_PATHS if has_trials else (), outage)),
+        "idle_cpu_share": {"etcd": 0.05, "proxy": 0.1},
         "host": {"cores": 2, "cpu": "some CPU"},
         "versions": dict.fromkeys(("raftd", "python", "etcd"), "1.0"),
         "disk": {"fdatasync_p50_ms": 0.3},
@@ -85,8 +86,8 @@ def test_one_run_rewrites_every_block(documents, copy):
         "| lists of ten keys per second, 64 clients | 1,000 | 2,000 | 1,000 | 2,000 |"
         in after[README, "summary"]
     )
-    assert not re.search(r"^\| [^|]+ \|  \|", after[README, "summary"], re.MULTILINE)
-    assert "| leader silent: failed writes | 4 | 4 |" in after[README, "failovers"]
+    assert not re.search(r"^\| [^|]+ \|(  \|){4}", after[README, "summary"], re.MULTILINE)
+    assert "| leader silent: writes that returned an error | 4 | 4 |" in after[README, "failovers"]
 
 
 def test_a_ratio_is_bold_where_raftd_is_behind(documents, copy):
@@ -94,6 +95,7 @@ def test_a_ratio_is_bold_where_raftd_is_behind(documents, copy):
     tables = blocks_in(copy)[PAGE, "production"]
     assert "| put, 64 clients | **0.5** | 2.0 |" in tables
     assert "| put, 200 per second | 0.5 | **1.5** | 0.5 | **1.5** |" in tables
+    assert "| put, 1 client, 2 ms apart | 2.0 | **3.0** |" in blocks_in(copy)[PAGE, "distances"]
 
 
 def test_a_failed_comparison_leaves_only_its_own_blocks(documents, copy):
