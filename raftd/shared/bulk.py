@@ -39,7 +39,9 @@ def merge_sorted(items: Iterable[_T], key: Callable[[_T], Any], *, reverse: bool
     with no_full_collections:
         try:
             runs += [sorted(batch, key=key, reverse=reverse) for batch in in_batches(remaining, RUN_ITEMS)]
-            yield from heapq.merge(*map(_drained, runs), key=key, reverse=reverse)
+            for batch in in_batches(heapq.merge(*map(_drained, runs), key=key, reverse=reverse), RUN_ITEMS):
+                yield from batch
+                _collect_young()
         finally:
             for run in runs:
                 run.clear()
@@ -52,9 +54,20 @@ def backwards(items: Iterable[_T]) -> Iterator[_T]:
         try:
             while batches:
                 yield from reversed(batches.pop())
+                _collect_young()
         finally:
             for batch in batches:
                 batch.clear()
+
+
+def _collect_young() -> None:
+    """Collect the youngest generation, while very many objects are being freed.
+
+    Python starts a collection only when more objects have been created than freed. So all that the consumer
+    keeps meanwhile, in a cache for example, would be left to one collection at the end: 0.1 s for a sorted
+    range of a million keys.
+    """
+    gc.collect(0)
 
 
 def _drained(items: list[_T]) -> Iterator[_T]:

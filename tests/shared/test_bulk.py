@@ -57,3 +57,17 @@ def test_holding_many_objects_does_not_bring_a_full_collection_closer(hold, thre
     gc.collect()
     next(items)
     assert gc.get_count()[2] <= bulk.RUN_ITEMS // (young * middle) + 1  # the first run precedes the block
+
+
+@pytest.mark.parametrize(
+    "order", [partial(bulk.merge_sorted, key=len), bulk.backwards], ids=["sort", "reverse"]
+)
+def test_what_a_consumer_keeps_is_not_left_to_one_collection(order, monkeypatch):
+    """Each item that is freed offsets one that is kept, so Python itself would start no collection."""
+    monkeypatch.setattr(bulk, "RUN_ITEMS", 100)
+    kept, young = [], 0
+    for item in order([number] for number in range(20_000)):
+        kept.append([*item])
+        if len(kept) == 19_000:
+            young = len(gc.get_objects(0))
+    assert 0 < young < 2000
