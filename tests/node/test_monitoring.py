@@ -29,9 +29,7 @@ async def test_a_serving_node_is_ready_and_counts(tmp_path: Path) -> None:
             )
             assert (await get(of_follower, "/readyz")).status == 200
             await until(
-                lambda: all(
-                    it.node.tables.applied_index == leader.node.tables.applied_index for it in members.all
-                )
+                lambda: all(it.node.tables.applied_index >= leader.node.answered_index for it in members.all)
             )
             assert not unexplained((await get(address, "/metrics")).text)
             before = await metrics(address)

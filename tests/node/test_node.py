@@ -221,7 +221,7 @@ async def test_a_lone_survivor_serves_serializable_reads(tmp_path: Path) -> None
         leader = await nodes.leader()
         await submit(leader, Kind.PUT, put(b"k", b"v"))
         survivor = next(node for node in nodes.all if node is not leader)
-        await until(lambda: survivor.tables.applied_index == leader.tables.applied_index)
+        await until(lambda: survivor.tables.applied_index >= leader.answered_index)
         for node in nodes.all:
             if node is not survivor:
                 nodes.network.isolate(node.raft.node_id)
