@@ -281,7 +281,7 @@ class Hub:
         before is served as long as they do.
 
         Watchers may have been cancelled since they were chosen, and `revision` may have moved on, so both are
-        checked anew. The last loop does not yield. A watcher is compared with `revision` and joins the synced
+        rechecked. The last loop does not yield. A watcher is compared with `revision` and joins the synced
         ones in one step, so no batch can be published in between and be missed. The loop also moves watchers
         that had no events in the batch past it, but not the stuck ones, which would skip the events that they
         could not take.

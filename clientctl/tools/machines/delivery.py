@@ -82,11 +82,11 @@ class Delivery:
     def run(self) -> dict[str, Outcome]:
         """Deliver, and return the outcomes by machine. Raises CertificatesRefused or OSError.
 
-        Whatever can be refused without asking a machine is refused first, so that such a mistake changes
-        none. The folders are installed before the cluster is looked at, so that revocations take effect
-        whatever its state. No node is started until it is known whether a cluster exists, because empty nodes
-        would found a second one. A step that is blocked skips the later steps that concern the cluster, but
-        not the restarts of the other services.
+        The checks that need no machine come first, so that an invalid configuration changes no machine. The
+        folders are installed before the cluster is looked at, so that revocations take effect whatever its
+        state. No node is started until it is known whether a cluster exists, because empty nodes would found
+        a second one. A step that is blocked skips the later steps that concern the cluster, but not the
+        restarts of the other services.
         """
         certificates = self._folders.certificates
         # The operator may have added the lists of a machine without SSH to its folder.
