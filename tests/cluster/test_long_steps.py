@@ -15,6 +15,7 @@ from raftd.watch import publisher
 from tests.support.large_requests import (
     ALL,
     READS,
+    copies_by_turn,
     fill,
     in_grpc,
     no_turn_longer_than,
@@ -40,6 +41,7 @@ async def test_the_loop_turns_during_every_large_request(tmp_path, monkeypatch, 
         await fill(channel, KEYS)
         for name, read in READS.items():
             print(name)
+            await read(channel)  # the first use of memory can cost more than all the work of a short read
             with no_turn_longer_than(SHARE_MAX):
                 assert len(await read(channel)) > 10 * KEYS
         with no_turn_longer_than(SHARE_MAX):
@@ -52,10 +54,11 @@ async def test_the_loop_turns_during_every_large_request(tmp_path, monkeypatch, 
 @pytest.mark.slow
 @pytest.mark.parametrize("via", ["node", "proxy"])
 async def test_the_largest_reply_of_a_write_is_not_copied_all_the_way_in_one_step(tmp_path, via):
-    async with a_server(tmp_path, via) as (address, _), connect(address, isolated=True) as channel:
+    async with a_server(tmp_path, via) as (address, node), connect(address, isolated=True) as channel:
         for number in range(32):
             put = rpc.PutRequest(key=b"k/%d" % number, value=bytes(1_000_000))
-            await channel.unary(KV["Put"], put, timeout=BOUND_S)
-        with no_turn_longer_than(1 / 3):
+            filled = (await channel.unary(KV["Put"], put, timeout=BOUND_S)).header.revision
+        with copies_by_turn(16_000_000, lambda: node.revision > filled) as copies:
             reply = await in_grpc(KV["DeleteRange"], rpc.DeleteRangeRequest(**ALL, prev_kv=True))(channel)
         assert len(rpc.DeleteRangeResponse.FromString(bytes(reply)).prev_kvs) == 32
+        assert 0 < max(copies) <= 2

@@ -1,10 +1,12 @@
-"""Requests whose work grows with the database, and a measure of the event loop's turns in CPU time."""
+"""Requests whose work grows with the database, and measures of the event loop's turns."""
 
 import base64
 import gc
 import http.client
 import json
+import sys
 import time
+import tracemalloc
 from contextlib import closing, contextmanager
 from functools import partial
 
@@ -46,6 +48,39 @@ def no_turn_longer_than(share):
         gc.enable()
         trio.lowlevel.remove_instrument(turns)
     assert turns.longest_s < share * total_s, f"one turn took {turns.longest_s:.3f} s of {total_s:.3f} s"
+
+
+class _Copies(trio.abc.Instrument):
+    def __init__(self, size_bytes, is_counting):
+        self.by_turn, self._size_bytes, self._is_counting = [0], size_bytes, is_counting
+        self._traced_bytes = 0
+
+    def after_io_wait(self, timeout):
+        self.by_turn.append(0)
+
+    def on_call_or_return(self, *_):
+        traced_bytes, peak_bytes = tracemalloc.get_traced_memory()
+        tracemalloc.reset_peak()
+        self.by_turn[-1] += self._is_counting() and peak_bytes - self._traced_bytes >= self._size_bytes
+        self._traced_bytes = traced_bytes
+
+
+@contextmanager
+def copies_by_turn(size_bytes, is_counting):
+    """Yield a list with the number of calls in each turn of the loop that have allocated `size_bytes`.
+
+    Timing cannot tell that: a large copy takes up to 25 times as long if the kernel has to provide the pages.
+    Allocations of other threads count too, so `is_counting()` must be false while those work.
+    """
+    trio.lowlevel.add_instrument(copies := _Copies(size_bytes, is_counting))
+    tracemalloc.start()
+    sys.setprofile(copies.on_call_or_return)
+    try:
+        yield copies.by_turn
+    finally:
+        sys.setprofile(None)
+        tracemalloc.stop()
+        trio.lowlevel.remove_instrument(copies)
 
 
 async def fill(channel, count):
