@@ -65,6 +65,7 @@ class Read(Generic[R]):
     """The client's name, the operation and the request, for the log of slow reads."""
     running_s: float = 0.0
     """The time that `run` has taken, in all attempts."""
+    retries: int = 0
     is_abandoned: bool = False
     """Set by a caller that no longer waits; `done` is then not called."""
 

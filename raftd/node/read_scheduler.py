@@ -44,6 +44,9 @@ SLICE_ROWS: Final = 8192
 """After this many rows, the loop serves its sockets and timers before it runs the next read."""
 ROWS_PER_READ: Final = 32
 """What a read costs apart from its rows."""
+INLINE_RETRIES_MAX: Final = 32
+"""How often a read is attempted again after it has spent its budget on sorting unflushed keys. That is enough
+for full memtables."""
 NETWORK_S_PER_ROUND: Final = 0.001
 """One more round may be in flight for each such time that a round spends on the network."""
 
@@ -246,10 +249,14 @@ class ReadScheduler:
                 self._finish(read, errors.TIMEOUT.status())
             elif not read.has_capacity():
                 self._hold([read])
-            elif (answer := self._attempt(read)) is None:
-                self._leave_to_worker(read)
-            else:
+            elif (answer := self._attempt(read)) is not None:
                 self._answer(read, answer)
+            elif self._applier.tables.has_sorted_keys and read.retries < INLINE_RETRIES_MAX:
+                # It may well be small, and a worker would begin by sorting all unflushed rows again.
+                read.retries += 1
+                self._for_loop.put(read)
+            else:
+                self._leave_to_worker(read)
 
     def _attempt(self, read: Read[Any]) -> ReadAnswer | None:
         """Run a read on the event loop. Return None if a worker has to."""

@@ -90,8 +90,9 @@ BACKGROUND_FLUSH_ROWS: Final = 49_152
 
 ROWS_PER_LOOKUP: Final = 8
 BYTES_PER_ROW: Final = 1024
+SORTED_KEYS_PER_ROW: Final = 4
 """The budget of an attempt is in rows, of about a microsecond each. A separate lookup counts as this many,
-and this many bytes of a value as one more."""
+this many bytes of a value as one more, and so does sorting this many keys."""
 
 LARGE_ROWS_AT_ONCE: Final = 16
 """Rows that may be large are read this many at a time, so that a budget is exceeded by 24 MiB at most."""
@@ -101,6 +102,9 @@ ROWS_PER_BATCH: Final = 128
 
 INDEXED_AT_ONCE: Final = 512
 """The keys that are added to the index of the unflushed rows in one step: about a millisecond."""
+
+SORTED_RUN_KEYS_MIN: Final = 2048
+"""If this many keys wait for that index, they are sorted, and then added only when their range is read."""
 
 ROWS_PER_PART: Final = 32_768
 """An entry that changes more rows than this freezes them in parts while it is applied."""

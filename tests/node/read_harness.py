@@ -23,6 +23,7 @@ class FakeApplier:
         self.tables = self
         self.is_in_memory = self.is_lent = False
         self.rows_touched = self.views = self.open_views = 0
+        self.has_sorted_keys = False
 
     def attempt(self, rows_max, work):
         return work()

@@ -10,6 +10,7 @@ from raftd.kv.limits import ADMITTED
 from raftd.kv.schema.log_entry import Kind
 from raftd.node import applier
 from raftd.node.read import run_read
+from raftd.node.read_scheduler import INLINE_ROWS_MAX
 from raftd.services.reads import range_read, txn_read
 from raftd.shared.pb.rpc_pb2 import (
     DeleteRangeRequest,
@@ -104,6 +105,25 @@ async def test_small_reads_and_writes_cross_no_thread_flushed_or_not(tmp_path, a
                 await flush(node)
                 assert unflushed == {name: await read(node, request) for name, request in SMALL_READS.items()}
             assert not threads
+
+
+async def test_small_reads_after_a_bulk_load_cross_no_thread(tmp_path, autojump_clock):
+    async with running_nodes(tmp_path, 1) as nodes:
+        node = await nodes.leader()
+        await fill(node)
+        await flush(node)
+        # A prefix at a revision is small only if that revision is recent.
+        reads = [SMALL_READS[name] for name in ("prefix", "page", "count", "oldest", "last")]
+        before = [RangeResponse.FromString(await read(node, request)) for request in reads]
+        flushed_index = node.tables.flushed_index
+        for first in range(0, 6 * INLINE_ROWS_MAX, 128):
+            await call(node, txn(*[op_put(b"other/%d" % number) for number in range(first, first + 128)]))
+        with pytest.MonkeyPatch.context() as patch:
+            threads = count_threads(patch)
+            after = [RangeResponse.FromString(await read(node, request)) for request in reads]
+        assert node.tables.flushed_index == flushed_index
+        assert not threads
+        assert [(reply.kvs, reply.count) for reply in after] == [(reply.kvs, reply.count) for reply in before]
 
 
 @pytest.mark.parametrize("command", ["delete", "transaction", "revoke"])

@@ -286,7 +286,9 @@ def test_lmdb_and_memory_answer_the_same(
         patch.setattr(memtable, "MAX_CACHED_RECORDS", cached)
         patch.setattr(immutable_memtable, "CACHED_BATCH_ROWS_MAX", cached // 2)
         patch.setattr(write_transaction, "ROWS_PER_PART", part)
-        patch.setattr(write_transaction, "INDEXED_AT_ONCE", 3)
+        patch.setattr(unflushed_index, "INDEXED_AT_ONCE", 3)
+        patch.setattr(unflushed_index, "SORTED_RUN_KEYS_MIN", 4)
+        patch.setattr(unflushed_index, "SORT_CHUNK_KEYS", 5)
         for module in (write_transaction, unflushed_index):
             patch.setattr(module, "ROWS_PER_BATCH", 2)
         for key in scanned(ours):
@@ -473,7 +475,7 @@ def test_a_short_range_costs_the_same_beside_many_unflushed_rows(tmp_path, is_fl
 def test_a_backlog_of_unindexed_rows_is_worked_off_across_attempts(tmp_path):
     with open_store(tmp_path / "data") as store, changing(store) as tables:
         tables.insert_all("keys", {b"%05d" % number: () for number in range(3000)})
-        for _ in range(2):
+        for _ in range(3):
             with pytest.raises(OverBudget):
                 tables.attempt(1000, lambda: tables.count_between("keys", b"", None))
         assert tables.attempt(1000, lambda: tables.count_between("keys", b"", None)) == 3000

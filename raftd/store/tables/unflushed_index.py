@@ -4,31 +4,62 @@ A memtable is a hash table, which finds single rows. With this index, a range is
 deleted ones, plus the created ones, and its cost does not depend on how many other rows are unflushed.
 """
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
 from sortedcontainers import SortedList
 
-from raftd.store.limits import ROWS_PER_BATCH
+from raftd.store.limits import INDEXED_AT_ONCE, ROWS_PER_BATCH, SORT_CHUNK_KEYS, SORTED_RUN_KEYS_MIN
 
 _HALF_OPEN: Final = (True, False)
 
 
 class UnflushedIndex:
-    """The memtable only appends to `pending`, which a reader works off with `update`.
+    """The memtable only appends to `pending`. Before a range is read, those keys are passed to `update`,
+    which looks them up. After a bulk load that would take long, so a large backlog is only sorted
+    (`sort_pending`), and a reader takes just the keys in its range.
 
-    Invariant: for a key that is not pending, `_created` has it if it exists and LMDB lacks it, and `_deleted`
-    has it if it is the other way round. `_is_flushed` has the keys of both.
+    Invariant: for a key that is neither pending nor in `_runs`, `_created` has it if it exists and LMDB lacks
+    it, and `_deleted` has it if it is the other way round. `_is_flushed` has the keys of both.
     """
 
     def __init__(self, pending: list[bytes]) -> None:
         self.pending = pending
         """Keys that may have been created or deleted since the last `update`."""
+        self._runs: list[list[bytes]] = []
+        """More such keys, in sorted runs."""
         self._created = SortedList()
         self._deleted = SortedList()
         self._is_flushed: dict[bytes, bool] = {}
         self.has_created = False
+
+    def sort_pending(self) -> int:
+        """If many keys are pending, move some of them into a new run. Return how many."""
+        if len(self.pending) < SORTED_RUN_KEYS_MIN:
+            return 0
+        run = sorted(self.pending[-SORT_CHUNK_KEYS:])
+        del self.pending[-SORT_CHUNK_KEYS:]
+        self._runs.append(run)
+        return len(run)
+
+    def take_stale(self, start: bytes, end: bytes | None) -> list[bytes]:
+        """Remove and return some of the keys that `update` needs before this range can be read."""
+        keys = self.pending[-INDEXED_AT_ONCE:]
+        if keys:
+            del self.pending[-INDEXED_AT_ONCE:]
+            return keys
+        for run in self._runs:
+            first = bisect_left(run, start)
+            last = len(run) if end is None else bisect_left(run, end, first)
+            last = min(last, first + INDEXED_AT_ONCE - len(keys))
+            if first < last:
+                keys += run[first:last]
+                del run[first:last]
+        if keys:
+            self._runs = [run for run in self._runs if run]
+        return keys
 
     def update(
         self,

@@ -14,12 +14,12 @@ from raftd.store.errors import OverBudget
 from raftd.store.files.environment import Environment
 from raftd.store.limits import (
     BYTES_PER_ROW,
-    INDEXED_AT_ONCE,
     LARGE_ROWS_AT_ONCE,
     MAX_CACHED_RECORD_BYTES,
     ROWS_PER_BATCH,
     ROWS_PER_LOOKUP,
     ROWS_PER_PART,
+    SORTED_KEYS_PER_ROW,
 )
 from raftd.store.tables.applied_view import AppliedView
 from raftd.store.tables.immutable_memtable import TableChanges
@@ -50,6 +50,7 @@ class WriteTransaction(FlushedTables):
         "_undo_log",
         "changes",
         "hand_over",
+        "has_sorted_keys",
         "memtables",
         "rows_touched",
         "tombstones_skipped",
@@ -66,6 +67,8 @@ class WriteTransaction(FlushedTables):
         """Receives changes that are frozen ahead of the next flush."""
         self.rows_touched = 0
         """The work of the latest `attempt`, in rows."""
+        self.has_sorted_keys = False
+        """True if the latest `attempt` has spent budget on sorting unflushed keys, which stay sorted."""
         self._rows_max = _NO_BUDGET
         self._undo_log: list[_Write] | None = None
         """The writes of the attempt that is running."""
@@ -83,7 +86,7 @@ class WriteTransaction(FlushedTables):
         """
         undo_log: list[_Write] = []
         self._undo_log = undo_log
-        self.rows_touched, self._rows_max = 0, rows_max
+        self.rows_touched, self._rows_max, self.has_sorted_keys = 0, rows_max, False
         try:
             return work()
         except OverBudget:
@@ -177,34 +180,38 @@ class WriteTransaction(FlushedTables):
     ) -> Iterator[tuple[bytes, Any]]:
         if not reverse:
             return _rows_of(self.scan_columns(table, start, end))
-        created = self._index(table).created_between(start, end, reverse=True)
+        created = self._index(table, start, end).created_between(start, end, reverse=True)
         sources = self._columns(table, start, end, reverse=True), zip(created, repeat(repeat(None)))
         rows = [_rows_of(self._current(table, batches)) for batches in sources]
         return merge(*rows, key=itemgetter(0), reverse=True)
 
     def scan_columns(self, table: str, start: bytes, end: bytes | None) -> Iterator[_Columns]:
-        index = self._index(table)
+        index = self._index(table, start, end)
         batches = FlushedTables.scan_columns(self, table, start, end)
         if index.has_created:
             batches = _with_created(batches, index.created_between(start, end, reverse=False))
         return self._current(table, batches)
 
     def count_between(self, table: str, start: bytes, end: bytes | None) -> int:
-        growth = self._index(table).growth_between(start, end)
+        growth = self._index(table, start, end).growth_between(start, end)
         return FlushedTables.count_between(self, table, start, end) + growth
 
-    def _index(self, table: str) -> UnflushedIndex:
-        """Return a table's index, brought up to date. What is indexed stays so if the budget runs out."""
+    def _index(self, table: str, start: bytes, end: bytes | None) -> UnflushedIndex:
+        """Return a table's index, brought up to date for a range. What is indexed stays so if the budget runs
+        out."""
         self._charge(ROWS_PER_LOOKUP)
         memtable = self.memtables[table]
         index = memtable.index or memtable.start_index()
-        while index.pending:
+        while count := index.sort_pending():
+            self.has_sorted_keys = True
             give_way()
-            keys = sorted(set(index.pending[-INDEXED_AT_ONCE:]))
-            # A pending key that no memtable knows was inserted and deleted again.
+            self._charge(count // SORTED_KEYS_PER_ROW)
+        while stale := index.take_stale(start, end):
+            give_way()
+            keys = sorted(set(stale))
+            # A key that no memtable knows was inserted and deleted again.
             existing = [value is not None and value is not NOT_KNOWN for value in memtable.values(keys)]
             index.update(keys, existing, partial(self._missing_in_lmdb, table))
-            del index.pending[-INDEXED_AT_ONCE:]
             self._charge(len(keys))
         return index
 
