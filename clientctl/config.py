@@ -226,7 +226,7 @@ JOBS_KNOWN_MAX: Final = 4096
 """A client that knows this many free jobs ignores newer ones until it needs them."""
 
 JOBS_SPREAD_MAX: Final = 512
-"""A client that meets conflicts picks a job at random from at most this many of the oldest free ones."""
+"""A client that meets conflicts may pass over this many of the oldest free jobs."""
 
 JOBS_PAUSE_MAX_S: Final = 0.05
 """If there are fewer, it pauses for a random time instead, up to this long."""

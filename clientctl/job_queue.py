@@ -46,7 +46,7 @@ class Job:
         self.operations: list[Operation] = []
         self.is_done = self.has_ended = False
         self.retry_delay_s: float | None = None
-        self._held = is_held(claim)
+        self._claim = claim
         self._process_id = os.getpid()
 
     def __repr__(self) -> str:
@@ -55,7 +55,7 @@ class Job:
     @property
     def held(self) -> Compare:
         """A condition for `Client.txn` that is true only while this worker has the job."""
-        return self._held
+        return is_held(self._claim)
 
     @property
     def lost(self) -> bool:

@@ -4,7 +4,8 @@ Workers wait here, not in the cluster, so a worker that stops or dies holds up n
 the queue with a watch, and starts a claim for each waiting worker. All claims share one lease.
 
 Clients do not coordinate. Two that try the same job waste one transaction, so a client that has met conflicts
-picks at random among the oldest free jobs, from a wider range the more conflicts it meets.
+prefers its own share of the oldest free jobs (`JobIndex.take`), and looks further the more conflicts it
+meets.
 
 Invariant: once a claim has been started, a task of the client sees it through, whatever happens to the worker
 for which it was meant. The lease outlives the workers, so it would not free a claim that was abandoned.
@@ -39,6 +40,7 @@ from clientctl.watch import Watch
 from raftd.shared import errors
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.rpc_pb2 import WatchResponse
+from raftd.shared.tasks.future import Future
 
 _Value = TypeVar("_Value")
 
@@ -58,8 +60,7 @@ class _Waiter:
     timeout_s: float
     loads: int
     """How often the dispatcher had begun to load the queue when this worker arrived."""
-    result: tuple[Claim, Lease] | Exception | None = None
-    has_result: trio.Event = field(default_factory=trio.Event)
+    result: Future[tuple[Claim, Lease] | Exception] = field(default_factory=Future)
 
 
 class JobDispatcher:
@@ -89,7 +90,7 @@ class JobDispatcher:
         self._trouble: KeyValueError | None = None
         """Why the last call has failed, until another succeeds."""
         self._spread = 0.0
-        """How many of the oldest free jobs the next one is picked from."""
+        """How many more of the oldest free jobs than it needs this client chooses from."""
         self._turn_at: float | None = None
         """While there are too few jobs to avoid the rivals: when this client tries next."""
 
@@ -107,18 +108,17 @@ class JobDispatcher:
             self._nursery.start_soon(self._run)
         try:
             # The dispatcher ends the wait on time, unless it is itself waiting for a server.
-            with trio.move_on_after(max(timeout_s, 0) + config.TIMEOUT_S):
-                await waiter.has_result.wait()
+            await waiter.result.wait(waiter.arrived_at + max(timeout_s, 0) + config.TIMEOUT_S)
         except BaseException:
-            if isinstance(waiter.result, tuple):
-                self._hand_out(*waiter.result)
+            if isinstance(waiter.result.value, tuple):
+                self._hand_out(*waiter.result.value)
             raise
         finally:
             self._waiters.pop(waiter, None)
             self._used_at = trio.current_time()
-        if isinstance(waiter.result, tuple):
-            return waiter.result
-        raise waiter.result or self._timeout_of(waiter)
+        if isinstance(waiter.result.value, tuple):
+            return waiter.result.value
+        raise waiter.result.value or self._timeout_of(waiter)
 
     def on_finished(self, position: bytes) -> None:
         self._in_hand.discard(position)
@@ -276,8 +276,7 @@ class JobDispatcher:
             if trio.current_time() < self._turn_at:
                 return
         self._turn_at = None
-        for _ in range(wanted):
-            job = self._index.take(int(random.random() * min(self._spread, len(free))))
+        for job in self._index.take(wanted, int(self._spread), lease.id):
             self._claims_in_flight += 1
             self._nursery.start_soon(self._claim, job, lease)
 
@@ -287,9 +286,7 @@ class JobDispatcher:
             with lease.guard():
                 claim = await self.claims.claim(job, lease)
             is_conflict, self._trouble = claim is None, None
-            self._spread = (
-                min(2 * self._spread + 1, config.JOBS_SPREAD_MAX) if is_conflict else 0.9 * self._spread
-            )
+            self._adapt_spread(is_conflict=is_conflict)
         except (KeyValueError, trio.ClosedResourceError) as error:
             claim = None  # if it was made, its lease is lost
             if isinstance(error, KeyValueError) and is_loss(error):
@@ -305,6 +302,13 @@ class JobDispatcher:
             # After a conflict, the index is behind, and the events that it lacks bring the job back.
             if not is_conflict or self._index.has_changed(job):
                 self._index.reconsider(job.position)
+
+    def _adapt_spread(self, *, is_conflict: bool) -> None:
+        if is_conflict:
+            self._spread = min(2 * self._spread + 1, config.JOBS_SPREAD_MAX)
+        else:
+            # Among many jobs a wide choice costs nothing. Among few, it makes this client pause.
+            self._spread *= 0.99 if self._spread <= len(self._index.free) else 0.9
 
     def _hand_out(self, claim: Claim, lease: Lease) -> None:
         """Give a claim to the worker that has waited longest, or return it as if it had not been made."""
@@ -371,8 +375,7 @@ class JobDispatcher:
 
     def _answer(self, waiter: _Waiter, result: tuple[Claim, Lease] | Exception) -> None:
         del self._waiters[waiter]
-        waiter.result = result
-        waiter.has_result.set()
+        waiter.result.set(result)
 
 
 class JobDispatchers:

@@ -4,12 +4,15 @@ It does no I/O and has no clock. It lags behind the cluster, which costs a faile
 never unsafe: a claim succeeds only if the job is still as it is here.
 """
 
+import random
+from collections import deque
 from collections.abc import Iterable, Sequence
+from itertools import islice
 from typing import Final
 
 from sortedcontainers import SortedList
 
-from clientctl.config import JOBS_KNOWN_MAX
+from clientctl.config import JOBS_KNOWN_MAX, JOBS_SPREAD_MAX
 from clientctl.recipes.job_keys import Attempts, Claim, FreeJob, JobKeys
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 
@@ -33,6 +36,8 @@ class JobIndex:
         self._in_hand = in_hand
         self._jobs: dict[bytes, int] = {}
         self._claims: dict[bytes, KeyValue] = {}
+        self._recent_leases: deque[int] = deque(maxlen=JOBS_SPREAD_MAX)
+        """The lease of each of the latest claims."""
         self._records: dict[bytes, KeyValue] = {}
         self._in_line: set[bytes] = set()
         """The keys of waiting workers of the development versions."""
@@ -89,12 +94,24 @@ class JobIndex:
     def next_due_ms(self) -> int | None:
         return self._delayed[0][0] if self._delayed else None
 
-    def take(self, number: int) -> FreeJob:
-        """Remove a job from `free`, and add it to those in hand."""
-        position: bytes = self.free.pop(number)
-        del self._listed[position]
-        self._in_hand.add(position)
-        return self._describe(position)
+    def take(self, count: int, spread: int, lease: int) -> list[FreeJob]:
+        """Move `count` of the oldest free jobs to those in hand, with `spread` more to choose from.
+
+        The leases of the latest claims show which clients are at work, so each can tell its own share of the
+        positions without asking the others. Only if that share is too small does it pick at random.
+        """
+        chosen: list[bytes] = self.free[: count + spread]
+        if len(chosen) > count:
+            oldest, leases = chosen, sorted({lease, *self._recent_leases})
+            shares, own = len(leases), leases.index(lease)
+            chosen = list(islice((at for at in oldest if int(at[-4:], 16) % shares == own), count))
+            if len(chosen) < count:
+                chosen += random.sample(sorted(set(oldest).difference(chosen)), count - len(chosen))
+        for position in chosen:
+            self.free.remove(position)
+            del self._listed[position]
+        self._in_hand.update(chosen)
+        return list(map(self._describe, chosen))
 
     def has_changed(self, job: FreeJob) -> bool:
         return self._describe(job.position) != job
@@ -131,10 +148,12 @@ class JobIndex:
         self._changed.add(position)
         if kind != b"jobs":
             pairs = self._claims if kind == b"claims" else self._records
-            if pair.version:
-                pairs[position] = pair
-            else:
+            if not pair.version:
                 pairs.pop(position, None)
+                return
+            pairs[position] = pair
+            if pair.lease:
+                self._recent_leases.append(pair.lease)
         elif not pair.version:
             self._jobs.pop(position, None)
         elif self._is_known(position):

@@ -119,15 +119,17 @@ class JobKeys:
     def claim(self, job: FreeJob, lease: int) -> TxnRequest:
         """Return a transaction that claims and reads a job, unless anything about it has changed. It changes
         the record itself, so neither a rival's transaction nor a late copy can succeed after it."""
-        claim, attempts = self.claims + job.position, self.attempts + job.position
-        is_unchanged = [
-            compare(self.jobs + job.position, "mod", "=", job.revision),
-            compare(claim, "mod", "=", job.claim_revision),
-            compare(attempts, "mod", "=", job.attempts.revision),
-        ]
+        key, claim, record = (prefix + job.position for prefix in (self.jobs, self.claims, self.attempts))
         counted = job.attempts._replace(begun=job.attempts.begun + 1)
-        writes = put_request(claim, lease=lease), put_request(attempts, counted.encoded())
-        return txn_request(is_unchanged, [*writes, range_request(self.jobs + job.position)])
+        # Built in place, as in `finish`: `txn_request` copies each part twice, and takes three times as long.
+        request = TxnRequest()
+        request.compare.add(key=key, target=Compare.MOD, mod_revision=job.revision)
+        request.compare.add(key=claim, target=Compare.MOD, mod_revision=job.claim_revision)
+        request.compare.add(key=record, target=Compare.MOD, mod_revision=job.attempts.revision)
+        request.success.add(request_put={"key": claim, "lease": lease})
+        request.success.add(request_put={"key": record, "value": counted.encoded()})
+        request.success.add(request_range={"key": key})
+        return request
 
     def inspection(self, position: bytes) -> TxnRequest:
         """Return a read of a job, its claim, and the waiting workers of the development versions."""
@@ -161,7 +163,14 @@ class JobKeys:
         reads the job's record, which exists as long as the job."""
         keys = [prefix + claim.position for prefix in (self.attempts, self.claims, self.jobs)]
         keys += [self.names + claim.attempts.name] if claim.attempts.name else []
-        return txn_request([claim.held], [*map(delete_request, keys), *operations], [range_request(keys[0])])
+        request = TxnRequest()
+        request.compare.add(key=claim.pair.key, target=Compare.MOD, mod_revision=claim.pair.mod_revision)
+        for key in keys:
+            request.success.add(request_delete_range={"key": key})
+        if operations:
+            request.MergeFrom(txn_request([], operations))
+        request.failure.add(request_range={"key": keys[0]})
+        return request
 
     def clean_up(self, position: bytes, attempts: Attempts) -> TxnRequest:
         """Return a transaction that deletes the record and the name of a job that is gone, because somebody

@@ -152,7 +152,9 @@ BUGS = {
         "clientctl", "reply.kvs[1:]) < self._holders:", "reply.kvs[2:]) < self._holders:"
     ),
     "claimed-job-counts-as-free": Bug("clientctl", " and not self._is_claimed(position):", ":"),
-    "finished-job-drops-its-writes": Bug("clientctl", "keys), *operations]", "keys)]"),
+    "finished-job-drops-its-writes": Bug(
+        "clientctl", "request.MergeFrom(txn_request([], operations))", "pass"
+    ),
     "two-members-replace-themselves-at-once": Bug(
         "raftd.duties", "if joining and old.role is MemberRole.VOTER:", "if False:"
     ),
