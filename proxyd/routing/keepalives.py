@@ -1,9 +1,10 @@
 """Multiplexes all clients' keepalives onto one stream to the leader, and reopens it when the leader changes.
 
 Keepalives are idempotent, so unsent ones for the same lease are coalesced into one request.
-`raftd.shared.frontend.lease` serves the clients' streams.
+`raftd.shared.frontend.keepalive_stream` serves the clients' streams.
 """
 
+from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
@@ -13,15 +14,16 @@ import trio
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import NodeLink
 from proxyd.cluster.permanent_errors import Refused, ignore, is_permanent
-from proxyd.routing.deadlines import timeout_error
 from proxyd.routing.failover import pause
 from proxyd.routing.unary_calls import Nodes
 from raftd.shared import errors
 from raftd.shared.admission.shares import has_share, limit_reached
 from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import Status
+from raftd.shared.frontend.backend import OnRenewed
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
+from raftd.shared.transport.call import Call
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 KEEP_ALIVE = rpc_pb2.DESCRIPTOR.services_by_name["Lease"].methods_by_name["LeaseKeepAlive"]
@@ -30,50 +32,50 @@ KEEPALIVES_IN_FLIGHT_MAX: Final = OPERATIONS
 
 
 class _Waiter:
-    """A task that waits until all its renewals are answered."""
+    """A call that waits until all its renewals are answered."""
 
-    __slots__ = ("_answered", "_left")
+    def __init__(self, call: Call, count: int, done: OnRenewed) -> None:
+        self.call = call
+        self._replies: list[LeaseKeepAliveResponse | Status | None] = [None] * count
+        self._left = count
+        self._done = done
 
-    def __init__(self, renewals: int) -> None:
-        self._left = renewals
-        self._answered = trio.Event()
-
-    async def wait(self) -> None:
-        await self._answered.wait()
-
-    def on_answered(self) -> None:
+    def on_answered(self, position: int, reply: LeaseKeepAliveResponse | Status) -> None:
+        self._replies[position] = reply
         self._left -= 1
-        if not self._left:
-            self._answered.set()
+        if self._left:
+            return
+        responses: list[LeaseKeepAliveResponse] = []
+        for answer in self._replies:
+            if isinstance(answer, LeaseKeepAliveResponse):
+                responses.append(answer)
+                continue
+            if isinstance(answer, Status) and not responses:
+                self.call.end(Status(answer.code, answer.text))
+                return
+            break
+        self._done(responses)
 
 
 class _Renewal:
-    """One keepalive request for a lease, shared by everyone who asked before it was sent. `waiting` counts
-    those who have not given up."""
-
-    __slots__ = ("_earlier", "_waiters", "reply", "waiting")
+    """One keepalive request for a lease, shared by everyone who asked before it was sent."""
 
     def __init__(self) -> None:
-        self.waiting = 0
-        self.reply: LeaseKeepAliveResponse | Status | None = None
-        self._waiters: list[_Waiter] = []
-        self._earlier: _Renewal | None = None
+        self.waiters: deque[tuple[_Waiter, int]] = deque()
+        """Each with the position of this lease among its own."""
 
-    def add(self, waiter: _Waiter) -> None:
-        self.waiting += 1
-        self._waiters.append(waiter)
+    def is_wanted(self) -> bool:
+        """Drop the oldest waiters if they have given up, and return True if any is left."""
+        while self.waiters and self.waiters[0][0].call.is_finished:
+            self.waiters.popleft()
+        return bool(self.waiters)
 
     def settle(self, reply: LeaseKeepAliveResponse | Status) -> None:
-        self.reply = reply
-        for waiter in self._waiters:
-            waiter.on_answered()
-        if self._earlier is not None:
-            self._earlier.settle(reply)
-
-    def absorb(self, earlier: "_Renewal") -> None:
-        """Also answer an earlier renewal of the same lease, whose stream ended before the reply."""
-        self.waiting += earlier.waiting
-        self._earlier = earlier
+        for waiter, position in self.waiters:
+            try:
+                waiter.on_answered(position, reply)
+            except Exception as error:
+                waiter.call.fail(error)
 
 
 class KeepAlives:
@@ -87,38 +89,17 @@ class KeepAlives:
         self._sent: dict[int, _Renewal] = {}
         self._work = trio.Event()
 
-    async def renew(self, leases: Sequence[int], deadline: float) -> list[LeaseKeepAliveResponse]:
-        """Return the leader's reply for each lease, up to the first refused one. Raises Status if the very
-        first is refused, on timeout, or if too much is pending. `deadline` is finite, on Trio's clock."""
-        waiter = _Waiter(len(leases))
-        renewals: list[_Renewal] = []
-        try:
-            for lease in leases:
-                renewal = self._renewal(lease, len(leases))
-                renewal.add(waiter)
-                renewals.append(renewal)
-            with trio.move_on_at(deadline):
-                await waiter.wait()
-        finally:
-            for renewal in renewals:
-                renewal.waiting -= 1
-        replies: list[LeaseKeepAliveResponse] = []
-        for renewal in renewals:
-            reply = renewal.reply
-            if reply is None:
-                raise timeout_error(self._table).status()
-            if isinstance(reply, Status):
-                if replies:
-                    break
-                raise Status(reply.code, reply.text)
-            replies.append(reply)
-        return replies
+    def renew(self, leases: Sequence[int], call: Call, done: OnRenewed) -> None:
+        """See `Backend.renew`. Raises Status if too much is pending."""
+        waiter = _Waiter(call, len(leases), done)
+        for position, lease in enumerate(leases):
+            self._renewal(lease, len(leases)).waiters.append((waiter, position))
 
     def _renewal(self, lease: int, batch: int) -> _Renewal:
         """Return the unsent renewal of a lease, creating it if necessary. Raises Status if too much is
         pending, first for the streams that send a large `batch`."""
         renewal = self._unsent.get(lease)
-        if renewal is None:
+        if renewal is None or not renewal.is_wanted():
             if not has_share(batch, len(self._unsent) + len(self._sent), KEEPALIVES_IN_FLIGHT_MAX):
                 raise limit_reached(f"{KEEPALIVES_IN_FLIGHT_MAX} keepalives in flight")
             renewal = self._unsent[lease] = _Renewal()
@@ -153,9 +134,8 @@ class KeepAlives:
         sent, self._sent = self._sent, {}
         for lease, renewal in sent.items():
             if lease in self._unsent:
-                self._unsent[lease].absorb(renewal)
-            else:
-                self._unsent[lease] = renewal
+                renewal.waiters += self._unsent[lease].waiters
+            self._unsent[lease] = renewal
         return is_answered
 
     def _take_refusal(self, status: Status) -> bool:
@@ -184,7 +164,7 @@ class KeepAlives:
                 requests: list[LeaseKeepAliveRequest] = []
                 for lease in leases[:KEEPALIVES_PER_SEND]:
                     renewal = self._unsent.pop(lease)
-                    if renewal.waiting > 0:  # otherwise everyone has given up
+                    if renewal.is_wanted():
                         self._sent[lease] = renewal
                         requests.append(LeaseKeepAliveRequest(ID=lease))
                 if requests:

@@ -4,13 +4,12 @@ Writes become commands in proxyd's sessions, so they are executed exactly once. 
 requests and produce the error texts.
 """
 
-from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.connection_state import ConnectionStates
-from proxyd.routing.deadlines import check_leader_wanted, waiting_deadline
+from proxyd.routing.deadlines import check_leader_wanted, timeout_error, waiting_deadline
 from proxyd.routing.keepalives import KeepAlives
 from proxyd.routing.large_ranges import LargeRanges
 from proxyd.routing.reads import Reads
@@ -18,8 +17,9 @@ from proxyd.routing.unary_calls import Nodes
 from proxyd.routing.unary_reads import SerializableReads, UnaryReads
 from proxyd.routing.writes import Writes
 from proxyd.services.latency import Latencies
+from raftd.shared.errors import Status
 from raftd.shared.etcd.transactions import is_serializable
-from raftd.shared.frontend.backend import Backend
+from raftd.shared.frontend.backend import Backend, OnRenewed
 from raftd.shared.frontend.parsing import is_slow_to_check
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb import rpc_pb2
@@ -95,9 +95,15 @@ class ClusterBackend(Backend):
         else:
             self.linearizable_reads.add(request, call, txn)
 
-    async def renew(self, leases: list[int], call: Call) -> Sequence[rpc_pb2.LeaseKeepAliveResponse]:
+    def renew(self, leases: list[int], call: Call, done: OnRenewed) -> None:
         check_leader_wanted(self._table, call)
-        return await self._keep_alives.renew(leases, waiting_deadline(self._table, call.deadline))
+        self._keep_alives.renew(leases, call, done)
+
+    def waiting_deadline(self, deadline: float) -> float:
+        return waiting_deadline(self._table, deadline)
+
+    def timeout_status(self) -> Status:
+        return timeout_error(self._table).status()
 
     async def time_to_live(self, request: bytes, call: Call) -> bytes:
         return await self._nodes.ask_leader(_LEASE["LeaseTimeToLive"], request, call)

@@ -23,7 +23,7 @@ from raftd.shared.admission.admission import client_of
 from raftd.shared.budgets import SMALL_BYTES
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import CALLER_METADATA
-from raftd.shared.frontend.backend import Backend
+from raftd.shared.frontend.backend import Backend, OnRenewed
 from raftd.shared.frontend.parsing import is_slow_to_check, parse
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import ATTEMPT_S, COMMANDS_AT_ONCE, KIB
@@ -96,23 +96,36 @@ class NodeBackend(Backend):
         read.min_revision = _metadata_number(call, MIN_REVISION)
         return read
 
-    async def renew(self, leases: list[int], call: Call) -> list[rpc_pb2.LeaseKeepAliveResponse]:
-        if not self._unary.is_unrestricted(call.user):
+    def renew(self, leases: list[int], call: Call, done: OnRenewed) -> None:
+        deadline = self._writes.deadline(call.deadline)
+        if self._unary.is_unrestricted(call.user):
+            self._forward(leases, call, deadline, done)
+            return
 
-            def check(reader: Reader, budget: Budget) -> bytes:
-                return b"%d" % self._state_machine.check_keep_alives(reader, leases, call.user)
+        def count_permitted(reader: Reader, budget: Budget) -> bytes:
+            return b"%d" % self._state_machine.check_keep_alives(reader, leases, call.user)
 
-            read = Read(check, internal=True)
-            leases = leases[: int(await self._unary.read_bare(read, call.deadline))]
+        def on_counted(count: bytes | Exception) -> None:
+            try:
+                if isinstance(count, Exception):
+                    raise count
+                self._forward(leases[: int(count)], call, deadline, done)
+            except Exception as error:
+                call.fail(error)
+
+        self._node.read(Read(count_permitted, on_counted, internal=True, deadline=deadline))
+
+    def _forward(self, leases: list[int], call: Call, deadline: float, done: OnRenewed) -> None:
         # Take the revision first: a lease that was alive at one revision must not be reported alive at a
         # later one.
         header = self._headers.header(self._node.revision)
-        deadline = self._writes.deadline(call.deadline)
-        ttls = await self._renewals.ask(leases, deadline)
-        return [
-            rpc_pb2.LeaseKeepAliveResponse(header=header, ID=lease, TTL=ttl)
-            for lease, ttl in zip(leases, ttls, strict=True)
-        ]
+        self._renewals.add(leases, call, deadline, partial(_respond, header, leases, done))
+
+    def waiting_deadline(self, deadline: float) -> float:
+        return self._writes.deadline(deadline)
+
+    def timeout_status(self) -> Status:
+        return self._renewals.timeout_status()
 
     async def time_to_live(self, request: bytes, call: Call) -> bytes:
         return await self._time_to_live(parse(rpc_pb2.LeaseTimeToLiveRequest, request), call)
@@ -132,7 +145,7 @@ class NodeBackend(Backend):
             and parse(rpc_pb2.LeaseTimeToLiveResponse, reply).TTL == UNKNOWN_LEASE_TTL_S
         ):
             return reply
-        (left_s,) = await self._ttl_queries.ask([request.ID], self._writes.deadline(call.deadline))
+        (left_s,) = await self._ttl_queries.ask([request.ID], call, self._writes.deadline(call.deadline))
         if left_s == UNKNOWN_LEASE_TTL_S:  # it has just expired
             header = self._headers.header(self._node.revision)
             return rpc_pb2.LeaseTimeToLiveResponse(
@@ -153,19 +166,24 @@ class NodeBackend(Backend):
             return reply
         listed = parse(rpc_pb2.LeaseLeasesResponse, reply)
         with suppress(Status):  # the list is still correct without the leader's countdown
-            ids = await self._by_expiry([lease.ID for lease in listed.leases], call.deadline)
+            ids = await self._by_expiry([lease.ID for lease in listed.leases], call)
             del listed.leases[:]
             listed.leases.extend([rpc_pb2.LeaseStatus(ID=lease_id) for lease_id in ids])
         return listed.SerializeToString()
 
-    async def _by_expiry(self, ids: list[int], deadline: float) -> list[int]:
+    async def _by_expiry(self, ids: list[int], call: Call) -> list[int]:
         """Sort leases by their remaining whole seconds; ties keep their order. Raises Status."""
-        deadline = min(self._writes.deadline(deadline), trio.current_time() + ATTEMPT_S)
+        deadline = min(self._writes.deadline(call.deadline), trio.current_time() + ATTEMPT_S)
         left_s: dict[int, int] = {}
         for first in range(0, len(ids), COMMANDS_AT_ONCE):
             some = ids[first : first + COMMANDS_AT_ONCE]
-            left_s.update(zip(some, await self._ttl_queries.ask(some, deadline), strict=True))
+            left_s.update(zip(some, await self._ttl_queries.ask(some, call, deadline), strict=True))
         return sorted(ids, key=lambda lease_id: left_s[lease_id])
+
+
+def _respond(header: rpc_pb2.ResponseHeader, leases: list[int], done: OnRenewed, ttls: list[int]) -> None:
+    pairs = zip(leases, ttls, strict=True)
+    done([rpc_pb2.LeaseKeepAliveResponse(header=header, ID=lease, TTL=ttl) for lease, ttl in pairs])
 
 
 def _metadata_number(call: Call, name: str) -> int:

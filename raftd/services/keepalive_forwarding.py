@@ -6,8 +6,7 @@ renewing a lease twice is harmless.
 """
 
 from collections import deque
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import trio
@@ -22,20 +21,23 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S, COMMANDS_AT_ONCE, POLL_S
 from raftd.shared.pb import peer_pb2
 from raftd.shared.tasks.future import Future
+from raftd.shared.transport.call import Call
 
 KEEPALIVES_IN_FLIGHT_MAX: Final = OPERATIONS
 
 
-@dataclass(slots=True, eq=False)
 class _Pending:
-    ids: Sequence[int]
-    deadline: float
-    answer: Future[list[int] | Exception] = field(default_factory=Future)
+    def __init__(
+        self, ids: Sequence[int], call: Call, deadline: float, done: Callable[[list[int]], None]
+    ) -> None:
+        self.ids = ids
+        self.call = call
+        self.deadline = deadline
+        self.done = done
 
 
 class KeepAliveForwarder:
-    """Forwards either renewals or TTL queries, depending on `renew`. The node runs `run`; any task may call
-    `ask`."""
+    """Forwards either renewals or TTL queries, depending on `renew`. The node runs `run`."""
 
     def __init__(self, node: Node, links: PeerLinks, leases: Leases, *, renew: bool) -> None:
         self._node = node
@@ -46,28 +48,28 @@ class KeepAliveForwarder:
         self._pending = 0
         self._arrival = trio.lowlevel.ParkingLot()
 
-    async def ask(self, ids: Sequence[int], deadline: float) -> list[int]:
-        """Return the result of `Leases.times` for these ids. Raises the same errors, and Status at the
-        deadline."""
+    def add(self, ids: Sequence[int], call: Call, deadline: float, done: Callable[[list[int]], None]) -> None:
+        """Later pass the result of `Leases.times` for these ids to `done`, unless the call finishes or the
+        deadline passes first. An unexpected error fails the call. Raises Status if too much is pending."""
         assert len(ids) <= COMMANDS_AT_ONCE, len(ids)
         # A stream has one batch in flight, so a flood comes in large ones.
         if not has_share(len(ids), self._pending + len(ids) - 1, KEEPALIVES_IN_FLIGHT_MAX):
             raise limit_reached(f"{KEEPALIVES_IN_FLIGHT_MAX} keepalives in flight")
-        pending = _Pending(ids, deadline)
         self._pending += len(ids)
-        self._waiting.append(pending)
-        self._arrival.unpark()
-        try:
-            times = await pending.answer.wait(deadline)
-        finally:
-            self._pending -= len(ids)
-            if pending.answer.value is None and pending in self._waiting:
-                self._waiting.remove(pending)
-        if times is None:
-            raise (errors.NO_LEADER if self._node.soft_state.leader is None else errors.TIMEOUT).status()
-        if isinstance(times, Exception):
-            raise times
+        self._waiting.append(_Pending(ids, call, deadline, done))
+        if self._arrival:
+            self._arrival.unpark()
+
+    async def ask(self, ids: Sequence[int], call: Call, deadline: float) -> list[int]:
+        """Like `add`, but return the result. Raises Status at the deadline."""
+        answer: Future[list[int]] = Future()
+        self.add(ids, call, deadline, answer.set)
+        if (times := await answer.wait(deadline)) is None:
+            raise self.timeout_status()
         return times
+
+    def timeout_status(self) -> Status:
+        return (errors.TIMEOUT if self._node.has_leader else errors.NO_LEADER).status()
 
     async def run(self) -> None:
         while True:
@@ -78,18 +80,24 @@ class KeepAliveForwarder:
                 answers = await self._exchange(batch)
             except Exception as error:  # fail only this batch's callers
                 for pending in batch:
-                    pending.answer.set(error)
+                    self._pending -= len(pending.ids)
+                    pending.call.fail(error)
                 continue
             if answers is None:
                 self._waiting.extendleft(reversed(batch))
                 with trio.move_on_after(POLL_S):
                     await self._node.soft_state_changed.wait()
-                self._drop_expired()
+                self._drop_abandoned()
                 continue
             start = 0
             for pending in batch:
-                pending.answer.set(answers[start : start + len(pending.ids)])
-                start += len(pending.ids)
+                end = start + len(pending.ids)
+                self._pending -= end - start
+                try:
+                    pending.done(answers[start:end])
+                except Exception as error:
+                    pending.call.fail(error)
+                start = end
 
     def _next_batch(self) -> list[_Pending]:
         batch = [self._waiting.popleft()]
@@ -99,10 +107,13 @@ class KeepAliveForwarder:
             batch.append(self._waiting.popleft())
         return batch
 
-    def _drop_expired(self) -> None:
-        """Drop the requests whose deadline has passed."""
+    def _drop_abandoned(self) -> None:
+        """Drop the requests whose call has finished, or whose deadline has passed."""
         now = trio.current_time()
-        self._waiting = deque([pending for pending in self._waiting if pending.deadline > now])
+        self._waiting = deque(
+            [pending for pending in self._waiting if pending.deadline > now and not pending.call.is_finished]
+        )
+        self._pending = sum([len(pending.ids) for pending in self._waiting])
 
     async def _exchange(self, batch: Sequence[_Pending]) -> list[int] | None:
         """Return the leader's answers, or None if there is no leader or it could not answer."""

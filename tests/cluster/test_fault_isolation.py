@@ -62,7 +62,7 @@ SERVES_ALL = {
     "raftd.services.auth.authentication.Authenticator._on_applied",
     "proxyd.watch.upstream.Upstream.ask_progress",
     "proxyd.routing.keepalives._Renewal.settle",
-    "proxyd.routing.keepalives._Waiter.on_answered",
+    "proxyd.routing.keepalives._Renewal.is_wanted",
     # These catch what goes wrong in the functions that they call.
     "raftd.watch.event_buffer.EventBuffer.add",
     "raftd.watch.event_buffer.EventBuffer.keep_before",
@@ -75,6 +75,7 @@ SERVES_ALL = {
     "raftd.shared.frontend.unary_reads.ReadBatches._release",
     "raftd.shared.frontend.unary_reads.ReadBatches._send",
     # These clean up after a call. What one of them leaves behind stays.
+    "raftd.shared.frontend.keepalive_stream.KeepAliveStream._on_ended",
     "proxyd.watch.shared_watches.SharedWatches.on_catch_up_ended",
     "proxyd.watch.shared_watches.SharedWatches.detach",
     "proxyd.watch.shared_watches.SharedWatches.leave",

@@ -121,7 +121,7 @@ BUGS = {
     ),
     "password-hash-is-ignored": Bug("raftd.services", "elif request.hashedPassword:", "elif False:"),
     "lease-is-renewed-by-any-user": Bug(
-        "raftd.services", "if not self._unary.is_unrestricted(call.user):", "if False:"
+        "raftd.services", "if self._unary.is_unrestricted(call.user):", "if True:"
     ),
     "tokens-survive-auth-disable": Bug("raftd.kv", "enabled=False, token_key=token_key", "enabled=False"),
     "proxy-sees-no-alarms-with-users": Bug(

@@ -9,6 +9,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
+from raftd.shared.http2.flow_control import Stream
 from raftd.shared.pb.rpc_pb2 import (
     LeaseGrantRequest,
     LeaseKeepAliveRequest,
@@ -17,9 +18,9 @@ from raftd.shared.pb.rpc_pb2 import (
     LeaseRevokeResponse,
 )
 from raftd.shared.session.messages import Kind
-from raftd.shared.transport.stream import StreamEnded
+from raftd.shared.transport.local_calls import AwaitedCall
+from raftd.shared.transport.options import STREAM_BYTES
 from tests.proxyd.conftest import Setting, caller, handler_of
-from tests.support.streams import in_memory_pair
 from tests.support.waiting import until
 
 
@@ -32,33 +33,27 @@ def call(timeout_s: float = math.inf) -> Any:
     return caller(trio.current_time() + timeout_s)
 
 
-class _Call:
-    """An in-memory stream as a call without a deadline."""
-
-    def __init__(self, stream: Any) -> None:
-        self.deadline = math.inf
-        self.metadata = stream.metadata
-        self.receive_all, self.send_all = stream.receive_all, stream.send_all
-
-
 class KeepAliveClient:
-    def __init__(self, setting: Setting) -> None:
-        self.received: list[LeaseKeepAliveResponse] = []
-        self._setting = setting
-        self.stream, theirs = in_memory_pair()
-        self.handler = setting.start(setting.proxy.anonymous.lease.keep_alive, _Call(theirs))
-        setting.nursery.start_soon(self._receive)
+    """The client of one stream, and its connection."""
 
-    async def _receive(self) -> None:
-        try:
-            while True:
-                self.received += await self.stream.receive_all()
-        except (StreamEnded, Status):
-            return
+    def __init__(self, setting: Setting, timeout_s: float = math.inf) -> None:
+        self.received: list[LeaseKeepAliveResponse] = []
+        self.unsent_bytes = 0
+        self.call = AwaitedCall(*setting.proxy.anonymous.lease.service().methods["LeaseKeepAlive"], (), "")
+        self.call.deadline = trio.current_time() + timeout_s
+        self.call.carry(self, Stream(0, 0))
+        self.handler = setting.start(self.call.result)
+
+    def send_messages(self, stream: Stream, messages: list[bytes]) -> None:
+        self.received += map(LeaseKeepAliveResponse.FromString, messages)
+
+    def on_taken(self, stream: Stream, size: int) -> None:
+        pass
 
     async def ask(self, *leases: int) -> None:
-        for lease in leases:
-            await self.stream.send(LeaseKeepAliveRequest(ID=lease))
+        self.call.on_messages(
+            [LeaseKeepAliveRequest(ID=lease).SerializeToString() for lease in leases], False
+        )
 
     async def until_answered(self, count: int) -> list[tuple[int, int]]:
         await until(lambda: len(self.received) >= count)
@@ -165,9 +160,36 @@ async def test_the_end_of_requests_ends_the_stream(autojump_clock: MockClock, se
     setting.cluster.leases = {1: 10}
     client = KeepAliveClient(setting)
     await client.ask(1)
-    client.stream.close_sending()
+    client.call.on_messages([], True)
     await client.handler.wait()
     assert await client.until_answered(1) == [(1, 10)]
+
+
+async def test_an_idle_stream_ends_at_its_deadline_and_no_earlier(autojump_clock, setting):
+    setting.cluster.leases = {1: 10}
+    late, early, endless = (KeepAliveClient(setting, timeout_s) for timeout_s in (40, 20, math.inf))
+    for client in (late, early, endless):
+        await client.ask(1)
+    for client, timeout_s in ((early, 20), (late, 40)):
+        with pytest.raises(Status) as raised:
+            await client.handler.wait()
+        assert raised.value.code == errors.DEADLINE_EXCEEDED
+        assert client.handler.took_s == pytest.approx(timeout_s, abs=limits.POLL_S)
+    await endless.ask(1)
+    assert await endless.until_answered(2) == [(1, 10), (1, 10)]
+
+
+async def test_a_client_that_does_not_read_has_no_further_lease_renewed(autojump_clock, setting):
+    setting.cluster.leases = {1: 10, 2: 20}
+    client = KeepAliveClient(setting)
+    client.unsent_bytes = STREAM_BYTES
+    for lease in (1, 2):
+        await client.ask(lease)
+        await trio.sleep(30)
+    assert (setting.cluster.nodes[1].keep_alives, client.received) == ([1], [])
+    client.unsent_bytes = 0
+    client.call.on_writable()
+    assert await client.until_answered(2) == [(1, 10), (2, 20)]
 
 
 async def test_too_many_keepalives(
@@ -178,6 +200,7 @@ async def test_too_many_keepalives(
     clients = [KeepAliveClient(setting) for _ in range(3)]
     for lease, client in enumerate(clients):
         await client.ask(lease)
+        await wait_all_tasks_blocked()
     with pytest.raises(Status) as raised:
         await clients[-1].handler.wait()
     assert raised.value.text.endswith("keepalives in flight")

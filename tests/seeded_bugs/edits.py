@@ -363,8 +363,8 @@ EDITS = (
         0,
         "any user may renew any lease",
         "raftd/services/backend.py",
-        "if not self._unary.is_unrestricted(call.user):",
-        "if False:",
+        "if self._unary.is_unrestricted(call.user):",
+        "if True:",
         "tests/auth/test_tokens.py::test_renewing_a_lease_needs_write_permission_for_its_keys",
     ),
     Edit(

@@ -1,7 +1,7 @@
 """The interfaces that a node or a proxy implements for the frontend."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 
 import trio
@@ -11,6 +11,8 @@ from raftd.shared.limits import LEADERLESS_TIMEOUTS
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, RangeRequest, TxnRequest
 from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
+
+OnRenewed = Callable[[Sequence[LeaseKeepAliveResponse]], None]
 
 
 class Leadership(Protocol):
@@ -27,8 +29,9 @@ class Leadership(Protocol):
 class Backend(ABC):
     """Executes calls: `raftd.services.backend.NodeBackend`, or `proxyd.services.backend.ClusterBackend`.
 
-    Requests and replies are serialized unless typed otherwise. All methods may raise Status. Those that are
-    not coroutines finish their call, usually later. They begin with `check_leader_wanted`.
+    Requests and replies are serialized unless typed otherwise. All methods may raise Status. Those that
+    take a request and are not coroutines finish their call, usually later. They begin with
+    `check_leader_wanted`.
     """
 
     @abstractmethod
@@ -44,9 +47,18 @@ class Backend(ABC):
         """Execute any range request, or a read-only transaction."""
 
     @abstractmethod
-    async def renew(self, leases: list[int], call: Call) -> Sequence[LeaseKeepAliveResponse]:
-        """Renew leases in order, stopping at the first one that is denied. If that is the very first, raise
-        the error. A lease that does not exist gets a TTL of 0."""
+    def renew(self, leases: list[int], call: Call, done: OnRenewed) -> None:
+        """Renew leases in order, stopping at the first one that is denied, and later pass the responses to
+        `done`. If the very first is denied, fail the call instead. A lease that does not exist gets a TTL
+        of 0. The renewal may be dropped once the call has finished."""
+
+    @abstractmethod
+    def waiting_deadline(self, deadline: float) -> float:
+        """Return when to stop waiting for the cluster, given the caller's deadline on Trio's clock."""
+
+    @abstractmethod
+    def timeout_status(self) -> errors.Status:
+        """Return the error for a renewal that has waited that long."""
 
     @abstractmethod
     async def time_to_live(self, request: bytes, call: Call) -> bytes:

@@ -216,7 +216,7 @@ class Call(StreamMessages):
             return self.ended_by
         # The timeout arrives rounded up, but our timer may still fire just before the client's.
         if trio.current_time() >= self.deadline:
-            return Status(DEADLINE_EXCEEDED, "context deadline exceeded")
+            return deadline_exceeded()
         return Status(CANCELLED, "the call was cancelled")
 
     def _end(self) -> Exception:
@@ -231,6 +231,10 @@ class Call(StreamMessages):
     def _nursery(self) -> trio.Nursery:
         """Return the nursery for the call's task."""
         raise NotImplementedError
+
+
+def deadline_exceeded() -> Status:
+    return Status(DEADLINE_EXCEEDED, "context deadline exceeded")
 
 
 def client_left() -> Status:

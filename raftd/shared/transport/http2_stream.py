@@ -35,6 +35,9 @@ class StreamMessages:
     is for a unary call."""
 
     is_carried = False
+    on_ready: Callable[[], None] | None = None
+    """For a stream that is served without a task: called when there may be something to `take_all`, or room
+    to `offer`."""
 
     def __init__(self, encode: Callable[[Any], Serialized], decode: Callable[[bytes], Any]) -> None:
         self._encode, self._decode = encode, decode
@@ -68,6 +71,8 @@ class StreamMessages:
                 Poller.get().call_later(self._pass_on_waiting)
         if self._arrival and (self._consumer is None or self._has_ended):
             self._arrival.unpark_all()
+        if self.on_ready is not None:
+            self.on_ready()
 
     def _pass_on_waiting(self) -> None:
         if self._consumer is not None and self._arrived:
@@ -76,6 +81,8 @@ class StreamMessages:
     def on_writable(self) -> None:
         if self._writable:
             self._writable.unpark_all()
+        if self.on_ready is not None:
+            self.on_ready()
 
     def on_closed(self) -> None:
         """Close both directions. Messages that have already arrived can still be read."""
@@ -83,7 +90,7 @@ class StreamMessages:
         self._arrival.unpark_all()
         self._writable.unpark_all()
 
-    # Called by the task.
+    # Called by the task, or by `on_ready`.
 
     @property
     def received_bytes(self) -> int:
@@ -96,7 +103,16 @@ class StreamMessages:
             if self._has_ended:
                 raise self._end()
             await self._arrival.park()
-        return decoded(self._decode, self._take_arrived())
+        return self.take_all()
+
+    def take_all(self) -> list[Any]:
+        """Return the messages that have arrived, if any, without waiting."""
+        return decoded(self._decode, self._take_arrived()) if self._arrived else []
+
+    @property
+    def has_ended(self) -> bool:
+        """True if no further message will arrive."""
+        return self._has_ended
 
     async def pass_all(self, take: _Take) -> Sequence[Any]:
         await trio.lowlevel.checkpoint_if_cancelled()
@@ -135,6 +151,10 @@ class StreamMessages:
 
     def offer(self, message: Any) -> bool:
         return self._offer((self._encode(message),))
+
+    def offer_all(self, messages: Sequence[Any]) -> bool:
+        """Like `offer`. All are queued if one fits."""
+        return self._offer([self._encode(message) for message in messages])
 
     @uninterrupted
     def _offer(self, messages: Sequence[Serialized]) -> bool:

@@ -1,0 +1,77 @@
+"""Serves one stream of keepalives, by callbacks.
+
+Many clients open a stream for each keepalive, and a task for it would cost more than all its other work.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+import trio
+
+from raftd.shared.frontend.backend import Backend, Leadership, fail_without_leader
+from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse
+from raftd.shared.transport.call import Call, deadline_exceeded
+from raftd.shared.transport.stream import ServedStream, ends_its_call
+from raftd.shared.transport.timeouts import Timeouts
+
+KEEPALIVES_AT_ONCE: Final = 1024
+"""How many of one stream's leases are renewed together."""
+
+
+class KeepAliveStream:
+    """Answers keepalives in order until the client half-closes. A lease that the caller may not renew ends
+    the stream, after all earlier responses are sent.
+
+    One renewal is in flight at a time, and the next begins only when the responses are queued. So a client
+    that floods or does not read is held back by flow control.
+    """
+
+    def __init__(self, backend: Backend, call: Call) -> None:
+        self._backend = backend
+        self._call = call
+        self._stream: ServedStream = call
+        self._timeouts = Timeouts.get()
+        self._leases: list[int] = []
+        """The unanswered keepalives that have been taken from the stream."""
+        self._responses: Sequence[LeaseKeepAliveResponse] = ()
+        self._is_renewing = False
+        self._awaiting_leader: trio.CancelScope | None = None
+        call.at_end(self._on_ended)
+        call.on_ready = self.advance
+
+    @ends_its_call
+    def advance(self) -> None:
+        """Send the responses that are ready, and then begin the next renewal or finish the call."""
+        call = self._call
+        if self._is_renewing or call.is_finished or call.ended_by is not None:
+            return
+        self._timeouts.set(call, call.deadline, deadline_exceeded)
+        if self._responses and not call.offer_all(self._responses):
+            return
+        self._responses = ()
+        self._leases = self._leases or [request.ID for request in call.take_all()]
+        if self._leases:
+            self._is_renewing = True
+            backend = self._backend
+            self._timeouts.set(call, backend.waiting_deadline(call.deadline), backend.timeout_status)
+            backend.renew(self._leases[:KEEPALIVES_AT_ONCE], call, self._on_renewed)
+        elif call.has_ended:
+            call.finish(None)
+
+    async def end_without_leader(self, leadership: Leadership, election_timeout_s: float) -> None:
+        """Raise Status if the leader is lost before the call has ended."""
+        if not self._call.is_finished:
+            with trio.CancelScope() as self._awaiting_leader:
+                await fail_without_leader(leadership, election_timeout_s)
+
+    @ends_its_call
+    def _on_renewed(self, responses: Sequence[LeaseKeepAliveResponse]) -> None:
+        self._is_renewing, self._responses = False, responses
+        del self._leases[: len(responses)]
+        self.advance()
+
+    def _on_ended(self) -> None:
+        self._call.on_ready = None  # break the reference cycle
+        self._timeouts.clear(self._call)
+        if self._awaiting_leader is not None:
+            self._awaiting_leader.cancel()
