@@ -1,15 +1,17 @@
 """A slow reader holds back its writer, in both directions, and a burst is served (hazards 86, 89, 93)."""
 
 import socket
+from functools import partial
 from typing import Any
 
 import pytest
 import trio
 from google.protobuf.descriptor import MethodDescriptor
 
-from raftd.shared.errors import Status
+from raftd.shared.errors import NOT_FOUND, Status
 from raftd.shared.http2.connection import STREAM_WINDOW
 from raftd.shared.pb import peer_pb2, rpc_pb2
+from raftd.shared.tasks.polling import Poller
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.channel import Channel, connect
 from raftd.shared.transport.options import STREAM_BYTES, STREAM_MESSAGES
@@ -18,7 +20,7 @@ from raftd.shared.transport.service import Service
 from raftd.shared.transport.sockets import Socket
 from raftd.shared.transport.stream import StreamEnded
 from tests.shared.service import BIDIRECTIONAL, KV, PEER, UNARY, batch, hosting, hosting_and_calling
-from tests.support.waiting import BOUND_S
+from tests.support.waiting import BOUND_S, until
 
 SMALL = batch(b"do")
 LARGE = batch(b"x" * 64 * 1024)
@@ -281,3 +283,52 @@ async def test_a_burst_on_one_connection_does_not_starve_others() -> None:
             most_at_once = max(most_at_once, sum(taken) - before)
     reader.close()
     assert most_at_once <= 2 * 64 * 1024  # Trio runs its tasks in any order
+
+
+@pytest.mark.parametrize("ends_by", ["finish", "fail"])
+async def test_a_stream_without_a_task_may_end_when_its_connection_drains(ends_by):
+    """Large replies keep the connection busy, so the streams beside it wait until it is writable."""
+    waiting, puts, was_refused = [], [], []
+
+    def start_stream(_, call):
+        waiting.append(call)
+
+    def send_last(call):
+        if call.is_finished:
+            return
+        if not call.offer(SMALL):
+            was_refused.append(call)
+        elif ends_by == "finish":
+            call.finish(None)
+        else:
+            call.fail(Status(NOT_FOUND, "gone"))
+
+    def put(_, call):
+        puts.append(call)
+
+    def reply_to_all():
+        for call in puts:
+            call.finish(rpc_pb2.PutResponse(prev_kv={"value": bytes(STREAM_WINDOW // 2)}))
+        for stream in waiting:
+            stream.on_ready = partial(send_last, stream)
+            Poller.get().call_soon(stream.on_ready)  # once the replies are being written
+
+    async def read(channel):
+        async with channel.stream(BIDIRECTIONAL) as stream:
+            assert await stream.receive_all() == [SMALL]
+            with pytest.raises(StreamEnded if ends_by == "finish" else Status):
+                await stream.receive_all()
+
+    services = [Service(PEER, {}, starts={"Control": start_stream}), Service(KV, {}, starts={"Put": put})]
+    with trio.fail_after(BOUND_S):
+        async with trio.open_nursery() as nursery:
+            [port] = await nursery.start(serve, ["127.0.0.1:0"], services)
+            async with connect(f"127.0.0.1:{port}", isolated=True) as channel, trio.open_nursery() as readers:
+                for _ in range(3):
+                    readers.start_soon(read, channel)
+                for _ in range(12):
+                    readers.start_soon(channel.unary, UNARY, rpc_pb2.PutRequest())
+                await until(lambda: (len(waiting), len(puts)) == (3, 12))
+                reply_to_all()
+            nursery.cancel_scope.cancel()
+    assert was_refused

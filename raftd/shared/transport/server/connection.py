@@ -397,7 +397,7 @@ class ServedConnection:
         if self._is_paused and not self._socket.is_closed and not self._output.unsent_bytes:
             self._is_paused = False
             self._socket.read_by(self.on_data)
-        for stream in self._http2.streams.values():
+        for stream in list(self._http2.streams.values()):  # a call without a task may end at once
             _notify_writable(stream)
 
     # Shutdown.
