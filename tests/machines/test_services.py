@@ -33,9 +33,9 @@ initial-cluster = "{members}"
 
 
 def example_with_certificates() -> str:
-    """The shipped example, edited as its comments say, for a cluster of one node."""
+    """The shipped example, edited as its comments say, for a new cluster of one node."""
     text = (DEPLOY / "examples" / "node.toml").read_text()
-    text = re.sub(r"^#(?=[a-z-]+ = )", "", text, flags=re.MULTILINE)
+    text = re.sub(r"^#(?=[a-z-]+-file = )", "", text, flags=re.MULTILINE)
     return re.sub(r"http://127.0.0.1:(2379|2380)", r"https://127.0.0.1:4\1", text).replace("n1=", "t1=")
 
 
