@@ -69,7 +69,7 @@ class _Copies(trio.abc.Instrument):
 def copies_by_turn(size_bytes, is_counting):
     """Yield a list with the number of calls in each turn of the loop that have allocated `size_bytes`.
 
-    Timing cannot tell that: a large copy takes up to 25 times as long if the kernel has to provide the pages.
+    Timing cannot tell that: a large copy is up to 25 times slower if it causes page faults.
     Allocations of other threads count too, so `is_counting()` must be false while those work.
     """
     trio.lowlevel.add_instrument(copies := _Copies(size_bytes, is_counting))
