@@ -481,6 +481,20 @@ def test_a_backlog_of_unindexed_rows_is_worked_off_across_attempts(tmp_path):
         assert tables.attempt(1000, lambda: tables.count_between("keys", b"", None)) == 3000
 
 
+@pytest.mark.parametrize("count", [10, 3000], ids=["pending", "sorted"])
+def test_a_read_that_fails_while_indexing_hides_no_rows_from_later_ones(tmp_path, count):
+    def fail(*_):
+        raise MemoryError
+
+    with open_store(tmp_path / "data") as store, changing(store) as tables:
+        tables.insert_all("keys", {b"%05d" % number: () for number in range(count)})
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(unflushed_index.UnflushedIndex, "update", fail)
+            with pytest.raises(MemoryError):
+                tables.count_between("keys", b"", None)
+        assert tables.count_between("keys", b"", None) == count
+
+
 @pytest.mark.parametrize("is_flushed", [True, False])
 @pytest.mark.parametrize("read", ["get", "get_all", "scan", "reverse"])
 def test_large_values_count_against_a_budget(tmp_path, is_flushed, read):

@@ -208,10 +208,14 @@ class WriteTransaction(FlushedTables):
             self._charge(count // SORTED_KEYS_PER_ROW)
         while stale := index.take_stale(start, end):
             give_way()
-            keys = sorted(set(stale))
-            # A key that no memtable knows was inserted and deleted again.
-            existing = [value is not None and value is not NOT_KNOWN for value in memtable.values(keys)]
-            index.update(keys, existing, partial(self._missing_in_lmdb, table))
+            try:
+                keys = sorted(set(stale))
+                # A key that no memtable knows was inserted and deleted again.
+                existing = [value is not None and value is not NOT_KNOWN for value in memtable.values(keys)]
+                index.update(keys, existing, partial(self._missing_in_lmdb, table))
+            except Exception:
+                index.pending += stale  # only this read fails, and later ones must still find these keys
+                raise
             self._charge(len(keys))
         return index
 
