@@ -26,7 +26,8 @@ from tests.support.methods import KV
 from tests.support.nodes.via import a_server
 from tests.support.waiting import BOUND_S
 
-KEYS = 30_000
+KEYS = 75_000
+"""Enough for the cheapest read to take far longer than its attempt on the event loop, whose cost is fixed."""
 SHARE_MAX = 0.25
 
 
@@ -41,7 +42,6 @@ async def test_the_loop_turns_during_every_large_request(tmp_path, monkeypatch, 
         await fill(channel, KEYS)
         for name, read in READS.items():
             print(name)
-            await read(channel)  # the first use of memory can cost more than all the work of a short read
             with no_turn_longer_than(SHARE_MAX):
                 assert len(await read(channel)) > 10 * KEYS
         with no_turn_longer_than(SHARE_MAX):
