@@ -1,6 +1,6 @@
 """Serves one stream of keepalives, by callbacks.
 
-Many clients open a stream for each keepalive, and a task for it would cost more than all its other work.
+Many clients open a stream for each keepalive, and a task for it would nearly double the cost.
 """
 
 from collections.abc import Sequence

@@ -49,8 +49,9 @@ class Timeouts:
             now = trio.current_time()
             for call in [call for call, (deadline, _) in self._calls.items() if deadline <= now]:
                 if (timeout := self._calls.pop(call, None)) is not None:
+                    _, status = timeout
                     try:
-                        call.end(timeout[1]())
+                        call.end(status())
                     except Exception as error:
                         call.fail(error)
             earliest = min([deadline for deadline, _ in self._calls.values()], default=math.inf)
