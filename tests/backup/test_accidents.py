@@ -13,7 +13,7 @@ from clientctl.main import run
 from clientctl.tools.backup import config
 from clientctl.tools.backup.choice import Ambiguous
 from clientctl.tools.backup.errors import BackupError, StorageError
-from clientctl.tools.backup.objects import MARKS, Mark, TimelineId
+from clientctl.tools.backup.objects import MARKS, SNAPSHOT, VERIFIED, Mark, TimelineId
 from clientctl.tools.backup.storage.directory import Directory
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.testing import Cluster
@@ -253,33 +253,69 @@ async def test_two_uploaders_that_have_each_begun_a_timeline_agree_on_one(client
     await backup.assert_is_current(client)
 
 
-async def test_clones_of_a_disk_do_not_go_on_sharing_a_timeline(backup, tmp_path):
+@pytest.fixture
+async def clones(tmp_path):
+    """Clients of a cluster and of a copy of its data directory."""
     with Cluster(directory=tmp_path / "original") as cluster:
         async with Client(cluster.endpoints, timeout=BOUND_S) as client:
             await write(client, 1)
     shutil.copytree(tmp_path / "original", tmp_path / "clone")
-    theirs = Backup(backup.directory)
     with Cluster(directory=tmp_path / "original") as original, Cluster(directory=tmp_path / "clone") as clone:
         async with (
             Client(original.endpoints, timeout=BOUND_S) as one,
             Client(clone.endpoints, timeout=BOUND_S) as other,
         ):
-            async with backup.running(one), theirs.running(other):
-                await one.put("of", "the original")
-                await other.put("of", "the clone")
-                for client in (one, other):
-                    await client.put("same", "last change")
-                wanted = [list((await it.get(b"\0", from_key=True)).kvs) for it in (one, other)]
+            yield one, other
 
-                def has_each_its_own():
-                    with suppress(BackupError):
-                        numbers = [it.id.number for it in backup.repository.timelines() if it.is_live]
-                        restored = [keys_in(backup.restore(timeline=it)[0]) for it in numbers]
-                        return restored in (wanted, wanted[::-1])
 
-                await backup.verified()
-                await theirs.verified()
-                await until_reported(backup.health, has_each_its_own)
+async def diverge(one, other):
+    """Give two clones different keys, but the same revision and last change. Return the keys of each."""
+    await one.put("of", "the original")
+    await other.put("of", "the clone")
+    for client in (one, other):
+        await client.put("same", "last change")
+    return [list((await it.get(b"\0", from_key=True)).kvs) for it in (one, other)]
+
+
+async def test_clones_of_a_disk_do_not_go_on_sharing_a_timeline(backup, clones):
+    one, other = clones
+    theirs = Backup(backup.directory)
+    async with backup.running(one), theirs.running(other):
+        wanted = await diverge(one, other)
+
+        def has_each_its_own():
+            with suppress(BackupError):
+                numbers = [it.id.number for it in backup.repository.timelines() if it.is_live]
+                restored = [keys_in(backup.restore(timeline=it)[0]) for it in numbers]
+                return restored in (wanted, wanted[::-1])
+
+        await backup.verified()
+        await theirs.verified()
+        await until_reported(backup.health, has_each_its_own)
+
+
+@pytest.mark.parametrize("verified_last", ["the clone", "this uploader", "its standby"])
+async def test_the_snapshot_of_a_clone_is_noticed_whoever_verified_last(
+    backup, clones, tmp_path_factory, verified_last
+):
+    """Each uploader's checks pass, because it replays its own snapshot. A restore takes the clone's."""
+    one, other = clones
+    await diverge(one, other)
+    async with backup.running(one) as health:
+        theirs, standby = Backup(tmp_path_factory.mktemp("theirs")), Backup(backup.directory)
+        theirs.time_ms = backup.clock()
+        async with theirs.running(other):
+            pass
+        if verified_last == "this uploader":
+            await backup.verified()
+        elif verified_last == "its standby":
+            standby.time_ms = theirs.clock()
+            async with standby.running(one):
+                pass
+        for entry in theirs.timeline().of_kind(SNAPSHOT, VERIFIED):
+            (theirs.path / entry.name).rename(backup.path / entry.name)
+        await until_reported(health, lambda: any("backing up timeline 2" in it for it in backup.said))
+    await backup.assert_is_current(one)
 
 
 @asynccontextmanager

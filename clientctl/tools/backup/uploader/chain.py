@@ -43,7 +43,8 @@ class Chain:
             _require(repository, entry)
 
     def audit(self, repository: Repository) -> list[Entry]:
-        """Look for all objects. Return the newest other segment with changes, and the newest passed check."""
+        """Look for all objects. Return the newest other segment with changes, and the newest passed check of
+        each snapshot."""
         ours = [self.base, *self.segments]
         identity = self.base.timeline
         timeline = Timeline(identity, repository.entries(identity.folder, min(it.name for it in ours)))
@@ -57,7 +58,9 @@ class Chain:
         changes = [it for it in timeline.segments if it.name in sizes and it.after < it.revision]
         changes = [it for it in changes if it.revision > self.base.revision]
         checks = [it for it in timeline.of_kind(VERIFIED) if it.position > self.base.position]
-        return [*changes[-1:], *checks[-1:]]
+        # The uploader of a clone replays its own snapshot, so only the checks of that one give it away.
+        newest_by_snapshot = {(it.after, it.begin_ms): it for it in checks}
+        return [*changes[-1:], *newest_by_snapshot.values()]
 
 
 def _require(repository: Repository, entry: Entry) -> None:

@@ -157,11 +157,12 @@ class Recorder:
                 self._health.succeeded(activity)
                 if twins := twins_of(self.tip.timeline, marks) - self._start.twins:
                     return self._stop(Diverged(f"timeline {max(twins).number} may be of this cluster too"))
-                with suppress(Damaged, Overtaken, KeyValueError):
-                    for entry in theirs:
-                        if entry not in (*compared, self.own_check):
+                compared = [it for it in compared if it in theirs]
+                for entry in theirs:
+                    if entry not in (*compared, self.own_check):
+                        with suppress(Damaged, Overtaken, KeyValueError):
                             await self._compare(entry)
-                    compared = theirs
+                            compared.append(entry)
             except StorageError as error:
                 self._health.failed(activity, error)
             except Lost as error:
