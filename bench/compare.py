@@ -49,7 +49,7 @@ HEADLINE = ("put, 256 clients", "proxy")
 """The task and access path that provide the comparison's headline figures."""
 PRODUCTION_HEADLINE = ("put, 200 per second", "stock")
 
-FAILOVER_PATHS = ("proxy", "stock", "etcd")
+FAILOVER_PATHS = ("proxy", "stock", "stock-nodes", "etcd")
 
 
 def _with_defaults(text: str, flag: str) -> str:
@@ -256,6 +256,7 @@ async def _failovers(
                 timeout_s=config.OPERATION_TIMEOUT_S,
                 seed=1,
                 with_logs=name != "etcd",
+                at_nodes=name in ("stock-nodes", "etcd"),
             )
             runs[name] = (await stack.enter_async_context(run), [])
         for number in range(1, trials + 1):
@@ -264,4 +265,4 @@ async def _failovers(
                     return
                 progress.step(f"{fault_name} {number}/{trials}: {titles()[name]}", config.COMPARE_TRIAL_S)
                 done.append(await path_run.trial(number))
-                found[name] = {"title": titles()[name], **failover_figures(done)}
+                found[name] = {"title": titles()[name], "rate": path_run.rate, **failover_figures(done)}

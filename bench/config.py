@@ -6,6 +6,10 @@ The local cluster launcher keeps its own in `bench.cluster`.
 from typing import Final
 
 CLIENTS_MAX: Final = 100_000
+OPEN_LOOP_CLIENTS_MAX: Final = 10_000
+"""The most operations that a fixed rate keeps in flight, unless --clients says otherwise."""
+DELAYED_SHARE_MAX: Final = 0.01
+"""A fixed rate counts as offered if at most this fraction of the operations was sent late or never."""
 PROCESSES_MAX: Final = 256
 CONNECTIONS_MAX: Final = 10_000
 GRPCIO_THREADS_MAX: Final = 1_000
@@ -16,7 +20,7 @@ SECONDS_MAX: Final = 86_400.0
 RATE_MAX: Final = 1_000_000.0
 
 OPERATIONS_MAX: Final = 50_000_000
-"""A run stops early, and says so, at this many operations per process: each takes 25 bytes of samples."""
+"""A run stops early, and says so, at this many operations per process: each takes 26 bytes of samples."""
 
 OPERATION_TIMEOUT_S: Final = 5.0
 """The default timeout of one operation (`--timeout`)."""

@@ -7,8 +7,8 @@ import shutil
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager, contextmanager
-from dataclasses import dataclass, field
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, cast
@@ -32,6 +32,7 @@ from bench.results.tables import number
 from bench.signals import stop_at_signal
 from bench.trials.faults import FAULTS, Fault, FaultName, Kill, Pause, Term
 from bench.trials.outages import failover_figures, notes, tables, totals
+from bench.trials.probe import RoundRobin
 from bench.trials.trial import FailoverRun, Trial
 from raftd.shared.process.ports import PortGuard
 
@@ -278,8 +279,10 @@ async def failover_run(
     timeout_s: float,
     seed: int,
     with_logs: bool,
+    at_nodes: bool = False,
 ) -> AsyncIterator[FailoverRun]:
-    """Set up a series of trials on `cluster`, sharing one connection."""
+    """Set up a series of trials on `cluster`. They write through its first proxy, or with `at_nodes` to all
+    its nodes in turn."""
     workload = Workload(
         "put",
         cluster.endpoints,
@@ -291,5 +294,11 @@ async def failover_run(
         tls=cluster.record.tls,
     )
     keys = b"bench/failover/%b" % secrets.token_hex(4).encode()
-    async with open_connections(workload) as (connection,):
-        yield FailoverRun(cluster, fault, connection, rate, with_logs, random.Random(seed), keys)
+    routes = [(node,) for node in cluster.node_endpoints] if at_nodes else [cluster.endpoints]
+    async with AsyncExitStack() as stack:
+        connections = []
+        for endpoints in routes:
+            connections += await stack.enter_async_context(
+                open_connections(replace(workload, endpoints=endpoints))
+            )
+        yield FailoverRun(cluster, fault, RoundRobin(connections), rate, with_logs, random.Random(seed), keys)

@@ -26,7 +26,8 @@ from bench.clusters.records import ClusterRecord
 from bench.disk import DiskRefused, measure
 from bench.failover import own_directory
 from bench.flags import ETCD_COMPARISON_OPTIONS, VALUE_SIZE, duration, first_error
-from bench.generator.connections import NoServer, fill
+from bench.generator.connections import NoServer
+from bench.generator.preload import fill
 from bench.generator.processes import LoadFailed, generate
 from bench.generator.recorder import Interval
 from bench.generator.workload import Operation, Workload

@@ -43,7 +43,7 @@ def kubernetes(json_path: Path | None, timeout: float, endpoints: tuple[str, ...
     """Put the load of a large Kubernetes cluster's API servers on raftd or etcd.
 
     Leases are renewed and pods are changed by transactions, everything is watched, and all pods are listed in
-    pages. Latencies are measured from the time at which an operation was due.
+    pages. Changes are sent on schedule, regardless of replies.
     """
     credentials = take_credentials({**flags, "endpoints": endpoints})
     size = Size(**{name: flags[name] for name in Size.__dataclass_fields__})
@@ -78,7 +78,7 @@ async def _run(simulation: Simulation) -> float:
 def _figures(recording: Recording) -> dict[str, Any]:
     return {
         "operations": len(recording),
-        "latency_ms": summarize_ns(recording.response),
+        "latency_ms": summarize_ns(recording.latencies()),
         "errors": dict(recording.errors.most_common()),
     }
 

@@ -1,5 +1,6 @@
 """`bench put`, `get`, `mixed` and `watch`: generate load on running servers, and measure it."""
 
+import math
 import secrets
 import tempfile
 from pathlib import Path
@@ -11,11 +12,13 @@ import trio
 from bench import config
 from bench.disk import DiskFigures, DiskRefused, measure
 from bench.flags import VALUE_SIZE, FiniteRange, directory_option, duration, first_error
-from bench.generator.connections import NoServer, check_endpoints, fill
+from bench.generator.connections import NoServer, check_endpoints
+from bench.generator.preload import fill
 from bench.generator.processes import LoadFailed, LoadResult, generate
 from bench.generator.recorder import Interval
 from bench.generator.watchers import HEADER
 from bench.generator.workload import CONSISTENCIES, DISTRIBUTIONS, PROTOCOLS, Operation, Workload
+from bench.results.caveats import load_caveats
 from bench.results.document import load_document, write_document
 from bench.results.plots import plot_load
 from bench.results.progress import Progress
@@ -50,9 +53,7 @@ OPTIONS = (
     click.option(
         "--clients",
         type=click.IntRange(1, config.CLIENTS_MAX),
-        default=1,
-        show_default=True,
-        help="Concurrent callers; each waits for its answer.",
+        help="Concurrent callers; each waits for its answer. Default: 1, or as many as --rate needs.",
     ),
     click.option(
         "--connections",
@@ -117,7 +118,7 @@ READ_OPTIONS = (
         "--fill/--no-fill",
         default=True,
         show_default=True,
-        help="Preload the keys, unless they all exist.",
+        help="Preload the keys, unless they all exist with values of that size.",
     ),
 )
 
@@ -158,8 +159,8 @@ def mixed(fill: bool, **flags: Any) -> None:
 def watch(rate: float | None, **flags: Any) -> None:
     """Watch keys that one writer puts, and measure how long each event takes to reach each watcher.
 
-    --clients is the number of watchers, and --rate is the writer's rate, 50 by default. An operation is one
-    event delivered to one watcher. A lost, duplicated or reordered event is an error.
+    --clients is the number of watchers, 1 by default, and --rate is the writer's rate, 50 by default. An
+    operation is one event delivered to one watcher. A lost, duplicated or reordered event is an error.
     """
     if flags["value_size"] < HEADER.size:
         raise click.UsageError(f"--value-size must be at least {HEADER.size} for a watch")
@@ -182,6 +183,12 @@ def _run(
     plot_path: Path | None,
     **flags: Any,
 ) -> None:
+    rate: float | None = flags["rate"]
+    if flags["clients"] is None:
+        is_open_loop = rate is not None and operation != "watch"
+        flags["clients"] = (
+            _clients_for(flags["rate"], timeout, connections or processes) if is_open_loop else 1
+        )
     clients: int = flags["clients"]
     if seconds is not None and total is not None:
         raise click.UsageError("--seconds and --total exclude each other")
@@ -189,7 +196,6 @@ def _run(
         raise click.UsageError(f"--processes {processes} is more than --clients {clients}")
     if total is not None and total < processes:
         raise click.UsageError(f"--total {total} is less than --processes {processes}")
-    rate: float | None = flags["rate"]
     seconds = 10.0 if seconds is None and total is None else seconds
     if rate is not None and seconds is not None and rate * seconds < 1:
         raise click.UsageError(f"at --rate {rate:g} nothing is due within {seconds:g} s")
@@ -223,6 +229,11 @@ def _run(
         write_document(json_path, document)
     if plot_path is not None:
         plot_load(document, plot_path)
+
+
+def _clients_for(rate: float, timeout_s: float, connections: int) -> int:
+    """Return enough clients to keep the rate even if every operation takes until its timeout."""
+    return min(math.ceil(1.1 * rate * timeout_s), config.OPEN_LOOP_CLIENTS_MAX - connections) + connections
 
 
 def _disk_figures(directory: Path | None, endpoints: tuple[str, ...]) -> DiskFigures | None:
@@ -281,6 +292,7 @@ def summary(document: dict[str, Any]) -> str:
         f"{flags['operation']} by {_counted(flags['clients'], who)} on "
         f"{_counted(flags['connections'], 'connection')} ({flags['protocol']}), {loop}, "
         f"{document['duration_s']:.2f} s" + (", ended early" if document["interrupted"] else ""),
+        *(f"  {caveat}" for caveat in load_caveats(document)),
         f"  {document['ops_per_s']:,.1f} operations/s, {document['operations']:,} in all",
         f"  latency     {_latency_line(latency, document['operations'])}",
     ]

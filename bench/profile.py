@@ -19,7 +19,8 @@ from bench.clusters.layout import open_layout, plan
 from bench.clusters.records import ClusterRecord
 from bench.failover import own_directory
 from bench.flags import duration, first_error
-from bench.generator.connections import NoServer, fill
+from bench.generator.connections import NoServer
+from bench.generator.preload import fill
 from bench.generator.processes import LoadFailed, generate
 from bench.generator.workload import Operation, Workload
 from bench.results.tables import aligned, markdown, number

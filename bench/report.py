@@ -7,6 +7,7 @@ from typing import Any
 import click
 
 from bench.ranges.measurement import OURS, PEER, TITLES
+from bench.results.caveats import load_caveats
 from bench.results.compare_tables import cell, p99_of, rate_of, task_names
 from bench.results.document import read_document
 from bench.results.growth_tables import FEW, MANY, OPERATIONS, restart_spread
@@ -48,6 +49,7 @@ def _load_rows(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[tupl
         _row(f"latency {name}, ms", before["latency_ms"][name], after["latency_ms"][name])
         for name in LATENCIES
     ]
+    rows.append(_row("never sent", before["unsent"], after["unsent"]))
     rows.append(_row("longest gap, ms", before["longest_gap_ms"], after["longest_gap_ms"]))
     rows.append(_row("errors", sum(before["errors"].values()), sum(after["errors"].values())))
     return rows
@@ -60,7 +62,7 @@ def _failover_rows(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[
             continue
         for figure, spread in its["summary_ms"].items():
             for column in ("p50", "p95", "max"):
-                other = after["faults"][fault]["summary_ms"][figure][column]
+                other = after["faults"][fault]["summary_ms"].get(figure, {}).get(column)
                 title = f"{fault}: {figure.replace('_', ' ')} {column}, ms"
                 rows.append(_row(title, spread[column], other))
     rows.append(_row("errors", sum(before["errors"].values()), sum(after["errors"].values())))
@@ -76,10 +78,12 @@ def _cell_rows(
     if one is None or other is None:
         return []
     figures = {"ops/s": rate_of, "p99 ms": p99_of}
-    return [
+    rows = [
         _row(f"{task}: {title}, {name}", one.median(figure), other.median(figure))
         for name, figure in figures.items()
     ]
+    errors = [sum(sum(run["errors"].values()) for run in its.by_round.values()) for its in (one, other)]
+    return [*rows, _row(f"{task}: {title}, errors", *errors)] if any(errors) else rows
 
 
 def _compare_rows(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[tuple[str, str, str, str]]:
@@ -90,12 +94,21 @@ def _compare_rows(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[t
     for fault, access_paths in before["failover"].items():
         for access_path, its in access_paths.items():
             if access_path in after["failover"].get(fault, {}):
-                one_ms, other_ms = (
-                    document["failover"][fault][access_path]["summary_ms"]["unavailable"]["p50"]
-                    for document in (before, after)
-                )
-                rows.append(_row(f"{fault}: {its['title']}, without a write p50 ms", one_ms, other_ms))
+                rows += _outage_rows(f"{fault}: {its['title']}", its, after["failover"][fault][access_path])
     return rows
+
+
+def _outage_rows(
+    title: str, one: Mapping[str, Any], other: Mapping[str, Any]
+) -> list[tuple[str, str, str, str]]:
+    gaps = [its["summary_ms"]["unavailable"] for its in (one, other)]
+    return [
+        *(
+            _row(f"{title}, without a write {name} ms", gaps[0][name], gaps[1][name])
+            for name in ("p50", "max")
+        ),
+        _row(f"{title}, errors", sum(one["errors"].values()), sum(other["errors"].values())),
+    ]
 
 
 def _growth_rows(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[tuple[str, str, str, str]]:
@@ -146,7 +159,7 @@ def differing(before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, 
 
 def warnings(document: Mapping[str, Any]) -> list[str]:
     """Return the circumstances that make a run's figures less reliable."""
-    found = []
+    found = load_caveats(document) if document["kind"] == "load" else []
     if document.get("interrupted"):
         found.append("ended early")
     if document.get("generator", {}).get("limited"):

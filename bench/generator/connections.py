@@ -12,19 +12,18 @@ from typing import Any, Protocol, cast
 import trio
 from google.protobuf.descriptor import MethodDescriptor
 
-from bench.config import FILL_BATCH_BYTES, FILL_BATCH_KEYS, FILL_WRITERS, PROBE_TIMEOUT_S
-from bench.flags import first_error
-from bench.generator.keys import KEY_PREFIX, key_at
+from bench.config import PROBE_TIMEOUT_S
+from bench.generator.keys import key_at
 from bench.generator.workload import Workload
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.client import Client
 from clientctl.connection.link import KV, Dial, Link
 from clientctl.errors import KeyValueError, NotDone
-from clientctl.requests import prefix_end, put_request, range_request, txn_request
+from clientctl.requests import put_request, range_request
 from raftd.shared import errors
 from raftd.shared.errors import CODE_NAMES, Status
 from raftd.shared.outcomes import Outcome
-from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, TxnRequest
+from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
 from raftd.shared.session.driver import SESSION_STREAM
 from raftd.shared.session.messages import Kind, Read, encode_request, read_results_of
 from raftd.shared.transport.stream import StreamEnded
@@ -60,8 +59,8 @@ class Connection(Writer, Protocol):
     can_begin: bool
     """True if the connection supports callback-based operations, which need no task."""
 
-    async def get(self, key: bytes) -> None:
-        """Read a key. Raises OperationFailed."""
+    async def get(self, key: bytes) -> bool:
+        """Read a key, and return whether it exists. Raises OperationFailed."""
 
     def begin_puts(self, value: bytes, puts: Sequence[tuple[bytes, Callback]]) -> int:
         """Start a callback-based put of `value` for each key. Callbacks may start more operations. Return how
@@ -103,9 +102,9 @@ class SessionConnection:
         except KeyValueError as error:
             raise _failed(error) from None
 
-    async def get(self, key: bytes) -> None:
+    async def get(self, key: bytes) -> bool:
         try:
-            await self._client.get(key, consistency=self._consistency)
+            return bool((await self._client.get(key, consistency=self._consistency)).kvs)
         except KeyValueError as error:
             raise _failed(error) from None
 
@@ -119,7 +118,7 @@ class Channel(Protocol):
 
 class EtcdConnection:
     """Uses etcd's unary calls. A call is never retried; if its server is unavailable, the next call goes to
-    the next endpoint, as with a stock client."""
+    the next endpoint, as with a client that uses one endpoint at a time."""
 
     can_begin = False
 
@@ -140,15 +139,16 @@ class EtcdConnection:
             raise self._refused(status, turn) from None
         return reply.header.revision
 
-    async def get(self, key: bytes) -> None:
+    async def get(self, key: bytes) -> bool:
         turn = self._turn
         request = RangeRequest(key=key, serializable=self._serializable)
         try:
-            await self._channels[turn % len(self._channels)].unary(
+            reply: RangeResponse = await self._channels[turn % len(self._channels)].unary(
                 KV["Range"], request, timeout=self._timeout_s
             )
         except Status as status:
             raise self._refused(status, turn) from None
+        return bool(reply.kvs)
 
     def begin_puts(self, value: bytes, puts: Sequence[tuple[bytes, Callback]]) -> int:
         return 0
@@ -287,40 +287,3 @@ async def _probe_range(endpoint: str, channel: Link) -> _Probe:
             raise
         return _Probe(f"{endpoint} does not serve clients (a peer address?)", is_wrong_protocol=True)
     return _Probe("")
-
-
-async def fill(workload: Workload, on_written: Callable[[int], None] | None = None) -> int:
-    """Write all keys of the key space unless they already exist, and return how many were written.
-    `on_written` is called after each batch. Raises NoServer."""
-    request = range_request(KEY_PREFIX, prefix_end(KEY_PREFIX), count_only=True)
-    batch = max(1, min(FILL_BATCH_KEYS, FILL_BATCH_BYTES // max(1, workload.value_size)))
-    batches = iter(
-        range(first, min(first + batch, workload.key_space)) for first in range(0, workload.key_space, batch)
-    )
-    value = bytes(workload.value_size)
-
-    async def write(client: Client) -> None:
-        # The writers share the iterator: each takes the next batch.
-        for indexes in batches:
-            await client.execute_txn(_puts(indexes, value))
-            if on_written is not None:
-                on_written(len(indexes))
-
-    failure: str | None = None
-    try:
-        # The client library falls back to etcd's calls automatically.
-        async with workload.credentials.client(workload.endpoints, workload.timeout_s) as client:
-            if (await client.execute_range(request)).count >= workload.key_space:
-                return 0
-            async with trio.open_nursery() as nursery:
-                for _ in range(FILL_WRITERS):
-                    nursery.start_soon(write, client)
-    except* KeyValueError as group:
-        failure = first_error(group)
-    if failure is not None:
-        raise NoServer(f"could not preload the keys: {failure}")
-    return workload.key_space
-
-
-def _puts(indexes: range, value: bytes) -> TxnRequest:
-    return txn_request([], [put_request(key_at(index), value) for index in indexes])

@@ -23,13 +23,14 @@ from bench.generator.credentials import Credentials
 from bench.generator.recorder import EVENT, READ, WRITE, Recorder, Recording
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.connection.link import KV, Link
-from clientctl.requests import compare, prefix_end, put_request, range_request, txn_request
+from clientctl.requests import compare, put_request, range_request, txn_request
 from raftd.shared.errors import CODE_NAMES, Status
 from raftd.shared.pb.kv_pb2 import Event
 from raftd.shared.pb.rpc_pb2 import RangeResponse, TxnResponse
 
 EVERYTHING = "/registry/"
 LEASES, PODS = f"{EVERYTHING}leases/kube-node-lease/", f"{EVERYTHING}pods/default/"
+UNDELIVERED = "an event had not been delivered when the run ended"
 _TIME_DIGITS = 20
 
 
@@ -53,33 +54,39 @@ class Objects:
         self._revisions = [0] * count
         self._filler = b"x" * (size_bytes - _TIME_DIGITS)
         self._locks: dict[int, trio.Lock] = {}
+        self.changes: list[tuple[int, float]] = []
+        """The revision and the send time of each acknowledged change."""
 
     def __len__(self) -> int:
         return len(self._revisions)
 
-    async def update(self, link: Link, number: int, due: float, timeout_s: float) -> None:
-        """Replace an object with a value that starts with the update's due time. Raises Status."""
+    def key(self, number: int) -> bytes:
+        return f"{self._prefix}{number:07}".encode()
+
+    async def update(self, link: Link, number: int, sent: float, timeout_s: float) -> None:
+        """Replace an object with a value that starts with the update's send time. Raises Status."""
         lock = self._locks.setdefault(number, trio.Lock())
         try:
             async with lock:
-                await self._replace(link, number, b"%020d" % int(due * 1e9), timeout_s)
+                await self._replace(link, number, sent, timeout_s)
         finally:
             if not lock.locked():
                 self._locks.pop(number, None)
 
-    async def _replace(self, link: Link, number: int, when: bytes, timeout_s: float) -> None:
-        key = f"{self._prefix}{number:07}"
+    async def _replace(self, link: Link, number: int, sent: float, timeout_s: float) -> None:
+        key, when = self.key(number), b"%020d" % int(sent * 1e9)
         condition = compare(key, "mod", "=", self._revisions[number])
         change = txn_request([condition], [put_request(key, when + self._filler)], [range_request(key)])
         reply: TxnResponse = await link.unary(KV["Txn"], change, timeout=timeout_s)
         if reply.succeeded:
             self._revisions[number] = reply.header.revision
+            self.changes.append((reply.header.revision, sent))
         elif found := reply.responses[0].response_range.kvs:
             self._revisions[number] = found[0].mod_revision
 
 
 class Simulation:
-    """One run of the simulation. Latencies are measured from the time at which an operation was due."""
+    """One run of the simulation. Updates are sent on schedule, however many are in flight."""
 
     def __init__(
         self, endpoints: Sequence[str], credentials: Credentials, size: Size, timeout_s: float
@@ -127,8 +134,10 @@ class Simulation:
         begin = trio.current_time()
         size = self._size
         self._recorders = {
-            name: Recorder(begin, open_loop=True) for name in ("renewals", "changes", "events", "pages")
+            name: Recorder(begin, open_loop=False) for name in ("renewals", "changes", "events", "pages")
         }
+        for objects in (self._leases, self._pods):
+            objects.changes.clear()
         async with trio.open_nursery() as nursery:
             for _ in range(size.watchers):
                 await nursery.start(self._watch)
@@ -137,10 +146,11 @@ class Simulation:
                 load.start_soon(self._update, "renewals", self._leases, renewals)
                 load.start_soon(self._update, "changes", self._pods, size.changes)
                 load.start_soon(self._list, begin + size.seconds)
+            for name in ("renewals", "changes", "pages"):
+                self._recorders[name].close(trio.current_time(), begin + size.seconds)
             await trio.sleep(KUBERNETES_LAST_EVENTS_S)
             nursery.cancel_scope.cancel()
-        for recording in self.recordings.values():
-            recording.window_s = size.seconds
+        self._recorders["events"].close(trio.current_time(), begin + size.seconds)
 
     async def _update(self, name: str, objects: Objects, per_s: float) -> None:
         """Start `per_s` updates per second in an open loop, however long they take."""
@@ -152,46 +162,55 @@ class Simulation:
                 due = begin + turn / per_s
                 if (wait := due - trio.current_time()) > 0:
                     await trio.sleep(wait)
-                nursery.start_soon(self._update_one, name, objects, turn, due)
+                nursery.start_soon(self._update_one, name, objects, turn)
 
-    async def _update_one(self, name: str, objects: Objects, turn: int, due: float) -> None:
+    async def _update_one(self, name: str, objects: Objects, turn: int) -> None:
         link = self._links[turn % len(self._links)]
-        sent = trio.current_time()
-        with self._counted(name, due):
-            await objects.update(link, turn % len(objects), due, self._timeout_s)
-            self._recorders[name].done(WRITE, due, sent, trio.current_time())
+        with self._counted(name, WRITE) as sent:
+            await objects.update(link, turn % len(objects), sent, self._timeout_s)
 
     async def _watch(self, *, task_status: trio.TaskStatus[None]) -> None:
-        events = self._recorders["events"]
+        events, revision = self._recorders["events"], 0
         async with self._credentials.client(self._endpoints, self._timeout_s) as client:
             async with client.watch(EVERYTHING, prefix=True) as watch:
                 task_status.started()
-                async for event in watch:
-                    now = trio.current_time()
-                    if event.type == Event.PUT:
-                        due = int(event.kv.value[:_TIME_DIGITS]) / 1e9
-                        events.done(EVENT, due, due, now)
+                try:
+                    async for event in watch:
+                        revision = event.kv.mod_revision
+                        if event.type == Event.PUT:
+                            sent = int(event.kv.value[:_TIME_DIGITS]) / 1e9
+                            events.done(EVENT, sent, sent, trio.current_time())
+                finally:
+                    self._record_undelivered(revision)
+
+    def _record_undelivered(self, last_revision: int) -> None:
+        for revision, sent in (*self._leases.changes, *self._pods.changes):
+            if revision > last_revision:
+                self._recorders["events"].failed(EVENT, sent, sent, trio.current_time(), UNDELIVERED)
 
     @contextmanager
-    def _counted(self, name: str, due: float) -> Iterator[None]:
-        """Record a failure if the block raises Status."""
+    def _counted(self, name: str, kind: int) -> Iterator[float]:
+        """Record the block as an operation, which fails if it raises Status. Yields the time of its start."""
+        recorder, sent = self._recorders[name], trio.current_time()
         try:
-            yield
+            yield sent
         except Status as status:
-            self._recorders[name].failed(
-                due, trio.current_time(), f"{CODE_NAMES[status.code]}: {status.text}"
+            recorder.failed(
+                kind, sent, sent, trio.current_time(), f"{CODE_NAMES[status.code]}: {status.text}"
             )
+        else:
+            recorder.done(kind, sent, sent, trio.current_time())
 
     async def _list(self, until: float) -> None:
-        """List all pods repeatedly, page by page."""
-        key, revision, turn = PODS.encode(), 0, 0
-        while len(self._pods) and (sent := trio.current_time()) < until:
-            request = range_request(key, prefix_end(PODS.encode()), limit=self._size.page, revision=revision)
-            key, revision = PODS.encode(), 0
-            with self._counted("pages", sent):
+        """List this run's pods repeatedly, page by page. An earlier run may have left more."""
+        first, end = self._pods.key(0), self._pods.key(len(self._pods) - 1) + b"\0"
+        key, revision, turn = first, 0, 0
+        while len(self._pods) and trio.current_time() < until:
+            request = range_request(key, end, limit=self._size.page, revision=revision)
+            key, revision = first, 0
+            with self._counted("pages", READ):
                 link = self._links[turn % len(self._links)]
                 page: RangeResponse = await link.unary(KV["Range"], request, timeout=self._timeout_s)
-                self._recorders["pages"].done(READ, sent, sent, trio.current_time())
                 if page.more:
                     key, revision = page.kvs[-1].key + b"\0", request.revision or page.header.revision
             turn += 1

@@ -3,7 +3,9 @@
 All times are on Trio's clock, so that tests can substitute their own.
 """
 
+import math
 import random
+from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 
@@ -20,13 +22,12 @@ class Generator:
     """The load generator. The first operation is due at `start`; the measured window opens after the warm-up.
 
     Closed loop: each client sends its next operation when the previous one has finished. Open loop: operation
-    n is due at `start + n / rate`, regardless of earlier ones. The next free client takes it, and its
-    response time is measured from when it was due.
+    n is due at `start + n / rate`, regardless of earlier ones. The next free client takes it. If there is
+    none, its response time includes the wait for one.
     """
 
     def __init__(self, workload: Workload, connections: Sequence[Connection], start: float) -> None:
         self._workload = workload
-        self._connections = connections
         self._start = start
         self.begin = start + workload.warmup_s
         self.end = self.begin + workload.seconds if workload.seconds is not None else float("inf")
@@ -43,33 +44,33 @@ class Generator:
         )
         self._value = source.randbytes(workload.value_size)
         self._reads_share = workload.reads_share
-        self._sent = 0
+        self._measured = 0
+        """The number of operations that have ended since the window opened."""
+        self._limit = min(workload.total or OPERATIONS_MAX, OPERATIONS_MAX)
         self._slot = 0
         self._in_flight = 0
         self._batches: dict[tuple[Connection, int], list[_Client]] = {}
         """Clients whose next operations are waiting to be started as a batch, by connection and kind."""
         self._batch_window = trio.lowlevel.ParkingLot()
-        self._free: list[_Client] = []
+        self._clients = [
+            _Client(connections[number % len(connections)], self._ended) for number in range(workload.clients)
+        ]
+        self._free: deque[_Client] = deque()
         self._freed = trio.lowlevel.ParkingLot()
         self._nursery: trio.Nursery | None = None
 
     async def run(self, stop: trio.Event) -> None:
         """Run until the window is over and all operations have finished, or until `stop` is set. Then
         complete the recording."""
-        connections = self._connections
-        self._free = [
-            _Client(connections[number % len(connections)], self._ended)
-            for number in range(self._workload.clients)
-        ]
         await trio.sleep_until(self._start)
         async with trio.open_nursery() as self._nursery:
             self._nursery.start_soon(self._stop_when, stop, self._nursery.cancel_scope)
             self._nursery.start_soon(self._run_batcher)
             if self._workload.rate is None:
-                clients, self._free = self._free, []
-                for client in clients:
+                for client in self._clients:
                     self._start_next(client, trio.current_time())
             else:
+                self._free += self._clients
                 await self._keep_rate()
             while len(self._free) < self._workload.clients:
                 await self._freed.park()
@@ -83,11 +84,10 @@ class Generator:
         scope.cancel()
 
     def _start_next(self, client: "_Client", now: float) -> None:
-        """Start the client's next operation if one is due; otherwise mark the client as free."""
-        due = now if self._workload.rate is None else self._due(self._slot)
-        if due <= now < self.end and self._may_send(due):
-            self._slot += 1
-            self._sent += due >= self.begin
+        """Start the client's next operation, in an open loop only if one is waiting for a client. Otherwise
+        mark the client as free."""
+        due = None if self._workload.rate is None else self._due(self._slot)
+        if now < self.end and self._may_send() and (due is None or (due < now and not self._free)):
             self._operate(client, due)
         else:
             self._free.append(client)
@@ -100,33 +100,30 @@ class Generator:
     async def _keep_rate(self) -> None:
         """Dispatch a free client whenever an operation falls due. Clients that are running late continue on
         their own."""
-        while self._may_send(due := self._due(self._slot)) and (now := trio.current_time()) < self.end:
-            if due > now:
+        while self._measured < self._limit and (due := self._due(self._slot)) < self.end:
+            if due > trio.current_time():
                 await trio.sleep_until(due)
-            elif self._free:
-                self._start_next(self._free.pop(), now)
+            elif self._free and self._may_send():
+                # Take the clients in turn, so that all connections carry their share.
+                self._operate(self._free.popleft(), None)
             else:
                 await self._freed.park()
+                if trio.current_time() >= self.end:
+                    return
 
     def _due(self, slot: int) -> float:
         workload = self._workload
         assert workload.rate is not None
         return self._start + (slot * workload.workers + workload.worker) / workload.rate
 
-    def _may_send(self, due: float) -> bool:
-        if due < self.begin:
-            return True
-        if due >= self.end or (self._workload.total is not None and self._sent >= self._workload.total):
-            return False
-        if self._sent >= OPERATIONS_MAX:
-            self.operations_limit_reached = True
-            return False
-        return True
+    def _may_send(self) -> bool:
+        return self._measured + self._in_flight < self._limit
 
-    def _operate(self, client: "_Client", due: float) -> None:
+    def _operate(self, client: "_Client", waiting_since: float | None) -> None:
         reads = self._reads_share and (self._reads_share == 1.0 or self._source.random() < self._reads_share)
         client.key, client.kind = key_at(self._next_key()), READ if reads else WRITE
-        client.due = due
+        client.waiting_since, client.sent = waiting_since, None
+        self._slot += 1
         self._in_flight += 1
         if client.has_task and not client.connection.can_begin:
             client.is_awaited = True
@@ -176,7 +173,7 @@ class Generator:
             answer: bytes | Exception = b""
             try:
                 if client.kind == READ:
-                    await client.connection.get(client.key)
+                    answer = client.key if await client.connection.get(client.key) else b""
                 else:
                     await client.connection.put(client.key, self._value)
             except OperationFailed as failure:
@@ -190,37 +187,59 @@ class Generator:
             return
         now = trio.current_time()
         self._in_flight -= 1
-        if isinstance(answer, bytes):
-            self.recorder.done(client.kind, client.due, client.sent, now)
+        sent, client.sent = client.sent, None
+        assert sent is not None
+        due = sent if client.waiting_since is None else client.waiting_since
+        is_measured = now >= self.begin
+        self._measured += is_measured
+        if not isinstance(answer, bytes):
+            self.recorder.failed(client.kind, due, sent, now, str(answer))
         else:
-            self.recorder.failed(client.due, now, str(answer))
+            self.recorder.done(client.kind, due, sent, now)
+            # Parsing the reply would cost as much as all the rest, and it names the key only if that exists.
+            if client.kind == READ and is_measured and client.key not in answer:
+                self.recorder.recording.not_found += 1
         if isinstance(answer, bytes) or self._workload.rate is not None:
             self._start_next(client, now)
         else:
             self._nursery.start_soon(self._start_next_later, client)
 
     def _close(self) -> None:
-        """Record the window's actual length, and the operations that were due in it but not completed."""
-        recording = self.recorder.recording
-        recording.in_flight = self._in_flight
-        over = min(trio.current_time(), self.end)
-        recording.window_s = max(0.0, over - self.begin)
-        if self._workload.rate is not None and self._workload.seconds is not None:
-            while self._due(self._slot) < over:
-                recording.unsent += self._due(self._slot) >= self.begin
-                self._slot += 1
+        """Complete the recording with the operations that were cut off, or were due and never sent."""
+        now, recorder = trio.current_time(), self.recorder
+        self.operations_limit_reached = self._workload.total is None and self._measured >= self._limit
+        recorder.recording.in_flight = self._in_flight
+        for client in self._clients:
+            if client.sent is not None:
+                due = client.sent if client.waiting_since is None else client.waiting_since
+                recorder.unanswered(client.kind, due, client.sent, now)
+        if self._workload.rate is not None:
+            self._record_unsent(self._workload.workers / self._workload.rate, now)
+        recorder.close(now, self.end)
+
+    def _record_unsent(self, interval_s: float, now: float) -> None:
+        unsent = math.ceil(round((min(now, self.end) - self._due(self._slot)) / interval_s, 6))
+        if self._workload.total is not None:
+            unsent = min(unsent, self._limit - self._measured - self._in_flight)
+        if unsent <= 0 or now < self.begin:
+            return
+        self.recorder.recording.unsent = unsent
+        reads, last_due = round(unsent * self._reads_share), self._due(self._slot + unsent - 1)
+        for kind, count in ((READ, reads), (WRITE, unsent - reads)):
+            self.recorder.backlog(kind, count, last_due, interval_s * unsent / max(count, 1), now)
 
 
 class _Client:
-    """A simulated caller with at most one operation in flight, described by `due`, `sent`, `kind` and
-    `key`."""
+    """A simulated caller with at most one operation, described by `kind` and `key`. `sent` is None unless
+    that is in flight. `waiting_since` is its due time if it had to wait for this client, or else None."""
 
-    __slots__ = ("connection", "due", "ended", "has_task", "is_awaited", "key", "kind", "sent")
+    __slots__ = ("connection", "ended", "has_task", "is_awaited", "key", "kind", "sent", "waiting_since")
 
     def __init__(self, connection: Connection, ended: Callable[["_Client", bytes | Exception], None]) -> None:
         self.connection = connection
         self.ended = partial(ended, self)
-        self.due = self.sent = 0.0
+        self.sent: float | None = None
+        self.waiting_since: float | None = None
         self.kind = WRITE
         self.key = b""
         # Whether the operation needs a task, and whether the client has one.

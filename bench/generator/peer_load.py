@@ -31,6 +31,8 @@ class PeerFigures:
     ops_per_s: float
     latency_ms: dict[str, float | None]
     errors: dict[str, int]
+    unsent: int = 0
+    keys_not_found: int = 0
 
 
 class PeerLoad:
@@ -109,6 +111,11 @@ class PeerLoad:
         raise LoadFailed(f"`{shlex.join(argv)}` did not end")
 
 
+def etcdload_key(index: int) -> bytes:
+    """Return the name of one of the keys that etcdload uses."""
+    return b"key%08d" % index
+
+
 def _etcdload_arguments(workload: Workload, operation: str) -> list[str]:
     read = "sget" if workload.consistency == "serializable" else "get"
     return [
@@ -152,7 +159,12 @@ def parse_etcdload(output: str) -> PeerFigures:
             name: document.get(f"{name}_ms") for name in ("p50", "p90", "p99", "p999", "max")
         }
         return PeerFigures(
-            int(document["ops"]), float(document["ops_per_s"]), latency, dict(document.get("errors", {}))
+            int(document["ops"]),
+            float(document["ops_per_s"]),
+            latency,
+            dict(document.get("errors", {})),
+            int(document.get("unsent", 0)),
+            int(document.get("keys_not_found", 0)),
         )
     except (ValueError, KeyError, IndexError, TypeError, AttributeError) as error:
         raise LoadFailed(f"--peer-load printed no line of JSON as etcdload does: {error!r}") from None

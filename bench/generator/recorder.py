@@ -1,21 +1,27 @@
 """Records a run's measurements: one exact sample per operation, and failures by their text.
 
-Each generator process fills a `Recorder`, and the parent merges their `Recording`s. Two latencies are kept
-per operation. *Service time* runs from when it was actually sent. *Response time* runs from when it should
-have been sent, so a server stall counts against every operation that it delayed (no coordinated omission). In
-a closed loop they are equal.
+Each generator process fills a `Recorder`, and the parent merges their `Recording`s. All modes share one rule:
+
+- The rate and the gaps count every answer that arrives in the measured window, whenever it was asked for.
+- The latencies cover every operation that was waiting at some time in the window. One that failed counts
+  until a retry could have been answered, which is the first answer to an operation of its kind that was sent
+  after the failure. Without such an answer it counts until the run ends, as does one that was never sent or
+  was cut off. So neither a timeout nor a quick refusal improves the figures.
+
+*Service time* runs from when an operation was sent. *Response time* adds the time for which it was due while
+all clients were waiting, so a stall counts against every operation that it delayed (no coordinated omission).
 """
 
 import base64
 from array import array
-from collections import Counter
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from itertools import pairwise
+from itertools import compress, pairwise
 from typing import Any
 
 from bench.config import ERROR_TEXTS_MAX, OTHER_ERRORS
-from bench.results.statistics import milliseconds, percentile
+from bench.results.statistics import Distribution, milliseconds, percentile
 
 READ, WRITE, EVENT = 0, 1, 2
 KIND_NAMES = {READ: "get", WRITE: "put", EVENT: "event"}
@@ -27,24 +33,37 @@ _NS = 1_000_000_000
 class Recording:
     """The samples of a run, in nanoseconds; operation i is at index i of each array.
 
-    `ended` is relative to the start of the measured window. `queued` is how late each operation was sent, and
-    is empty in a closed loop. `failed` holds the time of each failure. `unsent` counts operations that were
-    due in the window but still waiting for a free client at its end, and `in_flight` those cut off by an
-    early stop. `window_s` is the window's length.
+    `ended` is relative to the start of the measured window. `queued` is how long each operation waited for a
+    free client, and is empty in a closed loop. `failed` holds the time of each failure. `backlogs` holds, by
+    kind, the evenly spaced waits of operations that have no sample. `unsent` counts operations still
+    waiting for a free client at the window's end, `in_flight` those cut off by an early stop, and `not_found`
+    the reads that found no key. `window_s` is the window's length.
     """
 
     kinds: bytearray = field(default_factory=bytearray)
+    is_answered: bytearray = field(default_factory=bytearray)
     ended: "array[int]" = field(default_factory=lambda: array("q"))
     service: "array[int]" = field(default_factory=lambda: array("q"))
     queued: "array[int]" = field(default_factory=lambda: array("q"))
     failed: "array[int]" = field(default_factory=lambda: array("q"))
+    backlogs: list[tuple[int, range]] = field(default_factory=list)
     errors: Counter[str] = field(default_factory=Counter)
     unsent: int = 0
     in_flight: int = 0
+    not_found: int = 0
     window_s: float = 0.0
 
     def __len__(self) -> int:
-        return len(self.service)
+        """Return the number of operations that were answered."""
+        return self.is_answered.count(True)
+
+    def answers_of(self, kind: int) -> int:
+        return bytes(compress(self.kinds, self.is_answered)).count(kind)
+
+    @property
+    def delayed(self) -> int:
+        """The number of operations that were sent late, because all clients were waiting."""
+        return len(self.queued) - self.queued.count(0)
 
     @property
     def response(self) -> "array[int]":
@@ -52,36 +71,45 @@ class Recording:
             return self.service
         return array("q", map(int.__add__, self.service, self.queued))
 
-    def response_of(self, kind: int) -> "array[int]":
-        """Return the response times of one kind of operation."""
-        return array("q", (ns for ns, its in zip(self.response, self.kinds, strict=True) if its == kind))
+    def latencies(self, kind: int | None = None) -> Distribution:
+        """Return the response times of all operations, or of one kind, whether they were answered or not."""
+        if kind is None:
+            return Distribution(self.response, (waits for _, waits in self.backlogs))
+        samples = (ns for ns, its in zip(self.response, self.kinds, strict=True) if its == kind)
+        return Distribution(samples, (waits for its, waits in self.backlogs if its == kind))
+
+    def _answers_in_window(self) -> list[int]:
+        end = int(self.window_s * _NS)
+        return [ns for ns in compress(self.ended, self.is_answered) if ns < end]
 
     @property
     def completed_in_window(self) -> int:
-        end = int(self.window_s * _NS)
-        return sum(1 for ns in self.ended if ns < end)
+        return len(self._answers_in_window())
 
     def longest_gap_s(self) -> float:
-        """Return the longest time in the window without a completed operation, including at its start and
-        end."""
-        end = int(self.window_s * _NS)
-        moments = [0, *sorted(ns for ns in self.ended if ns < end), end]
+        """Return the longest time in the window without an answer, including at its start and end."""
+        moments = [0, *sorted(self._answers_in_window()), int(self.window_s * _NS)]
         return max(later - earlier for earlier, later in pairwise(moments)) / _NS
 
     def series(self) -> list[dict[str, Any]]:
-        """Return a time series: for each second, the completed operations, their response times, and the
-        failures."""
+        """Return a time series: for each second, the answers, the failures, and the response times of the
+        operations whose wait ended in it. The last second also has those that ended after the window."""
         seconds: list[list[int]] = [[] for _ in range(max(1, int(-(-self.window_s // 1))))]
+        last = len(seconds) - 1
         for ended, response in zip(self.ended, self.response, strict=True):
-            if (second := ended // _NS) < len(seconds):
-                seconds[second].append(response)
-        failures = Counter(min(ns // _NS, len(seconds) - 1) for ns in self.failed)
+            seconds[min(ended // _NS, last)].append(response)
+        answers = Counter(ns // _NS for ns in self._answers_in_window())
+        failures = Counter(min(ns // _NS, last) for ns in self.failed)
         points = []
         for second, samples in enumerate(seconds):
-            samples.sort()
-            point: dict[str, Any] = {"second": second, "operations": len(samples), "errors": failures[second]}
+            ordered = Distribution(samples, (waits for _, waits in self.backlogs) if second == last else ())
+            point: dict[str, Any] = {
+                "second": second,
+                "operations": answers[second],
+                "errors": failures[second],
+            }
             for name, share in (("p50", 0.5), ("p99", 0.99)):
-                point[f"{name}_ms"] = milliseconds(percentile(samples, share)) if samples else None
+                point[f"{name}_ms"] = milliseconds(percentile(ordered, share)) if ordered else None
             points.append(point)
         return points
 
@@ -89,6 +117,8 @@ class Recording:
         """Merge another process's samples. The windows start together, and the longest one applies."""
         assert bool(self.queued) == bool(other.queued) or not self.service or not other.service
         self.kinds += other.kinds
+        self.is_answered += other.is_answered
+        self.backlogs += other.backlogs
         for mine, its in (
             (self.ended, other.ended),
             (self.service, other.service),
@@ -100,18 +130,20 @@ class Recording:
             count_error(self.errors, text, count)
         self.unsent += other.unsent
         self.in_flight += other.in_flight
+        self.not_found += other.not_found
         self.window_s = max(self.window_s, other.window_s)
 
     def to_json(self) -> dict[str, Any]:
         return {
-            "kinds": base64.b64encode(self.kinds).decode(),
             **{
-                name: base64.b64encode(getattr(self, name).tobytes()).decode()
-                for name in ("ended", "service", "queued", "failed")
+                name: base64.b64encode(getattr(self, name)).decode()
+                for name in ("kinds", "is_answered", "ended", "service", "queued", "failed")
             },
+            "backlogs": [(kind, waits.start, waits.stop, waits.step) for kind, waits in self.backlogs],
             "errors": dict(self.errors),
             "unsent": self.unsent,
             "in_flight": self.in_flight,
+            "not_found": self.not_found,
             "window_s": self.window_s,
         }
 
@@ -122,13 +154,16 @@ class Recording:
 
         return cls(
             kinds=bytearray(base64.b64decode(document["kinds"])),
+            is_answered=bytearray(base64.b64decode(document["is_answered"])),
             ended=samples("ended"),
             service=samples("service"),
             queued=samples("queued"),
             failed=samples("failed"),
+            backlogs=[(kind, range(*waits)) for kind, *waits in document["backlogs"]],
             errors=Counter(document["errors"]),
             unsent=document["unsent"],
             in_flight=document["in_flight"],
+            not_found=document["not_found"],
             window_s=document["window_s"],
         )
 
@@ -144,7 +179,11 @@ class Interval:
 
 class Recorder:
     """Records operations as they finish. Times are seconds on one clock. The measured window opens at
-    `begin`; operations due before that are warm-up, and are discarded."""
+    `begin`; operations that end before that are warm-up, and are discarded.
+
+    An operation's `due` time is earlier than `sent` only if it had to wait for a free client. The generator's
+    own lateness is not the server's latency.
+    """
 
     def __init__(self, begin: float, *, open_loop: bool) -> None:
         self.begin = begin
@@ -152,25 +191,59 @@ class Recorder:
         self._open_loop = open_loop
         self._recent: list[int] = []
         self._recent_errors = 0
+        self._awaiting_retry: defaultdict[int, deque[tuple[float, float, float]]] = defaultdict(deque)
+        """By kind, the due, send and failure times of the failed operations that are still counting."""
 
     def done(self, kind: int, due: float, sent: float, ended: float) -> None:
-        """Record a successful operation that was due at `due` (equal to `sent` in a closed loop)."""
-        service = int((ended - sent) * 1e9)
-        self._recent.append(service)
-        if due < self.begin:
+        """Record an answer."""
+        self._recent.append(int((ended - sent) * 1e9))
+        self._sample(kind, due, sent, ended, True)
+        failures = self._awaiting_retry[kind]
+        while failures and failures[0][2] <= sent:
+            first_due, first_sent, _ = failures.popleft()
+            self.unanswered(kind, first_due, first_sent, ended)
+
+    def failed(self, kind: int, due: float, sent: float, ended: float, text: str) -> None:
+        """Record an operation that ended with an error."""
+        self.error(ended, text)
+        if ended >= self.begin:
+            self._awaiting_retry[kind].append((due, sent, ended))
+
+    def error(self, moment: float, text: str, count: int = 1) -> None:
+        """Count errors, without a sample."""
+        self._recent_errors += count
+        if count and moment >= self.begin:
+            self.recording.failed.extend([int((moment - self.begin) * 1e9)] * count)
+            count_error(self.recording.errors, text, count)
+
+    def unanswered(self, kind: int, due: float, sent: float, until: float) -> None:
+        """Record an operation that still had no answer at `until`."""
+        self._sample(kind, due, sent, until, False)
+
+    def backlog(self, kind: int, count: int, last_due: float, interval_s: float, until: float) -> None:
+        """Record `count` operations that fell due at regular intervals, and had no answer at `until`."""
+        if count > 0 and until >= self.begin:
+            shortest, step = max(0, int((until - last_due) * 1e9)), max(1, round(interval_s * 1e9))
+            self.recording.backlogs.append((kind, range(shortest, shortest + count * step, step)))
+
+    def close(self, now: float, end: float) -> None:
+        """Complete the recording of a run that ends `now`, and whose window was to close at `end`."""
+        for kind, failures in self._awaiting_retry.items():
+            for due, sent, _ in failures:
+                self.unanswered(kind, due, sent, now)
+        self._awaiting_retry.clear()
+        self.recording.window_s = max(0.0, min(now, end) - self.begin)
+
+    def _sample(self, kind: int, due: float, sent: float, ended: float, is_answered: bool) -> None:
+        if ended < self.begin:
             return
         recording = self.recording
         recording.kinds.append(kind)
+        recording.is_answered.append(is_answered)
         recording.ended.append(int((ended - self.begin) * 1e9))
-        recording.service.append(service)
+        recording.service.append(int((ended - sent) * 1e9))
         if self._open_loop:
             recording.queued.append(int((sent - due) * 1e9))
-
-    def failed(self, due: float, ended: float, text: str) -> None:
-        self._recent_errors += 1
-        if due >= self.begin:
-            self.recording.failed.append(int((ended - self.begin) * 1e9))
-            count_error(self.recording.errors, text, 1)
 
     def take_interval(self) -> Interval:
         recent, self._recent = sorted(self._recent), []

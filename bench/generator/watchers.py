@@ -1,20 +1,21 @@
 """One process's share of `bench watch`: watchers of one prefix and, in the first process, the writer.
 
-An operation is one event delivered to one watcher. Its latency is measured from when the write was due or
-sent. Both times are carried in the value, on the monotonic clock that all processes of a machine share.
-Events are numbered, so that a watcher can detect gaps.
+An operation is one event delivered to one watcher. Its latency is measured from when the write was sent,
+which is carried in the value, on the monotonic clock that all processes of a machine share. Writes are sent
+on schedule and may overtake each other. They are numbered, so that a watcher can tell which it has not seen.
 """
 
+import math
 import struct
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from typing import Self
 
 import trio
 
-from bench.config import READY_TIMEOUT_S
+from bench.config import OPEN_LOOP_CLIENTS_MAX, READY_TIMEOUT_S
 from bench.generator.connections import NoServer, OperationFailed, Writer, open_connections, rotated_endpoints
 from bench.generator.recorder import EVENT, Recorder
 from bench.generator.workload import Workload
@@ -23,7 +24,7 @@ from clientctl.watch import Watch
 
 HEADER = struct.Struct("<qqq")
 """The event's number, due time and send time, in nanoseconds of the monotonic clock. The last event has the
-number END."""
+number END, and the number of acknowledged writes in place of its due time."""
 
 END = -1
 MISSED = "an event was not delivered"
@@ -35,22 +36,36 @@ def prefix(workload: Workload) -> bytes:
     return b"bench/watch/%b/" % workload.token.encode()
 
 
+@dataclass(slots=True)
+class _Progress:
+    """What one watcher has seen. `skipped` holds the numbers below `expected` that have not arrived, each
+    with the time at which a later one did."""
+
+    expected: int = 0
+    revision: int = 0
+    skipped: dict[int, float] = field(default_factory=dict)
+    is_finished: bool = False
+
+
 class Watchers:
     """Established watches and the optional writer. `run` measures their events."""
 
     def __init__(self, workload: Workload, watches: Sequence[Watch], writer: Writer | None) -> None:
+        assert workload.rate is not None
         self._workload = workload
+        self._interval_s = 1 / workload.rate
         self._watches = watches
         self._writer = writer
+        self._sent = self._acknowledged = 0
         self._monotonic_ahead = time.monotonic() - trio.current_time()
-        self.begin = self.end = 0.0
+        self._start = self.begin = self.end = 0.0
         self.recorder = Recorder(0.0, open_loop=True)
         self.operations_limit_reached = False
 
     def starting_at(self, start: float) -> Self:
         """Set when the first write is due, on Trio's clock, and return self."""
         workload = self._workload
-        self.begin = start + workload.warmup_s
+        self._start, self.begin = start, start + workload.warmup_s
         assert workload.seconds is not None
         self.end = self.begin + workload.seconds
         self.recorder = Recorder(self.begin, open_loop=True)
@@ -58,96 +73,108 @@ class Watchers:
 
     async def run(self, stop: trio.Event) -> None:
         """Run until every watcher has seen the last event, time runs out, or `stop` is set."""
-        unfinished = len(self._watches)
-
-        async def listen(watch: Watch) -> None:
-            nonlocal unfinished
-            await self._listen(watch)
-            unfinished -= 1
-
+        watchers = [_Progress() for _ in self._watches]
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._stop_when, stop, nursery.cancel_scope)
             nursery.cancel_scope.deadline = self.end + 2 * self._workload.timeout_s
             async with trio.open_nursery() as parts:
-                for watch in self._watches:
-                    parts.start_soon(listen, watch)
+                for watch, progress in zip(self._watches, watchers, strict=True):
+                    parts.start_soon(self._listen, watch, progress)
                 if self._writer is not None:
                     parts.start_soon(self._write_all, self._writer)
             nursery.cancel_scope.cancel()
         now = trio.current_time()
-        if not stop.is_set():
-            for _ in range(unfinished):
-                self.recorder.failed(now, now, UNFINISHED)
-        self.recorder.recording.window_s = max(0.0, min(now, self.end) - self.begin)
+        due = self._due_before(min(now, self.end))
+        for progress in watchers:
+            for number, until in progress.skipped.items():
+                self.recorder.unanswered(EVENT, self._due(number), self._due(number), until)
+            self.recorder.backlog(EVENT, due - progress.expected, self._due(due - 1), self._interval_s, now)
+            self.recorder.error(now, UNFINISHED, not (progress.is_finished or stop.is_set()))
+        if self._writer is not None and not stop.is_set():
+            self.recorder.recording.unsent = due - self._sent
+        self.recorder.close(now, self.end)
 
     @staticmethod
     async def _stop_when(stop: trio.Event, scope: trio.CancelScope) -> None:
         await stop.wait()
         scope.cancel()
 
-    async def _listen(self, watch: Watch) -> None:
-        expected = 0
+    def _due(self, number: int) -> float:
+        return self._start + number * self._interval_s
+
+    def _due_before(self, moment: float) -> int:
+        """Return the number of writes that are due before `moment`."""
+        return math.ceil(round((moment - self._start) / self._interval_s, 6))
+
+    async def _listen(self, watch: Watch, progress: _Progress) -> None:
         try:
             async for event in watch:
                 now = trio.current_time()
                 number, due_ns, sent_ns = HEADER.unpack_from(event.kv.value)
                 if number == END:
-                    # In the END event, the `due` field holds the number of events.
-                    for _ in range(due_ns - expected):
-                        self.recorder.failed(now, now, MISSED)
-                    return
-                if number < expected:
-                    self.recorder.failed(now, now, REPEATED)
+                    received = progress.expected - len(progress.skipped)
+                    self.recorder.error(now, MISSED, max(0, due_ns - received))
+                    break
+                is_new = number >= progress.expected or number in progress.skipped
+                if not is_new or event.kv.mod_revision < progress.revision:
+                    self.recorder.error(now, REPEATED)
                     continue
-                for _ in range(number - expected):
-                    self.recorder.failed(now, now, MISSED)
-                expected = number + 1
+                progress.skipped.pop(number, None)
+                progress.skipped.update(dict.fromkeys(range(progress.expected, number), now))
+                progress.expected, progress.revision = (
+                    max(progress.expected, number + 1),
+                    event.kv.mod_revision,
+                )
                 self.recorder.done(EVENT, self._trio_time(due_ns), self._trio_time(sent_ns), now)
         except KeyValueError as error:
-            now = trio.current_time()
-            self.recorder.failed(now, now, f"a watch ended: {error}")
+            self.recorder.error(trio.current_time(), f"a watch ended: {error}")
+            await trio.sleep_until(self.end)  # the events that it misses count until then
+        progress.is_finished = True
 
     def _trio_time(self, monotonic_ns: int) -> float:
-        # Add a microsecond to absorb rounding, so that an event due exactly at the window's start falls
-        # inside it.
-        return monotonic_ns / 1e9 - self._monotonic_ahead + 1e-6
+        return monotonic_ns / 1e9 - self._monotonic_ahead
 
     def _monotonic_ns(self, moment: float) -> int:
         return int((moment + self._monotonic_ahead) * 1e9)
 
     async def _write_all(self, writer: Writer) -> None:
-        """Write sequentially, each put when it is due or as soon as the previous one is done, so that events
-        are ordered and numbered without gaps."""
-        workload = self._workload
-        assert workload.rate is not None
-        start = self.begin - workload.warmup_s
-        number = slot = 0
-        while (due := start + slot / workload.rate) < self.end:
-            slot += 1
-            await trio.sleep_until(due)
+        """Send each put when it is due, and END when all have finished."""
+        places = trio.Semaphore(OPEN_LOOP_CLIENTS_MAX)
+
+        async def write(number: int, had_to_wait: bool) -> None:
             sent = trio.current_time()
-            if sent >= self.end:
-                break
-            failure = await self._put(writer, number, self._monotonic_ns(due), self._monotonic_ns(sent))
-            # A put that may have happened consumes its number.
-            number += failure is None or not failure.not_done
+            due = self._due(number) if had_to_wait else sent
+            if await self._put(writer, number, self._monotonic_ns(due), self._monotonic_ns(sent)):
+                self._acknowledged += 1
+            places.release()
+
+        async with trio.open_nursery() as nursery:
+            free_since = self._start
+            for number in range(self._due_before(self.end)):
+                await trio.sleep_until(self._due(number))
+                is_full = not places.value
+                await places.acquire()
+                if is_full:
+                    free_since = trio.current_time()
+                if free_since >= self.end or trio.current_time() >= self.end + self._workload.timeout_s / 2:
+                    break
+                self._sent += 1
+                nursery.start_soon(write, number, free_since > self._due(number))
         await trio.sleep_until(self.end)
         # Retry END until it is acknowledged. Watchers stop at the first one, so duplicates are harmless.
-        while True:
-            if await self._put(writer, END, number, 0) is None:
-                return
-            await trio.sleep(1 / workload.rate)
+        while not await self._put(writer, END, self._acknowledged, 0):  # noqa: ASYNC110
+            await trio.sleep(self._interval_s)
 
-    async def _put(self, writer: Writer, number: int, due_ns: int, sent_ns: int) -> OperationFailed | None:
+    async def _put(self, writer: Writer, number: int, due_ns: int, sent_ns: int) -> bool:
+        """Put an event, and return whether that was acknowledged."""
         value = HEADER.pack(number, due_ns, sent_ns).ljust(self._workload.value_size, b".")
         key = prefix(self._workload) + b"%d" % (max(number, 0) % self._workload.key_space)
         try:
             await writer.put(key, value)
         except OperationFailed as failure:
-            now = trio.current_time()
-            self.recorder.failed(now, now, failure.text)
-            return failure
-        return None
+            self.recorder.error(trio.current_time(), failure.text)
+            return False
+        return True
 
 
 @asynccontextmanager

@@ -300,7 +300,8 @@ def _memory(runs: Sequence[Run], access_paths: Mapping[str, str], name: str) -> 
 
 
 def _failover_table(access_paths: Mapping[str, Any]) -> tuple[list[str], list[list[str]]]:
-    header = ["", "without a write p50", "p95", "max", "first success p50", "p95", "max", "errors", "trials"]
+    header = ["", "without a write p50", "p95", "max", "first success p50", "p95", "max"]
+    header += ["longest call", "errors", "at writes/s", "trials"]
     rows = []
     for its in access_paths.values():
         gap, first = its["summary_ms"]["unavailable"], its["summary_ms"]["first_success"]
@@ -310,7 +311,9 @@ def _failover_table(access_paths: Mapping[str, Any]) -> tuple[list[str], list[li
                 its["title"],
                 *(number(gap[name]) for name in columns),
                 *(number(first[name]) for name in columns),
+                number(its["summary_ms"]["longest_wait"]["max"]),
                 f"{sum(its['errors'].values()):,}",
+                f"{its['rate']:g}",
                 str(len(its["trials"])),
             ]
         )
@@ -365,7 +368,8 @@ def error_lines(runs: Sequence[Run], titles: Mapping[str, str]) -> list[str]:
     """Return notes on failed operations, by task and access path."""
     counts: dict[tuple[str, str, str], int] = {}
     for run in runs:
-        for text, count in run["errors"].items():
+        not_found = {"the key was not found": run["keys_not_found"]} if run.get("keys_not_found") else {}
+        for text, count in (run["errors"] | not_found).items():
             key = (run["task"], titles[run["way"]], text)
             counts[key] = counts.get(key, 0) + count
     return [f"{task}, {title}: {count:,} × {text}" for (task, title, text), count in counts.items()]

@@ -60,7 +60,7 @@ def load_document(
 def load_figures(result: LoadResult[Any]) -> dict[str, Any]:
     """Return the measurements of a load run."""
     recording = result.recording
-    response = recording.response
+    response = recording.latencies()
     figures: dict[str, Any] = {
         "duration_s": round(recording.window_s, 6),
         "operations": len(recording),
@@ -71,6 +71,8 @@ def load_figures(result: LoadResult[Any]) -> dict[str, Any]:
         "service_latency_ms": summarize_ns(recording.service),
         "errors": dict(recording.errors.most_common()),
         "unsent": recording.unsent,
+        "delayed": recording.delayed,
+        "keys_not_found": recording.not_found,
         "in_flight_at_end": recording.in_flight,
         "longest_gap_ms": round(recording.longest_gap_s() * 1000, 3),
         "generator": {
@@ -85,8 +87,8 @@ def load_figures(result: LoadResult[Any]) -> dict[str, Any]:
     if len(kinds) > 1:
         figures["by_operation"] = {
             KIND_NAMES[kind]: {
-                "operations": recording.kinds.count(kind),
-                "latency_ms": summarize_ns(recording.response_of(kind)),
+                "operations": recording.answers_of(kind),
+                "latency_ms": summarize_ns(recording.latencies(kind)),
             }
             for kind in sorted(kinds)
         }

@@ -18,8 +18,9 @@ import trio
 from bench import config
 from bench.clusters import process
 from bench.clusters.cluster_under_test import ClusterUnderTest
-from bench.generator.connections import check_endpoints, fill
-from bench.generator.peer_load import PeerLoad
+from bench.generator.connections import check_endpoints
+from bench.generator.peer_load import PeerLoad, etcdload_key
+from bench.generator.preload import fill
 from bench.generator.processes import LoadFailed, generate
 from bench.generator.workload import Consistency, Operation, Protocol, Workload
 from bench.results.document import load_figures
@@ -91,6 +92,11 @@ class Task:
         return self.value_bytes > _USUAL_VALUE_BYTES
 
     @property
+    def needs_keys(self) -> bool:
+        """True if etcdload expects its keys to exist."""
+        return self.stock_operation in _ON_EXISTING_KEYS if self.stock_operation else self.operation == "get"
+
+    @property
     def what(self) -> str:
         if self.stock_operation:
             return STOCK_OPERATIONS[self.stock_operation]
@@ -125,8 +131,8 @@ STOCK_OPERATIONS: Final = {
     "watch": "create and cancel a watch",
     "delete": "delete",
 }
-"""Common operations other than puts and gets, by their etcdload names. Deletes come last, because they remove
-the keys that the others read."""
+"""Common operations other than puts and gets, by their etcdload names."""
+_ON_EXISTING_KEYS: Final = ("update", "prev", "range", "gets", "stm", "delete")
 _ONLY_READING: Final = ("range", "prefix", "gets", "keepalive", "watch")
 
 
@@ -255,6 +261,8 @@ class Comparison:
             )
             expected_ops_per_s = figures["ops_per_s"]
         if peer_load is not None:
+            if peer_load.knows_operations and task.needs_keys:
+                await fill(workload, key_of=etcdload_key)
             await trio.sleep(config.COMPARE_PAUSE_S)
             before = sample()
             compiled = await peer_load.run(
@@ -269,6 +277,8 @@ class Comparison:
                     "ops_per_s": round(compiled.ops_per_s, 3),
                     "latency_ms": compiled.latency_ms,
                     "errors": compiled.errors,
+                    "unsent": compiled.unsent,
+                    "keys_not_found": compiled.keys_not_found,
                     **_used(before, sample(), compiled.operations),
                 }
             )

@@ -20,6 +20,7 @@ TITLES = {
     "table_updated": "proxy's table updated",
     "first_success": "first client success",
     "unavailable": "longest time without a write",
+    "longest_wait": "longest wait of a single call",
     "table_lag": "leader to last proxy's table",
 }
 assert set(MILESTONES) < set(TITLES)
@@ -40,7 +41,7 @@ def totals(trials: Sequence[Trial]) -> dict[str, Any]:
         trial.acknowledged_at[-1] - trial.acknowledged_at[0] for trial in trials if trial.acknowledged_at
     ]
     return {
-        "ops_per_s": round(1000 * len(response) / sum(spans), 3) if sum(spans) else 0.0,
+        "ops_per_s": round(1000 * findings.acknowledged / sum(spans), 3) if sum(spans) else 0.0,
         "latency_ms": summarize_ns(response),
         "errors": dict(errors.most_common()),
         "unsent": sum(trial.unsent for trial in trials),

@@ -5,6 +5,7 @@ It keeps sending on schedule whatever happens, so it sees an outage as independe
 
 import time
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 import trio
@@ -16,6 +17,28 @@ from bench.config import (
     FAILOVER_VALUE_BYTES,
 )
 from bench.generator.connections import OperationFailed, Writer
+from bench.generator.recorder import WRITE, Recorder
+from raftd.shared.transport.call import NOT_CONNECTED_TEXT
+
+
+class RoundRobin:
+    """Sends writes to all endpoints in turn, as etcd's client for Go does. Like that client, it skips an
+    endpoint to which it cannot connect, and never repeats a write that it has sent."""
+
+    def __init__(self, connections: Sequence[Writer]) -> None:
+        self._connections = connections
+        self._turn = 0
+
+    async def put(self, key: bytes, value: bytes) -> int:
+        self._turn = turn = (self._turn + 1) % len(self._connections)
+        *others, last = (*self._connections[turn:], *self._connections[:turn])
+        for connection in others:
+            try:
+                return await connection.put(key, value)
+            except OperationFailed as failure:
+                if NOT_CONNECTED_TEXT not in failure.text:
+                    raise
+        return await last.put(key, value)
 
 
 @dataclass(slots=True)
@@ -25,7 +48,7 @@ class Write:
 
     key: bytes
     value: bytes
-    due: float
+    sent: float
     ended: float = 0.0
     revision: int | None = None
     error: str | None = None
@@ -44,7 +67,8 @@ class Probe:
     rate: float
     prefix: bytes
     writes: list[Write] = field(default_factory=list)
-    unsent: int = 0
+    unsent: list[float] = field(default_factory=list)
+    """The due times of the writes that were skipped, because too many were in flight."""
     _outstanding: int = 0
     _stopped: bool = False
     _acknowledged: trio.Event = field(default_factory=trio.Event)
@@ -60,10 +84,10 @@ class Probe:
                 due = clock + number / self.rate
                 await trio.sleep_until(due)
                 if self._outstanding >= FAILOVER_OUTSTANDING_MAX:
-                    self.unsent += 1
+                    self.unsent.append(due + epoch)
                 else:
                     key = self.prefix + b"%d" % (number % FAILOVER_KEYS)
-                    write = Write(key, _value(number), due + epoch)
+                    write = Write(key, _value(number), trio.current_time() + epoch)
                     self.writes.append(write)
                     nursery.start_soon(self._write, write, epoch)
                 number += 1
@@ -87,9 +111,23 @@ class Probe:
             self._acknowledged = trio.Event()
 
     async def until_served_since(self, moment: float) -> None:
-        """Wait until several writes that were due after `moment` have been acknowledged."""
-        while sum(write.acknowledged and write.due > moment for write in self.writes) < FAILOVER_SUCCESSES:
+        """Wait until several writes that were sent after `moment` have been acknowledged."""
+        while sum(write.acknowledged and write.sent > moment for write in self.writes) < FAILOVER_SUCCESSES:
             await self._acknowledged.wait()
+
+    def latencies_ns(self) -> list[int]:
+        """Return the latency of every write, acknowledged or not, by the rule of `Recorder`."""
+        recorder = Recorder(0.0, open_loop=False)
+        outcomes = [(write.ended, write.sent, write.acknowledged) for write in self.writes]
+        outcomes += [(due, due, False) for due in self.unsent]
+        ended = 0.0
+        for ended, sent, is_acknowledged in sorted(outcomes):
+            if is_acknowledged:
+                recorder.done(WRITE, sent, sent, ended)
+            else:
+                recorder.failed(WRITE, sent, sent, ended, "")
+        recorder.close(ended, ended)
+        return list(recorder.recording.response)
 
     def errors_since(self, moment: float) -> Counter[str]:
         """Count the failures since `moment`, by text."""

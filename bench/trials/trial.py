@@ -3,7 +3,7 @@
 import random
 import time
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -50,6 +50,7 @@ class Trial:
     table_updated: float | None = None
     first_success: float | None = None
     unavailable: float | None = None
+    longest_wait: float | None = None
     table_lag: float | None = None
     errors: dict[str, int] = field(default_factory=dict)
     writes: int = 0
@@ -62,7 +63,10 @@ class Trial:
         return {
             "number": self.number,
             "leader": self.leader,
-            **{f"{name}_ms": getattr(self, name) for name in (*MILESTONES, "unavailable", "table_lag")},
+            **{
+                f"{name}_ms": getattr(self, name)
+                for name in (*MILESTONES, "unavailable", "longest_wait", "table_lag")
+            },
             "errors": self.errors,
             "writes": self.writes,
             "unsent": self.unsent,
@@ -93,24 +97,27 @@ class FailoverRun:
         logs = self._logs()
         probe = Probe(self.connection, self.rate, b"%b/%d/" % (self.keys, number))
         trial = Trial(number, leader)
-        async with trio.open_nursery() as nursery:
+        async with AsyncExitStack() as afterwards, trio.open_nursery() as nursery:
             nursery.start_soon(probe.run)
             async with self._first_commit_watch(old_term) as watch:
                 await trio.sleep(config.FAILOVER_LEAD_S + self.source.random() * CRASH_SPREAD_S)
                 fault_at = time.time()
                 self.fault.inject(self.cluster, leader)
-                try:
-                    await self._until_recovered(trial, probe, logs, fault_at, old_term)
-                    change = _read_change(logs, fault_at, leader, old_term)
-                finally:
-                    probe.stop()
-                    # Always heal the fault, even on cancellation.
-                    with trio.move_on_after(config.CLUSTER_STOP_S, shield=True):
-                        await self.fault.heal(self.cluster, leader)
+                # Only after the last write has ended: a leader that woke up earlier would answer calls that
+                # a vanished machine never does.
+                afterwards.push_async_callback(self._heal, leader)
+                await self._until_recovered(trial, probe, logs, fault_at, old_term)
+                change = _read_change(logs, fault_at, leader, old_term)
+                probe.stop()
         first_proxy = self.cluster.record.proxies[0].name if self.cluster.record.proxies else ""
         _measure(trial, probe, fault_at, change, watch.at, first_proxy)
         trial.findings = await self._verify(probe)
         return trial
+
+    async def _heal(self, leader: str) -> None:
+        """Undo the fault, even on cancellation."""
+        with trio.move_on_after(config.CLUSTER_STOP_S, shield=True):
+            await self.fault.heal(self.cluster, leader)
 
     async def _until_recovered(
         self, trial: Trial, probe: Probe, logs: list[LogFollower], fault_at: float, old_term: int
@@ -220,7 +227,9 @@ def _measure(
         trial.table_lag = None if change.table_lag_s is None else round(change.table_lag_s * 1000, 3)
     trial.first_commit = since(first_commit)
     trial.errors = dict(probe.errors_since(fault_at).most_common())
-    trial.writes, trial.unsent = len(writes), probe.unsent
+    trial.writes, trial.unsent = len(writes), len(probe.unsent)
     acknowledged = [write for write in writes if write.acknowledged]
-    trial.response_ns = [int((write.ended - write.due) * 1e9) for write in acknowledged]
+    trial.response_ns = probe.latencies_ns()
+    waits = [write.ended - write.sent for write in writes if write.ended >= fault_at]
+    trial.longest_wait = round(max(waits) * 1000, 3) if waits else None
     trial.acknowledged_at = sorted(round((write.ended - fault_at) * 1000, 1) for write in acknowledged)

@@ -76,15 +76,6 @@ async def test_an_event_counts_once_for_each_watcher(autojump_clock: trio.testin
     assert recording.window_s == 2.0
 
 
-async def test_a_slow_writer_makes_late_events_and_not_fewer_reasons(
-    autojump_clock: trio.testing.MockClock,
-) -> None:
-    """The writer needs 0.5 s for what is due every 0.1 s."""
-    recording = (await measured(Store(0.5), watchers=1)).recorder.recording
-    assert [round(ns / 1e6) for ns in recording.service] == [500] * 4
-    assert [round(ns / 1e6) for ns in recording.response] == [500, 900, 1300, 1700]
-
-
 @pytest.mark.parametrize(
     ("dropped", "repeated", "errors"),
     [

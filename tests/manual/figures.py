@@ -30,14 +30,15 @@ PATHS = {
 }
 PRODUCTION_PATHS = ("stock-nodes", "stock")
 COMPARED = ("etcd", "stock")
-"""The README always shows raftd through a proxy, whichever path is faster."""
+"""The README's speeds are always those through a proxy, whichever path is faster."""
 FAULTS = {"kill": "killed", "pause": "silent", "term": "stopped gracefully"}
 BUSY_PUTS, BUSY_GETS, STEADY_PUTS = "put, 64 clients", "linearizable get, 64 clients", "put, 200 per second"
 BUSY_LISTS, LOCKS = "list of ten keys, 64 clients", "take and release a free lock, 1 client"
 BUSY_LOCKS = "take and release a free lock, 64 clients"
 CONTENDED_LOCK = "hand over a contended lock, 64 clients"
 FASTER_PUTS = "put, 500 per second"
-FAILOVER_LABELS = {"proxy": "raftd, Python library", "stock": "raftd, etcd's calls", "etcd": "etcd"}
+FAILOVER_COLUMNS = {"etcd": "etcd", "stock-nodes": "raftd, at all nodes", "stock": "raftd, through a proxy"}
+FAILOVER_LABELS = {"proxy": "raftd, Python library", **dict(reversed(FAILOVER_COLUMNS.items()))}
 LINE_WIDTH = 130
 
 
@@ -128,20 +129,36 @@ def busiest(document):
 
 
 def failovers(document):
-    rows = []
-    for fault in FAULTS:
-        results = [document["failover"][fault][path] for path in COMPARED]
+    rows, trials = [], document["flags"]["trials"]
+    for fault, how in FAULTS.items():
+        results = [document["failover"][fault][path] for path in FAILOVER_COLUMNS]
         gaps = [result["summary_ms"]["unavailable"] for result in results]
+        waits = [result["summary_ms"]["longest_wait"]["max"] for result in results]
+        errors = [sum(result["errors"].values()) for result in results]
         texts = [f"{gap['p50']:,.0f} / {gap['max']:,.0f}" for gap in gaps]
-        failed = (sum(result["errors"].values()) for result in results)
         rows += [
             [
-                f"leader {FAULTS[fault]}: ms without a write, median / worst",
-                *bold_if_behind([gap["p50"] for gap in gaps], texts),
+                f"leader {how}: ms without a write, median / worst",
+                *marked([gap["p50"] for gap in gaps], texts),
             ],
-            [f"leader {FAULTS[fault]}: writes that returned an error", *(f"{count:,}" for count in failed)],
+            [
+                f"leader {how}: longest wait of a call, in s",
+                *marked_numbers([round(ms / 1000, 1) for ms in waits]),
+            ],
+            [f"leader {how}: failed writes, at {results[0]['rate']:g} per second", *marked_numbers(errors)],
         ]
-    return table([f"in {document['flags']['trials']} trials", "etcd", "raftd"], rows)
+    return table([f"in {trials} trials", *FAILOVER_COLUMNS.values()], rows)
+
+
+def marked(values, texts):
+    """Return the texts, those in bold whose value is greater than the first, which is etcd's."""
+    return [
+        f"**{shown}**" if value > values[0] else shown for value, shown in zip(values, texts, strict=True)
+    ]
+
+
+def marked_numbers(values):
+    return marked(values, [f"{value:,}" for value in values])
 
 
 def distances(*documents):

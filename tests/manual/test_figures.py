@@ -41,7 +41,8 @@ def made_up_results(flags):
         | {"latency_ms": dict.fromkeys(("p50", "p99"), LATENCY_MS.get(path.name, 1.0))}
         for number, task, path in order(flags["rounds"], chosen)
     ]
-    outage = {"summary_ms": {"unavailable": {"p50": 70, "max": 90}}, "errors": {"a timeout": 4}}
+    outage = {"summary_ms": {name: {"p50": 70, "max": 90} for name in ("unavailable", "longest_wait")}}
+    outage |= {"errors": {"a timeout": 4}, "rate": 200.0}
     has_trials = flags["trials"] and not flags["production"]
     return {
         "flags": flags,
@@ -87,7 +88,7 @@ def test_one_run_rewrites_every_block(documents, copy):
         in after[README, "summary"]
     )
     assert not re.search(r"^\| [^|]+ \|(  \|){4}", after[README, "summary"], re.MULTILINE)
-    assert "| leader silent: writes that returned an error | 4 | 4 |" in after[README, "failovers"]
+    assert "| leader silent: failed writes, at 200 per second | 4 | 4 | 4 |" in after[README, "failovers"]
 
 
 def test_a_ratio_is_bold_where_raftd_is_behind(documents, copy):
