@@ -92,6 +92,9 @@ class _Batch:
     reads: Sequence[WaitingRead]
     serializable: bool
     failed_at: frozenset[int] = frozenset()
+    is_stranded: bool = False
+    """True if a node lacks a revision that the client has seen, and has no quorum to get it. The reads then
+    fail instead of waiting, once the other nodes that answer have been tried."""
     answer_bytes: int = 0
     """The average size of their results, if those were dropped once."""
 
@@ -194,7 +197,10 @@ class Reads:
             batch = replace(batch, reads=[read for read in batch.reads if read.deadline > now])
         if not batch.reads:
             return
-        if (view := self._choose(batch)) is None:
+        view = self._choose(batch)
+        if batch.is_stranded and (view is None or not self._table.is_usable(view, now)):
+            _end(batch.reader, batch.reads, errors.REVISION_UNREACHABLE)
+        elif view is None:
             self._enqueue(batch)
         elif not self._send(batch, view):
             _end(batch.reader, batch.reads, errors.TOO_MANY_REQUESTS)
@@ -265,7 +271,10 @@ class Reads:
         now = trio.current_time()
         retried = [read for read in batch.reads if read.id in refused and read.deadline > now]
         self._counters.retried += len(retried)
-        self._route(replace(batch, reads=retried, failed_at=batch.failed_at | {member_id}))
+        retry = replace(batch, reads=retried, failed_at=batch.failed_at | {member_id})
+        if self._table.leader is None and any(errors.REVISION_UNREACHABLE.matches(it) for it in results):
+            retry.is_stranded = True
+        self._route(retry)
         unfinished = large | {read.id for read in retried}
         return [result for result in results if result.id not in unfinished]
 

@@ -182,12 +182,12 @@ class Leader:
         self.due_tick = min([self._heartbeat_tick, *held_until])
 
     def _may_delay(self, peer: int, progress: Progress) -> bool:
-        """True if the quorum does not need this follower, and it has no reads or watches waiting for
-        commits."""
+        """True if the quorum does not need this follower, and it has no clients waiting for entries."""
         return (
             self._send_delay.may_delay(peer, progress.next_index, self._replica.now)
             and progress.state is ProgressState.REPLICATE
             and not progress.is_awaited
+            and self._replica.now >= progress.urgent_until
             and self.transfer is None
         )
 

@@ -149,6 +149,11 @@ class Raft:
         return self._replica.log.commit_index
 
     @property
+    def commit_term(self) -> int:
+        """The term of the last committed entry."""
+        return self._replica.log.term_at(self.commit_index) or 0
+
+    @property
     def last_index(self) -> int:
         return self._replica.log.last_index
 
@@ -256,6 +261,20 @@ class Raft:
         self._is_flushed = False
         if isinstance(self._role, Leader):
             self._role.send_delayed()
+
+    def expedite(self, follower: int) -> None:
+        """Do not delay the next entries for a follower, which has forwarded writes."""
+        if isinstance(self._role, Leader) and (progress := self._role.progress.get(follower)) is not None:
+            progress.urgent_until = self._replica.now + self._replica.config.election_timeout_ticks
+
+    def learn_commit(self, index: int, term: int) -> bool:
+        """Report that the entry (index, term) is committed. Return False if this node cannot commit it yet.
+        If its log has that entry, it also has the same entries before it (§5.3)."""
+        log = self._replica.log
+        if index > log.commit_index and isinstance(self._role, Follower) and log.term_at(index) == term:
+            self._is_flushed = False
+            log.commit_to(index)
+        return index <= log.commit_index
 
     def is_awaiting_replicas(self, index: int) -> bool:
         """True if this node leads, and it or a follower that keeps up has yet to sync entry `index`."""

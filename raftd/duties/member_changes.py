@@ -14,7 +14,7 @@ from raftd.core.messages import Entry, EntryKind
 from raftd.core.progress import ProgressState
 from raftd.core.proposal import ChangeInProgress, NotLeader, Overloaded, Proposed
 from raftd.duties.alarms import Alarms
-from raftd.duties.member_rules import Situation, apply_change, removal_refusal
+from raftd.duties.member_rules import Situation, apply_change, has_reachable_majority, removal_refusal
 from raftd.kv.applied import Applied
 from raftd.kv.schema.log_entry import COMMANDS_FORMAT, Kind, single
 from raftd.node.membership import Membership
@@ -37,8 +37,9 @@ log = get_logger()
 PROMOTION_CHECK_S: Final = 0.2
 TEST_WRITE_TIMEOUTS: Final = 2
 """Before a voter is removed, the others have this many election timeouts to sync a new entry."""
-TEST_WRITE_SHARE: Final = 0.8
-"""They have at most this share of the call's remaining time, so that a refusal reaches the caller."""
+WAIT_SHARE: Final = 0.8
+"""That wait, and the one for a promotion, each take at most this share of the call's remaining time, so that
+a refusal reaches the caller."""
 ANNOUNCEMENT_LASTS_S: Final = 3 * REQUEST_TIMEOUT_S
 """A member announces its new URLs again after REQUEST_TIMEOUT_S, until they are recorded."""
 
@@ -133,6 +134,8 @@ class MemberChanges:
     async def execute(self, change: peer_pb2.MemberChange, deadline: float) -> peer_pb2.MemberChangeReply:
         """Make the change, or reply `not_leader`. Raises Status with an outcome."""
         began_at = trio.current_time() - change.age_ms / 1000
+        if change.action == change.REMOVE:
+            await self._wait_for_promotion(change, deadline)
         async with self._changing:
             while self._node.is_leader:
                 await self._wait_for_last_change(deadline)
@@ -167,6 +170,21 @@ class MemberChanges:
                         await trio.sleep(config.READ_RETRY_S)
         return peer_pb2.MemberChangeReply(not_leader=True)
 
+    async def _wait_for_promotion(self, removal: peer_pb2.MemberChange, deadline: float) -> None:
+        """Wait while a removal would leave too few voters, and a running member is about to become one."""
+        with trio.move_on_after(WAIT_SHARE * max(0.0, deadline - trio.current_time())):
+            while self._node.is_leader and self._awaits_promotion(removal.id):
+                with trio.move_on_after(PROMOTION_CHECK_S):
+                    await self._membership.changed.wait()
+
+    def _awaits_promotion(self, removed: int) -> bool:
+        situation, after = self._situation(), self._membership.cluster.without(removed)
+        timeout_ms = self._election_timeout_ticks * config.TICK_MS
+        return not has_reachable_majority(after, situation) and any(
+            it.role is MemberRole.JOINING and it.has_joined and situation.silent_ms.get(it.id, 0) < timeout_ms
+            for it in after.members
+        )
+
     def _note_announcement(self, change: peer_pb2.MemberChange) -> None:
         now = trio.current_time()
         if change.action == change.UPDATE and change.client_urls:  # an operator's update has none
@@ -186,7 +204,7 @@ class MemberChanges:
         node, now = self._node, trio.current_time()
         term, index = node.term, node.last_index + 1
         longest_s = TEST_WRITE_TIMEOUTS * self._election_timeout_ticks * config.TICK_MS / 1000
-        deadline = now + min(longest_s, TEST_WRITE_SHARE * (deadline - now))
+        deadline = now + min(longest_s, WAIT_SHARE * (deadline - now))
         refusal: Status | None = None
         async with trio.open_nursery() as nursery:
             # The entry need not commit: the voter that is to be removed may be what prevents that.

@@ -243,10 +243,14 @@ def _free_urls(cluster: ClusterIdentity, member_id: int, urls: Collection[str]) 
     return normalized
 
 
+def has_reachable_majority(cluster: ClusterIdentity, situation: Situation) -> bool:
+    reachable = set(cluster.voters) & set(situation.reachable)
+    return bool(cluster.voters) and len(reachable) >= majority(len(cluster.voters))
+
+
 def _check_majority(after: ClusterIdentity, situation: Situation) -> None:
     """Refuse a change that would leave the cluster without a reachable quorum."""
-    reachable = set(after.voters) & set(situation.reachable)
-    if not after.voters or len(reachable) < majority(len(after.voters)):
+    if not has_reachable_majority(after, situation):
         raise _refused(*errors.MEMBER_NOT_ENOUGH_STARTED)
 
 

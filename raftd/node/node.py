@@ -154,6 +154,8 @@ class Node:
         self._arrived: list[Callable[[], None]] = []
         """Inputs for Raft, queued for the next turn."""
         self._after_results: list[Callable[[], None]] = []
+        self._log_waiters = trio.lowlevel.ParkingLot()
+        """The tasks that wait for entries to arrive or to commit."""
 
     # Methods for the rest of the process.
 
@@ -196,6 +198,21 @@ class Node:
             self._turn_soon()  # later ones are batched while this one is in flight
         else:
             self._clock.wake()
+
+    def expedite(self, follower: int) -> None:
+        """On the leader: send a follower its next entries at once, because its clients wait for them."""
+        self.raft.expedite(follower)
+
+    def learn_commit(self, index: int, term: int) -> bool:
+        """Report that the leader has committed the entry (index, term). Return True if this node can now
+        apply it without hearing from anybody again, or is sending its clients away. The next turn applies it;
+        a read that needs it asks for one."""
+        return self.raft.learn_commit(index, term) or self.is_leaving or self.is_standing_aside
+
+    async def await_commit(self, index: int, term: int) -> None:
+        """Wait until `learn_commit` returns True."""
+        while not self.learn_commit(index, term):
+            await self._log_waiters.park()
 
     def after_results(self, do: Callable[[], None]) -> bool:
         """Call `do` once the current turn has delivered its available results. Return False outside a
@@ -353,6 +370,10 @@ class Node:
         return self.raft.commit_index
 
     @property
+    def commit_term(self) -> int:
+        return self.raft.commit_term
+
+    @property
     def last_index(self) -> int:
         """The last entry of this node's log, which may be neither durable nor committed."""
         return self.raft.last_index
@@ -496,6 +517,8 @@ class Node:
         )
         if self.reads.pending:
             self.reads.dispatch()
+            if not self.has_leader and self.quorum.is_lost and self.tables.applied_index == self.commit_index:
+                self.reads.refuse_unreachable()
         # Raft bounds the unapplied entries, so it may now take more proposals or hand out more entries.
         if self.tables.applied_index > applied_index and (self.proposals.waiting or self.raft.has_ready()):
             self._clock.wake()
@@ -525,6 +548,8 @@ class Node:
             for entry in ready.committed:
                 self.proposals.on_committed(entry)
             self._run_after_results()  # reply first: clients need nothing of what follows
+        if self._log_waiters and (ready.entries or ready.committed):
+            self._log_waiters.unpark_all()
         if ready.messages:
             self._links.send(ready.messages)
         if ready.hard_state is not None or ready.entries:
@@ -623,6 +648,7 @@ class Node:
         """Notify everything that follows this node's state, such as the leader table, of a change."""
         changed, self.soft_state_changed = self.soft_state_changed, trio.Event()
         changed.set()
+        self._log_waiters.unpark_all()
 
 
 def void(_: object) -> None:

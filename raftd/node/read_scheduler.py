@@ -182,6 +182,14 @@ class ReadScheduler:
             reads.clear()
             self._park(reads, self._drop_expired(before, error))
 
+    def refuse_unreachable(self) -> None:
+        """Fail the reads that wait for a later revision, because no more entries will be applied."""
+        revision = self._tables.applied_revision
+        ahead = [read for read in self._waiting if read.min_revision > revision]
+        self._waiting = [read for read in self._waiting if read.min_revision <= revision]
+        for read in ahead:
+            self._finish(read, errors.REVISION_UNREACHABLE.status())
+
     def next_due_at(self) -> float:
         """Return when a failed round is to be retried or a deadline checked; infinite if neither is due."""
         if not self.pending:

@@ -456,8 +456,16 @@ class MemberStream(SessionStream):
         super().__init__(service, stream)
         self._users: dict[int, str] = {}
         """The users of the current message's batches, by `_sender`."""
+        self._member = int(stream.metadata.get("raftd-sender", "0"))
+        """0 for this node itself."""
+        if self._member:
+            self._replies.complete = self._name_commit
+
+    def _name_commit(self, reply: session_pb2.Reply) -> None:
+        reply.commit_index, reply.commit_term = self._node.commit_index, self._node.commit_term
 
     def _batches(self, request: session_pb2.Request) -> list[Batch]:
+        self._node.expedite(self._member)
         batches = batches_of(request)
         users = zip(batches, request.users, strict=False)
         self._users = {_sender(batch.session, batch.sequences): user for batch, user in users}

@@ -23,17 +23,32 @@ from raftd.shared.frontend.parsing import off_trio_if_large
 from raftd.shared.frontend.unary_writes import UnaryWrites
 from raftd.shared.http2.chunks import Chunks, Serialized
 from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX, RAISED_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX
+from raftd.shared.pb.session_pb2 import Reply
 from raftd.shared.session.driver import Attempt, keep_driving
 from raftd.shared.session.fast_codec import revision_of
 from raftd.shared.session.limits import SERVER_LIMITS
 from raftd.shared.session.messages import Kind, Outcome, Result
-from raftd.shared.session.pipeline import DriveResult, Pipeline
+from raftd.shared.session.pipeline import DriveResult, Pipeline, ReplyGate
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.local_stream import LocalStream
 from raftd.shared.transport.method import Method
 
 _LEADER_TOO_OLD: Final = errors.Error(errors.UNAVAILABLE, "raftd: the leader's release takes no sessions")
 """Ends the writes in the pipeline when the leader turns out to lack `Peer.Commands`. No client sees it."""
+
+
+class _CommitGate(ReplyGate):
+    """A follower acknowledges a write only when it can also serve it, even if the quorum is lost right then.
+    The entry has left the leader before the reply, so this rarely waits."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+
+    def admits(self, reply: Reply) -> bool:
+        return self._node.learn_commit(reply.commit_index, reply.commit_term)
+
+    async def wait(self, reply: Reply) -> None:
+        await self._node.await_commit(reply.commit_index, reply.commit_term)
 
 
 class SessionWrites(UnaryWrites):
@@ -44,7 +59,7 @@ class SessionWrites(UnaryWrites):
         self, node: Node, links: PeerLinks, writes: Writes, streams: SessionStreams, headers: Headers
     ) -> None:
         limits = replace(SERVER_LIMITS, request_bytes_max=RAISED_REQUEST_BYTES_MAX)
-        super().__init__(Pipeline(limits, network_s=lambda: _network_s(node, links)))
+        super().__init__(Pipeline(limits, network_s=lambda: _network_s(node, links), gate=_CommitGate(node)))
         self._node = node
         self._links = links
         self._writes = writes

@@ -252,6 +252,10 @@ TIMEOUT_APPLIED_INDEX: Final = Error(
     "etcdserver: request timed out, waiting for the applied index took too long",
 )
 CORRUPT: Final = Error(DATA_LOSS, "etcdserver: corrupt cluster")
+REVISION_UNREACHABLE: Final = Error(
+    UNAVAILABLE,
+    "raftd: there is no quorum, and this member lacks a revision that the connection has already seen",
+)
 WRONG_DATA: Final = Error(
     UNAVAILABLE,
     "raftd: the data of this node differ from the others': it is replacing them",

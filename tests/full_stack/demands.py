@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
+from raftd.shared import errors
 from raftd.shared.pb import rpc_pb2 as rpc
 from tests.full_stack.coordination import CoordinatingClient
 from tests.full_stack.vocabulary import SCRIPTED, means
@@ -57,6 +58,23 @@ class DemandingClient(CoordinatingClient):
         if took_s > DELAY_S:
             self.story.fail(f"a {kind} stays slow", f"{self.name}: {took_s:.1f} s")
         return None
+
+    @means("puts {key}, and reads it while the other nodes are frozen for {seconds} s", feature=SCRIPTED)
+    async def outlast_quorum(self, key: str, seconds: float) -> None:
+        """Only the node in the client's name goes on. A proxy has none, so n1 does."""
+        first = self.name.partition("-at-")[2]
+        survivor = first if first in self.cluster.nodes else "n1"
+        written = await self.put(key)
+        for name in self.cluster.nodes:
+            if name != survivor:
+                process = self.cluster.servers[name].process
+                process.is_frozen = True
+                self.cluster.world.after(seconds, process.thaw)
+        reply = await self._call(rpc.RangeRequest(key=key.encode(), serializable=True), seconds)
+        if reply and reply.header.revision >= written.header.revision:
+            self.story.tell(f"{self.name} has read its write without a quorum")
+        elif survivor == first or self._error != errors.REVISION_UNREACHABLE:
+            self.story.fail("a serializable read needs a quorum", f"{self.name}: {self._error}")
 
     async def _sees_own_put(self, key: str) -> bool:
         if not (reply := await self.put(key)):

@@ -12,7 +12,7 @@ from raftd.shared.admission.batches import StreamMeter
 from raftd.shared.admission.unsent import Backlog, Holder
 from raftd.shared.errors import Status
 from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
-from raftd.shared.pb.session_pb2 import NotLeader
+from raftd.shared.pb.session_pb2 import NotLeader, Reply
 from raftd.shared.session.limits import SERVER_LIMITS
 from raftd.shared.session.messages import ReadResult, Result, Written, encode_reply
 from raftd.shared.transport.stream import MessageStream, StreamEnded
@@ -44,6 +44,8 @@ class Replies:
     ) -> None:
         self.backlog = Backlog(holder, BACKLOG_BYTES_MAX)
         self.meter = meter
+        self.complete: Callable[[Reply], None] | None = None
+        """Adds further fields to each message, just before it is sent."""
         self._stream = stream
         self._on_sent = on_sent
         self._results: list[Result] = []
@@ -103,7 +105,7 @@ class Replies:
         self._close_message()
         contents, size_bytes = self._full.popleft()
         with suppress(StreamEnded, Status):  # the receiving task gets the same error
-            self._stream.offer(encode_reply(*contents))
+            self._stream.offer(self._encode(contents))
         self._release(size_bytes)
 
     def send_soon(self) -> None:
@@ -119,7 +121,7 @@ class Replies:
                 if not self._full:
                     self._close_message()
                 contents, size_bytes = self._full.popleft()
-                reply = encode_reply(*contents)
+                reply = self._encode(contents)
                 if size_bytes > LARGE_MESSAGE_BYTES_MAX:
                     await trio.lowlevel.checkpoint()  # packing and sending each copy it twice
                 await self._stream.send(reply)
@@ -133,6 +135,12 @@ class Replies:
         if self.meter is not None:
             self.meter.close()
             self.meter = None
+
+    def _encode(self, contents: _Contents) -> Reply:
+        reply = encode_reply(*contents)
+        if self.complete is not None:
+            self.complete(reply)
+        return reply
 
     def _on_added(self, size_bytes: int) -> None:
         self._open_bytes += size_bytes

@@ -65,6 +65,8 @@ class Reply(_message.Message):
     READ_RESULTS_FIELD_NUMBER: _builtins.int
     WRITTEN_FIELD_NUMBER: _builtins.int
     NOT_LEADER_FIELD_NUMBER: _builtins.int
+    COMMIT_INDEX_FIELD_NUMBER: _builtins.int
+    COMMIT_TERM_FIELD_NUMBER: _builtins.int
     results: _builtins.bytes
     """[[session, sequence, code, text, body, outcome], ...]; empty for none."""
     read_results: _builtins.bytes
@@ -73,6 +75,11 @@ class Reply(_message.Message):
     """[[session, [sequence, ...], first_revision, header], ...]; empty for none. Results of successful puts at
     consecutive revisions, starting with first_revision. header is prepended to each reply.
     """
+    commit_index: _builtins.int
+    """Between members only: a committed entry that is no earlier than those of these results. The follower passes them on
+    once it has that entry, so that it can serve what it has acknowledged. 0 from earlier releases.
+    """
+    commit_term: _builtins.int
     @_builtins.property
     def not_leader(self) -> Global___NotLeader:
         """Set if the stream's node is not the leader. As far as it knows, it has executed none of the unanswered commands.
@@ -86,10 +93,12 @@ class Reply(_message.Message):
         read_results: _builtins.bytes = ...,
         written: _builtins.bytes = ...,
         not_leader: Global___NotLeader | None = ...,
+        commit_index: _builtins.int = ...,
+        commit_term: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["not_leader", b"not_leader"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["not_leader", b"not_leader", "read_results", b"read_results", "results", b"results", "written", b"written"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit_index", b"commit_index", "commit_term", b"commit_term", "not_leader", b"not_leader", "read_results", b"read_results", "results", b"results", "written", b"written"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

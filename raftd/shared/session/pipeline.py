@@ -43,6 +43,16 @@ class DriveResult:
     served: bool = False
 
 
+class ReplyGate:
+    """Holds back a pipeline's replies until their results may be passed on. This one holds back none."""
+
+    def admits(self, reply: Reply) -> bool:
+        return True
+
+    async def wait(self, reply: Reply) -> None:
+        """Wait until `admits` returns True."""
+
+
 class Pipeline:
     """A queue of pending operations, bounded in count and bytes, and the stream that currently carries them.
 
@@ -67,7 +77,9 @@ class Pipeline:
         keep_reads: bool = True,
         jitter: Callable[[], float] | None = None,
         network_s: Callable[[], float] | None = None,
+        gate: ReplyGate | None = None,
     ) -> None:
+        self._gate = gate or ReplyGate()
         self.limits = limits or PipelineLimits()
         self._pending = PendingOperations(self.limits, jitter or _jitter, keep_reads=keep_reads)
         self._work = trio.Event()
@@ -346,8 +358,8 @@ class Pipeline:
         """Process replies until the stream ends, or a reply says that it should be left.
 
         A reply that arrives alone is processed by the connection's callback, without waking this task.
-        Several are handed to the task, which yields between them. `take` cannot return from this function, so
-        it leaves the reason to stop in `ends`.
+        Several are handed to the task, which yields between them, as is one that the gate holds back. `take`
+        cannot return from this function, so it leaves the reason to stop in `ends`.
         """
         served = False
         ends: list[DriveResult] = []
@@ -372,7 +384,7 @@ class Pipeline:
                 self._work.set()
 
         def handle_single(replies: Sequence[Reply]) -> Sequence[Reply] | None:
-            if len(replies) > 1:
+            if len(replies) > 1 or not self._gate.admits(replies[0]):
                 return replies
             take(replies[0])
             return () if ends else None
@@ -380,6 +392,7 @@ class Pipeline:
         try:
             while not ends:
                 for reply in await stream.pass_all(handle_single):
+                    await self._gate.wait(reply)
                     take(reply)
                     if ends:
                         break

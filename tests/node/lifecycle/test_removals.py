@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 import pytest
+import trio
 
 from raftd.core.messages import AppendEntriesReply
 from raftd.duties import member_changes
@@ -15,7 +16,9 @@ from raftd.store.meta.membership import Declaration
 from tests.node.lifecycle.member_changes import ALL, CLUSTER, member
 from tests.support.methods import CLUSTER as SERVICE
 from tests.support.nodes.calls import refused
+from tests.support.nodes.growing import add, growing
 from tests.support.nodes.serving import serving
+from tests.support.waiting import until
 
 FIVE = ClusterIdentity(1, tuple(map(member, range(1, 6))))
 
@@ -74,3 +77,28 @@ async def test_a_member_whose_disk_blocks_all_commits_can_be_removed(tmp_path):
         hung.may_be_refused = True
         await leader.call(SERVICE["MemberRemove"], MemberRemoveRequest(ID=hung.node.raft.node_id))
         await leader.put(b"key", b"later")
+
+
+async def test_a_removal_waits_for_a_promotion_that_is_about_to_happen(tmp_path, monkeypatch):
+    promote, is_asked = member_changes.MemberChanges._promote, trio.Event()
+    awaits_promotion = member_changes.MemberChanges._awaits_promotion
+
+    async def promote_late(changes):
+        await is_asked.wait()
+        await promote(changes)
+
+    def note_question(changes, removed):
+        is_asked.set()
+        return awaits_promotion(changes, removed)
+
+    monkeypatch.setattr(member_changes.MemberChanges, "_promote", promote_late)
+    monkeypatch.setattr(member_changes.MemberChanges, "_awaits_promotion", note_question)
+    async with growing(tmp_path, 2) as members:
+        old, new = members.all
+        removal = MemberRemoveRequest(ID=old.node.node_id)
+        new_id = await add(old, new)
+        members.start(new)
+        await until(new.process.is_ready.is_set)
+        old.may_be_refused = True
+        reply = await new.call(SERVICE["MemberRemove"], removal)
+        assert [it.ID for it in reply.members] == [new_id]
