@@ -43,6 +43,7 @@ class ProxyMonitoring:
             **live,
             SERIALIZABLE_READ: partial(self._read, serializable=True),
             "linearizable_read": partial(self._read, serializable=False),
+            "network_paths": self._network_paths,
             "not_stopping": self._not_stopping,
         }
         may_change = configuration is not None and configuration.page_may_change
@@ -55,6 +56,13 @@ class ProxyMonitoring:
 
     async def _progress(self) -> str:
         return self._why_not_alive()
+
+    async def _network_paths(self) -> str:
+        """Fail if no node would take a write, although small reads may succeed."""
+        table = self._proxy.table
+        if table.leader is None or table.reaches_leader or table.write_address() != table.leader_address():
+            return ""
+        return "calls get through neither to the leader nor to a follower"
 
     async def _not_stopping(self) -> str:
         return "proxyd is about to stop" if self._is_stopping() else ""

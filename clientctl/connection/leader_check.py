@@ -1,5 +1,5 @@
-"""Finds out whether operations are stalled because their server has no leader. They then move to another
-endpoint, or their timeouts name the cause.
+"""Finds out whether operations are stalled because their server has no leader, or the path to it is broken.
+They then move to another endpoint, or their timeouts name the cause.
 
 A server names that cause only just before the deadline, and its reply may come too late.
 """
@@ -22,6 +22,8 @@ from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.session_pb2 import NotLeader
 from raftd.shared.pb.table_pb2 import WatchTableRequest
 from raftd.shared.session.pipeline import Pipeline
+from raftd.shared.transport.client.connection import NO_ANSWER_TEXT
+from raftd.shared.transport.client.path_probe import probe_path
 from raftd.shared.transport.stream import StreamEnded
 
 _Value = TypeVar("_Value")
@@ -65,11 +67,13 @@ class LeaderCheck:
                 await self._check()
 
     async def _check(self) -> None:
-        leader = None
-        with trio.move_on_after(LEADER_CHECK_S):
+        leader = link = None
+        with trio.move_on_after(LEADER_CHECK_S) as asking:
             link = await self._link.get()
             leader = await leader_known_at(link)
-        if leader is None:
+        if link is not None and asking.cancelled_caught:
+            await self._leave_if_path_is_broken(link)
+        if leader is None or link is None:
             return
         self._link.reached()
         self._leaderless_until = -math.inf if leader else math.inf
@@ -80,6 +84,24 @@ class LeaderCheck:
                 self._link.not_leader(link, better)
             # The answer counts until the next one is overdue.
             self._leaderless_until = -math.inf if better else trio.current_time() + 2 * LEADER_CHECK_S
+
+    async def _leave_if_path_is_broken(self, link: Link) -> None:
+        """Drop a silent connection if a probe of its server fails, while another server answers one promptly.
+        If this machine's own link is merely slow, it is slow to all of them."""
+        shared, received = self._link, self._pipeline.received_bytes
+        others = [address for address in shared.addresses if address != shared.address]
+        working: list[str] = []
+
+        async def probe(address: str, timeout_s: float) -> None:
+            if not await probe_path(shared.dial(address), timeout_s):
+                working.append(address)
+
+        async with trio.open_nursery() as probes:
+            for address in others:
+                probes.start_soon(probe, address, LEADER_CHECK_S)
+            is_broken = bool(others) and await probe_path(shared.dial(shared.address), LEADER_SEARCH_S)
+        if is_broken and working and received == self._pipeline.received_bytes:
+            shared.failed(link, Status(errors.UNAVAILABLE, NO_ANSWER_TEXT))
 
 
 async def leader_known_at(link: Link) -> int | None:

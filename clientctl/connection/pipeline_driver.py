@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 import trio
 
+from clientctl.connection.detour import Detour
 from clientctl.connection.fork_detection import Seen, lineage_at
 from clientctl.connection.leader_check import LeaderCheck
 from clientctl.connection.link import Link
@@ -27,6 +28,9 @@ class PipelineDriver:
         self.lacks_sessions = False
         self.link = link
         self.leader_check = LeaderCheck(link, pipeline)
+        self._detour = Detour(link, pipeline)
+        self._address = ""
+        """The address of `_current`."""
         self._pipeline = pipeline
         self._session = session
         self._seen = seen
@@ -51,7 +55,10 @@ class PipelineDriver:
 
     async def run(self) -> None:
         """Drive the pipeline until cancelled, or until a server has no sessions."""
-        await keep_driving(self._pipeline, self)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._detour.run)
+            await keep_driving(self._pipeline, self)
+            nursery.cancel_scope.cancel()
 
     async def next_attempt(self) -> Attempt:
         if len(self._pipeline) == 0:
@@ -59,15 +66,17 @@ class PipelineDriver:
         self._wanted = trio.Event()
         self._current = link = await self.link.get()
         self._replies_before = self._pipeline.replies_served
-        stream = link.stream(SESSION_STREAM, metadata=await self._adopt_lineage(link))
+        self._address = self.link.address
+        metadata = {**await self._adopt_lineage(link), **self._detour.metadata}
+        stream = link.stream(SESSION_STREAM, metadata=metadata or None)
         return Attempt(stream, leave_when_unavailable=self.link.has_several_addresses)
 
-    async def _adopt_lineage(self, link: Link) -> Mapping[str, str] | None:
+    async def _adopt_lineage(self, link: Link) -> Mapping[str, str]:
         """Drop what the client remembers of lineages other than the server's. Return the metadata with
         which a server of yet another lineage refuses the stream. Raises Status."""
         session, seen = self._session, self._seen
         if not (session.cluster_id or seen.cluster_id) or (lineage := await lineage_at(link)) is None:
-            return None
+            return {}
         if differ(session.cluster_id, lineage.id):
             session.abandon()
         if differ(seen.cluster_id, lineage.id):
@@ -84,8 +93,11 @@ class PipelineDriver:
         """Report how the stream ended to the link, which chooses the next server accordingly."""
         if end.served:
             self.link.served()
+        if end.error is not None and end.error.code == errors.UNAVAILABLE:
+            self._detour.on_failed(self._address)
         if end.not_leader is not None:
-            self.link.not_leader(link, end.not_leader)
+            if not self._detour.begins_with(end.not_leader):
+                self.link.not_leader(link, end.not_leader)
         elif end.unavailable:
             self.link.failed(link, Status(errors.UNAVAILABLE, "the server is temporarily unavailable"))
         elif end.error is None:

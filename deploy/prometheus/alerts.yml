@@ -36,6 +36,13 @@ groups:
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#context-deadline-exceeded
           summary: "{{ $labels.instance }} rejects {{ $value | humanize }} proposals per second."
+      - alert: RaftdMemberStandsAside
+        expr: raftd_member_sick == 1 and ignoring (ailment) raftd_member_standing_aside == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#this-member-stands-aside
+          summary: "{{ $labels.instance }} serves no clients, because of its ailment {{ $labels.ailment }}."
       - alert: RaftdSlowDisk
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job="raftd"}[5m])) > 0.1
         for: 10m

@@ -170,3 +170,24 @@ tests:
             exp_annotations:
               runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#the-backup-is-old-or-unverified
               summary: "The backup has not been verified for more than three hours."
+  # Both members have a full disk, but only one can stand aside.
+  - interval: 1m
+    input_series:
+      - series: 'raftd_member_sick{instance="n1", ailment="full_disk"}'
+        values: 1x10
+      - series: 'raftd_member_sick{instance="n1", ailment="slow_disk"}'
+        values: 0x10
+      - series: 'raftd_member_standing_aside{instance="n1"}'
+        values: 1x10
+      - series: 'raftd_member_sick{instance="n2", ailment="full_disk"}'
+        values: 1x10
+      - series: 'raftd_member_standing_aside{instance="n2"}'
+        values: 0x10
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: RaftdMemberStandsAside
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1, ailment: full_disk}
+            exp_annotations:
+              runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#this-member-stands-aside
+              summary: "n1 serves no clients, because of its ailment full_disk."

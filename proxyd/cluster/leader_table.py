@@ -23,6 +23,7 @@ from proxyd.cluster.node_view import NodeView as NodeView
 from raftd.shared.limits import CAUGHT_UP_ENTRIES
 from raftd.shared.lineage import ANCESTORS_MAX, Lineage
 from raftd.shared.pb.table_pb2 import TableAlarms, TableMember, TableUpdate
+from raftd.shared.transport.client.path_probe import probe_timeout_s
 
 DEFAULT_ELECTION_TIMEOUT_MS: Final = 300
 """Used until a node has reported its own."""
@@ -210,6 +211,13 @@ class LeaderTable:
         view.silent, view.was_usable = True, False
         self._recompute(True)
 
+    def on_path_checked(self, address: str, *, is_broken: bool) -> None:
+        """Record whether calls get through to this address."""
+        view = self._views[address]
+        view.is_path_broken = is_broken
+        view.was_usable = self.is_usable(view, view.heard_at)
+        self._recompute(True)
+
     def on_lost(self, address: str) -> None:
         """Record that this address's stream has ended. Its member id is kept."""
         if address == self._found_at:
@@ -217,7 +225,7 @@ class LeaderTable:
             self._recompute(True)
         view = self._views.get(address)
         if view is not None and view.live:
-            view.live = view.was_usable = False
+            view.live = view.was_usable = view.is_path_broken = False
             self._recompute(True)
 
     def forget(self, address: str) -> None:
@@ -265,6 +273,8 @@ class LeaderTable:
             return "leaving"
         if view.silent or now - view.heard_at > self.election_timeout_s:
             return "silent"
+        if view.is_path_broken:
+            return "unresponsive"
         if self.entries_behind(view) >= CAUGHT_UP_ENTRIES:
             return "behind"
         return HEALTHY if self.leader is not None and view.leader == self.leader.member_id else LEADERLESS
@@ -309,6 +319,25 @@ class LeaderTable:
 
     def leader_address(self) -> str | None:
         return None if self.leader is None else self.address_of(self.leader.member_id)
+
+    @property
+    def reaches_leader(self) -> bool:
+        view = None if self.leader is None else self.view_of(self.leader.member_id)
+        return view is not None and view.live and not (view.silent or view.is_path_broken)
+
+    def write_address(self) -> str | None:
+        """Return where to send what is meant for the leader: to itself or, while it is out of this proxy's
+        reach, to a follower that passes it on."""
+        if self.leader is None:
+            return None
+        if not self.reaches_leader:
+            for view in self.live_nodes():
+                if view.was_usable and view.leader == self.leader.member_id != view.member_id:
+                    return view.address
+        return self.leader_address()
+
+    def probe_timeout_s(self, address: str) -> float:
+        return probe_timeout_s(self._views[address].round_trip_s or 0.0)
 
     def address_of(self, member_id: int) -> str | None:
         """Return a node's address, even if its watch is currently down."""

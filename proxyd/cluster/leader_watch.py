@@ -19,12 +19,14 @@ from proxyd.cluster.leader_table import ForeignCluster, LeaderTable, Replaced
 from proxyd.cluster.node_link import NodeLink, redial_pause_s
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.limits import ATTEMPT_S, LEADERLESS_TIMEOUTS
+from raftd.shared.limits import ATTEMPT_S, INTERVAL_S, LEADERLESS_TIMEOUTS
 from raftd.shared.metadata import PROXY_METADATA
-from raftd.shared.pb.table_pb2 import TableUpdate, WatchTableRequest
+from raftd.shared.pb.table_pb2 import BrokenPath, TableUpdate, WatchTableRequest
 from raftd.shared.tasks.awake_clock import Timeout
-from raftd.shared.tasks.containment import supervise
+from raftd.shared.tasks.containment import start_supervised
 from raftd.shared.tls.handshake_errors import is_refusal
+from raftd.shared.transport.client.connection import NO_ANSWER_TEXT
+from raftd.shared.transport.client.path_probe import broken_paths, probe_path
 from raftd.shared.transport.client.round_trips import measure_round_trips
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
@@ -187,10 +189,14 @@ class LeaderWatch:
         link = self._links[address] = NodeLink(address, self._dial)
         nursery.start_soon(link.run)
         measuring = trio.CancelScope()
-        nursery.start_soon(self._measure, address, channel, measuring)
+        nursery.start_soon(self._measure, link, channel, measuring)
         try:
             while True:
                 self._observe(address, await self._next_updates(address, updates, link))
+        except Status as status:
+            if status.text == NO_ANSWER_TEXT:  # with a long election timeout, the connection notices first
+                self._table.silent(address)
+            raise
         finally:
             # Remove the link first, so that nothing selects it any more; then move its reads elsewhere.
             self._table.on_lost(address)
@@ -198,11 +204,35 @@ class LeaderWatch:
             del self._links[address]
             link.close()
 
-    async def _measure(self, address: str, channel: Channel, scope: trio.CancelScope) -> None:
+    async def _measure(self, link: NodeLink, channel: Channel, scope: trio.CancelScope) -> None:
         with scope:
-            await supervise(
-                partial(measure_round_trips, channel.ping, partial(self._table.on_measured, address))
-            )
+            async with trio.open_nursery() as nursery:
+                measured = partial(self._table.on_measured, link.address)
+                measure = partial(measure_round_trips, channel.ping, measured)
+                start_supervised(nursery, measure, partial(self._check_path, link))
+
+    async def _check_path(self, link: NodeLink) -> None:
+        """Avoid a node whose link has stalled although its small updates arrive, until a probe gets through.
+        A new connection proves nothing, because it works until its first large message."""
+        address = link.address
+        while True:
+            await link.wait_until_broken()
+            self._table.on_path_checked(address, is_broken=True)
+            is_logged = False
+            while await probe_path(self._dial(address), self._table.probe_timeout_s(address)):
+                await trio.sleep(INTERVAL_S)
+                if not is_logged:
+                    self._log.warning("node avoided: calls do not get through", address=address)
+                    is_logged = True
+            self._table.on_path_checked(address, is_broken=False)
+
+    async def broken_paths(self) -> list[BrokenPath]:
+        """Probe the paths to all members, and return those that do not work."""
+        table = self._table
+        addresses = {it.id: address for it in table.members if (address := table.address_of(it.id))}
+        return await broken_paths(
+            addresses, lambda member, timeout_s: probe_path(self._dial(addresses[member]), timeout_s)
+        )
 
     async def _next_updates(self, address: str, updates: MessageStream, link: NodeLink) -> list[TableUpdate]:
         """Receive a node's next updates. After one election timeout of silence it gets no more reads; after

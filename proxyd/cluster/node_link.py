@@ -47,6 +47,7 @@ class NodeLink:
         self._pipeline = Pipeline(config.READ_LIMITS, keep_reads=False)
         self._channel: Channel | None = None
         self._scope = trio.CancelScope()
+        self._is_broken = trio.Event()
 
     @property
     def is_connected(self) -> bool:
@@ -91,6 +92,11 @@ class NodeLink:
             raise MOVED.status()
         return self._channel
 
+    async def wait_until_broken(self) -> None:
+        """Wait until the connection next fails."""
+        self._is_broken = trio.Event()
+        await self._is_broken.wait()
+
     def give_up_reads(self) -> None:
         """Fail the pending reads, so that they are retried on other nodes."""
         self._pipeline.end_all(*MOVED)
@@ -126,6 +132,8 @@ class NodeLink:
 
     async def on_attempt_ended(self, result: DriveResult) -> bool:
         end_if_refused(self._pipeline, error := result.error)
+        if error is not None and error.code == errors.UNAVAILABLE and not errors.USERS_CHANGED.matches(error):
+            self._is_broken.set()
         self.give_up_reads()
         # Enabling authentication ends the stream. The other calls on the connection must survive that.
         return error is not None and errors.USERS_CHANGED.matches(error)

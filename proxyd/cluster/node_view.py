@@ -26,6 +26,8 @@ class NodeView:
     live: bool = False
     leaving: bool = False
     silent: bool = False
+    is_path_broken: bool = False
+    """True if its updates arrive, but calls do not get through."""
     was_usable: bool = False
     round_trip_s: float | None = None
     """From this proxy; None until it has been measured."""

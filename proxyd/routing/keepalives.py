@@ -120,7 +120,7 @@ class KeepAlives:
         """Serve renewals on one stream until it ends or the leader changes. Return True if the stream ended
         because the node refused one lease; the other renewals can then be resent immediately."""
         is_answered = False
-        with self._table.as_long_as(lambda: self._table.leader_address() in (None, link.address)):
+        with self._table.as_long_as(lambda: self._table.write_address() in (None, link.address)):
             async with trio.open_nursery() as nursery:
                 try:
                     async with link.stream(KEEP_ALIVE) as stream:

@@ -115,7 +115,7 @@ class Nodes:
         return forwarded(call.identity) if self._forwards else None
 
     def links_to_leader(self) -> list[NodeLink]:
-        """Return the link to the leader, if one is known and connected."""
+        """Return the link to the leader, or to the follower that stands in for it, if there is one."""
         return [] if self._table.leader is None else self._links(self._leader_first())
 
     def _links(self, views: list[NodeView]) -> list[NodeLink]:
@@ -127,6 +127,8 @@ class Nodes:
         nodes = [view for view in self._table.live_nodes() if view.address in self._endpoints.links]
         if leader is None:
             return nodes
-        # While a leader is known, ask only that node: another node's answer would be mistaken for the
-        # leader's.
+        address = self._table.write_address()
+        if address != self._table.leader_address():
+            return [view for view in nodes if view.address == address]
+        # While the leader can be reached, ask only that node: another node's answer may be older.
         return [view for view in nodes if view.member_id == leader.member_id]

@@ -11,7 +11,8 @@ import trio
 
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
-from proxyd.cluster.node_link import HasLinks, NodeLink
+from proxyd.cluster.leader_watch import LeaderWatch
+from proxyd.cluster.node_link import NodeLink
 from proxyd.cluster.node_view import NodeView
 from raftd.shared import errors
 from raftd.shared.admission.admission import client_of
@@ -24,6 +25,7 @@ from raftd.shared.metadata import PROXY_METADATA
 from raftd.shared.pb.table_pb2 import DESCRIPTOR, ReportReply, ReportRequest, TableUpdate, WatchTableRequest
 from raftd.shared.tls.daemon_certificates import DaemonCertificates
 from raftd.shared.transport.call import Call
+from raftd.shared.transport.client.path_probe import PATIENT_PROBE_S
 
 _REPORT = DESCRIPTOR.services_by_name["LeaderTable"].methods_by_name["Report"]
 
@@ -36,7 +38,7 @@ class TableService(TableFrontend):
         counters: Callable[[], dict[str, int]],
         certificates: DaemonCertificates | None,
         backup_age: BackupAge,
-        nodes: HasLinks | None = None,
+        nodes: LeaderWatch | None = None,
     ) -> None:
         super().__init__(counters, certificates, backup_age)
         self._nodes = nodes
@@ -61,7 +63,7 @@ class TableService(TableFrontend):
     async def report(self, request: ReportRequest, call: Call) -> ReportReply:
         """Report on this proxy and on the nodes that answer, for callers that cannot reach nodes."""
         reply = await super().report(request, call)
-        deadline = trio.current_time() + ATTEMPT_S
+        deadline = trio.current_time() + ATTEMPT_S + request.probes_paths * PATIENT_PROBE_S
 
         async def ask(link: NodeLink, view: NodeView) -> None:
             try:
@@ -74,8 +76,11 @@ class TableService(TableFrontend):
         links = {} if self._nodes is None else self._nodes.links
         async with trio.open_nursery() as nursery:
             for view in self._table.live_nodes():
-                if view.address in links:
+                if view.address in links and not view.is_path_broken:
                     nursery.start_soon(ask, links[view.address], view)
+            if request.probes_paths and self._nodes is not None:
+                paths = await self._nodes.broken_paths()
+                reply.servers[0].broken_paths.extend(paths)
         return reply
 
     def _members(self) -> object:

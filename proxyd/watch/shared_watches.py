@@ -116,14 +116,10 @@ class SharedWatches:
         self._seen_revision = max(self._seen_revision, revision)
 
     async def current_revision(self) -> int:
-        """Return the store's revision, at least as of this call. Without a leader, return the highest known
-        one.
-
-        Either is correct for a watch that starts now, because later commits have a higher revision.
-        """
-        if self._table.leader is not None:
-            self._is_lookup_wanted.set()
-            await self._next_lookup.wait()
+        """Return the store's revision, at least as of this call. If no leader answers within `ATTEMPT_S`,
+        return the highest known one, which may lack a write that was acknowledged just before an election."""
+        self._is_lookup_wanted.set()
+        await self._next_lookup.wait()
         return self.known_revision
 
     async def _look_up_revisions(self) -> None:

@@ -28,6 +28,7 @@ from raftd.shared.etcd.version import API_VERSION
 from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, EventOptions, refusal_of
 from raftd.shared.metadata import CLIENT_API_VERSION
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
+from raftd.shared.transport.client.connection import NO_ANSWER_TEXT
 from raftd.shared.transport.server.active_calls import STOPPING_TEXT
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
@@ -87,7 +88,7 @@ class Sources:
         wants_large_read: bool = False,
     ) -> bool:
         """Drive a watch stream to the node until `drive` returns, the stream ends, or another node has ranked
-        better for `patience_s`. Return True if the node was lost rather than stopped gracefully. Raises
+        better for `patience_s`. Return True if the node has died, and not just stopped or stalled. Raises
         Status for a permanent refusal. For `wants_large_read`, see `ClientWatch`."""
         link = self._links.get(view.address)
         if link is None:  # it was lost since the node was chosen
@@ -107,9 +108,11 @@ class Sources:
         if failure is not None and is_permanent(failure):
             self._refused(failure)
             raise failure
-        is_lost = failure is not None and failure.code == errors.UNAVAILABLE and failure.text != STOPPING_TEXT
+        # A process that dies has its connections closed. One that has fallen silent may only be stalled.
+        if view.leaving or view.silent or (failure and failure.text in (STOPPING_TEXT, NO_ANSWER_TEXT)):
+            return False
         # The leader table may learn of the loss before this stream does.
-        return is_lost or not (view.live or view.leaving)
+        return (failure is not None and failure.code == errors.UNAVAILABLE) or not view.live
 
     async def _leave_for_better_node(self, address: str, scope: trio.CancelScope, patience_s: float) -> None:
         is_over = False

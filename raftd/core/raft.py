@@ -256,6 +256,16 @@ class Raft:
         self._is_flushed = False
         return isinstance(self._role, Leader) and self._role.transfer_leadership(to)
 
+    def step_down(self, successor: int) -> None:
+        """Stop leading, because entries do not get through to a majority, and ask `successor` to campaign.
+        Unlike a transfer, this does not wait until the successor has all entries. This node's longer log
+        would win it the next election, so it lets the others go first."""
+        self._is_flushed = False
+        if isinstance(self._role, Leader):
+            self._replica.send(successor, TimeoutNow(self.term))
+            self._become_follower(self.term, None, 3 * self._replica.election_timeout())
+            self.resignation = "its paths to a majority are broken"
+
     def send_delayed(self) -> None:
         """Send the entries that are delayed for followers which the quorum does not need."""
         self._is_flushed = False

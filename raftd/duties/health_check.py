@@ -1,5 +1,6 @@
 """Looks for this member's ailments, and makes it stand aside while it is sick and the others can do without
-it (`raftd.node.health`). `raftd.duties.alarms` notes a full disk.
+it (`raftd.node.health`). `raftd.duties.alarms` notes a full disk, and `raftd.duties.path_check` a broken
+path.
 
 Time is counted in samples, so that a pause of the process is no ailment.
 """
@@ -11,9 +12,9 @@ import trio
 
 from raftd.duties.alarms import Alarms
 from raftd.duties.leader_priority import LeaderPriority
+from raftd.duties.path_check import SAMPLE_S, PathCheck
 from raftd.node.health import Ailment
 from raftd.node.node import Node
-from raftd.peers.links import PeerLinks
 from raftd.shared.limits import CHECK_S
 from raftd.shared.log import get_logger
 from raftd.shared.tasks.containment import has_broken_task
@@ -21,29 +22,27 @@ from raftd.store import FlushJob
 
 log = get_logger()
 
-SAMPLE_S: Final = CHECK_S / 2
 SYNC_SAMPLES: Final = 12
 OVERDUE_SAMPLES: Final = 4
 """The disk is slow once this many of the last `SYNC_SAMPLES` have found a sync of the log that had lasted an
 election timeout, and until none has."""
 STUCK_FLUSH_SAMPLES: Final = 12
 """A flush that somebody waits for is stuck once it has made no progress for this many samples."""
-ONE_WAY_SAMPLES: Final = 3
-"""The link is one-way once this many samples have found new messages from a leader that cannot be dialed."""
 GRACE_S: Final = 2 * CHECK_S
 """A sick member waits this long before it stands aside, to learn whether the others share its ailment."""
+GRACE_CHECKS: Final = 20
 
 
 class HealthCheck:
-    def __init__(self, node: Node, links: PeerLinks, alarms: Alarms, priority: LeaderPriority) -> None:
+    def __init__(self, node: Node, paths: PathCheck, alarms: Alarms, priority: LeaderPriority) -> None:
         self._node = node
-        self._links = links
+        self._paths = paths
         self._alarms = alarms
         self._priority = priority
         self._overdue_syncs: deque[bool] = deque(maxlen=SYNC_SAMPLES)
         self._is_disk_slow = False
         self._flush_progress: tuple[FlushJob, int] | None = None
-        self._stuck_samples = self._one_way_samples = self._leaders_bytes = 0
+        self._stuck_samples = 0
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -58,7 +57,6 @@ class HealthCheck:
             node.health.note(Ailment.WRONG_DATA, node.has_wrong_data)
             node.health.note(Ailment.SLOW_DISK, self._sample_disk())
             node.health.note(Ailment.STUCK_FLUSH, self._sample_flush())
-            node.health.note(Ailment.ONE_WAY_LINK, self._sample_link())
             node.health.note(Ailment.FAILING_DUTY, has_broken_task())
 
     def _sample_disk(self) -> bool:
@@ -75,17 +73,6 @@ class HealthCheck:
         self._stuck_samples = self._stuck_samples + 1 if is_unchanged else 0
         return self._stuck_samples >= STUCK_FLUSH_SAMPLES
 
-    def _sample_link(self) -> bool:
-        """Return True if this member hears a leader that it cannot reach. Clients would wait here, because it
-        seems to have one."""
-        node, leader = self._node, self._node.soft_state.leader
-        if node.is_leader or node.quorum.is_lost or (leader is not None and self._links.reaches(leader)):
-            self._one_way_samples = 0
-        elif leader is not None and (traffic := self._links.traffic().get(leader)) is not None:
-            self._one_way_samples += traffic.received_bytes != self._leaders_bytes
-            self._leaders_bytes = traffic.received_bytes
-        return self._one_way_samples >= ONE_WAY_SAMPLES
-
     async def _stand_aside_when_sick(self) -> None:
         node, health = self._node, self._node.health
         while True:
@@ -93,8 +80,7 @@ class HealthCheck:
                 await node.wait_change()
             log.warning("this member is sick", reason=f"it {health.ailment}")
             try:
-                await self._alarms.exchange()
-                await trio.sleep(GRACE_S)
+                await self._learn_of_others()
                 while health.ailment:
                     await self._follow_the_majority()
                     await trio.sleep(CHECK_S)
@@ -103,12 +89,21 @@ class HealthCheck:
             log.info("this member is healthy again")
             await self._alarms.exchange()
 
+    async def _learn_of_others(self) -> None:
+        """Wait for `GRACE_S`, unless the leader has already found that it can do without this member."""
+        if not self._node.health.has(Ailment.BROKEN_PATH):  # the report would take that path
+            await self._alarms.exchange()
+        for _ in range(GRACE_CHECKS):
+            if self._paths.is_dispensable:
+                return
+            await trio.sleep(GRACE_S / GRACE_CHECKS)
+
     async def _follow_the_majority(self) -> None:
         node = self._node
-        await self._alarms.exchange()
-        # A leader that cannot be asked still shows by its messages that it has a quorum.
-        is_one_way = self._one_way_samples >= ONE_WAY_SAMPLES
-        is_dispensable = is_one_way or node.health.is_dispensable(node.node_id)
+        if (is_dispensable := self._paths.is_dispensable) is None:
+            await self._alarms.exchange()
+            # A leader that cannot be asked still shows by its messages that it has a quorum.
+            is_dispensable = self._paths.is_one_way or node.health.is_dispensable(node.node_id)
         node.stand_aside(is_dispensable)
         if is_dispensable and node.is_leader:
             node.transfer_leadership(self._priority.successor())

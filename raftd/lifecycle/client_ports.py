@@ -2,7 +2,8 @@
 
 The ports then speak only HTTP/1.1, for health checks and metrics, and refuse JSON calls. To gRPC they are
 closed, as those of a dead member are. Refusing each call would not do: gRPC's load balancing keeps sending
-calls to a server for as long as it accepts connections, and stock clients do not retry writes.
+calls to a server for as long as it accepts connections, and stock clients do not retry writes. Each
+connection is told the reason in HTTP/1.1, which raftd's own clients read.
 """
 
 from functools import partial
@@ -16,7 +17,7 @@ from raftd.lifecycle.assembly.services import Services
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import address_of
 from raftd.security import Security
-from raftd.shared.errors import UNAVAILABLE, Status
+from raftd.shared.errors import STANDS_ASIDE_TEXT, UNAVAILABLE, Status
 from raftd.shared.gateway.application import Gateway
 from raftd.shared.gateway.client_port import ClientPort
 from raftd.shared.gateway.routes import routes
@@ -26,6 +27,7 @@ from raftd.shared.outcomes import Outcome
 from raftd.shared.process.monitoring import Monitoring
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.options import RECEIVE_BYTES
+from raftd.shared.transport.server.active_calls import STOPPING_TEXT
 from raftd.shared.transport.server.grpc_server import serve
 
 log = get_logger()
@@ -41,6 +43,8 @@ class ClientPorts:
         self._core = core
         self._services = services
         self._security = security
+        self._has_stood_aside = False
+        """True from when the node stands aside until its ports are open again."""
 
     async def run(
         self, monitoring: Monitoring, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -48,7 +52,7 @@ class ClientPorts:
         """Serve until cancelled, and then drain. Raises AddressInUse or CannotListen."""
         node = self._core.node
         while True:
-            is_aside = node.is_standing_aside
+            is_aside = self._has_stood_aside = node.is_standing_aside
             async with trio.open_nursery() as serving:
                 gateway = await self._open(serving, monitoring, is_aside=is_aside)
                 task_status.started()
@@ -57,11 +61,12 @@ class ClientPorts:
                     while node.is_standing_aside == is_aside:
                         await node.wait_change()
                     if not is_aside:
+                        self._has_stood_aside = True
                         log.warning("standing aside: clients are refused while the other members are healthy")
                         await trio.sleep(config.SHUTDOWN_SETTLE_S)
                         await self.hand_over_watches()
                 finally:
-                    gateway.stop(DRAIN_S)
+                    gateway.stop(DRAIN_S, self._why_closed())
                 serving.cancel_scope.cancel()  # drains
 
     async def hand_over_watches(self) -> None:
@@ -96,6 +101,7 @@ class ClientPorts:
                 receive_bytes=_receive_bytes(configuration),
                 streams_max=streams_max,
                 serves_http2=not is_aside,
+                why_closed=self._why_closed,
             )
             if urls:
                 await serving.start(drained, [address_of(url) for url in urls], services)
@@ -103,9 +109,15 @@ class ClientPorts:
             log.info("serving", name=configuration.name, clients=[address_of(url) for url in served])
         return gateway
 
+    def _why_closed(self) -> str:
+        node = self._core.node
+        return STOPPING_TEXT if node.is_leaving or not self._has_stood_aside else self._why_aside()
+
+    def _why_aside(self) -> str:
+        return STANDS_ASIDE_TEXT.format(self._core.node.health.ailment or "was sick")
+
     def _refuse(self, request: object, call: Call) -> None:
-        text = f"raftd: this member {self._core.node.health.ailment or 'was sick'}: use another one"
-        raise Status(UNAVAILABLE, text, Outcome.NOT_DONE)
+        raise Status(UNAVAILABLE, self._why_aside(), Outcome.NOT_DONE)
 
 
 def _receive_bytes(configuration: NodeConfiguration) -> int:

@@ -6,6 +6,7 @@ from prometheus_client import Metric
 
 from raftd.monitoring.liveness import why_not_alive
 from raftd.monitoring.metrics import NodeMetrics, disk_metrics
+from raftd.node.health import Ailment
 from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.node.read import Read, read_nothing, run_read
@@ -33,6 +34,7 @@ class NodeMonitoring:
                 **live,
                 "linearizable_read": self._linearizable_read,
                 "data_corruption": self._data_corruption,
+                "network_paths": self._network_paths,
                 "joined": self._joined,
                 "not_standing_aside": self._not_standing_aside,
                 "not_stopping": self._not_stopping,
@@ -73,6 +75,11 @@ class NodeMonitoring:
         read = Read(read_nothing, linearizable=linearizable, internal=True)
         await run_read(self._node.read, read)
         return ""
+
+    async def _network_paths(self) -> str:
+        """A member with a broken path may serve reads, and may have to stay, but its writes fail."""
+        is_broken = self._node and self._node.health.has(Ailment.BROKEN_PATH)
+        return f"the member {Ailment.BROKEN_PATH.value}" if is_broken else ""
 
     async def _joined(self) -> str:
         """Fail until a new or replaced member votes, so that a rolling operation waits for that."""

@@ -13,6 +13,7 @@ from prometheus_client.core import GaugeMetricFamily
 
 from raftd.core.ready import Role
 from raftd.duties.alarms import Alarms
+from raftd.node.health import Ailment
 from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.node.slow_work import SlowWork
@@ -89,6 +90,7 @@ class NodeMetrics:
 
     def families(self) -> Iterator[Metric]:
         yield from self._server()
+        yield from self._health()
         yield from self._raft()
         yield from self._peers()
         yield from self._network()
@@ -114,6 +116,13 @@ class NodeMetrics:
         yield gauge("etcd_server_is_learner", "Whether this member does not vote.", is_learner)
         about = "Entries and reads that took longer than --warning-apply-duration."
         yield counter("etcd_server_slow_apply_total", about, self._slow_work.log.count)
+
+    def _health(self) -> Iterator[Metric]:
+        node = self._node
+        ailments = {it.name.lower(): float(node.health.has(it)) for it in Ailment}
+        yield gauges("raftd_member_sick", "Whether this member has the ailment.", "ailment", ailments)
+        about = "Whether this member is sick, and leaves its clients to the others."
+        yield gauge("raftd_member_standing_aside", about, node.is_standing_aside)
 
     def _raft(self) -> Iterator[Metric]:
         node, status, position = self._node, self._node.raft_status(), self._store.position

@@ -26,7 +26,7 @@ class Ailment(Enum):
     FULL_DISK = "has a disk that is full, or nearly so"
     SLOW_DISK = "has a disk that hangs or is very slow"
     STUCK_FLUSH = "cannot flush its tables"
-    ONE_WAY_LINK = "hears the leader, but cannot reach it"
+    BROKEN_PATH = "has a network path that passes heartbeats, but not its work"
     FAILING_DUTY = "has a background task that keeps failing"
 
 
@@ -59,9 +59,17 @@ class Health:
         self._raft.set_sick(bool(self._own))
         self._on_change()
 
+    def has(self, ailment: Ailment) -> bool:
+        return ailment in self._own
+
     def note_report(self, member: int, ailment: str) -> None:
         """On the leader: record what another member has said about itself."""
         self._others[member] = ailment, awake_time() + config.ALARM_TTL_S
+
+    def report_age_s(self, member: int) -> float:
+        """On the leader: return how long ago a member has last reported."""
+        _, until = self._others.get(member, ("", -math.inf))
+        return awake_time() - (until - config.ALARM_TTL_S)
 
     def note_leaders_view(self, healthy: Iterable[int], ailments: Mapping[int, str]) -> None:
         """On a follower: adopt the leader's `healthy_voters` and `ailments`."""

@@ -20,7 +20,7 @@ from raftd.core.messages import Entry, EntryKind, Envelope, Message
 from raftd.core.proposal import ChangeInProgress, NotLeader, Overloaded, Proposed
 from raftd.core.raft import Raft
 from raftd.core.ready import LogRead, Ready, Role, SoftState
-from raftd.core.status import RaftStatus
+from raftd.core.status import FollowerStatus, RaftStatus
 from raftd.kv import StateMachine
 from raftd.kv.applied import Applied
 from raftd.kv.auth.policy import Policy
@@ -114,6 +114,7 @@ class Node:
         self.raft = Raft(raft_config, seed, *log_state, recovered.applied_index)
         self.node_id = raft_config.node_id
         self.name_of = name_of
+        self._election_timeout_ticks = raft_config.election_timeout_ticks
         self.state_machine = state_machine
         self._store = store
         self._links = links
@@ -252,6 +253,11 @@ class Node:
     def transfer_leadership(self, to: int | None = None) -> None:
         """Transfer leadership (thesis §3.10), by default to the most up-to-date follower."""
         self._arrived.append(lambda: void(self.raft.transfer_leadership(to)))
+        self._clock.wake()
+
+    def step_down(self, successor: int) -> None:
+        """Stop leading in favour of a member that need not have all entries."""
+        self._arrived.append(partial(self.raft.step_down, successor))
         self._clock.wake()
 
     async def attempt_transfer(self, to: int | None = None) -> None:
@@ -404,6 +410,10 @@ class Node:
     def raft_status(self) -> RaftStatus:
         """Return a snapshot of Raft's state, with each follower's progress if this node leads."""
         return self.raft.status()
+
+    def is_in_contact(self, follower: FollowerStatus) -> bool:
+        """True if a follower has answered this leader within an election timeout."""
+        return follower.ticks_since_contact < self._election_timeout_ticks
 
     # The loop.
 

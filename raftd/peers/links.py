@@ -29,13 +29,14 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import CHECK_S, POLL_S
 from raftd.shared.log import get_logger
 from raftd.shared.outcomes import Outcome
-from raftd.shared.pb import peer_pb2
+from raftd.shared.pb import peer_pb2, table_pb2
 from raftd.shared.process.histogram import ROUND_TRIP_BOUNDS_S, Histogram
 from raftd.shared.tasks.containment import supervise
 from raftd.shared.tls.handshake_errors import is_refusal
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.channel import Channel, connect, stream_alone
 from raftd.shared.transport.client.connection import DialedStream
+from raftd.shared.transport.client.path_probe import broken_paths, probe_path
 from raftd.shared.transport.client.round_trips import measure_round_trips
 from raftd.shared.transport.options import PEER_OPTIONS
 from raftd.shared.transport.stream import MessageStream, StreamEnded
@@ -59,6 +60,9 @@ _PAYLOAD_KEY = "raftd-payload"
 
 _COMMANDS_KEY = "raftd-commands"
 """Present if the sender serves `Peer.Commands`. Not sent by earlier releases."""
+
+_PATHS_KEY = "raftd-paths"
+"""Present if the sender serves `Peer.Path` and `Peer.Echo`. Not sent by earlier releases."""
 
 _FORKS_KEY = "raftd-forks"
 """Present if the sender understands `_left_out_text`. Not sent by earlier releases."""
@@ -136,10 +140,16 @@ class _Peer:
     """For each plane, the one of `all_accepted` that was opened or used last."""
     all_accepted: list[_Accepted] = field(default_factory=list)
     """A plane has several if the peer's machine has crashed and left a stream behind, or has a clone."""
+    reversed_planes: set[Plane] = field(default_factory=set)
+    """The planes on which its last request came on this node's own stream. It has then lost the one that it
+    dialed, even if the news of that cannot arrive."""
     runs_twice: bool = False
     """True while streams are open from two processes that have been seen to be alive at the same time."""
     channel: Channel | None = None
     """The data stream's channel. It also carries forwarded commands, which are bulk traffic."""
+    control_channel: Channel | None = None
+    command_streams: list[Call] = field(default_factory=list)
+    """The open streams on which it forwards writes to this node."""
     data_stream: MessageStream | None = None
     """The stream that carries entries to the peer."""
     appeared: trio.Event = field(default_factory=trio.Event)
@@ -157,6 +167,8 @@ class _Peer:
     """The number of times that it has connected."""
     takes_commands: bool = True
     """False if the peer's release does not serve `Peer.Commands`."""
+    knows_paths: bool = True
+    """False if the peer's release does not send `_PATHS_KEY`."""
     knows_forks: bool = True
     """False if the peer's release does not send `_FORKS_KEY`."""
     payload_format: int | None = None
@@ -253,7 +265,8 @@ class PeerLinks:
         if peer is None:
             return  # a new or removed member
         plane = Plane.DATA if is_bulk else Plane.CONTROL
-        first, second = (peer.accepted, peer.dialled) if is_reply else (peer.dialled, peer.accepted)
+        is_accepted = is_reply and plane not in peer.reversed_planes
+        first, second = (peer.accepted, peer.dialled) if is_accepted else (peer.dialled, peer.accepted)
         # A peer that has moved can dial this node before its new address is known.
         stream = first.get(plane) or second.get(plane)
         try:
@@ -277,6 +290,33 @@ class PeerLinks:
     def reaches(self, member: int) -> bool:
         """True if the control stream that this node dials to a peer is open."""
         return member in self._peers and Plane.CONTROL in self._peers[member].dialled
+
+    def is_dialled_by(self, member: int) -> bool:
+        """True if the control stream that a peer dials to this node is open."""
+        peer = self._peers.get(member)
+        return peer is not None and Plane.CONTROL in peer.accepted.keys() - peer.reversed_planes
+
+    def entry_bytes_from(self, member: int) -> int:
+        """Return the bytes that have arrived on a peer's open data streams, incomplete messages included."""
+        if (peer := self._peers.get(member)) is None:
+            return 0
+        streams = [peer.accepted.get(Plane.DATA), peer.dialled.get(Plane.DATA)]
+        return sum([stream.received_bytes for stream in streams if stream is not None])
+
+    def command_bytes_from(self, member: int) -> int:
+        """Return the same for the streams on which it forwards writes."""
+        peer = self._peers.get(member)
+        return 0 if peer is None else sum([stream.received_bytes for stream in peer.command_streams])
+
+    @contextlib.contextmanager
+    def receiving_commands(self, call: Call) -> Iterator[None]:
+        """Count a stream for `command_bytes_from`. Raises Status unless it comes from a member."""
+        streams = self._check_sender(call).command_streams
+        streams.append(call)
+        try:
+            yield
+        finally:
+            streams.remove(call)
 
     def running_twice(self) -> list[int]:
         """Return the peers as which two processes are running."""
@@ -396,6 +436,8 @@ class PeerLinks:
                         if plane is Plane.DATA:
                             peer.channel = channel
                             self._note_data_stream(peer)
+                        else:
+                            peer.control_channel = channel
                         await self._receive_replies(peer, stream, channel if plane is Plane.CONTROL else None)
             except (Status, StreamEnded) as ended:
                 self._note_refusal(peer, ended)
@@ -404,6 +446,8 @@ class PeerLinks:
                 if plane is Plane.DATA:
                     peer.channel = None
                     self._note_data_stream(peer)
+                else:
+                    peer.control_channel = None
             has_answered = stream is not None and stream.received_bytes > 0
             delay_s = POLL_S if has_answered else min(2 * delay_s, CHECK_S)
             with trio.move_on_after(delay_s):
@@ -455,6 +499,7 @@ class PeerLinks:
             _PAYLOAD_KEY: str(PAYLOAD_FORMAT),
             _COMMANDS_KEY: "true",
             _FORKS_KEY: "true",
+            _PATHS_KEY: "true",
             _PRIORITY_KEY: str(self._identity.priority),
             _PROCESS_KEY: self._process,
             _ADDRESS_KEY: self._identity.address,
@@ -467,6 +512,7 @@ class PeerLinks:
         peer.announced_address = call.metadata.get(_ADDRESS_KEY, "")
         peer.all_accepted.append(stream)
         peer.accepted[plane] = call
+        peer.reversed_planes.discard(plane)
         self._note_data_stream(peer)
         appeared, peer.appeared = peer.appeared, trio.Event()
         appeared.set()
@@ -526,6 +572,7 @@ class PeerLinks:
         members_index = metadata.get(_MEMBERS_KEY, "")
         peer = self._peer_for(fields["sender"], members_index)
         peer.takes_commands, peer.knows_forks = _COMMANDS_KEY in metadata, _FORKS_KEY in metadata
+        peer.knows_paths = _PATHS_KEY in metadata
         payload_format = metadata.get(_PAYLOAD_KEY, "")
         peer.payload_format = int(payload_format) if payload_format.isdecimal() else COMMANDS_FORMAT
         if call.identity is not None and peer.name and call.identity.name != peer.name:
@@ -558,16 +605,17 @@ class PeerLinks:
         """Deliver messages from a stream that this node dialed. They show that the peer no longer refuses
         it."""
         peer.refusal = None
-        self._deliver(peer, batches)
+        self._deliver(peer, batches, is_dialled=True)
 
     def _deliver_requests(self, peer: _Peer, stream: _Accepted, batches: Sequence[bytes]) -> None:
         """Deliver messages from a stream that a peer has dialed, and make their replies return on it."""
         if len(peer.all_accepted) > len(peer.accepted):
             peer.accepted[stream.plane] = stream.call
             peer.note_alive(stream.process)
-        self._deliver(peer, batches)
+        peer.reversed_planes.discard(stream.plane)
+        self._deliver(peer, batches, is_dialled=False)
 
-    def _deliver(self, peer: _Peer, batches: Sequence[bytes]) -> None:
+    def _deliver(self, peer: _Peer, batches: Sequence[bytes], *, is_dialled: bool) -> None:
         for batch in batches:
             peer.traffic.received_bytes += len(batch)
             try:
@@ -581,6 +629,8 @@ class PeerLinks:
                     reason=str(malformed),
                 )
                 continue
+            if is_dialled and messages and not isinstance(messages[0], REPLIES):
+                peer.reversed_planes.add(Plane.DATA if isinstance(messages[0], BULK) else Plane.CONTROL)
             self._receive(peer.node_id, messages)
 
     def commands(self, leader: int) -> AbstractAsyncContextManager[DialedStream]:
@@ -631,6 +681,33 @@ class PeerLinks:
         reply: peer_pb2.HashReply = await self._call(member, "Hash", request, deadline)
         return reply
 
+    async def path_state(
+        self, member: int, state: peer_pb2.PathState, timeout_s: float
+    ) -> peer_pb2.PathState:
+        """Exchange states with a member, on the connection that no entry can block. Raises Status."""
+        peer = self._peers.get(member)
+        if peer is None or peer.control_channel is None or not peer.knows_paths:
+            raise NotConnected(*errors.LEADER_CHANGED, Outcome.NOT_DONE)
+        reply: peer_pb2.PathState = await peer.control_channel.unary(
+            _PEER["Path"], state, timeout=timeout_s, metadata=self._metadata(peer)
+        )
+        return reply
+
+    async def probe(self, member: int, timeout_s: float) -> table_pb2.PathFault.ValueType:
+        """Return what is wrong with the path to a peer's port. One of an earlier release is not probed."""
+        peer = self._peers.get(member)
+        if peer is None or not peer.address:
+            return table_pb2.NO_CONNECTION
+        if not peer.knows_paths:
+            return table_pb2.NO_FAULT
+        dialled = self._dial(peer.reached_address or peer.address, options=PEER_OPTIONS, isolated=True)
+        return await probe_path(dialled, timeout_s, partial(_echo, self._metadata(peer)))
+
+    async def broken_paths(self) -> list[table_pb2.BrokenPath]:
+        """Probe the paths to all peers, and return those that do not work."""
+        addresses = {peer.node_id: peer.reached_address or peer.address for peer in self._peers.values()}
+        return await broken_paths(addresses, self.probe)
+
     async def _call(self, member: int, method: str, request: Any, deadline: float) -> Any:
         peer = self._peers.get(member)
         if peer is None or peer.channel is None:
@@ -650,9 +727,13 @@ class PeerLinks:
         dialled = self._dial(address, options=PEER_OPTIONS, isolated=True)
         return stream_alone(dialled, _PEER["Snapshot"], request, self._metadata(peer))
 
-    def check_member(self, call: Call) -> None:
-        """Raise Status unless the call comes from a member."""
-        self._check_sender(call)
+    def check_member(self, call: Call) -> int:
+        """Return the id of the member that makes a call. Raises Status if it is none."""
+        return self._check_sender(call).node_id
+
+
+async def _echo(metadata: Mapping[str, str], channel: Channel, padding: bytes) -> object:
+    return await channel.unary(_PEER["Echo"], peer_pb2.Padding(padding=padding), metadata=metadata)
 
 
 def removed_text(node_id: int) -> str:

@@ -29,9 +29,11 @@ class LeaderTable(TableFrontend):
         certificates: DaemonCertificates | None,
         backup_age: BackupAge,
         node_report: Callable[[Sequence[int]], Awaitable[table_pb2.NodeReport]] | None = None,
+        broken_paths: Callable[[], Awaitable[list[table_pb2.BrokenPath]]] | None = None,
     ) -> None:
         super().__init__(counters, certificates, backup_age)
         self._node_report = node_report
+        self._broken_paths = broken_paths
         self._quorum_round_trip_s = quorum_round_trip_s
         self._alarms = alarms
         self._node = node
@@ -43,6 +45,8 @@ class LeaderTable(TableFrontend):
         reply = await super().report(request, call)
         if self._node_report is not None:
             reply.servers[0].node.CopyFrom(await self._node_report(request.revisions))
+        if request.probes_paths and self._broken_paths is not None:
+            reply.servers[0].broken_paths.extend(await self._broken_paths())
         return reply
 
     def _members(self) -> object:

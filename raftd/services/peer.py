@@ -11,6 +11,7 @@ import trio
 from raftd.duties.alarms import Alarms
 from raftd.duties.corruption_check import CorruptionCheck
 from raftd.duties.leases import Leases
+from raftd.duties.path_check import PathCheck
 from raftd.duties.space_reclamation import SpaceReclamation
 from raftd.kv.schema.log_entry import Kind, single
 from raftd.node.proposals import Refusal
@@ -44,6 +45,7 @@ class MemberParts(NamedTuple):
     comparison: CorruptionCheck
     sessions: SessionStreams
     reclamation: SpaceReclamation
+    paths: PathCheck
 
 
 class PeerService:
@@ -67,6 +69,8 @@ class PeerService:
                 "Alarm": self.alarm,
                 "Hash": self.hash,
                 "Reclaim": self.reclaim,
+                "Path": self.path,
+                "Echo": self.echo,
                 "Identify": self._introductions.identify,
             },
             raw={"Control", "Data"},
@@ -81,7 +85,17 @@ class PeerService:
         await self._joined().links.accept(Plane.DATA, call)
 
     async def commands(self, call: Call) -> None:
-        await self._for_member(call).sessions.member_stream(call)
+        parts = self._joined()
+        with parts.links.receiving_commands(call):
+            await parts.sessions.member_stream(call)
+
+    async def path(self, request: peer_pb2.PathState, call: Call) -> peer_pb2.PathState:
+        parts = self._joined()
+        return parts.paths.exchange(parts.links.check_member(call), request)
+
+    async def echo(self, request: peer_pb2.Padding, call: Call) -> peer_pb2.Padding:
+        self._for_member(call)
+        return request
 
     async def forward(self, request: peer_pb2.ForwardRequest, call: Call) -> peer_pb2.ForwardReply:
         """Execute a forwarded command, or reply that this node is not the leader. A command travels at most

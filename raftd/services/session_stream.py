@@ -1,11 +1,12 @@
 """The node's end of the session stream: batches of numbered commands and reads come in, and results go out.
 
 A node that is not the leader, or loses leadership, replies `not_leader` and drops the pending commands. The
-client retries them at the leader with the same sequence numbers.
+client retries them at the leader with the same sequence numbers. For a client that cannot reach the leader, a
+follower relays them (`raftd.services.session_relay`).
 """
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -35,6 +36,7 @@ from raftd.services.request_decoding import (
     without_new_data,
 )
 from raftd.services.response_header import Headers
+from raftd.services.session_relay import SessionRelay
 from raftd.services.writes import Writes
 from raftd.shared.admission.admission import client_of
 from raftd.shared.budgets import OPERATIONS
@@ -43,7 +45,7 @@ from raftd.shared.frontend.parsing import is_slow_to_check, off_trio_if_large, p
 from raftd.shared.frontend.session_stream import SessionFrontend
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.lineage import check_lineage
-from raftd.shared.metadata import SMALL_REPLIES
+from raftd.shared.metadata import RELAY_COMMANDS, SMALL_REPLIES
 from raftd.shared.pb import rpc_pb2, session_pb2
 from raftd.shared.session.fast_codec import header_only
 from raftd.shared.session.messages import (
@@ -54,6 +56,8 @@ from raftd.shared.session.messages import (
     Result,
     batches_of,
     named,
+    results_of,
+    written_of,
 )
 from raftd.shared.session.messages import Read as ReadRequest
 from raftd.shared.transport.call import Call
@@ -77,7 +81,9 @@ class SessionStreams:
         membership: Membership,
         quota: Quota | None = None,
         compactor: Compactor | None = None,
+        new_relay: Callable[[], SessionRelay] | None = None,
     ) -> None:
+        self._new_relay = new_relay
         self.quota = quota
         self.compactor = compactor
         self.node = node
@@ -96,7 +102,10 @@ class SessionStreams:
 
     async def stream(self, call: Call) -> None:
         check_lineage(call.metadata, self.headers.cluster_id)
-        await SessionStream(self, call).serve()
+        new_relay = self._new_relay if call.metadata.get(RELAY_COMMANDS) == "true" else None
+        await (
+            SessionStream(self, call) if new_relay is None else RelayedStream(self, call, new_relay())
+        ).serve()
 
     async def member_stream(self, call: Call) -> None:
         """Serve the stream of a member, which may be this node itself."""
@@ -131,7 +140,7 @@ class SessionStream(SessionFrontend):
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._replies.run)
-                nursery.start_soon(self._watch_leadership)
+                self._start_tasks(nursery)
                 await self._receive()
                 nursery.cancel_scope.cancel()
         finally:
@@ -139,6 +148,9 @@ class SessionStream(SessionFrontend):
                 read.is_abandoned = True
             self._epoch += 1
             self._replies.drop()
+
+    def _start_tasks(self, nursery: trio.Nursery) -> None:
+        nursery.start_soon(self._watch_leadership)
 
     # Requests.
 
@@ -446,6 +458,36 @@ class SessionStream(SessionFrontend):
             if self._pending_commands and not self._node.is_leader:
                 self._redirect_to_leader()
             await changed.wait()
+
+
+class RelayedStream(SessionStream):
+    """The stream of a client that cannot reach the leader."""
+
+    def __init__(self, service: SessionStreams, stream: ServedStream, relay: SessionRelay) -> None:
+        super().__init__(service, stream)
+        self._relay = relay
+
+    def _start_tasks(self, nursery: trio.Nursery) -> None:
+        super()._start_tasks(nursery)
+        nursery.start_soon(self._relay.run, self._on_leaders_reply, self._redirect_to_leader)
+
+    def _start_commands(self, batch: Batch) -> None:
+        if self._node.is_leader or not self._node.has_leader:
+            super()._start_commands(batch)
+        elif batch.kinds:
+            self._slow_step = partial(self._relay.send, batch, self._user)
+
+    def _on_leaders_reply(self, reply: session_pb2.Reply) -> int:
+        """Pass results on with this node's header fields, and return their number."""
+        prefix, results = self._header_prefix(), results_of(reply)
+        count = len(results)
+        for written in written_of(reply):
+            count += len(written.sequences)
+            self._replies.add_written(Written(*written[:3], prefix))
+        self._reply(
+            [it._replace(body=prefix + it.body) if it.session and it.code == OK else it for it in results]
+        )
+        return count
 
 
 class MemberStream(SessionStream):

@@ -86,6 +86,10 @@ class SessionWrites(UnaryWrites):
         else:
             call.spawn(partial(self._validate, kind, request), lambda _: self.add(kind, request, call))
 
+    def count_replies(self) -> int | None:
+        """See `raftd.duties.path_check.Forwarder`."""
+        return self._pipeline.replies_served if len(self._pipeline) else None
+
     async def write_without_session(self, kind: Kind, request: bytes, deadline: float, user: str) -> bytes:
         """Execute a valid write in its logged form, and return its reply. Raises Status with an outcome."""
         result = await self._writes.execute(kind, request, self._writes.deadline(deadline), user)

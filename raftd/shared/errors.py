@@ -252,6 +252,8 @@ TIMEOUT_APPLIED_INDEX: Final = Error(
     "etcdserver: request timed out, waiting for the applied index took too long",
 )
 CORRUPT: Final = Error(DATA_LOSS, "etcdserver: corrupt cluster")
+STANDS_ASIDE_TEXT: Final = "raftd: this member {}, so it stands aside: use another one"
+"""What a sick member tells its clients. The blank is for its ailment."""
 REVISION_UNREACHABLE: Final = Error(
     UNAVAILABLE,
     "raftd: there is no quorum, and this member lacks a revision that the connection has already seen",

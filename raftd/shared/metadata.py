@@ -1,4 +1,4 @@
-"""The keys of the metadata that proxies send to nodes."""
+"""The keys of the metadata that proxies and the library send to nodes."""
 
 from typing import Final
 
@@ -10,6 +10,9 @@ several nodes. The node then responds with the split points (`raftd.kv.requests.
 SMALL_REPLIES: Final = "raftd-small-replies"
 """Metadata key on a session stream, set to "true" by proxies. Reads with large replies are rejected on that
 stream, where they would block other replies, and are retried as unary calls."""
+RELAY_COMMANDS: Final = "raftd-relay"
+"""Metadata key on a session stream, set to "true" by a caller that cannot reach the leader. A follower then
+passes the commands on, instead of replying `not_leader`. Earlier releases ignore it."""
 PROXY_METADATA: Final = "raftd-proxy"
 """Metadata key on a proxy's calls to nodes, set to "true": they are for many clients, which the proxy has
 already scheduled. A proxy's certificate says the same. With LeaderTable.Watch the value is the proxy's random

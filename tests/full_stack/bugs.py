@@ -72,7 +72,9 @@ BUGS = {
     "proxy-calls-an-unknown-outcome-not-done": Bug(
         "raftd.shared.frontend", "TIMEOUT_CONNECTION_LOST).unknown()", "TIMEOUT_CONNECTION_LOST).not_done()"
     ),
-    "proxy-stays-with-a-deposed-leader": Bug("proxyd", "table.leader in (None, self._tried)", "True"),
+    "proxy-stays-with-a-deposed-leader": Bug(
+        "proxyd", "table.leader is None or self._route() == self._tried", "True"
+    ),
     "proxy-resumes-a-watch-too-late": Bug(
         "proxyd", "start_revision=feed.next_revision,", "start_revision=feed.next_revision + 1,"
     ),

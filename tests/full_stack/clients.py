@@ -121,10 +121,10 @@ class Client(Actor):
         await self._call(request, token="missing")
 
     @means("puts {key} with {kib} KiB", 0.15)
-    async def put_large(self, key: str, kib: int) -> None:
+    async def put_large(self, key: str, kib: int) -> Message | None:
         request = self._put(key)
         request.value = request.value.ljust(kib * KIB, PADDING.encode())
-        await self._call(request)
+        return await self._call(request)
 
     @means("replaces {key}", 3)
     async def replace(self, key: str) -> None:

@@ -15,6 +15,10 @@ OUTAGE_S = 8.0
 library pings it at most every 6 s, and waits 2 s for the answer."""
 DELAY_S = 0.3
 """How long a call may take once that time has passed."""
+SLOW_DELAY_S = 2.0
+"""The same while a path is slow. Slow progress is progress, so nobody has to avoid that path."""
+LARGE_KIB = 3
+"""More than one packet."""
 SHORT_TTL_S, LONG_TTL_S = 2, 20
 
 
@@ -27,6 +31,8 @@ class DemandingClient(CoordinatingClient):
         await self.watch_past(key, back=0)
         calls = {
             "put": (lambda: self.put("a"), 0),
+            "large put": (lambda: self.put_large("b", LARGE_KIB), 0),
+            "large get": (lambda: self.get("b"), 0),
             "linearizable get": (lambda: self.get("a"), 0),
             "read at a revision": (lambda: self._call(rpc.RangeRequest(key=b"a", revision=self._ago(1))), 0),
             "watch": (lambda: self._sees_own_put(key), 0),
@@ -55,7 +61,7 @@ class DemandingClient(CoordinatingClient):
             longest_s = max(longest_s, took_s)
             await trio.sleep(PAUSE_S)
         self.story.tell(f"{self.name}: the longest wait for a {kind} was {longest_s:.1f} s")
-        if took_s > DELAY_S:
+        if took_s > (SLOW_DELAY_S if self.cluster.network.has_slow_path else DELAY_S):
             self.story.fail(f"a {kind} stays slow", f"{self.name}: {took_s:.1f} s")
         return None
 

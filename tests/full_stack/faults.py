@@ -1,5 +1,6 @@
 """Temporary faults of a machine."""
 
+import re
 from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import product
@@ -10,7 +11,7 @@ from raftd.watch.publisher import Publisher
 from tests.full_stack.addresses import CLIENTS, MACHINES, NODE_NAMES, UPLOADER, host_of, peer_url_of
 from tests.full_stack.cluster import Cluster, Server
 from tests.full_stack.lost_disks import LostDisks
-from tests.full_stack.system.network import Link
+from tests.full_stack.system.network import Link, Trouble
 from tests.full_stack.vocabulary import PROXIES, SCRIPTED, means
 from tests.histories.records import Jump
 
@@ -102,6 +103,15 @@ class Faults:
         for link in self._both_ways(server, others):
             link.delay_s = ms / 1000
             self._cure_after(seconds, partial(setattr, link, "delay_s", 0.0))
+
+    @means("finds the path {path} {trouble} for {seconds} s", feature=SCRIPTED)
+    def break_path(self, server: Server, path: str, trouble: str, seconds: float) -> None:
+        """`p1>n1:2379` is what p1 sends on its connections to that port, and `p1<n1:2379` what comes back."""
+        source, direction, target, port = re.fullmatch(r"(.+)([<>])(.+):(\d+)", path).groups()
+        network = self._cluster.network
+        broken = network.path(host_of(source), f"{host_of(target)}:{port}", is_back=direction == "<")
+        network.set_trouble(broken, Trouble(trouble))
+        self._cure_after(seconds, partial(network.set_trouble, broken, None))
 
     @means("loses its connections", 2)
     def reset(self, server: Server) -> None:

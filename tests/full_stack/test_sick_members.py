@@ -35,4 +35,4 @@ set MAX_UNFLUSHED_ROWS 20
 def test_all_calls_go_on(tmp_path, ailment, leader):
     (tmp_path / "story").write_text(STORY.format(leader=leader, ailment=AILMENTS[ailment]))
     story = simulate("--replay", tmp_path / "story")
-    assert story.count("the longest wait") == 12
+    assert story.count("the longest wait") == 16

@@ -41,6 +41,8 @@ BLANKS = {
     "token": ("first", "first", "missing"),
     "password": ("current", "first", "empty"),
     "way": ("in-a-block", "on-a-given-lease", "twice-on-one-lease", "without-a-block"),
+    "path": ("n1>n2:2380", "n1<n2:2380"),
+    "trouble": ("cut", "refused", "slow", "small-only"),
     "hours": (1, 7, 13, 13, 25, 25, 24 * 7),
 }
 """What random scripts fill in. Other scripts may have any value of the same type."""

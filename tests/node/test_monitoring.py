@@ -25,7 +25,7 @@ async def test_a_serving_node_is_ready_and_counts(tmp_path: Path) -> None:
         async with pages(leader) as address, pages(follower) as of_follower:
             assert (await get(address, "/readyz?verbose")).text == (
                 "[+]progress ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]data_corruption ok\n"
-                "[+]joined ok\n[+]not_standing_aside ok\n[+]not_stopping ok\nok\n"
+                "[+]network_paths ok\n[+]joined ok\n[+]not_standing_aside ok\n[+]not_stopping ok\nok\n"
             )
             assert (await get(of_follower, "/readyz")).status == 200
             await until(

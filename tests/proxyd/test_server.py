@@ -47,7 +47,8 @@ async def test_readiness_and_metrics_over_http() -> None:
         address = proxy.monitoring_address
         assert (await get(address, "/livez?verbose")).text == "[+]progress ok\nok\n"
         assert (await get(address, "/readyz?verbose")).text == (
-            "[+]progress ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]not_stopping ok\nok\n"
+            "[+]progress ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]network_paths ok\n"
+            "[+]not_stopping ok\nok\n"
         )
         text = (await get(address, "/metrics")).text
         for line in (

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from clientctl.arguments.endpoints import parse_endpoint
+from clientctl.cli.admin.broken_paths import ailment_in, broken_paths, has_broken_path
 from clientctl.cli.output.streams import plain_reason
 from clientctl.tools.members.steps import MemberState
 from clientctl.tools.members.survey import LAGGING_ENTRIES, Survey
@@ -49,6 +50,10 @@ _NO_NODE: Final = Problem(
 
 def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
     problems = list(_endpoints(survey))
+    problems += map(Problem._make, broken_paths(survey))
+    if not survey.members and any(map(ailment_in, survey.failures.values())):
+        summary = "The other members serve in its place: give them as --endpoints to check the cluster."
+        return Diagnosis(summary, -1, problems)
     if not survey.members:
         return Diagnosis("The cluster's state is unknown.", -1, [*problems, _NO_NODE])
     if mixed := list(_mixed_clusters(survey)):
@@ -107,7 +112,11 @@ def _endpoints(survey: Survey) -> Iterator[Problem]:
     """Yield the endpoints that failed, except those of members, which have their own lines."""
     of_members = {parse_endpoint(url) for member in survey.members for url in member.client_urls}
     for endpoint, reason in sorted(survey.failures.items()):
-        if parse_endpoint(endpoint) not in of_members:
+        if parse_endpoint(endpoint) in of_members:
+            continue
+        if ailment := ailment_in(reason):
+            yield Problem(endpoint, f"{ailment}, so it serves no clients", _CURE)
+        else:
             problem = f"does not answer ({plain_reason(reason)})"
             yield Problem(endpoint, problem, "start it, or correct the endpoints")
 
@@ -189,9 +198,9 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
     elif survey.stands_aside(member.id):
         yield Problem(name, f"{survey.ailment_of(member.id)}, so it serves no clients", _CURE)
     elif report is None and behind is not None:
-        yield Problem(
-            name, "replicates, but does not answer clients", "check its client port and certificate"
-        )
+        ports = ", ".join(map(parse_endpoint, member.client_urls))
+        remedy = f"check the path from this machine to its client port, {ports}, and its certificate"
+        yield Problem(name, "replicates, but does not answer clients", remedy)
     elif report is None:
         yield _silent(survey, name)
     elif survey.has_hung_disk(member.id):
@@ -205,7 +214,11 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
         yield Problem(
             name, f"is {behind} entries behind", "wait; if this lasts, check its disk, CPU and network"
         )
-    elif cut := [survey.name_of(it) for it in report.node.disconnected if _follows(survey, it)]:
+    elif cut := [
+        survey.name_of(it)
+        for it in report.node.disconnected
+        if _follows(survey, it) and not has_broken_path(survey, member.id, it)
+    ]:
         yield Problem(name, f"cannot reach {', '.join(cut)}", "check the network between their peer ports")
     if report is not None and report.node.unlisted:
         problem = (

@@ -36,9 +36,9 @@ def _doctor(settings: Settings, no_backup: bool) -> int:
     as an endpoint. Without endpoints and certificates, it takes those that `setup` has written in ./certs or
     /etc/raftd/certs, or else this machine's.
     """
+    from clientctl.cli.admin.broken_paths import survey_with_paths
     from clientctl.cli.admin.diagnosis import diagnose
     from clientctl.cli.output import replies
-    from clientctl.tools.members.survey import survey
 
     refuse_formats(settings, "table", "fields", "protobuf")
     # On Windows, any user may create a folder \etc.
@@ -46,7 +46,7 @@ def _doctor(settings: Settings, no_backup: bool) -> int:
     default_file = next((file for file in trusted if os.access(file, os.R_OK)), "")
     settings = settings_of(click.get_current_context(), default_file)
     # Without the user: signing in needs a quorum, or a long wait.
-    found = with_client(settings._replace(user="", password=""), survey)
+    found = with_client(settings._replace(user="", password=""), survey_with_paths)
     found.own_warning = _own_certificate_warning(settings.cert)
     found.own_lists = _own_revocation_lists(settings.cert)
     diagnosis = diagnose(found, expects_backup=not no_backup)

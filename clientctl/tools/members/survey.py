@@ -32,6 +32,8 @@ class Survey:
     """The authorities' current revocation lists, if the caller has them."""
     sources: dict[int, str] = field(default_factory=dict)
     """An endpoint through which each of `nodes` has reported."""
+    loses_large_messages: list[str] = field(default_factory=list)
+    """The endpoints that answer the caller's small messages only."""
     request: ReportRequest = field(default_factory=ReportRequest)
 
     def add(self, endpoint: str, reports: Iterable[ServerReport]) -> None:
@@ -87,10 +89,16 @@ class Survey:
         yield from ((f"proxy {endpoint}", it) for endpoint, it in sorted(self.proxies.items(), key=_first))
 
 
-async def survey(client: Administration, others: Sequence[str] = (), revisions: Sequence[int] = ()) -> Survey:
+async def survey(
+    client: Administration,
+    others: Sequence[str] = (),
+    revisions: Sequence[int] = (),
+    *,
+    probes_paths: bool = False,
+) -> Survey:
     """Ask the endpoints, and then the members on which none of them has reported. If that finds no leader,
     ask at the `others` addresses too. The nodes report the times of `revisions`."""
-    found = Survey(request=ReportRequest(revisions=revisions))
+    found = Survey(request=ReportRequest(revisions=revisions, probes_paths=probes_paths))
     await _ask_all(client, client.endpoints, found)
     unheard = [url for it in found.members if it.id not in found.nodes for url in it.client_urls[:1]]
     await _ask_all(client, unheard, found)

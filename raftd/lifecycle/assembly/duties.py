@@ -9,6 +9,7 @@ from raftd.duties.health_check import HealthCheck
 from raftd.duties.leader_priority import LeaderPriority
 from raftd.duties.leases import Leases
 from raftd.duties.member_changes import MemberChanges
+from raftd.duties.path_check import PathCheck
 from raftd.duties.space_alarm import SpaceAlarm
 from raftd.duties.space_reclamation import SpaceReclamation
 from raftd.duties.timer_advice import TimerAdvice
@@ -46,6 +47,7 @@ class Duties(NamedTuple):
     reporter: Reporter
     reclamation: SpaceReclamation
     priority: LeaderPriority
+    paths: PathCheck
     health_check: HealthCheck
     timer_advice: TimerAdvice
 
@@ -64,6 +66,7 @@ def build_duties(core: Core, dial: Dial) -> Duties:
     alarms = Alarms(node, links, store, space_alarm, compacts=compacts)
     absent, times = AbsentNodes(configuration, core.membership, links, dial), RevisionTimes(node)
     priority = LeaderPriority(node, links, configuration.leader_priority, timeout_ms)
+    paths = PathCheck(node, links, timeout_ms)
     return Duties(
         compactor=compactor,
         leases=leases,
@@ -93,6 +96,7 @@ def build_duties(core: Core, dial: Dial) -> Duties:
             defragment_after_s=configuration.auto_defrag_after_s,
         ),
         priority=priority,
-        health_check=HealthCheck(node, links, alarms, priority),
+        paths=paths,
+        health_check=HealthCheck(node, paths, alarms, priority),
         timer_advice=TimerAdvice(links, store.log.commits, timeout_ms),
     )

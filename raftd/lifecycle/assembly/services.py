@@ -24,6 +24,7 @@ from raftd.services.locks.election import Election
 from raftd.services.locks.lock import Lock
 from raftd.services.locks.wait_queue import KeyQueues
 from raftd.services.peer import MemberParts
+from raftd.services.session_relay import SessionRelay
 from raftd.services.session_stream import SessionStreams
 from raftd.services.session_writes import SessionWrites
 from raftd.services.unary import Unary
@@ -104,6 +105,7 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
             comparison=duties.comparison,
             sessions=calls.streams,
             reclamation=duties.reclamation,
+            paths=duties.paths,
         ),
         metrics=_metrics(core, duties, security),
         members=members,
@@ -123,10 +125,12 @@ def _calls(core: Core, duties: Duties) -> _Calls:
         membership=core.membership,
         quota=quota,
         compactor=duties.compactor,
+        new_relay=partial(SessionRelay, node, core.links, duties.paths),
     )
     session_writes = SessionWrites(
         node=node, links=core.links, writes=writes, streams=streams, headers=headers
     )
+    duties.paths.forwarders[session_writes.count_replies] = None
     gets = UnaryGets(
         node=node,
         writes=writes,
@@ -180,6 +184,7 @@ def _operator_services(
         certificates=security,
         backup_age=backup_age,
         node_report=duties.reporter.report,
+        broken_paths=core.links.broken_paths,
     )
     maintenance = Maintenance(
         node=node,

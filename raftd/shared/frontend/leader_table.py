@@ -18,6 +18,7 @@ from raftd.shared.tasks.containment import failing_tasks
 from raftd.shared.tasks.event_loop import untested_trio
 from raftd.shared.tls.daemon_certificates import DaemonCertificates
 from raftd.shared.transport.call import Call
+from raftd.shared.transport.client.path_probe import PROBE_BYTES
 from raftd.shared.transport.service import Service
 
 
@@ -51,6 +52,8 @@ class TableFrontend(ABC):
                 await changed.wait()
 
     async def counters(self, request: CountersRequest, call: Call) -> CountersReply:
+        if request.padding:
+            return CountersReply(padding=request.padding[:PROBE_BYTES])
         return CountersReply(counters=self._counters())
 
     async def report(self, request: table_pb2.ReportRequest, call: Call) -> table_pb2.ReportReply:

@@ -23,6 +23,7 @@ from raftd.shared.gateway.routes import Route
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.tls.limits import CERTIFICATES_POLL_S
 from raftd.shared.transport.local_calls import AwaitedCall, log_unexpected
+from raftd.shared.transport.server.active_calls import STOPPING_TEXT
 from raftd.shared.transport.server.asgi import Receive, Scope, Send
 from raftd.shared.transport.server.call_counters import Traffic
 
@@ -38,7 +39,6 @@ PARSER_THREADS: Final = 2
 """They share the GIL, so the second one only keeps other bodies from waiting for a very large one."""
 _WRONG_METHOD: Final = errors.Error(errors.UNIMPLEMENTED, "Method Not Allowed")
 _NO_V2: Final = "etcd's v2 API is not served; use a client for v3\n"
-_STOPPING: Final = errors.Error(errors.UNAVAILABLE, "the server is stopping")
 
 
 class Gateway:
@@ -61,12 +61,13 @@ class Gateway:
         self._health = health
         self._stopping = trio.Event()
         self._grace_s = 0.0
+        self._stop_reason = STOPPING_TEXT
         self._renderer = Renderer()
         self._parsers = trio.CapacityLimiter(PARSER_THREADS)
 
-    def stop(self, grace_s: float) -> None:
+    def stop(self, grace_s: float, reason: str = STOPPING_TEXT) -> None:
         """End streams now and other calls after `grace_s`, as the gRPC server does."""
-        self._grace_s = grace_s
+        self._grace_s, self._stop_reason = grace_s, reason
         self._stopping.set()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -203,7 +204,7 @@ class Gateway:
         await self._stopping.wait()
         if not route.method.is_open_ended:
             await trio.sleep(self._grace_s)
-        raise _STOPPING.status()
+        raise Status(errors.UNAVAILABLE, self._stop_reason)
 
 
 async def _end_when_unauthorized(exchange: Exchange, route: Route) -> None:

@@ -70,6 +70,70 @@ class Batch(_message.Message):
 Global___Batch: _TypeAlias = Batch  # noqa: Y015
 
 @_typing.final
+class PathState(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TERM_FIELD_NUMBER: _builtins.int
+    LACKING_INDEX_FIELD_NUMBER: _builtins.int
+    COMMAND_BYTES_FIELD_NUMBER: _builtins.int
+    IS_DISPENSABLE_FIELD_NUMBER: _builtins.int
+    IS_BROKEN_FIELD_NUMBER: _builtins.int
+    REACHED_FIELD_NUMBER: _builtins.int
+    PASSES_PROBE_FIELD_NUMBER: _builtins.int
+    term: _builtins.int
+    lacking_index: _builtins.int
+    """From the leader: the first entry that the follower has not acknowledged, if that has lasted for a while."""
+    command_bytes: _builtins.int
+    """From the leader: the bytes that have arrived on the follower's open Commands streams."""
+    is_dispensable: _builtins.bool
+    """From the leader: the follower's path is broken, and a majority makes progress without it."""
+    is_broken: _builtins.bool
+    """From the follower: it gets no entries, its writes do not get through, or it cannot dial the leader."""
+    passes_probe: _builtins.bool
+    """From the leader to such a follower: its last probe of the follower's port has got through."""
+    @_builtins.property
+    def reached(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """From such a follower: the other voters with which it can exchange large messages."""
+
+    def __init__(
+        self,
+        *,
+        term: _builtins.int = ...,
+        lacking_index: _builtins.int = ...,
+        command_bytes: _builtins.int = ...,
+        is_dispensable: _builtins.bool = ...,
+        is_broken: _builtins.bool = ...,
+        reached: _abc.Iterable[_builtins.int] | None = ...,
+        passes_probe: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["command_bytes", b"command_bytes", "is_broken", b"is_broken", "is_dispensable", b"is_dispensable", "lacking_index", b"lacking_index", "passes_probe", b"passes_probe", "reached", b"reached", "term", b"term"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PathState: _TypeAlias = PathState  # noqa: Y015
+
+@_typing.final
+class Padding(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PADDING_FIELD_NUMBER: _builtins.int
+    padding: _builtins.bytes
+    def __init__(
+        self,
+        *,
+        padding: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["padding", b"padding"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Padding: _TypeAlias = Padding  # noqa: Y015
+
+@_typing.final
 class SnapshotRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _message_classes.POOL.AddSerializedFile(b'\n\x11proto/table.proto\x12\x0braftd.table\"\x13\n\x11WatchTableRequest\"w\n\x0bTableMember\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x13\n\x0b\x63lient_urls\x18\x03 \x03(\t\x12\x11\n\tpeer_urls\x18\x04 \x03(\t\x12\x15\n\rexpected_name\x18\x05 \x01(\t\x12\x0f\n\x07joining\x18\x06 \x01(\x08\".\n\nTableAlarm\x12\x11\n\tmember_id\x18\x01 \x01(\x04\x12\r\n\x05\x61larm\x18\x02 \x01(\x05\"6\n\x0bTableAlarms\x12\'\n\x06raised\x18\x01 \x03(\x0b\x32\x17.raftd.table.TableAlarm\"-\n\tTableFork\x12\x0e\n\x06parent\x18\x01 \x01(\x04\x12\x10\n\x08revision\x18\x02 \x01(\x03\"9\n\x0cTableHistory\x12)\n\tancestors\x18\x01 \x03(\x0b\x32\x16.raftd.table.TableFork\"\xa1\x03\n\x0bTableUpdate\x12\x12\n\ncluster_id\x18\x01 \x01(\x04\x12\x11\n\tmember_id\x18\x02 \x01(\x04\x12\x0c\n\x04term\x18\x03 \x01(\x04\x12\x0e\n\x06leader\x18\x04 \x01(\x04\x12\x14\n\x0c\x63ommit_index\x18\x05 \x01(\x04\x12\x15\n\rapplied_index\x18\x06 \x01(\x04\x12\x10\n\x08revision\x18\x07 \x01(\x03\x12)\n\x07members\x18\x08 \x03(\x0b\x32\x18.raftd.table.TableMember\x12\x0f\n\x07leaving\x18\t \x01(\x08\x12\x1b\n\x13\x65lection_timeout_ms\x18\n \x01(\r\x12\x1a\n\x12\x63ompacted_revision\x18\x0b \x01(\x03\x12\x15\n\rmembers_index\x18\x0c \x01(\x04\x12\x0e\n\x06policy\x18\r \x01(\x04\x12*\n\x07history\x18\x0e \x01(\x0b\x32\x19.raftd.table.TableHistory\x12\x1c\n\x14quorum_round_trip_us\x18\x1e \x01(\r\x12(\n\x06\x61larms\x18\x14 \x01(\x0b\x32\x18.raftd.table.TableAlarms\"\x11\n\x0f\x43ountersRequest\"|\n\rCountersReply\x12:\n\x08\x63ounters\x18\x01 \x03(\x0b\x32(.raftd.table.CountersReply.CountersEntry\x1a/\n\rCountersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"\"\n\rReportRequest\x12\x11\n\trevisions\x18\x01 \x03(\x03\"9\n\x0bReportReply\x12*\n\x07servers\x18\x01 \x03(\x0b\x32\x19.raftd.table.ServerReport\"\x94\x03\n\x0cServerReport\x12\x0f\n\x07release\x18\x01 \x01(\t\x12\x10\n\x08warnings\x18\x02 \x03(\t\x12\x1a\n\rbackup_age_ms\x18\x03 \x01(\x04H\x00\x88\x01\x01\x12\x1c\n\x14\x62\x61\x63kup_report_age_ms\x18\x06 \x01(\x04\x12\'\n\x05table\x18\x04 \x01(\x0b\x32\x18.raftd.table.TableUpdate\x12%\n\x04node\x18\x05 \x01(\x0b\x32\x17.raftd.table.NodeReport\x12\x35\n\x10revocation_lists\x18\n \x03(\x0b\x32\x1b.raftd.table.RevocationList\x12\x42\n\rfailing_tasks\x18\x14 \x03(\x0b\x32+.raftd.table.ServerReport.FailingTasksEntry\x12\x15\n\runtested_trio\x18\x1e \x01(\t\x1a\x33\n\x11\x46\x61ilingTasksEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x42\x10\n\x0e_backup_age_ms\"C\n\x0eRevocationList\x12\x0e\n\x06issuer\x18\x01 \x01(\x0c\x12\x10\n\x08issued_s\x18\x02 \x01(\x03\x12\x0f\n\x07\x65ntries\x18\x03 \x01(\r\"\xcc\x07\n\nNodeReport\x12\x10\n\x08learners\x18\x01 \x03(\x04\x12\x0f\n\x07joining\x18\x02 \x03(\x04\x12\x14\n\x0c\x64isconnected\x18\x03 \x03(\x04\x12\x42\n\x0e\x65ntries_behind\x18\x04 \x03(\x0b\x32*.raftd.table.NodeReport.EntriesBehindEntry\x12\x10\n\x08unlisted\x18\x05 \x03(\t\x12\x15\n\rround_trip_us\x18\x06 \x01(\r\x12\x0f\n\x07sync_us\x18\x07 \x01(\r\x12\x1c\n\x14\x61\x64vised_heartbeat_ms\x18\x08 \x01(\r\x12#\n\x1b\x61\x64vised_election_timeout_ms\x18\t \x01(\r\x12\x12\n\nused_bytes\x18\n \x01(\x04\x12\x16\n\x0eheadroom_bytes\x18\x0b \x01(\x03\x12\x1e\n\x16missing_for_copy_bytes\x18\x0c \x01(\x04\x12\x1c\n\x14growth_bytes_per_day\x18\r \x01(\x03\x12\x1b\n\x13\x63ompacts_when_short\x18\x0e \x01(\x08\x12\x11\n\tlast_term\x18\x0f \x01(\x04\x12\x12\n\nlast_index\x18\x10 \x01(\x04\x12\x12\n\nsyncing_ms\x18\x1e \x01(\x04\x12\x16\n\x0e\x63ontradictions\x18\x1f \x03(\t\x12\x37\n\x08\x64\x65\x63lared\x18  \x03(\x0b\x32%.raftd.table.NodeReport.DeclaredEntry\x12\x33\n\x06\x61\x62sent\x18( \x03(\x0b\x32#.raftd.table.NodeReport.AbsentEntry\x12\x45\n\x10revision_times_s\x18) \x03(\x0b\x32+.raftd.table.NodeReport.RevisionTimesSEntry\x12\x37\n\x08\x61ilments\x18\x32 \x03(\x0b\x32%.raftd.table.NodeReport.AilmentsEntry\x1a\x34\n\x12\x45ntriesBehindEntry\x12\x0b\n\x03key\x18\x01 \x01(\x04\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x1a/\n\rDeclaredEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a-\n\x0b\x41\x62sentEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x1a\x35\n\x13RevisionTimesSEntry\x12\x0b\n\x03key\x18\x01 \x01(\x03\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\x1a/\n\rAilmentsEntry\x12\x0b\n\x03key\x18\x01 \x01(\x04\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x32\xd8\x01\n\x0bLeaderTable\x12\x43\n\x05Watch\x12\x1e.raftd.table.WatchTableRequest\x1a\x18.raftd.table.TableUpdate0\x01\x12\x44\n\x08\x43ounters\x12\x1c.raftd.table.CountersRequest\x1a\x1a.raftd.table.CountersReply\x12>\n\x06Report\x12\x1a.raftd.table.ReportRequest\x1a\x18.raftd.table.ReportReplyb\x06proto3')
+DESCRIPTOR = _message_classes.POOL.AddSerializedFile(b'\n\x11proto/table.proto\x12\x0braftd.table\"\x13\n\x11WatchTableRequest\"w\n\x0bTableMember\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x13\n\x0b\x63lient_urls\x18\x03 \x03(\t\x12\x11\n\tpeer_urls\x18\x04 \x03(\t\x12\x15\n\rexpected_name\x18\x05 \x01(\t\x12\x0f\n\x07joining\x18\x06 \x01(\x08\".\n\nTableAlarm\x12\x11\n\tmember_id\x18\x01 \x01(\x04\x12\r\n\x05\x61larm\x18\x02 \x01(\x05\"6\n\x0bTableAlarms\x12\'\n\x06raised\x18\x01 \x03(\x0b\x32\x17.raftd.table.TableAlarm\"-\n\tTableFork\x12\x0e\n\x06parent\x18\x01 \x01(\x04\x12\x10\n\x08revision\x18\x02 \x01(\x03\"9\n\x0cTableHistory\x12)\n\tancestors\x18\x01 \x03(\x0b\x32\x16.raftd.table.TableFork\"\xa1\x03\n\x0bTableUpdate\x12\x12\n\ncluster_id\x18\x01 \x01(\x04\x12\x11\n\tmember_id\x18\x02 \x01(\x04\x12\x0c\n\x04term\x18\x03 \x01(\x04\x12\x0e\n\x06leader\x18\x04 \x01(\x04\x12\x14\n\x0c\x63ommit_index\x18\x05 \x01(\x04\x12\x15\n\rapplied_index\x18\x06 \x01(\x04\x12\x10\n\x08revision\x18\x07 \x01(\x03\x12)\n\x07members\x18\x08 \x03(\x0b\x32\x18.raftd.table.TableMember\x12\x0f\n\x07leaving\x18\t \x01(\x08\x12\x1b\n\x13\x65lection_timeout_ms\x18\n \x01(\r\x12\x1a\n\x12\x63ompacted_revision\x18\x0b \x01(\x03\x12\x15\n\rmembers_index\x18\x0c \x01(\x04\x12\x0e\n\x06policy\x18\r \x01(\x04\x12*\n\x07history\x18\x0e \x01(\x0b\x32\x19.raftd.table.TableHistory\x12\x1c\n\x14quorum_round_trip_us\x18\x1e \x01(\r\x12(\n\x06\x61larms\x18\x14 \x01(\x0b\x32\x18.raftd.table.TableAlarms\"\"\n\x0f\x43ountersRequest\x12\x0f\n\x07padding\x18\x01 \x01(\x0c\"\x8d\x01\n\rCountersReply\x12:\n\x08\x63ounters\x18\x01 \x03(\x0b\x32(.raftd.table.CountersReply.CountersEntry\x12\x0f\n\x07padding\x18\x02 \x01(\x0c\x1a/\n\rCountersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"8\n\rReportRequest\x12\x11\n\trevisions\x18\x01 \x03(\x03\x12\x14\n\x0cprobes_paths\x18\x02 \x01(\x08\"9\n\x0bReportReply\x12*\n\x07servers\x18\x01 \x03(\x0b\x32\x19.raftd.table.ServerReport\"\xc3\x03\n\x0cServerReport\x12\x0f\n\x07release\x18\x01 \x01(\t\x12\x10\n\x08warnings\x18\x02 \x03(\t\x12\x1a\n\rbackup_age_ms\x18\x03 \x01(\x04H\x00\x88\x01\x01\x12\x1c\n\x14\x62\x61\x63kup_report_age_ms\x18\x06 \x01(\x04\x12\'\n\x05table\x18\x04 \x01(\x0b\x32\x18.raftd.table.TableUpdate\x12%\n\x04node\x18\x05 \x01(\x0b\x32\x17.raftd.table.NodeReport\x12\x35\n\x10revocation_lists\x18\n \x03(\x0b\x32\x1b.raftd.table.RevocationList\x12\x42\n\rfailing_tasks\x18\x14 \x03(\x0b\x32+.raftd.table.ServerReport.FailingTasksEntry\x12\x15\n\runtested_trio\x18\x1e \x01(\t\x12-\n\x0c\x62roken_paths\x18< \x03(\x0b\x32\x17.raftd.table.BrokenPath\x1a\x33\n\x11\x46\x61ilingTasksEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x42\x10\n\x0e_backup_age_ms\"W\n\nBrokenPath\x12\x11\n\tmember_id\x18\x01 \x01(\x04\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12%\n\x05\x66\x61ult\x18\x03 \x01(\x0e\x32\x16.raftd.table.PathFault\"C\n\x0eRevocationList\x12\x0e\n\x06issuer\x18\x01 \x01(\x0c\x12\x10\n\x08issued_s\x18\x02 \x01(\x03\x12\x0f\n\x07\x65ntries\x18\x03 \x01(\r\"\xcc\x07\n\nNodeReport\x12\x10\n\x08learners\x18\x01 \x03(\x04\x12\x0f\n\x07joining\x18\x02 \x03(\x04\x12\x14\n\x0c\x64isconnected\x18\x03 \x03(\x04\x12\x42\n\x0e\x65ntries_behind\x18\x04 \x03(\x0b\x32*.raftd.table.NodeReport.EntriesBehindEntry\x12\x10\n\x08unlisted\x18\x05 \x03(\t\x12\x15\n\rround_trip_us\x18\x06 \x01(\r\x12\x0f\n\x07sync_us\x18\x07 \x01(\r\x12\x1c\n\x14\x61\x64vised_heartbeat_ms\x18\x08 \x01(\r\x12#\n\x1b\x61\x64vised_election_timeout_ms\x18\t \x01(\r\x12\x12\n\nused_bytes\x18\n \x01(\x04\x12\x16\n\x0eheadroom_bytes\x18\x0b \x01(\x03\x12\x1e\n\x16missing_for_copy_bytes\x18\x0c \x01(\x04\x12\x1c\n\x14growth_bytes_per_day\x18\r \x01(\x03\x12\x1b\n\x13\x63ompacts_when_short\x18\x0e \x01(\x08\x12\x11\n\tlast_term\x18\x0f \x01(\x04\x12\x12\n\nlast_index\x18\x10 \x01(\x04\x12\x12\n\nsyncing_ms\x18\x1e \x01(\x04\x12\x16\n\x0e\x63ontradictions\x18\x1f \x03(\t\x12\x37\n\x08\x64\x65\x63lared\x18  \x03(\x0b\x32%.raftd.table.NodeReport.DeclaredEntry\x12\x33\n\x06\x61\x62sent\x18( \x03(\x0b\x32#.raftd.table.NodeReport.AbsentEntry\x12\x45\n\x10revision_times_s\x18) \x03(\x0b\x32+.raftd.table.NodeReport.RevisionTimesSEntry\x12\x37\n\x08\x61ilments\x18\x32 \x03(\x0b\x32%.raftd.table.NodeReport.AilmentsEntry\x1a\x34\n\x12\x45ntriesBehindEntry\x12\x0b\n\x03key\x18\x01 \x01(\x04\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x1a/\n\rDeclaredEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a-\n\x0b\x41\x62sentEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x1a\x35\n\x13RevisionTimesSEntry\x12\x0b\n\x03key\x18\x01 \x01(\x03\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\x1a/\n\rAilmentsEntry\x12\x0b\n\x03key\x18\x01 \x01(\x04\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01*F\n\tPathFault\x12\x0c\n\x08NO_FAULT\x10\x00\x12\x11\n\rNO_CONNECTION\x10\x01\x12\x18\n\x14LOSES_LARGE_MESSAGES\x10\x02\x32\xd8\x01\n\x0bLeaderTable\x12\x43\n\x05Watch\x12\x1e.raftd.table.WatchTableRequest\x1a\x18.raftd.table.TableUpdate0\x01\x12\x44\n\x08\x43ounters\x12\x1c.raftd.table.CountersRequest\x1a\x1a.raftd.table.CountersReply\x12>\n\x06Report\x12\x1a.raftd.table.ReportRequest\x1a\x18.raftd.table.ReportReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -45,6 +45,8 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_NODEREPORT_REVISIONTIMESSENTRY']._serialized_options = b'8\001'
   _globals['_NODEREPORT_AILMENTSENTRY']._loaded_options = None
   _globals['_NODEREPORT_AILMENTSENTRY']._serialized_options = b'8\001'
+  _globals['_PATHFAULT']._serialized_start=2690
+  _globals['_PATHFAULT']._serialized_end=2760
   _globals['_WATCHTABLEREQUEST']._serialized_start=34
   _globals['_WATCHTABLEREQUEST']._serialized_end=53
   _globals['_TABLEMEMBER']._serialized_start=55
@@ -60,33 +62,35 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_TABLEUPDATE']._serialized_start=387
   _globals['_TABLEUPDATE']._serialized_end=804
   _globals['_COUNTERSREQUEST']._serialized_start=806
-  _globals['_COUNTERSREQUEST']._serialized_end=823
-  _globals['_COUNTERSREPLY']._serialized_start=825
-  _globals['_COUNTERSREPLY']._serialized_end=949
-  _globals['_COUNTERSREPLY_COUNTERSENTRY']._serialized_start=902
-  _globals['_COUNTERSREPLY_COUNTERSENTRY']._serialized_end=949
-  _globals['_REPORTREQUEST']._serialized_start=951
-  _globals['_REPORTREQUEST']._serialized_end=985
-  _globals['_REPORTREPLY']._serialized_start=987
-  _globals['_REPORTREPLY']._serialized_end=1044
-  _globals['_SERVERREPORT']._serialized_start=1047
-  _globals['_SERVERREPORT']._serialized_end=1451
-  _globals['_SERVERREPORT_FAILINGTASKSENTRY']._serialized_start=1382
-  _globals['_SERVERREPORT_FAILINGTASKSENTRY']._serialized_end=1433
-  _globals['_REVOCATIONLIST']._serialized_start=1453
-  _globals['_REVOCATIONLIST']._serialized_end=1520
-  _globals['_NODEREPORT']._serialized_start=1523
-  _globals['_NODEREPORT']._serialized_end=2495
-  _globals['_NODEREPORT_ENTRIESBEHINDENTRY']._serialized_start=2243
-  _globals['_NODEREPORT_ENTRIESBEHINDENTRY']._serialized_end=2295
-  _globals['_NODEREPORT_DECLAREDENTRY']._serialized_start=2297
-  _globals['_NODEREPORT_DECLAREDENTRY']._serialized_end=2344
-  _globals['_NODEREPORT_ABSENTENTRY']._serialized_start=2346
-  _globals['_NODEREPORT_ABSENTENTRY']._serialized_end=2391
-  _globals['_NODEREPORT_REVISIONTIMESSENTRY']._serialized_start=2393
-  _globals['_NODEREPORT_REVISIONTIMESSENTRY']._serialized_end=2446
-  _globals['_NODEREPORT_AILMENTSENTRY']._serialized_start=2448
-  _globals['_NODEREPORT_AILMENTSENTRY']._serialized_end=2495
-  _globals['_LEADERTABLE']._serialized_start=2498
-  _globals['_LEADERTABLE']._serialized_end=2714
+  _globals['_COUNTERSREQUEST']._serialized_end=840
+  _globals['_COUNTERSREPLY']._serialized_start=843
+  _globals['_COUNTERSREPLY']._serialized_end=984
+  _globals['_COUNTERSREPLY_COUNTERSENTRY']._serialized_start=937
+  _globals['_COUNTERSREPLY_COUNTERSENTRY']._serialized_end=984
+  _globals['_REPORTREQUEST']._serialized_start=986
+  _globals['_REPORTREQUEST']._serialized_end=1042
+  _globals['_REPORTREPLY']._serialized_start=1044
+  _globals['_REPORTREPLY']._serialized_end=1101
+  _globals['_SERVERREPORT']._serialized_start=1104
+  _globals['_SERVERREPORT']._serialized_end=1555
+  _globals['_SERVERREPORT_FAILINGTASKSENTRY']._serialized_start=1486
+  _globals['_SERVERREPORT_FAILINGTASKSENTRY']._serialized_end=1537
+  _globals['_BROKENPATH']._serialized_start=1557
+  _globals['_BROKENPATH']._serialized_end=1644
+  _globals['_REVOCATIONLIST']._serialized_start=1646
+  _globals['_REVOCATIONLIST']._serialized_end=1713
+  _globals['_NODEREPORT']._serialized_start=1716
+  _globals['_NODEREPORT']._serialized_end=2688
+  _globals['_NODEREPORT_ENTRIESBEHINDENTRY']._serialized_start=2436
+  _globals['_NODEREPORT_ENTRIESBEHINDENTRY']._serialized_end=2488
+  _globals['_NODEREPORT_DECLAREDENTRY']._serialized_start=2490
+  _globals['_NODEREPORT_DECLAREDENTRY']._serialized_end=2537
+  _globals['_NODEREPORT_ABSENTENTRY']._serialized_start=2539
+  _globals['_NODEREPORT_ABSENTENTRY']._serialized_end=2584
+  _globals['_NODEREPORT_REVISIONTIMESSENTRY']._serialized_start=2586
+  _globals['_NODEREPORT_REVISIONTIMESSENTRY']._serialized_end=2639
+  _globals['_NODEREPORT_AILMENTSENTRY']._serialized_start=2641
+  _globals['_NODEREPORT_AILMENTSENTRY']._serialized_end=2688
+  _globals['_LEADERTABLE']._serialized_start=2763
+  _globals['_LEADERTABLE']._serialized_end=2979
 # @@protoc_insertion_point(module_scope)

@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -17,6 +18,23 @@ else:
     from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
 DESCRIPTOR: _descriptor.FileDescriptor
+
+class _PathFault:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _PathFaultEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_PathFault.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    NO_FAULT: _PathFault.ValueType  # 0
+    NO_CONNECTION: _PathFault.ValueType  # 1
+    LOSES_LARGE_MESSAGES: _PathFault.ValueType  # 2
+
+class PathFault(_PathFault, metaclass=_PathFaultEnumTypeWrapper): ...
+
+NO_FAULT: PathFault.ValueType  # 0
+NO_CONNECTION: PathFault.ValueType  # 1
+LOSES_LARGE_MESSAGES: PathFault.ValueType  # 2
+Global___PathFault: _TypeAlias = PathFault  # noqa: Y015
 
 @_typing.final
 class WatchTableRequest(_message.Message):
@@ -248,12 +266,17 @@ Global___TableUpdate: _TypeAlias = TableUpdate  # noqa: Y015
 class CountersRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    PADDING_FIELD_NUMBER: _builtins.int
+    padding: _builtins.bytes
+    """To test a path: the reply then has up to 12 KiB of these bytes instead of the counters."""
     def __init__(
         self,
+        *,
+        padding: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["padding", b"padding"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -284,16 +307,19 @@ class CountersReply(_message.Message):
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     COUNTERS_FIELD_NUMBER: _builtins.int
+    PADDING_FIELD_NUMBER: _builtins.int
+    padding: _builtins.bytes
     @_builtins.property
     def counters(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]: ...
     def __init__(
         self,
         *,
         counters: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        padding: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["counters", b"counters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["counters", b"counters", "padding", b"padding"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -304,6 +330,9 @@ class ReportRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     REVISIONS_FIELD_NUMBER: _builtins.int
+    PROBES_PATHS_FIELD_NUMBER: _builtins.int
+    probes_paths: _builtins.bool
+    """Each server probes its paths to the members, which takes up to 1.5 s."""
     @_builtins.property
     def revisions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The revisions whose times the nodes are to report; they answer for the first 1,000."""
@@ -312,10 +341,11 @@ class ReportRequest(_message.Message):
         self,
         *,
         revisions: _abc.Iterable[_builtins.int] | None = ...,
+        probes_paths: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["revisions", b"revisions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["probes_paths", b"probes_paths", "revisions", b"revisions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -374,6 +404,7 @@ class ServerReport(_message.Message):
     REVOCATION_LISTS_FIELD_NUMBER: _builtins.int
     FAILING_TASKS_FIELD_NUMBER: _builtins.int
     UNTESTED_TRIO_FIELD_NUMBER: _builtins.int
+    BROKEN_PATHS_FIELD_NUMBER: _builtins.int
     release: _builtins.str
     """The version and a digest of the sources. Empty for a node of a release that cannot report."""
     backup_age_ms: _builtins.int
@@ -402,6 +433,10 @@ class ServerReport(_message.Message):
     def failing_tasks(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """The background tasks that keep failing, each with the type of its last error."""
 
+    @_builtins.property
+    def broken_paths(self) -> _containers.RepeatedCompositeFieldContainer[Global___BrokenPath]:
+        """With `probes_paths`: a node's paths to peer ports, or a proxy's to client ports, that do not work."""
+
     def __init__(
         self,
         *,
@@ -414,16 +449,42 @@ class ServerReport(_message.Message):
         revocation_lists: _abc.Iterable[Global___RevocationList] | None = ...,
         failing_tasks: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         untested_trio: _builtins.str = ...,
+        broken_paths: _abc.Iterable[Global___BrokenPath] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "node", b"node", "table", b"table"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_report_age_ms", b"backup_report_age_ms", "failing_tasks", b"failing_tasks", "node", b"node", "release", b"release", "revocation_lists", b"revocation_lists", "table", b"table", "untested_trio", b"untested_trio", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_report_age_ms", b"backup_report_age_ms", "broken_paths", b"broken_paths", "failing_tasks", b"failing_tasks", "node", b"node", "release", b"release", "revocation_lists", b"revocation_lists", "table", b"table", "untested_trio", b"untested_trio", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__backup_age_ms: _TypeAlias = _typing.Literal["backup_age_ms"]  # noqa: Y015
     _WhichOneofArgType__backup_age_ms: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__backup_age_ms) -> _WhichOneofReturnType__backup_age_ms | None: ...
 
 Global___ServerReport: _TypeAlias = ServerReport  # noqa: Y015
+
+@_typing.final
+class BrokenPath(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MEMBER_ID_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    FAULT_FIELD_NUMBER: _builtins.int
+    member_id: _builtins.int
+    address: _builtins.str
+    fault: Global___PathFault.ValueType
+    def __init__(
+        self,
+        *,
+        member_id: _builtins.int = ...,
+        address: _builtins.str = ...,
+        fault: Global___PathFault.ValueType = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "fault", b"fault", "member_id", b"member_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BrokenPath: _TypeAlias = BrokenPath  # noqa: Y015
 
 @_typing.final
 class RevocationList(_message.Message):

@@ -85,5 +85,7 @@ ALLOWED_ROLES: Final[Mapping[str, frozenset[Role]]] = {
         "Alarm",
         "Hash",
         "Reclaim",
+        "Path",
+        "Echo",
     ),
 }

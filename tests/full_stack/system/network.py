@@ -4,7 +4,7 @@ wait until it heals or the sender gives up."""
 import errno
 import os
 import zlib
-from collections import deque
+from collections import defaultdict, deque
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -22,6 +22,8 @@ LATENCY_S = (0.000_1, 0.001)
 RETRANSMISSION_S = 0.2
 PARTIAL_SHARE = 0.02
 """Of so many writes the kernel takes a part only."""
+SMALL_PACKET_BYTES = 1400
+SLOW_PATH_S = 0.1
 PROBES = 3
 """Keepalives within the time after which a silent peer counts as dead."""
 DEAD_AFTER_S = 60
@@ -54,6 +56,27 @@ class Link:
         return self.random.uniform(*LATENCY_S) + self.random.uniform(0, self.delay_s)
 
 
+class Trouble(Enum):
+    CUT = "cut"
+    REFUSED = "refused"
+    SLOW = "slow"
+    SMALL_ONLY = "small-only"
+
+
+@dataclass(eq=False)
+class Path:
+    """One direction of the connections that one machine opens to one port."""
+
+    trouble: Trouble | None = None
+
+    def holds_back(self, content: bytes | Flag, back: "Path") -> bool:
+        """TCP also stalls if its acknowledgements are lost."""
+        is_large = isinstance(content, bytes) and len(content) > SMALL_PACKET_BYTES
+        return Trouble.CUT in (self.trouble, back.trouble) or (
+            self.trouble is Trouble.SMALL_ONLY and is_large
+        )
+
+
 class Network:
     def __init__(self, world: World) -> None:
         self.world = world
@@ -63,6 +86,21 @@ class Network:
         self.digest = 0
         """A checksum of all bytes that have arrived, and of their times."""
         self._links: dict[tuple[str, str], Link] = {}
+        self._paths: defaultdict[tuple[str, str, bool], Path] = defaultdict(Path)
+
+    def path(self, host: str, address: str, *, is_back: bool) -> Path:
+        """Return the path from a machine to an address that it dials, or the way back."""
+        return self._paths[host, address, is_back]
+
+    @property
+    def has_slow_path(self) -> bool:
+        return any(path.trouble is Trouble.SLOW for path in self._paths.values())
+
+    def set_trouble(self, path: Path, trouble: Trouble | None) -> None:
+        path.trouble = trouble
+        for socket in self.sockets if trouble is Trouble.REFUSED else ():
+            if path in (socket.path, socket.peer.path):
+                socket.fail(errno.ECONNRESET)
 
     def link(self, source: str, target: str) -> Link:
         if (source, target) not in self._links:
@@ -79,13 +117,15 @@ class Network:
         process = self.world.running
         there, back = self.link(process.host, host), self.link(host, process.host)
         await trio.sleep(there.latency_s() + back.latency_s())
-        while there.cuts or back.cuts:
+        paths = [self.path(process.host, f"{host}:{port}", is_back=is_back) for is_back in (False, True)]
+        while there.cuts or back.cuts or any(path.trouble is Trouble.CUT for path in paths):
             await trio.sleep(RETRANSMISSION_S)
         listener = self.listeners.get(f"{host}:{port}")
-        if listener is None:
+        if listener is None or any(path.trouble is Trouble.REFUSED for path in paths):
             raise _error(errno.ECONNREFUSED)
         near, far = Socket(self, process, there), Socket(self, listener.process, back)
         near.peer, far.peer = far, near
+        near.path, far.path = paths
         listener.offer(far)
         return near
 
@@ -161,6 +201,7 @@ class Socket(_Endpoint):
     def __init__(self, network: Network, process: Process, link: Link) -> None:
         self.process = process
         self.peer: Socket
+        self.path = Path()
         self._network = network
         self._link = link
         self._port = link.random.getrandbits(32)
@@ -230,6 +271,7 @@ class Socket(_Endpoint):
 
     def _transmit(self, content: bytes | Flag) -> None:
         world, latency_s = self._network.world, self._link.latency_s()
+        latency_s += SLOW_PATH_S * (self.path.trouble is Trouble.SLOW)
         self._outgoing.append(Segment(content, world.now + latency_s))
         if not self._is_sending:
             self._is_sending = True
@@ -241,7 +283,11 @@ class Socket(_Endpoint):
             wait_s = self._outgoing[0].arrives_at - world.now
             if -wait_s > self._dead_after_s:
                 self.fail(errno.ETIMEDOUT)
-            elif wait_s > 0 or self._link.cuts:
+            elif (
+                wait_s > 0
+                or self._link.cuts
+                or self.path.holds_back(self._outgoing[0].content, self.peer.path)
+            ):
                 world.after(wait_s if wait_s > 0 else RETRANSMISSION_S, self._deliver)
                 return
             else:

@@ -7,12 +7,14 @@ import trio
 
 from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.client import Client
+from clientctl.connection.link import LEADER_TABLE
 from clientctl.tools.members.survey import survey
 from raftd.duties.space_alarm import SpaceAlarm
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import MIB
 from raftd.shared.pb import rpc_pb2
+from raftd.shared.pb.table_pb2 import WatchTableRequest
 from raftd.shared.transport.client.channel import connect
 from raftd.store import Store
 from tests.support.http import get
@@ -79,7 +81,11 @@ async def test_a_sick_leader_stands_aside_until_it_has_recovered(tmp_path, full)
         ready = await get(monitoring, "/readyz")
         assert (ready.status, "has a disk that is full" in ready.text) == (503, True)
         assert (await get(monitoring, "/livez")).status == 200
-        assert (await metrics(monitoring))["raftd_nospace"] == 1
+        shown = await metrics(monitoring)
+        assert shown["raftd_nospace"] == shown["raftd_member_standing_aside"] == 1
+        async with Client([sick.address]) as client:
+            (own,) = diagnose(await survey(client), expects_backup=False).problems
+        assert own.problem.startswith("has a disk that is full")
         move = rpc_pb2.MoveLeaderRequest(targetID=sick.node.raft.node_id)
         assert (await refused(leader, MAINTENANCE["MoveLeader"], move))[:2] == errors.BAD_LEADER_TRANSFEREE
         async with Client([leader.address]) as client:
@@ -124,3 +130,13 @@ def test_a_dispensable_member_has_history_compacted_only_if_that_can_cure_it():
         alarm = SpaceAlarm(10_000 * MIB)
         alarm.update(space, is_dispensable=True)
         assert alarm.needs_compaction(space, 0) is may_cure
+
+
+async def test_the_streams_of_a_member_that_stands_aside_end_with_the_reason(tmp_path, full):
+    async with serving(tmp_path, 3) as members:
+        sick, _ = await members.followers()
+        async with sick.channel.stream(LEADER_TABLE["Watch"], WatchTableRequest()) as updates:
+            await updates.receive_all()
+            full.add(sick)
+            with pytest.raises(Status, match=r"has a disk that is full.*stands aside"):
+                await updates.pass_all(lambda _: None)

@@ -29,6 +29,7 @@ from raftd.shared.transport.sockets import REPLIES_READ_BYTES, Socket
 from raftd.shared.transport.stream import StreamEnded
 from raftd.shared.transport.write_coalescing import Output
 
+NO_ANSWER_TEXT: Final = "the server does not answer"
 _LOST: Final = Status(UNAVAILABLE, "the connection was lost")
 
 
@@ -235,7 +236,9 @@ class DialedConnection:
                 self._go_away(event)
             elif kind is Broken:
                 message = _http1_message(data) or event.text
-                self._broken = ConnectionAbortedError(f"the server does not speak HTTP/2: {message}")
+                is_explained = message.startswith("raftd: ")
+                text = message if is_explained else f"the server does not speak HTTP/2: {message}"
+                self._broken = ConnectionAbortedError(text)
                 self.close(Status(UNAVAILABLE, str(self._broken)))
         if self._http2.is_greeted and not self.greeted.is_set():
             self.greeted.set()
@@ -248,7 +251,9 @@ class DialedConnection:
         for stream in list(self._http2.streams.values()):
             if stream.id > event.last_stream:
                 self._http2.reset(stream, ErrorCode.CANCEL)
-                self._finish(stream, NotTaken(UNAVAILABLE, "the server is stopping", Outcome.NOT_DONE))
+                self._finish(
+                    stream, NotTaken(UNAVAILABLE, "the server takes no more calls", Outcome.NOT_DONE)
+                )
 
     def _finish(self, stream: Stream, failure: Status | None, metadata: Metadata = ()) -> None:
         owner = stream.call
@@ -285,7 +290,7 @@ class DialedConnection:
                 while self._received_at < asked_at:
                     left_s = self._socket.progress_at() + timeout_s - awake_time()
                     if left_s <= 0:
-                        self.close(Status(UNAVAILABLE, "the server does not answer"))
+                        self.close(Status(UNAVAILABLE, NO_ANSWER_TEXT))
                     await sleep_awake(left_s)
             else:
                 await trio.sleep(max(after_s, pause_s))

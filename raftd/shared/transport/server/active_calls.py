@@ -1,6 +1,7 @@
 """Tracks a server's calls in flight, over any protocol, to end them at shutdown or when their certificate
 becomes invalid."""
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -17,9 +18,11 @@ STOPPING_TEXT: Final = "the server is stopping"
 
 
 class Calls:
-    """The calls in flight. `guard` is the access control that admitted them, if any."""
+    """The calls in flight. `guard` is the access control that admitted them, if any. `why_closed` returns
+    the text with which they end when the port is closed."""
 
     def __init__(self, guard: "Guard | None") -> None:
+        self.why_closed: Callable[[], str] = lambda: STOPPING_TEXT
         self._guard = guard
         self.in_flight: set[Call] = set()
 
@@ -27,7 +30,10 @@ class Calls:
         """End the calls, because the server is stopping."""
         for call in list(self.in_flight):
             if not streams_only or call.method.is_open_ended:
-                call.end(stopping())
+                call.end(self.refusal())
+
+    def refusal(self) -> Status:
+        return Status(UNAVAILABLE, self.why_closed())
 
     async def expel(self) -> None:
         """Until cancelled: end the calls whose certificates have expired or been revoked."""
@@ -42,7 +48,3 @@ class Calls:
                         call.end(self._guard.expelled(call.method.path, call.certificate, reason))
                 except Exception as error:
                     call.fail(error)
-
-
-def stopping() -> Status:
-    return Status(UNAVAILABLE, STOPPING_TEXT)

@@ -23,7 +23,6 @@ from raftd.shared.tasks.steps import NOTED_S, long_steps
 from raftd.shared.transport import options
 from raftd.shared.transport.call import NOT_SENT_TEXTS, OUTCOME_TRAILER, Call, Metadata, client_left
 from raftd.shared.transport.server import asgi
-from raftd.shared.transport.server.active_calls import stopping
 from raftd.shared.transport.server.call_counters import MethodCalls, Route
 from raftd.shared.transport.server.http2_asgi import Http2Responder, page_method
 from raftd.shared.transport.server.port import Port
@@ -269,7 +268,7 @@ class ServedConnection:
             if not grpc.is_compression(request.compression):
                 raise Status(UNIMPLEMENTED, f"no compression {request.compression!r} here")
             if port.refuses_all or (port.refuses_streams and route.method.is_open_ended):
-                raise stopping()
+                raise port.calls.refusal()
         except Status as refused:
             route.calls.ended[refused.code] += 1
             self._account.on_refused(call, refused)

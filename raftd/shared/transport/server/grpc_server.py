@@ -7,7 +7,7 @@ the connection whenever it is readable. `raftd.shared.transport.call` is the han
 import itertools
 import socket
 import ssl
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -70,6 +70,7 @@ async def serve(
     receive_bytes: int = options.RECEIVE_BYTES,
     streams_max: int = 0,
     serves_http2: bool = True,
+    why_closed: Callable[[], str] | None = None,
     traffic: Traffic | None = None,
     priority: Priority = Priority.CLIENTS,
     task_status: trio.TaskStatus[list[int]] = trio.TASK_STATUS_IGNORED,
@@ -84,7 +85,8 @@ async def serve(
     decides when each call runs, by default at once. `traffic` counts calls and bytes.
     Messages are limited to `receive_bytes`, connections by `priority`, and the calls of each by
     `streams_max`, unless that is 0. Without `serves_http2`, such connections are closed before they
-    are established. Raises `AddressInUse` or `CannotListen`.
+    are established. `why_closed` returns the reason that they, and the calls that the drain ends, are given.
+    Raises `AddressInUse` or `CannotListen`.
     """
     admission = admission or Admission()
     listeners: list[Listener] = []
@@ -100,6 +102,7 @@ async def serve(
             admission=admission,
             streams_max=streams_max,
         )
+        port.calls.why_closed = why_closed or port.calls.why_closed
         server = GrpcServer(port, serves_http2)
         async with trio.open_nursery() as port.tasks:
             try:
@@ -199,6 +202,7 @@ class GrpcServer:
             self._silent.discard(opening)
             if data[:1] == PREFACE[:1] and not is_http1(data):
                 if not self._serves_http2:
+                    wrapped.send(answer_in_text(self._port.calls.why_closed()))
                     raise ConnectionResetError
                 if reason := self._port.why_not(certificate):
                     self._port.on_handshake_failed(reason, peer)  # its calls fail with the same reason

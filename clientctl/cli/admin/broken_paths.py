@@ -1,0 +1,87 @@
+"""Finds the network paths that do not work, and the members that stand aside, for `clientctl doctor`."""
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+import trio
+
+from clientctl.arguments.endpoints import parse_endpoint
+from clientctl.connection.administration import Administration
+from clientctl.errors import KeyValueError
+from clientctl.tools.members.survey import Survey, survey
+from raftd.shared import errors
+from raftd.shared.pb import table_pb2
+from raftd.shared.transport.client.path_probe import COUNTERS, PATIENT_PROBE_S, PROBE_BYTES
+
+Finding = tuple[str, str, str]
+"""A subject, its problem, and the remedy."""
+
+_REMEDIES: Final[Mapping[int, str]] = {
+    table_pb2.NO_CONNECTION: "check the firewalls and routes between them, and the MTU if they use TLS",
+    table_pb2.LOSES_LARGE_MESSAGES: "lower the MTU of both machines, or let the network pass ICMP",
+}
+_ASIDE: Final = re.compile(errors.STANDS_ASIDE_TEXT.format("(.+?)"))
+
+
+async def survey_with_paths(client: Administration) -> Survey:
+    """Return a survey for which each server, and this machine, has probed its paths."""
+    found = await survey(client, probes_paths=True)
+
+    async def gets_through(endpoint: str, size: int) -> bool:
+        request = table_pb2.CountersRequest(padding=bytes(size))
+        try:
+            await client.call_once(COUNTERS, request, endpoint=endpoint, timeout=2 * PATIENT_PROBE_S)
+        except KeyValueError as error:
+            return error.code not in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED)
+        except ValueError:
+            return False
+        return True
+
+    async def probe(endpoint: str) -> None:
+        if await gets_through(endpoint, 0) and not await gets_through(endpoint, PROBE_BYTES):
+            found.loses_large_messages.append(endpoint)
+
+    async with trio.open_nursery() as nursery:
+        for endpoint in {*found.sources.values(), *found.proxies, *found.failures}:
+            nursery.start_soon(probe, endpoint)
+    return found
+
+
+def ailment_in(failure: str) -> str:
+    """Return the ailment that a member has named when it turned this client away; empty if it is another
+    failure."""
+    return found[1] if (found := _ASIDE.search(failure)) else ""
+
+
+def broken_paths(found: Survey) -> Iterator[Finding]:
+    """Yield the paths that fail although the server at their end is serving."""
+    for endpoint in sorted(found.loses_large_messages):
+        yield _finding("this machine", parse_endpoint(endpoint), table_pb2.LOSES_LARGE_MESSAGES)
+    for name, report in found.servers():
+        port = "peer" if report.table.member_id else "client"
+        for path in report.broken_paths:
+            is_aside = found.stands_aside(path.member_id)
+            if (is_aside and port == "peer") or (not is_aside and _is_running(found, path.member_id)):
+                target = f"the {port} port of {found.name_of(path.member_id)}, {path.address}"
+                yield _finding(name, target, path.fault)
+
+
+def has_broken_path(found: Survey, one: int, other: int) -> bool:
+    """True if one of two nodes has reported its path to the other."""
+    return any(
+        path.member_id == target
+        for source, target in ((one, other), (other, one))
+        if source in found.nodes
+        for path in found.nodes[source].broken_paths
+    )
+
+
+def _is_running(found: Survey, member_id: int) -> bool:
+    return member_id in found.nodes or any(member_id in it.node.entries_behind for it in found.nodes.values())
+
+
+def _finding(source: str, target: str, fault: int) -> Finding:
+    if fault == table_pb2.LOSES_LARGE_MESSAGES:
+        return source, f"loses large messages, but not small ones, on its path to {target}", _REMEDIES[fault]
+    return source, f"cannot connect to {target}", _REMEDIES[table_pb2.NO_CONNECTION]

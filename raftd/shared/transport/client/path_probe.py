@@ -1,0 +1,71 @@
+"""Tests the network path to a server with a small message, and then with one of many packets.
+
+A path with a wrong MTU passes heartbeats and pings, and loses the messages that do the work. The first lost
+packet stalls its connection for good, so a probe needs a connection of its own.
+"""
+
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AbstractAsyncContextManager, suppress
+from typing import Any, Final
+
+import trio
+
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.limits import KIB
+from raftd.shared.pb import table_pb2
+from raftd.shared.pb.table_pb2 import BrokenPath, PathFault
+from raftd.shared.tasks.awake_clock import Timeout
+
+PROBE_BYTES: Final = 12 * KIB
+"""More than a jumbo frame, and less than TCP's initial window."""
+PROBE_S: Final = 0.6
+PROBE_ROUND_TRIPS: Final = 10
+"""A probe may take this long, plus this many round trips for its connection, TLS and two calls."""
+PATIENT_PROBE_S: Final = 1.5
+"""How long a probe may take if no call waits for its verdict."""
+
+COUNTERS: Final = table_pb2.DESCRIPTOR.services_by_name["LeaderTable"].methods_by_name["Counters"]
+Echo = Callable[[Any, bytes], Awaitable[object]]
+"""Makes a call on a channel whose request and reply carry these bytes."""
+
+
+def probe_timeout_s(round_trip_s: float) -> float:
+    return PROBE_S + PROBE_ROUND_TRIPS * round_trip_s
+
+
+async def echo_on_client_port(channel: Any, padding: bytes) -> object:
+    return await channel.unary(COUNTERS, table_pb2.CountersRequest(padding=padding))
+
+
+async def probe_path(
+    dialled: AbstractAsyncContextManager[Any], timeout_s: float, echo: Echo = echo_on_client_port
+) -> PathFault.ValueType:
+    """Return what is wrong with the path of a new channel; `NO_FAULT` is false. A refusal of the call counts
+    as an answer."""
+    fault = table_pb2.NO_CONNECTION
+    with Timeout(timeout_s), suppress(Status, OSError):
+        async with dialled as channel:
+            for padding in (b"", bytes(PROBE_BYTES)):
+                try:
+                    await echo(channel, padding)
+                except Status as failed:
+                    if failed.code in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED):
+                        raise
+                fault = table_pb2.NO_FAULT if padding else table_pb2.LOSES_LARGE_MESSAGES
+    return fault
+
+
+async def broken_paths(
+    addresses: Mapping[int, str], probe: Callable[[int, float], Awaitable[PathFault.ValueType]]
+) -> list[BrokenPath]:
+    """Probe the members at these addresses for a report, and return the paths that do not work."""
+    paths = [BrokenPath(member_id=member, address=address) for member, address in addresses.items()]
+
+    async def fill_in(path: BrokenPath) -> None:
+        path.fault = await probe(path.member_id, PATIENT_PROBE_S)
+
+    async with trio.open_nursery() as nursery:
+        for path in paths:
+            nursery.start_soon(fill_in, path)
+    return [path for path in paths if path.fault]

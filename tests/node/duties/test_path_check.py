@@ -1,0 +1,73 @@
+"""What operators and clients see of broken paths. `tests/full_stack/test_broken_paths.py` draws the
+faults."""
+
+import pytest
+import trio
+
+from clientctl.cli.admin.broken_paths import survey_with_paths
+from clientctl.cli.admin.diagnosis import diagnose
+from clientctl.client import Client
+from raftd.node.health import Ailment
+from raftd.peers import links
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.metadata import RELAY_COMMANDS
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.session.driver import SESSION_STREAM
+from raftd.shared.session.messages import Kind
+from raftd.shared.session.pipeline import Pipeline
+from raftd.shared.session.session import Session
+from raftd.shared.tasks.future import result_of
+from tests.support.http import get
+from tests.support.nodes.serving import serving
+from tests.support.waiting import BOUND_S
+
+
+@pytest.mark.parametrize(
+    ("passes_bytes", "problem"),
+    [(1400, "loses large messages, but not small ones, on its path to"), (-1, "cannot connect to")],
+)
+async def test_doctor_names_a_broken_path(tmp_path, monkeypatch, passes_bytes, problem):
+    async with serving(tmp_path, 3) as members:
+        source, target = await members.followers()
+        ends, echo = (str(source.node.node_id), str(target.node.node_id)), links._echo
+
+        async def lossy(metadata, channel, padding):
+            if (metadata["raftd-sender"], metadata["raftd-receiver"]) == ends and len(padding) > passes_bytes:
+                raise Status(errors.UNAVAILABLE, "the connection was lost")
+            return await echo(metadata, channel, padding)
+
+        monkeypatch.setattr(links, "_echo", lossy)
+        async with Client([source.address]) as client:
+            found = await survey_with_paths(client)
+        (line,) = [
+            it for it in diagnose(found, expects_backup=False).problems if "peer port of" in it.problem
+        ]
+        address = target.configuration.peer_urls[0].removeprefix("http://")
+        assert line.subject == source.configuration.name
+        assert line.problem == f"{problem} the peer port of {target.configuration.name}, {address}"
+
+
+async def test_a_member_with_a_broken_path_is_not_ready_even_if_it_must_stay(tmp_path, monkeypatch):
+    async with serving(tmp_path, 1) as members:
+        only = await members.leader()
+        monkeypatch.setattr(only.node.health, "has", Ailment.BROKEN_PATH.__eq__)
+        ready = await get(only.address, "/readyz")
+        assert (ready.status, Ailment.BROKEN_PATH.value in ready.text) == (503, True)
+
+
+async def test_a_follower_relays_a_session_with_its_own_header(tmp_path):
+    async with serving(tmp_path, 3) as members:
+        follower, _ = await members.followers()
+        pipeline = Pipeline()
+        session, put = Session(pipeline), rpc_pb2.PutRequest(key=b"k", value=b"v").SerializeToString()
+        opened = follower.channel.stream(SESSION_STREAM, metadata={RELAY_COMMANDS: "true"})
+        async with opened as stream, trio.open_nursery() as nursery:
+            nursery.start_soon(pipeline.run)
+            nursery.start_soon(pipeline.drive, stream)
+            deadline = trio.current_time() + BOUND_S
+            result = await result_of(lambda finish: session.begin(Kind.PUT, put, deadline, finish))
+            nursery.cancel_scope.cancel()
+        header = rpc_pb2.PutResponse.FromString(result.body).header
+        assert (result.code, header.member_id, header.revision) == (errors.OK, follower.node.node_id, 2)
+        assert await follower.get(b"k", serializable=True) == b"v"
