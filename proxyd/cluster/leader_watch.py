@@ -231,7 +231,9 @@ class LeaderWatch:
         table = self._table
         addresses = {it.id: address for it in table.members if (address := table.address_of(it.id))}
         return await broken_paths(
-            addresses, lambda member, timeout_s: probe_path(self._dial(addresses[member]), timeout_s)
+            addresses,
+            lambda member, timeout_s: probe_path(self._dial(addresses[member]), timeout_s),
+            lambda member: addresses[member] in self._links,
         )
 
     async def _next_updates(self, address: str, updates: MessageStream, link: NodeLink) -> list[TableUpdate]:

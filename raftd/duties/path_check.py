@@ -15,7 +15,7 @@ pause of this process is no stall.
 import math
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 import trio
@@ -37,6 +37,8 @@ STALLED_SAMPLES_MIN: Final = 3
 """A path is broken after this many samples without progress, and no sooner than after an election timeout."""
 PROGRESS_BYTES: Final = 1500
 """Fewer bytes are no progress: they may be the small messages with which each new connection begins."""
+RECOVERY_S: Final = 5 * INTERVAL_S
+"""When a fault that all members shared has ended, the leader's connections get this long to recover."""
 REPORT_OVERDUE_S: Final = SPACE_CHECK_S + CHECK_S
 STATE_LASTS_S: Final = 3 * INTERVAL_S
 """How long the other side's `PathState` counts."""
@@ -63,6 +65,8 @@ class _OwnPath:
     probe_at: float = -math.inf
     reached: tuple[int, ...] | None = None
     """The other voters with which large messages get through; None until the path is broken."""
+    unreached_at: dict[int, float] = field(default_factory=dict)
+    """When the last probe of each other voter has failed."""
 
 
 class PathCheck:
@@ -315,7 +319,9 @@ class PathCheck:
         reached: list[int] = []
 
         async def probe(member: int) -> None:
-            if not await self._links.probe(member, timeout_s):
+            if await self._links.probe(member, timeout_s):
+                own.unreached_at[member] = trio.current_time()
+            elif trio.current_time() > own.unreached_at.get(member, -math.inf) + RECOVERY_S:
                 reached.append(member)
 
         async with trio.open_nursery() as probes:

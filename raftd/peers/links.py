@@ -706,7 +706,7 @@ class PeerLinks:
     async def broken_paths(self) -> list[table_pb2.BrokenPath]:
         """Probe the paths to all peers, and return those that do not work."""
         addresses = {peer.node_id: peer.reached_address or peer.address for peer in self._peers.values()}
-        return await broken_paths(addresses, self.probe)
+        return await broken_paths(addresses, self.probe, self.reaches)
 
     async def _call(self, member: int, method: str, request: Any, deadline: float) -> Any:
         peer = self._peers.get(member)

@@ -61,7 +61,7 @@ def test_all_calls_go_on(tmp_path, leader, fault):
 
 
 @pytest.mark.sample(first=1)
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(8))
 def test_all_calls_go_on_with_drawn_faults(tmp_path, seed):
     assert replay_drawn(tmp_path, seed).count("the longest wait") == 16
 

@@ -1,5 +1,6 @@
 """Watches through the proxy: shared at the node, resumed over failures, never back in time."""
 
+import math
 from collections.abc import Sequence
 
 import pytest
@@ -10,9 +11,11 @@ from proxyd import config
 from proxyd.watch.events import EventBatch, Part
 from proxyd.watch.feed import ClientWatch, Feed, Kept
 from proxyd.watch.upstream import LOST_TEXT
-from raftd.shared.limits import INTERVAL_S
+from raftd.shared.errors import UNAVAILABLE, Status
+from raftd.shared.limits import ATTEMPT_S, INTERVAL_S
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchResponse
+from raftd.shared.transport.client.connection import NO_ANSWER_TEXT
 from tests.proxyd.conftest import Setting
 from tests.proxyd.fake_nodes import FakeNode
 from tests.proxyd.watching import WatchClient
@@ -468,3 +471,34 @@ async def test_a_watch_that_no_node_can_serve(autojump_clock: MockClock, setting
     assert "unexpected" in broken.canceled[0].cancel_reason
     await other.until_revision(setting.cluster.write(b"a"))
     assert not other.canceled
+
+
+@pytest.mark.parametrize("notices", ["the leader table", "the connection"])
+async def test_a_node_that_stalls_is_not_taken_for_one_that_has_crashed(autojump_clock, setting, notices):
+    await WatchClient(setting).create(b"a")
+    sources = setting.proxy.anonymous.shared_watches.sources
+    view = sources.choose()
+
+    async def stall(stream):
+        if notices == "the connection":
+            raise Status(UNAVAILABLE, NO_ANSWER_TEXT)
+        setting.cluster.nodes[view.member_id].muted = True
+        await until(lambda: not view.live)
+
+    assert not await sources.use(view, stall, patience_s=math.inf)
+
+
+async def test_a_watch_that_is_created_during_an_election_begins_after_all_writes(autojump_clock, setting):
+    cluster, client = setting.cluster, WatchClient(setting)
+    await setting.put(b"first")
+    for node in cluster.nodes.values():
+        node.revision = cluster.revision
+    written = cluster.write(b"a")  # acknowledged through another proxy
+    cluster.elect(0, term=2)
+    await until(lambda: setting.proxy.table.leader is None)
+    creation = setting.start(client.create, b"a")
+    await trio.sleep(ATTEMPT_S / 4)
+    for node in cluster.nodes.values():
+        node.revision = None
+    cluster.elect(2, term=3)
+    assert (await creation.wait()).header.revision == written

@@ -39,7 +39,7 @@ async def survey_with_paths(client: Administration) -> Survey:
         return True
 
     async def probe(endpoint: str) -> None:
-        if await gets_through(endpoint, 0) and not await gets_through(endpoint, PROBE_BYTES):
+        if await gets_through(endpoint, 1) and not await gets_through(endpoint, PROBE_BYTES):
             found.loses_large_messages.append(endpoint)
 
     async with trio.open_nursery() as nursery:
@@ -62,7 +62,7 @@ def broken_paths(found: Survey) -> Iterator[Finding]:
         port = "peer" if report.table.member_id else "client"
         for path in report.broken_paths:
             is_aside = found.stands_aside(path.member_id)
-            if (is_aside and port == "peer") or (not is_aside and _is_running(found, path.member_id)):
+            if (is_aside and port == "peer") or (not is_aside and found.is_running(path.member_id)):
                 target = f"the {port} port of {found.name_of(path.member_id)}, {path.address}"
                 yield _finding(name, target, path.fault)
 
@@ -75,10 +75,6 @@ def has_broken_path(found: Survey, one: int, other: int) -> bool:
         if source in found.nodes
         for path in found.nodes[source].broken_paths
     )
-
-
-def _is_running(found: Survey, member_id: int) -> bool:
-    return member_id in found.nodes or any(member_id in it.node.entries_behind for it in found.nodes.values())
 
 
 def _finding(source: str, target: str, fault: int) -> Finding:

@@ -197,7 +197,7 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
         yield Problem(name, "is joining, and does not vote yet", "wait; if this lasts, read its log")
     elif survey.stands_aside(member.id):
         yield Problem(name, f"{survey.ailment_of(member.id)}, so it serves no clients", _CURE)
-    elif report is None and behind is not None:
+    elif report is None and survey.is_running(member.id):
         ports = ", ".join(map(parse_endpoint, member.client_urls))
         remedy = f"check the path from this machine to its client port, {ports}, and its certificate"
         yield Problem(name, "replicates, but does not answer clients", remedy)

@@ -56,6 +56,12 @@ class Survey:
         leaders = [it for member, it in self.nodes.items() if it.table.leader == member]
         return max(leaders, key=lambda it: it.table.term, default=None)
 
+    def is_running(self, member_id: int) -> bool:
+        """True if the member has answered, or another one is in contact with it."""
+        return member_id in self.nodes or any(
+            member_id == it.table.leader or member_id in it.node.entries_behind for it in self.nodes.values()
+        )
+
     def has_hung_disk(self, member_id: int) -> bool:
         return member_id in self.nodes and self.nodes[member_id].node.syncing_ms >= HUNG_SYNC_MS
 

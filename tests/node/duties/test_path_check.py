@@ -18,16 +18,20 @@ from raftd.shared.session.messages import Kind
 from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.session.session import Session
 from raftd.shared.tasks.future import result_of
+from raftd.shared.transport.client import path_probe
 from tests.support.http import get
 from tests.support.nodes.serving import serving
 from tests.support.waiting import BOUND_S
 
+LOSES_LARGE = "loses large messages, but not small ones, on its path to"
+
 
 @pytest.mark.parametrize(
-    ("passes_bytes", "problem"),
-    [(1400, "loses large messages, but not small ones, on its path to"), (-1, "cannot connect to")],
+    ("passes_bytes", "accepts_tcp", "problem"),
+    [(1400, True, LOSES_LARGE), (-1, True, LOSES_LARGE), (-1, False, "cannot connect to")],
+    ids=["large calls", "TLS handshakes", "connections"],
 )
-async def test_doctor_names_a_broken_path(tmp_path, monkeypatch, passes_bytes, problem):
+async def test_doctor_names_a_broken_path(tmp_path, monkeypatch, passes_bytes, accepts_tcp, problem):
     async with serving(tmp_path, 3) as members:
         source, target = await members.followers()
         ends, echo = (str(source.node.node_id), str(target.node.node_id)), links._echo
@@ -37,7 +41,11 @@ async def test_doctor_names_a_broken_path(tmp_path, monkeypatch, passes_bytes, p
                 raise Status(errors.UNAVAILABLE, "the connection was lost")
             return await echo(metadata, channel, padding)
 
+        async def accepts(address):
+            return accepts_tcp
+
         monkeypatch.setattr(links, "_echo", lossy)
+        monkeypatch.setattr(path_probe, "_accepts", accepts)
         async with Client([source.address]) as client:
             found = await survey_with_paths(client)
         (line,) = [
@@ -59,6 +67,7 @@ async def test_a_member_with_a_broken_path_is_not_ready_even_if_it_must_stay(tmp
 async def test_a_follower_relays_a_session_with_its_own_header(tmp_path):
     async with serving(tmp_path, 3) as members:
         follower, _ = await members.followers()
+        await follower.put(b"k", b"old")  # it is now connected to the leader
         pipeline = Pipeline()
         session, put = Session(pipeline), rpc_pb2.PutRequest(key=b"k", value=b"v").SerializeToString()
         opened = follower.channel.stream(SESSION_STREAM, metadata={RELAY_COMMANDS: "true"})
@@ -69,5 +78,5 @@ async def test_a_follower_relays_a_session_with_its_own_header(tmp_path):
             result = await result_of(lambda finish: session.begin(Kind.PUT, put, deadline, finish))
             nursery.cancel_scope.cancel()
         header = rpc_pb2.PutResponse.FromString(result.body).header
-        assert (result.code, header.member_id, header.revision) == (errors.OK, follower.node.node_id, 2)
+        assert (result.code, header.member_id, header.revision) == (errors.OK, follower.node.node_id, 3)
         assert await follower.get(b"k", serializable=True) == b"v"

@@ -16,6 +16,7 @@ from raftd.shared.limits import KIB
 from raftd.shared.pb import table_pb2
 from raftd.shared.pb.table_pb2 import BrokenPath, PathFault
 from raftd.shared.tasks.awake_clock import Timeout
+from raftd.shared.transport.client.addresses import connect_to_any, resolve
 
 PROBE_BYTES: Final = 12 * KIB
 """More than a jumbo frame, and less than TCP's initial window."""
@@ -46,26 +47,44 @@ async def probe_path(
     fault = table_pb2.NO_CONNECTION
     with Timeout(timeout_s), suppress(Status, OSError):
         async with dialled as channel:
-            for padding in (b"", bytes(PROBE_BYTES)):
+            for size in (1, PROBE_BYTES):
                 try:
-                    await echo(channel, padding)
+                    await echo(channel, bytes(size))
                 except Status as failed:
                     if failed.code in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED):
                         raise
-                fault = table_pb2.NO_FAULT if padding else table_pb2.LOSES_LARGE_MESSAGES
+                fault = table_pb2.NO_FAULT if size == PROBE_BYTES else table_pb2.LOSES_LARGE_MESSAGES
     return fault
 
 
 async def broken_paths(
-    addresses: Mapping[int, str], probe: Callable[[int, float], Awaitable[PathFault.ValueType]]
+    addresses: Mapping[int, str],
+    probe: Callable[[int, float], Awaitable[PathFault.ValueType]],
+    is_heard: Callable[[int], bool],
 ) -> list[BrokenPath]:
-    """Probe the members at these addresses for a report, and return the paths that do not work."""
+    """Probe the members at these addresses for a report, and return the paths that do not work. `is_heard`
+    returns True if an open connection to a member's address passes small messages."""
     paths = [BrokenPath(member_id=member, address=address) for member, address in addresses.items()]
 
     async def fill_in(path: BrokenPath) -> None:
         path.fault = await probe(path.member_id, PATIENT_PROBE_S)
+        if (
+            path.fault == table_pb2.NO_CONNECTION
+            and is_heard(path.member_id)
+            and await _accepts(path.address)
+        ):
+            path.fault = table_pb2.LOSES_LARGE_MESSAGES  # the certificates of a TLS handshake are large
 
     async with trio.open_nursery() as nursery:
         for path in paths:
             nursery.start_soon(fill_in, path)
     return [path for path in paths if path.fault]
+
+
+async def _accepts(address: str) -> bool:
+    """True if a TCP connection to the address can be opened."""
+    with Timeout(PROBE_S), suppress(Status, OSError, ValueError):
+        port = int(address.rpartition(":")[2])
+        await (await connect_to_any(await resolve(address, False), port)).aclose()
+        return True
+    return False
