@@ -168,3 +168,24 @@ def _move_into_place(temporary: Path, target: Path) -> None:
             raise
         # The file is bind-mounted into a container, so only its content can be replaced.
         shutil.copyfile(temporary, target)
+        _sync(target)
+    else:
+        _sync(target.parent)
+
+
+def _sync(path: Path) -> None:
+    """Make a file's content or a directory's entries durable, where the system offers a way."""
+    if IS_WINDOWS:
+        return
+    try:
+        descriptor = os.open(path, os.O_RDONLY)
+    except PermissionError:  # a drop box, which may be written but not read
+        os.sync()
+        return
+    try:
+        os.fsync(descriptor)
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, errno.ENOTSUP):  # some network file systems sync no directory
+            raise
+    finally:
+        os.close(descriptor)

@@ -12,7 +12,7 @@ from clientctl.client import Client
 from clientctl.main import run
 from clientctl.tools.backup import config
 from clientctl.tools.backup.choice import Ambiguous
-from clientctl.tools.backup.errors import BackupError, StorageError
+from clientctl.tools.backup.errors import BackupError, OtherCluster, StorageError
 from clientctl.tools.backup.objects import MARKS, SNAPSHOT, VERIFIED, Mark, TimelineId
 from clientctl.tools.backup.storage.directory import Directory
 from raftd.shared.limits import BUMP_REVISION_AUTO
@@ -277,7 +277,34 @@ async def diverge(one, other):
     return [list((await it.get(b"\0", from_key=True)).kvs) for it in (one, other)]
 
 
-async def test_clones_of_a_disk_do_not_go_on_sharing_a_timeline(backup, clones):
+@pytest.mark.parametrize("original", ["is idle", "has gone on"])
+async def test_the_uploader_of_a_clone_is_refused(backup, clones, original):
+    one, other = clones
+    await write(one, int(original == "has gone on"))
+    async with backup.running(one):
+        with pytest.raises(OtherCluster, match="one is a clone"):
+            await Backup(backup.directory).uploader(other).run()
+    assert len(backup.repository.timelines()) == 1
+    await backup.assert_is_current(one)
+
+
+async def test_the_original_does_not_move_into_the_timeline_of_an_idle_clone(backup, clones):
+    one, other = clones
+    await write(one, 1)
+    async with backup.running(one) as health, Backup(backup.directory).running(other, new_timeline=True):
+        await until_reported(health, lambda: sum("backing up timeline" in it for it in backup.said) == 2)
+        await write(one, 1)
+    assert [it.reached for it in backup.repository.timelines()] == [
+        (await client.get("any")).header.revision for client in clones
+    ]
+
+
+async def test_clones_at_the_same_addresses_do_not_go_on_sharing_a_timeline(backup, clones, monkeypatch):
+    async def read_members(client):
+        return "0" * 8
+
+    for module in ("attachment", "recorder"):
+        monkeypatch.setattr(f"clientctl.tools.backup.uploader.{module}.read_members", read_members)
     one, other = clones
     theirs = Backup(backup.directory)
     async with backup.running(one), theirs.running(other):

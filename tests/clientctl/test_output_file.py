@@ -121,3 +121,12 @@ def test_a_file_that_is_mounted_from_outside_is_written(
     write_output(path, b"new")
     assert path.read_bytes() == b"new"
     assert list(tmp_path.iterdir()) == [path]
+
+
+def test_the_directory_is_synced_once_it_has_the_file(tmp_path, monkeypatch):
+    """Otherwise a power cut may undo the rename."""
+    synced = []
+    monkeypatch.setattr(os, "fsync", lambda it: synced.append((os.fstat(it).st_ino, os.listdir(tmp_path))))
+    with OutputFile(tmp_path / "saved") as output:
+        output.write(b"content")
+    assert synced[-1] == (tmp_path.stat().st_ino, ["saved"])

@@ -88,7 +88,13 @@ class Mark:
     revision: int
     """The timeline has reached at least this revision."""
     nonce: str
+    """Eight random hexadecimal digits, followed by `members`."""
     is_live: bool = True
+
+    @property
+    def members(self) -> str:
+        """The result of `read_members` for the uploader's cluster; empty in the marks of earlier releases."""
+        return self.nonce[8:]
 
     @property
     def name(self) -> str:

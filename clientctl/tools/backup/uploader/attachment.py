@@ -2,6 +2,7 @@
 
 A timeline is continued if its replay has the cluster's HashKV. If compaction or damage prevents that proof,
 the identity of the cluster's lineage decides, and without one a new timeline begins.
+A timeline that is being written for a clone of the cluster is left alone.
 """
 
 from dataclasses import dataclass
@@ -24,8 +25,9 @@ from clientctl.tools.backup.lineage import (
 from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT, VERIFIED, Entry, Mark, Row, Segment, TimelineId
 from clientctl.tools.backup.repository import Repository
 from clientctl.tools.backup.uploader.chain import Chain
+from clientctl.tools.backup.uploader.clones import is_of_clone
 from clientctl.tools.backup.uploader.context import Context, in_thread
-from clientctl.tools.backup.uploader.observer import read_auth
+from clientctl.tools.backup.uploader.observer import read_auth, read_members
 from clientctl.tools.backup.uploader.snapshots import Snapshot, describe, fetch_snapshot, store_snapshot
 from clientctl.tools.backup.uploader.source import Source
 
@@ -78,8 +80,9 @@ class Attachment:
         failure of the cluster or the storage."""
         context = self._context
         await read_auth(source.client)  # fails early without an administrator's rights
+        context.presence.members = await read_members(source.client)
         timelines = await in_thread(context.repository.timelines)
-        own, tip, is_in_doubt = await self._find(source, timelines)
+        own, tip, is_in_doubt = await self._find_beside_clones(source, timelines)
         if own:
             self.timeline, self._source = own.id, source
         if own and tip and not needs_snapshot:
@@ -98,6 +101,39 @@ class Attachment:
             (entry.end_ms for entry in own.of_kind(VERIFIED) if entry.end_ms <= now_ms), default=0
         )
         return Start(tip, Chain(base, segments), own.reached, twins, verified_ms)
+
+    async def _find_beside_clones(self, source: Source, timelines: list[Timeline]) -> _Found:
+        """Like `_find`, without the timelines of clones. Raises OtherCluster if the uploader is starting, and
+        would have to begin a timeline beside one of these."""
+        context, revision = self._context, await source.revision()
+        is_starting = self.timeline is None
+
+        def is_ours(mark: Mark) -> bool:
+            # The timeline of an idle clone is a prefix of ours, but it never catches up.
+            return mark.members in ("", context.presence.members) and (
+                is_starting or mark.revision >= revision
+            )
+
+        clones: list[Timeline] = []
+        while True:
+            found = await self._find(source, [it for it in timelines if it not in clones])
+            own = found.timeline
+            if own is None or own.id == self.timeline or not await is_of_clone(context, own.id, is_ours):
+                break
+            clones.append(own)
+        if own or not is_starting or self._accepts_stranger:
+            return found
+        # Without a lineage, a cluster that was restored keeps its id too.
+        for timeline in timelines if source.lineage and not (found.is_in_doubt or clones) else ():
+            is_namesake = timeline.id.cluster_id == source.cluster_id
+            if is_namesake and await is_of_clone(context, timeline.id, lambda mark: False):
+                clones.append(timeline)
+        if clones:
+            raise OtherCluster(
+                f"timeline {clones[0].id.number} at this URL is being written for another cluster with the "
+                f"id {source.cluster_id:x}, so one is a clone: give another URL, or stop that uploader"
+            )
+        return found
 
     async def _find(self, source: Source, timelines: list[Timeline]) -> _Found:
         """Return the first of the timelines with the cluster's id that is the cluster's."""

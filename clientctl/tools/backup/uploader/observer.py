@@ -1,4 +1,4 @@
-"""Polls what no watch reports: leases, users and roles."""
+"""Polls what no watch reports: leases, members, users and roles."""
 
 import zlib
 from typing import Any, Final
@@ -34,6 +34,12 @@ async def read_leases(client: Client, known: dict[int, int]) -> dict[int, int]:
         for _ in range(min(len(unknown), LEASE_LOOKUPS_IN_FLIGHT)):
             nursery.start_soon(look_up)
     return leases
+
+
+async def read_members(client: Client) -> str:
+    """Return a checksum of the members' ids and peer URLs. A clone has the same ids, but other addresses."""
+    members = sorted((it.ID, sorted(it.peerURLs)) for it in (await client.member_list()).members)
+    return f"{zlib.crc32(repr(members).encode()):08x}"
 
 
 async def read_auth(client: Client) -> int:

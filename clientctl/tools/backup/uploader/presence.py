@@ -18,6 +18,8 @@ class Presence:
         self._repository = repository
         self._lock = threading.Lock()
         self._mark: Mark | None = None
+        self.members = ""
+        """The value for `Mark.members`, from the next renewal on."""
         self._has_left = False
         self._revision = 0
         """The newest revision that was confirmed on the mark's timeline."""
@@ -59,6 +61,12 @@ class Presence:
                 if monotonic_s - since_s > config.LIVE_S:
                     self._retire(mark, mark.revision)
 
+    def others_on(self, timeline: TimelineId) -> set[Mark]:
+        """Return the live marks of other uploaders on a timeline."""
+        with self._lock:
+            marks = self._repository.marks()
+            return {it for it in marks if it.is_live and it.timeline == timeline and it != self._mark}
+
     def leave(self) -> None:
         """Record that the uploader has stopped for good."""
         with self._lock:
@@ -68,7 +76,7 @@ class Presence:
 
     def _write(self, mark: Mark, marks: list[Mark]) -> None:
         """Store a new mark, and delete those of the listed ones that it supersedes."""
-        old, mark = self._mark, replace(mark, nonce=secrets.token_hex(_NONCE_BYTES))
+        old, mark = self._mark, replace(mark, nonce=secrets.token_hex(_NONCE_BYTES) + self.members)
         self._repository.put_mark(mark)
         self._mark = mark
         for it in marks:

@@ -16,7 +16,7 @@ from clientctl.tools.backup.snapshot_file import rows_of
 from clientctl.tools.backup.uploader.attachment import Start, twins_of
 from clientctl.tools.backup.uploader.clock import has_passed
 from clientctl.tools.backup.uploader.context import Context, in_thread
-from clientctl.tools.backup.uploader.observer import read_auth, read_leases
+from clientctl.tools.backup.uploader.observer import read_auth, read_leases, read_members
 from clientctl.tools.backup.uploader.source import Source
 from raftd.shared.pb.rpc_pb2 import WatchResponse
 
@@ -133,8 +133,9 @@ class Recorder:
                 asked_ms = self._clock()
                 self._polls.append((asked_ms, await self.check_cluster()))
                 leases, auth = await read_leases(self._client, self._leases), await read_auth(self._client)
+                members = await read_members(self._client)
                 await self._source.revision()  # they must not be another cluster's
-                self._leases, self.auth = leases, auth
+                self._leases, self.auth, self._context.presence.members = leases, auth, members
                 self._health.succeeded("polling the cluster")
             except KeyValueError as error:
                 self._health.failed("polling the cluster", error)

@@ -1,0 +1,33 @@
+"""Tells whether the other uploaders of a timeline back up a clone: a cluster that runs from a copy of the
+same data directories, and so has the same id and, at first, the same history."""
+
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+from clientctl.tools.backup import config
+from clientctl.tools.backup.objects import Mark, TimelineId
+from clientctl.tools.backup.uploader.context import Context, in_thread
+
+RENEWALS: Final = 2
+"""A mark may be outdated, or its uploader dead. Only its second renewal has certainly seen the present."""
+
+
+async def is_of_clone(context: Context, timeline: TimelineId, is_ours: Callable[[Mark], bool]) -> bool:
+    """True if other uploaders keep renewing their marks on the timeline, and none of these `is_ours`. Waits
+    until that is clear, or they count as dead. Raises StorageError."""
+    seen: set[Mark] = set()
+    renewals, deadline = 0, trio.current_time() + config.LIVE_S
+    while (marks := await in_thread(context.presence.others_on, timeline)) and not any(map(is_ours, marks)):
+        if not seen:
+            context.health.say(f"timeline {timeline.number} may be of a clone: waiting for its uploader")
+        elif marks - seen:
+            renewals += 1
+        if renewals == RENEWALS:
+            return True
+        if trio.current_time() >= deadline:
+            break
+        seen |= marks
+        await trio.sleep(min(context.policy.interval_s, config.PAUSE_MAX_S))
+    return False
