@@ -7,9 +7,15 @@ from typing import Any, Final
 import click
 
 from bench.generator.credentials import Credentials
-from clientctl.arguments.flags_and_toml import parse_endpoints, parse_user
+from clientctl.arguments.flags_and_toml import (
+    FLAGS,
+    parse_endpoints,
+    parse_plaintext_networks,
+    parse_user,
+    variables_of,
+)
 from clientctl.connection.link import dialling
-from clientctl.tls import Tls, check_transport
+from clientctl.tls import Tls, check_transport, networks_of
 
 
 def _endpoints(context: click.Context, parameter: click.Parameter, text: str) -> tuple[str, ...]:
@@ -37,6 +43,14 @@ SERVERS: Final = (
         )
     ),
     click.option(
+        "--plaintext-networks",
+        type=parse_plaintext_networks,
+        default="",
+        envvar=variables_of("plaintext_networks"),
+        metavar="CIDR,…",
+        help=FLAGS["plaintext_networks"].help,
+    ),
+    click.option(
         "--user",
         type=parse_user,
         default="",
@@ -49,8 +63,9 @@ SERVERS: Final = (
 def take_credentials(flags: dict[str, Any]) -> Credentials:
     """Remove the options for TLS and the user from `flags`, and return them validated. Raises UsageError."""
     tls = Tls(*(flags.pop(name) or "" for name in ("cacert", "cert", "key"))) or None
+    networks = flags.pop("plaintext_networks")
     try:
-        check_transport(flags["endpoints"], tls)
+        check_transport(flags["endpoints"], tls, networks_of(networks))
         dialling(tls)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
@@ -59,4 +74,4 @@ def take_credentials(flags: dict[str, Any]) -> Credentials:
         if not sys.stdin.isatty():
             raise click.UsageError(f"--user {user} needs a password: set CLIENTCTL_PASSWORD")
         password = click.prompt(f"Password of {user}", hide_input=True, err=True)
-    return Credentials(tls, user, password if user else "")
+    return Credentials(tls, user, password if user else "", networks)

@@ -232,6 +232,7 @@ class Client:
         tls: Tls | None = None,
         user: str = "",
         password: str = "",
+        plaintext_networks: Sequence[str] = (),
     ) -> None:
         self.endpoints = listed(endpoints)
         self._make = partial(
@@ -242,6 +243,7 @@ class Client:
             tls=tls,
             user=user,
             password=password,
+            plaintext_networks=plaintext_networks,
         )
         self._background: Background | None = None
         self._is_closed = False

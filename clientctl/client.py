@@ -118,6 +118,7 @@ class Client(Administration, Keys):
     commas. The client uses the first one that works and has a leader, and fails over to the next. Among raftd
     nodes it follows the leader automatically.
     `tls` is required except for loopback addresses. Its files are read here, and reloaded when they change.
+    `plaintext_networks` also allows plaintext on these networks, such as "172.18.0.0/16" or "private".
     `user` and `password` are used to sign in if authentication is enabled; tokens are renewed as needed.
     `timeout` is the default timeout of each operation. Like every duration, it is seconds or a `timedelta`.
     `dial_timeout` fails pending operations after that many seconds without any connection. By default they
@@ -148,6 +149,7 @@ class Client(Administration, Keys):
         tls: Tls | None = None,
         user: str = "",
         password: str = "",
+        plaintext_networks: Sequence[str] = (),
         dial: links.Dial | None = None,
         pipeline_limits: PipelineLimits | None = None,
         session_limits: SessionLimits | None = None,
@@ -162,7 +164,7 @@ class Client(Administration, Keys):
             from clientctl.user import User
 
             signed_in = User(user, password)
-        super().__init__(endpoints, timeout, dial, tls, dial_timeout, signed_in)
+        super().__init__(endpoints, timeout, dial, tls, dial_timeout, signed_in, plaintext_networks)
         self._signed_in = signed_in
         self._limits = limits or ClientLimits()
         self._lease_limits = lease_limits or LeaseLimits()

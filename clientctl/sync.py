@@ -191,6 +191,7 @@ class Client:
         tls: Tls | None = None,
         user: str = "",
         password: str = "",
+        plaintext_networks: Sequence[str] = (),
     ) -> None:
         make = partial(
             trio_client.Client,
@@ -200,6 +201,7 @@ class Client:
             tls=tls,
             user=user,
             password=password,
+            plaintext_networks=plaintext_networks,
         )
         self._background = Background(self, make)
         try:

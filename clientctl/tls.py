@@ -1,7 +1,7 @@
 """A client's TLS settings: the certificate authorities that it trusts, and its own certificate.
 
 The files are reloaded when they change, so a client can outlive its certificate. Without TLS, a client
-connects to loopback addresses only.
+connects to loopback addresses only, and to the plaintext networks that it is given.
 """
 
 from collections.abc import Sequence
@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from clientctl.arguments.endpoints import host_of, scheme_of
+from raftd.shared.settings.networks import OUTSIDE_TEXT, Networks, may_dial, parse_networks
 
 if TYPE_CHECKING:
     from raftd.shared.tls.credentials import TlsCredentials
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
 __all__ = ["Tls"]
 
 _TLS_HINT = "give --cacert, --cert and --key; in Python tls=Tls(cacert, cert, key)"
+_NETWORKS_HINT = "or name the networks that you trust with --plaintext-networks; in Python plaintext_networks"
 _Stamp = tuple[int, ...]
 
 
@@ -33,9 +35,9 @@ class Tls:
         return bool(self.cacert or self.cert or self.key)
 
 
-def check_transport(endpoints: Sequence[str], tls: Tls | None) -> None:
-    """Raise ValueError if an endpoint's scheme contradicts `tls`, or if plaintext would leave this
-    machine."""
+def check_transport(endpoints: Sequence[str], tls: Tls | None, networks: Networks = ()) -> None:
+    """Raise ValueError if an endpoint's scheme contradicts `tls`, or if plaintext would leave this machine
+    and the plaintext `networks`."""
     from raftd.shared.tls.options import is_loopback
 
     for endpoint in endpoints:
@@ -46,8 +48,21 @@ def check_transport(endpoints: Sequence[str], tls: Tls | None) -> None:
             )
         if not tls and scheme == "https":
             raise ValueError(f"endpoint {endpoint!r} needs certificates: {_TLS_HINT}")
-        if not tls and not is_loopback(host_of(endpoint)):
-            raise ValueError(f"endpoint {endpoint!r}: plaintext is for loopback addresses only: {_TLS_HINT}")
+        if tls or is_loopback(host_of(endpoint)) or may_dial(networks, host_of(endpoint)):
+            continue
+        if networks:
+            raise ValueError(f"endpoint {endpoint!r} {OUTSIDE_TEXT}: add its network, or {_TLS_HINT}")
+        raise ValueError(
+            f"endpoint {endpoint!r}: plaintext is for loopback addresses only: {_TLS_HINT}; {_NETWORKS_HINT}"
+        )
+
+
+def networks_of(value: Sequence[str]) -> Networks:
+    """Parse a client's `plaintext_networks`. Raises ValueError."""
+    try:
+        return parse_networks(value)
+    except ValueError as expected:
+        raise ValueError(f"plaintext networks {value!r}: give {expected}") from None
 
 
 def certificate_flaws(tls: Tls) -> list[str]:

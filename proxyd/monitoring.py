@@ -48,7 +48,7 @@ class ProxyMonitoring:
         }
         may_change = configuration is not None and configuration.page_may_change
         pages = {**StatusPage(proxy).pages(), **KeysPage(proxy, may_change=may_change).pages()}
-        hosts = () if configuration is None else configuration.host_whitelist
+        hosts = () if configuration is None else configuration.allowed_hosts
         self.pages = Monitoring(live, ready, self._collect, alarms=self._alarms, pages=pages, hosts=hosts)
 
     async def _alarms(self) -> list[str]:

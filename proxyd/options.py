@@ -40,9 +40,8 @@ CLIENT_TLS: Final = ("cert", "key", "cacert")
 
 def node_address(value: str) -> str:
     """Parse HOST:PORT, with an optional http:// or https:// prefix, or a Unix socket's URL."""
-    if not socket_path(value):
-        host_port(address_of_url(value))
-    return value.rstrip("/")
+    value, address = value.rstrip("/"), address_of_url(value)
+    return value if socket_path(value) else value.removesuffix(address) + host_port(address)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -114,6 +113,10 @@ class ProxyConfiguration(TlsConfiguration):
         return tuple(address_of_url(endpoint) for endpoint in self.endpoints)
 
     @property
+    def own_urls(self) -> tuple[str, ...]:
+        return tuple(f"http://{address}" for address in (self.listen_addr, self.listen_http_addr) if address)
+
+    @property
     def server_certificates(self) -> CertificateFiles | None:
         """The certificates for serving clients; None for plaintext."""
         files = client_port_files(
@@ -154,14 +157,20 @@ class ProxyConfiguration(TlsConfiguration):
         serves_tls = any((self.cert_file, self.key_file, self.trusted_ca_file))
         if not serves_tls:
             urls = [f"http://{self.listen_addr}"]
-            yield from url_problems("listen-addr", urls, SERVER_TLS, has_certificates=False)
+            yield from url_problems(
+                "listen-addr", urls, SERVER_TLS, self.plaintext_networks, has_certificates=False
+            )
         yield from metrics_url_problems(self.listen_metrics_urls, has_certificates=serves_tls)
-        if self.listen_http_addr and not is_loopback(self.listen_http_addr.rpartition(":")[0]):
+        is_exposed = self.listen_http_addr and not is_loopback(self.listen_http_addr.rpartition(":")[0])
+        if is_exposed and not self.plaintext_networks:
             yield (
                 f"--listen-http-addr {self.listen_http_addr}: the gateway has no TLS, so it serves on "
-                "loopback addresses only; give 127.0.0.1:PORT"
+                "loopback addresses only; give 127.0.0.1:PORT, or name the networks that you trust with "
+                "--plaintext-networks"
             )
         dials_tls = any((self.cert, self.key, self.cacert))
         scheme = "https" if dials_tls else "http"
         urls = [endpoint if "://" in endpoint else f"{scheme}://{endpoint}" for endpoint in self.endpoints]
-        yield from dialed_url_problems("endpoints", urls, CLIENT_TLS, has_certificates=dials_tls)
+        yield from dialed_url_problems(
+            "endpoints", urls, CLIENT_TLS, self.plaintext_networks, has_certificates=dials_tls
+        )

@@ -54,6 +54,7 @@ class Proxy:
         self.backup_age = BackupAge()
         self.read_durations, self.write_durations = Latencies(), Latencies()
         self._security = security
+        self.plaintext_networks = [] if security is None else security.plaintext_networks
         self._shared = SharedParts(
             table=self.table,
             admission=self.admission,

@@ -1,6 +1,7 @@
 """A proxy's certificates, for serving clients and for calling nodes, and the access control of its port.
 
-Without certificates, everything is plaintext and restricted to loopback; `proxyd.options` enforces that.
+Without certificates, everything is plaintext and restricted to loopback by `proxyd.options`, or else to
+--plaintext-networks by the guards and by `dial`.
 """
 
 from contextlib import AbstractAsyncContextManager
@@ -18,7 +19,8 @@ from raftd.shared.transport.options import LINK_OPTIONS
 
 
 class Security(DaemonCertificates):
-    """`clients` guards the port. The constructor reads files and raises CertificateRefused."""
+    """`clients` guards the port, and `plaintext_clients` that of --listen-http-addr. The constructor reads
+    files and raises CertificateRefused."""
 
     def __init__(self, configuration: ProxyConfiguration) -> None:
         self.serving = Certificates.given(
@@ -31,7 +33,11 @@ class Security(DaemonCertificates):
             raise CertificateRefused(
                 f"--cert-file is for {served} and --cert for {called}; give those of one proxy"
             )
-        super().__init__(certificate_expires_s=self.serving, client_certificate_expires_s=self._calling)
+        networks = configuration.plaintext_networks
+        self._link_options = LINK_OPTIONS._replace(plaintext_networks=networks)
+        super().__init__(
+            networks, certificate_expires_s=self.serving, client_certificate_expires_s=self._calling
+        )
         self.clients = Guard(
             "clients",
             self.serving,
@@ -39,7 +45,9 @@ class Security(DaemonCertificates):
             self.refusals,
             cluster="" if called is None else called.cluster,
             names_users=configuration.client_cert_auth,
+            networks=networks,
         )
+        self.plaintext_clients = Guard("clients", None, (), self.refusals, networks=networks)
 
     @property
     def forwards(self) -> bool:
@@ -54,7 +62,7 @@ class Security(DaemonCertificates):
         return connect(
             address,
             credentials=credentials,
-            options=LINK_OPTIONS,
+            options=self._link_options,
             isolated=True,
             metadata={PROXY_METADATA: "true", **({CLUSTER_METADATA: str(cluster_id)} if cluster_id else {})},
         )

@@ -100,7 +100,7 @@ async def _serve(
     watched = ProxyMonitoring(proxy, lambda: process.why_not_alive(), stopping, configuration)
     monitoring = watched.pages
     gateway = Gateway(
-        routes(services), monitoring.health, configuration.host_whitelist, streams_max, watched.traffic
+        routes(services), monitoring.health, configuration.allowed_hosts, streams_max, watched.traffic
     )
     async with trio.open_nursery() as nursery:
         async with trio.open_nursery() as serving:
@@ -119,7 +119,11 @@ async def _serve(
             log.info("serving", clients=f"{host}:{port}", endpoints=",".join(configuration.endpoints))
             if configuration.listen_http_addr:
                 http_port = await serving.start(
-                    partial(serve_http, admission=proxy.admission),
+                    partial(
+                        serve_http,
+                        admission=proxy.admission,
+                        admits=security.plaintext_clients.admits_address,
+                    ),
                     gateway,
                     configuration.listen_http_addr,
                     process.shutdown_requested.wait,

@@ -47,7 +47,7 @@ ETCD: Final = Foreign(
     lacks=frozenset(
         {
             *("restore", "bump-revision", "mark-compacted", "verify-data", "rejoin-if-removed"),
-            *("client-stream-port", "peer-stream-port"),
+            *("client-stream-port", "peer-stream-port", "plaintext-networks"),
         }
     ),
     subcommands={"gateway": _RUN_PROXYD, "grpc-proxy": _RUN_PROXYD},

@@ -1,5 +1,6 @@
 """The entry point of `raftd`, the data node."""
 
+import os
 import sys
 
 from raftd.shared.systems import refuse_on_windows, refuse_without_lmdb
@@ -12,7 +13,9 @@ from raftd.kv.schema.log_entry import NewerFormat
 from raftd.lifecycle import preflight, startup
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import FormationRefused
+from raftd.shared.etcd.version import ETCD_VERSION
 from raftd.shared.process import daemon
+from raftd.shared.settings.installed_version import installed_version
 from raftd.shared.tls.loader import NotValidYet
 from raftd.store import DirectoryReplaced, DiskFull, Fenced, StoreRefused
 
@@ -31,6 +34,10 @@ EXIT_STATUSES = {
 
 def main() -> None:
     """Run the program and exit with its status; never returns."""
+    if os.path.basename(sys.argv[0]) == "etcd" and not {"--version", "-version"}.isdisjoint(sys.argv[1:]):
+        # Tools read the first line to learn which API they may use.
+        print(f"etcd Version: {ETCD_VERSION}\nThis is raftd {installed_version()}, which serves that API.")
+        sys.exit(daemon.EXIT_OK)
     sys.exit(
         daemon.run(
             NodeConfiguration,

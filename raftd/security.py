@@ -1,6 +1,7 @@
 """A node's certificates, and the access control of its client port and its peer port.
 
-Plaintext is restricted to loopback; `raftd.options.rules` enforces that.
+Plaintext is restricted to loopback by `raftd.options.rules`, or else to --plaintext-networks by the guards
+and by `dial`.
 """
 
 from collections.abc import Callable, Iterator
@@ -27,7 +28,9 @@ class Security(DaemonCertificates):
         token = configuration.initial_cluster_token
         self._client, calling, self._peer = (load() for load in _loaders(configuration))
         self._calling = calling or self._peer
+        networks = self._networks = configuration.plaintext_networks
         super().__init__(
+            networks,
             certificate_expires_s=self._client,
             peer_certificate_expires_s=self._peer,
             peer_client_certificate_expires_s=calling,
@@ -40,7 +43,7 @@ class Security(DaemonCertificates):
             cluster=token,
             names_users=configuration.client_cert_auth,
         )
-        self.plaintext_clients = Guard("clients", None, (), self.refusals)
+        self.plaintext_clients = Guard("clients", None, (), self.refusals, networks=networks)
         rules = PeerRules(
             configuration.peer_allowed_names,
             configuration.peer_allowed_hostnames,
@@ -52,13 +55,22 @@ class Security(DaemonCertificates):
                 f"{configuration.peer_cert_file} has a raftd identity, which decides who may connect; remove "
                 "--peer-cert-allowed-cn and --peer-cert-allowed-hostname"
             )
-        self.peers = Guard("peers", self._peer, (Role.NODE,), self.refusals, cluster=token, peer_rules=rules)
+        self.peers = Guard(
+            "peers",
+            self._peer,
+            (Role.NODE,),
+            self.refusals,
+            cluster=token,
+            peer_rules=rules,
+            networks=networks,
+        )
 
     def dial(
         self, address: str, *, options: ClientOptions = CLIENT_OPTIONS, isolated: bool = False
     ) -> AbstractAsyncContextManager[Channel]:
         """Connect to a member, using the current certificates."""
         credentials = None if self._calling is None else self._calling.credentials
+        options = options._replace(plaintext_networks=self._networks)
         return connect(address, credentials=credentials, options=options, isolated=isolated)
 
 

@@ -26,6 +26,7 @@ from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
 from raftd.shared.session.driver import SESSION_STREAM
 from raftd.shared.session.messages import Kind, Read, encode_request, read_results_of
+from raftd.shared.settings.networks import OUTSIDE_TEXT
 from raftd.shared.transport.stream import StreamEnded
 
 
@@ -209,12 +210,12 @@ class _Probe:
     """The result of probing one endpoint. `trouble` is empty if it is usable."""
 
     trouble: str
-    is_wrong_protocol: bool = False
+    is_fatal: bool = False
 
 
 async def check_endpoints(workload: Workload) -> list[str]:
     """Probe the endpoints, and return warnings for those that are down. Raises NoServer if none serves, or if
-    one does not speak the protocol."""
+    one does not speak the protocol, or may not be called in plaintext."""
     probes: dict[str, _Probe] = {}
 
     async def ask(endpoint: str) -> None:
@@ -224,7 +225,7 @@ async def check_endpoints(workload: Workload) -> list[str]:
         for endpoint in workload.endpoints:
             nursery.start_soon(ask, endpoint)
     for probe in probes.values():
-        if probe.is_wrong_protocol:
+        if probe.is_fatal:
             raise NoServer(probe.trouble)
     troubles = [probe.trouble for probe in probes.values() if probe.trouble]
     if len(troubles) == len(probes):
@@ -243,7 +244,9 @@ async def _probe(endpoint: str, workload: Workload) -> _Probe:
         except Status as status:
             if status.text.startswith("etcdserver: "):
                 return _refusal(endpoint, status.text)
-            return _Probe(f"no raftd, proxyd or etcd server at {endpoint}: {status.text}")
+            return _Probe(
+                f"no raftd, proxyd or etcd server at {endpoint}: {status.text}", OUTSIDE_TEXT in status.text
+            )
     return _Probe(f"{endpoint} did not answer within {PROBE_TIMEOUT_S:g} s")
 
 
@@ -268,10 +271,10 @@ async def _probe_session(endpoint: str, channel: Link) -> _Probe:
         if status.code != errors.UNIMPLEMENTED:
             raise
         other = await _probe_range(endpoint, channel)
-        if other.is_wrong_protocol:
+        if other.is_fatal:
             return other
         text = f"{endpoint} does not speak the session protocol (an etcd?); use --protocol etcd"
-        return _Probe(text, is_wrong_protocol=True)
+        return _Probe(text, is_fatal=True)
     for _, code, text, _ in read_results_of(answers[0]):
         if code != errors.OK:
             return _refusal(endpoint, text)
@@ -285,5 +288,5 @@ async def _probe_range(endpoint: str, channel: Link) -> _Probe:
     except Status as status:
         if status.code != errors.UNIMPLEMENTED:
             raise
-        return _Probe(f"{endpoint} does not serve clients (a peer address?)", is_wrong_protocol=True)
+        return _Probe(f"{endpoint} does not serve clients (a peer address?)", is_fatal=True)
     return _Probe("")

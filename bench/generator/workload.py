@@ -46,6 +46,7 @@ class Workload:
     tls: Tls | None = None
     user: str = ""
     password: str = field(default="", repr=False)
+    plaintext_networks: str = ""
 
     def __post_init__(self) -> None:
         assert (self.seconds is None) != (self.total is None), "either seconds or total"
@@ -53,7 +54,7 @@ class Workload:
 
     @property
     def credentials(self) -> Credentials:
-        return Credentials(self.tls, self.user, self.password)
+        return Credentials(self.tls, self.user, self.password, self.plaintext_networks)
 
     @property
     def reads_share(self) -> float:

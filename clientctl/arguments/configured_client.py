@@ -22,7 +22,7 @@ INSTALLED_FILE: Final = "/etc/raftd/clientctl.toml"
 
 _USED: Final = (
     *("endpoints", "timeout", "dial_timeout", "user", "password"),
-    *("cacert", "cert", "key", "insecure_transport", "discovery_srv"),
+    *("cacert", "cert", "key", "insecure_transport", "discovery_srv", "plaintext_networks"),
 )
 
 
@@ -33,6 +33,7 @@ class Arguments(TypedDict):
     tls: Tls
     user: str
     password: str
+    plaintext_networks: Sequence[str]
 
 
 def arguments_of(
@@ -57,6 +58,7 @@ def arguments_of(
         tls=tls,
         user=name if password else "",  # `NAME:` is identified by its certificate
         password=password,
+        plaintext_networks=values.get("plaintext_networks", ()),
     )
 
 

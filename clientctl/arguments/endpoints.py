@@ -3,6 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
+from raftd.shared.settings.hosts import checked_host
 from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.systems import refuse_on_windows
 
@@ -31,7 +32,11 @@ def parse_endpoint(text: str) -> str:
         address = f"127.0.0.1{address}"
     if problem := _problem_of(address):
         raise ValueError(f"endpoint {text!r}: {problem}")
-    return address
+    host, _, port = address.rpartition(":")
+    try:
+        return f"{checked_host(host)}:{port}"
+    except ValueError:
+        raise ValueError(f"endpoint {text!r}: {host!r} is neither a host name nor an IP address") from None
 
 
 def _problem_of(address: str) -> str:

@@ -2,6 +2,7 @@
 TOML file. This module avoids slow imports.
 """
 
+import os
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -32,6 +33,8 @@ def variables_of(name: str) -> list[str]:
         return own
     if name == "timeout":
         return [*own, "CLIENTCTL_COMMAND_TIMEOUT", "ETCDCTL_COMMAND_TIMEOUT"]
+    if name == "plaintext_networks":  # one variable then suffices for a container and its health check
+        return [*own, "RAFTD_PLAINTEXT_NETWORKS"]
     return [*own, f"ETCDCTL_{name.upper()}"]
 
 
@@ -101,6 +104,19 @@ def parse_boolean(text: str) -> bool:
     return text.lower() in ("true", "t", "1")
 
 
+def parse_plaintext_networks(text: str) -> str:
+    """Validate a list of networks. Raises ValueError."""
+    from raftd.shared.settings.networks import parse_networks
+
+    described(parse_networks, text)
+    return text
+
+
+def networks_from_environment() -> str:
+    """Return the plaintext networks that the environment names, for programs that read no other settings."""
+    return next(filter(None, map(os.environ.get, variables_of("plaintext_networks"))), "")
+
+
 def parse_domain(text: str) -> str:
     """Raise ValueError unless the text is empty: DNS discovery is not supported."""
     if text:
@@ -127,7 +143,7 @@ def read_config_file(path: str) -> dict[str, Any]:
             raise ValueError(f"{path}: unknown setting {key!r}")
         if name in settings:
             raise ValueError(f"{path}: {key!r} is given twice")
-        if isinstance(entry, list) and name == "endpoints":
+        if isinstance(entry, list) and name in ("endpoints", "plaintext_networks"):
             entry = ",".join(map(str, entry))
         try:
             settings[name] = FLAGS[name].parse(str(entry))
@@ -190,6 +206,12 @@ FLAGS: Mapping[str, Flag] = {
     "password": Flag(("--password",), str, "The user's password.", "PASSWORD"),
     "insecure_transport": Flag(
         ("--insecure-transport",), parse_boolean, "Use plaintext without certificates; =false: use TLS."
+    ),
+    "plaintext_networks": Flag(
+        ("--plaintext-networks",),
+        parse_plaintext_networks,
+        "Allow plaintext on these networks, besides loopback; private means all private ranges.",
+        "CIDR,…",
     ),
     "debug": Flag(("--debug",), parse_boolean, "Show the settings on standard error."),
     "config_file": Flag(("--config-file",), read_config_file, "TOML file with these settings.", "FILE"),

@@ -15,7 +15,7 @@ from clientctl.client import Client
 from clientctl.config import CATCH_UP_REQUEST_S
 from clientctl.connection import link as links
 from clientctl.errors import KeyValueError
-from clientctl.tls import Tls, certificate_flaws, check_transport
+from clientctl.tls import Tls, certificate_flaws, check_transport, networks_of
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import ResponseHeader, StatusResponse
 from raftd.shared.pb.table_pb2 import TableUpdate
@@ -44,6 +44,7 @@ class CommandClient(Client):
                 timeout=settings.timeout,
                 dial_timeout=settings.dial_timeout,
                 tls=settings.tls,
+                plaintext_networks=settings.plaintext_networks,
                 dial=dialling(settings, self._user),
             )
         except ValueError as error:
@@ -114,9 +115,10 @@ def dialling(settings: Settings, user: "User | None" = None) -> links.Dial | Non
         raise ValueError("--insecure-transport=false excludes endpoints that begin with http://")
     if not uses_system_cas and user is None:
         return None
+    networks = networks_of(settings.plaintext_networks)
     if not uses_system_cas:
-        check_transport(settings.endpoints, tls)
-    dial = _dial_with_system_cas if uses_system_cas else links.dialling(tls)
+        check_transport(settings.endpoints, tls, networks)
+    dial = _dial_with_system_cas if uses_system_cas else links.dialling(tls, networks)
     return dial if user is None else user.dialling(dial)
 
 

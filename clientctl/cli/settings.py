@@ -34,6 +34,7 @@ class Settings(NamedTuple):
     password: str = ""
     insecure_transport: bool = True
     """False to use TLS even for endpoints without a scheme or certificates."""
+    plaintext_networks: str = ""
     insecure_skip_tls_verify: bool = False
     debug: bool = False
     as_etcdctl: bool = False

@@ -23,7 +23,7 @@ from clientctl.connection.leader_check import find_leader, leader_known_at, need
 from clientctl.connection.unary import call_on, was_turned_away
 from clientctl.errors import KeyValueError, error_of_unary_write, names_no_leader, not_done
 from clientctl.requests import Consistency
-from clientctl.tls import Tls, check_transport
+from clientctl.tls import Tls, check_transport, networks_of
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import BACKUP_AGE_METADATA
@@ -83,13 +83,15 @@ class Administration:
         tls: Tls | None = None,
         dial_timeout: Duration = math.inf,
         user: "User | None" = None,
+        plaintext_networks: Sequence[str] = (),
     ) -> None:
         self.endpoints = listed(endpoints)
+        networks = networks_of(plaintext_networks)
         if dial is None:
-            check_transport(self.endpoints, tls)
+            check_transport(self.endpoints, tls, networks)
         self._timeout = seconds_of(timeout)
         self._dial_timeout = seconds_of(dial_timeout, "dial_timeout")
-        self._dial = dial or links.dialling(tls)
+        self._dial = dial or links.dialling(tls, networks)
         if user is not None:
             self._dial = user.dialling(self._dial)
 

@@ -13,7 +13,9 @@ from google.protobuf.descriptor import MethodDescriptor
 from clientctl.tls import Credentials, Tls
 from raftd.shared import errors
 from raftd.shared.pb import rpc_pb2, table_pb2
+from raftd.shared.settings.networks import Networks
 from raftd.shared.transport.client.channel import connect
+from raftd.shared.transport.options import CLIENT_OPTIONS
 from raftd.shared.transport.stream import MessageStream
 
 
@@ -45,8 +47,11 @@ def dial(address: str) -> AbstractAsyncContextManager[Link]:
     return connect(address, isolated=True)
 
 
-def dialling(tls: Tls | None) -> Dial:
-    """Return a dial function that uses `tls` if given, or plaintext. Raises ValueError for invalid files."""
+def dialling(tls: Tls | None, networks: Networks = ()) -> Dial:
+    """Return a dial function that uses `tls` if given, or else plaintext, which stays within any `networks`.
+    Raises ValueError for invalid files."""
+    if not tls and networks:
+        return partial(connect, options=CLIENT_OPTIONS._replace(plaintext_networks=networks), isolated=True)
     if not tls:
         return dial
     return partial(connect, credentials=Credentials(tls).present, isolated=True)

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final, NamedTuple, Self
 
 from clientctl.arguments.durations import Duration, timeout_of
+from clientctl.arguments.flags_and_toml import networks_from_environment
 from clientctl.connection.link import MAINTENANCE
 from clientctl.etcd3.events import Event
 from clientctl.etcd3.exceptions import ConnectionFailedError, Etcd3Exception, translated
@@ -105,6 +106,7 @@ class Etcd3Client:
                 tls=None if ca_cert is None else Tls(ca_cert, cert_cert or "", cert_key or ""),
                 user=user or "",
                 password=password or "",
+                plaintext_networks=networks_from_environment(),
             )
         self.watcher = Watcher(self._client, timeout)
 

@@ -40,6 +40,7 @@ class StatusPage:
             "leader": None if table.leader is None else table.name_of(table.leader.member_id),
             "reason": table.no_endpoint,
             "has_users": table.has_users,
+            "plaintext_networks": self._proxy.plaintext_networks,
             "term": table.term,
             "revision": table.revision,
             "members": [self._member(member) for member in members],

@@ -1,22 +1,31 @@
 """Restores a snapshot into a data directory, offline: `python -m raftd.backup SNAPSHOT DIRECTORY
-[--skip-hash-check] [--bump-revision N]`. `clientctl snapshot restore` runs this."""
+[--skip-hash-check] [--bump-revision N] [--initial-cluster NAME=URL,…]`. `clientctl snapshot restore` runs
+this."""
 
 import argparse
 import sys
 from pathlib import Path
 
-from raftd.backup.restore import fill_from
+from raftd.backup.restore import fill_from, record_members
 from raftd.kv import TABLES
 from raftd.store import DiskFull, Fenced, Store, StoreRefused
 
 
-def main(snapshot: Path, directory: Path, *, has_digest: bool = True, bump_revision: int = 0) -> None:
+def main(
+    snapshot: Path,
+    directory: Path,
+    *,
+    has_digest: bool = True,
+    bump_revision: int = 0,
+    initial_cluster: str = "",
+) -> None:
     """Fill the data directory. Raises StoreRefused, DiskFull or Fenced."""
     store = Store.open(directory, tables=TABLES)
     try:
         if store.identity.cluster_id is not None:
             raise StoreRefused(f"data directory {directory} has the data of a member: give an empty one")
         fill_from(store, snapshot, has_digest=has_digest, bump_revision=bump_revision)
+        record_members(store, initial_cluster)
     except BaseException:
         store.abandon()
         raise
@@ -29,6 +38,7 @@ if __name__ == "__main__":
     parser.add_argument("directory", type=Path)
     parser.add_argument("--skip-hash-check", action="store_true")
     parser.add_argument("--bump-revision", type=int, default=0)
+    parser.add_argument("--initial-cluster", default="")
     given = parser.parse_args()
     try:
         main(
@@ -36,6 +46,7 @@ if __name__ == "__main__":
             given.directory,
             has_digest=not given.skip_hash_check,
             bump_revision=given.bump_revision,
+            initial_cluster=given.initial_cluster,
         )
     except (StoreRefused, DiskFull, Fenced) as refused:
         sys.exit(str(refused))

@@ -1,8 +1,10 @@
 """Restores a snapshot into a new data directory."""
 
+import os
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 from raftd.backup.snapshot_reader import (
     RESTORED_KEY,
@@ -17,10 +19,26 @@ from raftd.shared.log import get_logger
 from raftd.snapshots.compact_copy import missing_bytes
 from raftd.store import DiskFull, Store, StoreRefused
 from raftd.store.bulk_load import fill
-from raftd.store.files.directory import NO_DATA_FILE, refused_on_error, sync_directory, unmark_directory
-from raftd.store.files.etcd_directory import ETCD_DATABASE, ETCD_DIRECTORY, IMPORTED_DIRECTORY
+from raftd.store.files.directory import (
+    FORMER_MEMBER_FILE,
+    NO_DATA_FILE,
+    RESTORED_MEMBERS_FILE,
+    refused_on_error,
+    sync_directory,
+    sync_file,
+    unmark_directory,
+)
+from raftd.store.files.etcd_directory import (
+    ETCD_DATABASE,
+    ETCD_DIRECTORY,
+    IMPORTED_DIRECTORY,
+    restored_members,
+)
 
 log = get_logger()
+
+_ETCD_DEFAULT_PEER_URL: Final = "http://localhost:2380"
+"""etcd's tools name a single member at this URL if they are given none."""
 
 
 def restore(store: Store, path: Path, bump_revision: int = 0) -> None:
@@ -42,12 +60,34 @@ def import_etcd_restore(store: Store) -> None:
             f"data directory {store.directory} holds both a member's data and a snapshot restored by etcd's "
             f"tools: restore into an empty directory, or remove {ETCD_DIRECTORY} to keep the member's data"
         )
+    try:
+        with refused_on_error(store.directory):
+            members = restored_members(member)
+    except ValueError as error:
+        raise StoreRefused(
+            f"{store.directory / ETCD_DIRECTORY} is damaged: {error}; restore it again"
+        ) from None
     # Each member's file was written separately, so only their contents are sure to be equal.
     _fill(store, member / ETCD_DATABASE, content_digest, 0)
+    record_members(store, ",".join(f"{name}={url}" for name, url in members))
     with refused_on_error(store.directory):
         member.rename(store.files / IMPORTED_DIRECTORY)
         sync_directory(store.files)
     log.info("restored", snapshot=str(store.directory / IMPORTED_DIRECTORY), advice="it may now be deleted")
+
+
+def record_members(store: Store, initial_cluster: str) -> None:
+    """Record the members that a restore into this directory was given. The node will then found that
+    cluster, even if the directory has belonged to another. Raises StoreRefused."""
+    is_default = initial_cluster.partition("=")[2] == _ETCD_DEFAULT_PEER_URL
+    with refused_on_error(store.directory):
+        path = store.files / RESTORED_MEMBERS_FILE
+        with open(path, "wb", opener=partial(os.open, mode=0o600)) as file:
+            file.write(b"" if is_default else initial_cluster.encode())
+            file.flush()
+            sync_file(file.fileno())
+        sync_directory(store.files)
+    unmark_directory(store.files, FORMER_MEMBER_FILE)
 
 
 def fill_from(store: Store, path: Path, *, has_digest: bool = True, bump_revision: int = 0) -> bool:

@@ -232,7 +232,7 @@ def _free_urls(cluster: ClusterIdentity, member_id: int, urls: Collection[str]) 
     """Return the peer URLs, normalized as in the node's flags. Raises Status if one is invalid or belongs to
     another member."""
     try:
-        normalized = tuple(client_url(each) for each in urls if socket_path(each) or urlsplit(each).port)
+        normalized = tuple(each for each in map(client_url, urls) if socket_path(each) or urlsplit(each).port)
     except ValueError:
         normalized = ()
     if not normalized or len(normalized) < len(urls):

@@ -84,7 +84,7 @@ class ClientPorts:
             services = [service.wrapped(lambda method, start: self._refuse) for service in services]
         streams_max, traffic = configuration.max_concurrent_streams, self._services.metrics.traffic
         json_routes = routes(services) if configuration.serves_json else {}
-        gateway = Gateway(json_routes, monitoring.health, configuration.host_whitelist, streams_max, traffic)
+        gateway = Gateway(json_routes, monitoring.health, configuration.allowed_hosts, streams_max, traffic)
         application = ClientPort(gateway, monitoring)
         served, plaintext = configuration.served_client_urls, configuration.plaintext_client_urls
         for guard, urls in (

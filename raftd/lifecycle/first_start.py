@@ -6,6 +6,7 @@ from typing import TypeVar
 
 import trio
 
+from raftd.backup.restore import restored_from
 from raftd.backup.revision_bump import adopt_revision
 from raftd.lifecycle.founding import end_founding, how_to_found, may_found, record_state
 from raftd.lifecycle.repair import other_members, stored_cluster
@@ -142,6 +143,12 @@ async def _join(configuration: NodeConfiguration, store: Store, me: Member, dial
     own = await trio.to_thread.run_sync(stored_cluster, store) if store.has_log else None
     addresses = list(dict.fromkeys(map(address_of, members)))
     log.info("joining the cluster", members=addresses)
+    snapshot = await trio.to_thread.run_sync(restored_from, store)
+    if snapshot and store.identity.cluster_id is None:
+        log.warning(
+            "a cluster exists: if it admits this node, its data replaces the restored snapshot",
+            remedy="to go back to the snapshot, stop all nodes, and restore it on each",
+        )
     fetcher: SnapshotFetcher | None = None
     async with trio.open_nursery() as nursery:
         while fetcher is None or not fetcher.is_ready.is_set():

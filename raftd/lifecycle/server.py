@@ -65,6 +65,7 @@ class Server:
             async with trio.open_nursery() as serving:
                 await serving.start(self._ports.run, monitoring)
                 daemon.ready()
+                start_supervised(nursery, self._announce_readiness)
                 await any_of(
                     daemon.shutdown_requested, self.duties.fetcher.is_ready, self.core.links.is_removed
                 )
@@ -85,6 +86,12 @@ class Server:
         """True if this member was removed by a cluster that has all of its committed writes."""
         is_proof = not self.core.links.is_left_out and self.membership.cluster.payload_format >= FORKS_LEVEL
         return self.node.is_removed and is_proof
+
+    async def _announce_readiness(self) -> None:
+        """Log etcd's line, for which tools wait, as soon as there is a leader."""
+        while not self.node.soft_state.leader:
+            await self.node.soft_state_changed.wait()
+        log.info("ready to serve client requests", name=self._config.name)
 
     async def _track_membership(self) -> None:
         """Track membership changes, until cancelled."""

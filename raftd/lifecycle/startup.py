@@ -29,9 +29,11 @@ from raftd.lifecycle.force_new_cluster import (
     force_on_request,
     is_force_requested,
 )
+from raftd.lifecycle.founding import may_found
 from raftd.lifecycle.member_replacement import REJOINING, has_others, may_rejoin, replaced, started_over
 from raftd.lifecycle.preflight import load_security
 from raftd.lifecycle.repair import Damage, members_of, without_others
+from raftd.lifecycle.restored_cluster import as_restored, refuse_overlooked_restore, with_restored_defaults
 from raftd.lifecycle.server import Server
 from raftd.monitoring.endpoints import NodeMonitoring
 from raftd.monitoring.liveness import why_not_alive
@@ -90,6 +92,7 @@ async def run(configuration: NodeConfiguration, daemon: Daemon) -> int:
         # --name may be what is wrong, so this node must not replace the member of that name.
         configuration = replace(configuration, auto_replace_after_s=0.0)
     daemon.on_reload.append(security.reload)
+    await trio.to_thread.run_sync(refuse_overlooked_restore, configuration)
     with closing(await trio.to_thread.run_sync(PinnedDirectory, configuration.directory)) as directory:
         has_ended = trio.Event()
         spawn_supervised(partial(_stop_if_replaced, directory, daemon, has_ended))
@@ -123,6 +126,7 @@ async def _run_in(
         await trio.to_thread.run_sync(directory.check)
         if ending is not _Ending.RESTART:
             return EXIT_OK if ending is _Ending.STOPPED else EXIT_FAILURE
+        configuration = await trio.to_thread.run_sync(with_restored_defaults, configuration, directory.files)
         if damage.is_removed:
             log.warning(REJOINING)
             configuration, damage = await started_over(configuration, directory.files), Damage()
@@ -144,12 +148,11 @@ async def _run_once(
 ) -> _Ending:
     """Run the node until it stops. What a restart has to repair is recorded in `damage`."""
     try:
-        store = await _open(configuration, security)
+        store, configuration = await _open(configuration, security)
     except Damaged as damaged:
         damage.lost = damaged.text
         return _Ending.RESTART
     daemon.why_not_alive = lambda: why_not_alive(store, None)
-    configuration = configuration.with_name(store.identity.name or configuration.name)
     await _check_client_addresses(configuration, store)
     node = await _serve_peers(configuration, security, store, daemon, damage)
     if has_snapshot := await trio.to_thread.run_sync(is_ready, store.files):
@@ -191,11 +194,13 @@ def _without_closing(node: Node, *, restarts: bool) -> _Ending:
     return _Ending.FAILED if restarts else _Ending.STOPPED
 
 
-async def _open(configuration: NodeConfiguration, security: Security) -> Store:
-    """Open the store, force a new cluster if that is asked for, and check that the node may start."""
+async def _open(configuration: NodeConfiguration, security: Security) -> tuple[Store, NodeConfiguration]:
+    """Open the store, force a new cluster if that is asked for, and check that the node may start. Also
+    return the configuration, with the name and the members that the directory determines."""
     store = await trio.to_thread.run_sync(_open_store, configuration)
     configuration = configuration.with_name(store.identity.name or configuration.name)
     try:
+        configuration = await as_restored(configuration, store, security.dial)
         if await trio.to_thread.run_sync(is_force_requested, store):
             await force_on_request(configuration, store, security.dial)
         elif configuration.force_new_cluster and store.identity.cluster_id is not None:
@@ -204,7 +209,7 @@ async def _open(configuration: NodeConfiguration, security: Security) -> Store:
     except Exception:
         await trio.to_thread.run_sync(store.abandon)
         raise
-    return store
+    return store, configuration
 
 
 def _open_store(configuration: NodeConfiguration) -> Store:
@@ -300,7 +305,7 @@ async def _serve_as_member(
     )
     introductions = await _introductions(configuration, security, store, me)
     peer_service = PeerService(introductions)
-    monitoring = NodeMonitoring(store, configuration.host_whitelist)
+    monitoring = NodeMonitoring(store, configuration.allowed_hosts)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(security.run)
         nursery.start_soon(monitoring.pages.watch_lag)
@@ -349,6 +354,7 @@ async def _introductions(
         restored_from=await trio.to_thread.run_sync(restored_from, store),
         cluster_id=lambda: store.identity.cluster_id,
         first_revision=await trio.to_thread.run_sync(proposed_revision, store),
+        may_found=await trio.to_thread.run_sync(may_found, configuration, store),
     )
     introductions.has_seen_cluster = await trio.to_thread.run_sync(is_former_member, store)
     return introductions

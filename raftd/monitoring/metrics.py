@@ -217,3 +217,5 @@ class NodeMetrics:
         synced, lagging = self._hub.counts
         yield gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", synced + lagging)
         yield gauge("etcd_debugging_mvcc_slow_watcher_total", "Watchers that lag.", lagging)
+        about = "Watch responses, each with one or more events, that wait to be sent."
+        yield gauge("etcd_debugging_mvcc_pending_events_total", about, self._hub.pending_responses)

@@ -18,6 +18,7 @@ from raftd.shared.settings.configuration import (
     client_url,
     integer,
     listing,
+    member_urls,
     option,
     path,
     port_if_any,
@@ -47,19 +48,6 @@ ANY_NUMBER: Final = 1 << 62
 ELECTION_TIMEOUT_MAX_MS: Final = 50_000
 PEER_TLS: Final = ("peer-cert-file", "peer-key-file", "peer-trusted-ca-file")
 PEER_CLIENT_TLS: Final = ("peer-client-cert-file", "peer-client-key-file", "peer-trusted-ca-file")
-
-
-def member_urls(value: str) -> tuple[tuple[str, str], ...]:
-    """Parse n1=http://HOST:PORT,n2=… into the (name, URL) of every member.
-
-    Members without a name are skipped; `etcdctl member add` prints them for members that have not started
-    yet.
-    """
-    parts = [part.strip().partition("=") for part in text(value).split(",") if part.strip()]
-    if not any(name for name, _, _ in parts) or not all(equals for _, equals, _ in parts):
-        raise ValueError("NAME=http://HOST:PORT for each member, separated by commas")
-    members = [(name, client_url(address)) for name, _, address in parts]
-    return tuple(member for member in members if member[0])
 
 
 def urls(value: str) -> tuple[str, ...]:
@@ -474,6 +462,10 @@ class NodeOptions(TlsConfiguration):
         """The URLs to advertise. Plaintext beside TLS is left out, since it serves only this machine."""
         given = self.advertise_client_urls or self.listen_client_urls
         return tuple(filter(is_secure, given)) or given
+
+    @property
+    def own_urls(self) -> tuple[str, ...]:
+        return (*self.advertise_client_urls, *self.served_client_urls, *self.peer_urls)
 
     @property
     def peer_urls(self) -> tuple[str, ...]:

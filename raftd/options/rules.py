@@ -20,6 +20,7 @@ from raftd.shared.tls.options import (
     dialed_url_problems,
     is_secure,
     metrics_url_problems,
+    outside_url_problems,
     url_problems,
 )
 from raftd.shared.usage.options import check_audit_log
@@ -68,9 +69,17 @@ def _with_peer_urls(node: _C) -> _C:
     # As in etcd, --initial-cluster may name this member's address differently, such as by a host name.
     listed = tuple(url for name, url in node.initial_cluster if name == node.name)
     own = node.initial_advertise_peer_urls or node.listen_peer_urls
-    if not set(listed) <= set(own) and all(any(_is_same(url, other) for other in own) for url in listed):
+    matches = _is_same if node.initial_advertise_peer_urls else _is_served_by
+    if not set(listed) <= set(own) and all(any(matches(url, other) for other in own) for url in listed):
         return replace(node, initial_advertise_peer_urls=listed)
     return node
+
+
+def _is_served_by(url: str, listen_url: str) -> bool:
+    """True if a listener takes the connections to `url`. A pod's name may not resolve before it is ready."""
+    if _host_of(listen_url) not in _ANY_HOST or socket_path(url):
+        return _is_same(url, listen_url)
+    return (is_secure(url), urlsplit(url).port) == (is_secure(listen_url), urlsplit(listen_url).port)
 
 
 def _is_same(url: str, other: str) -> bool:
@@ -113,7 +122,8 @@ def unwise(node: NodeOptions) -> dict[str, str]:
     reasons = {}
     if node.cert_file and node.plaintext_client_urls:
         urls = ",".join(node.plaintext_client_urls)
-        reasons["cert-file"] = f"every process on this machine can use {urls} without a certificate"
+        where = "this machine and in --plaintext-networks" if node.plaintext_networks else "this machine"
+        reasons["cert-file"] = f"every process on {where} can use {urls} without a certificate"
     if node.peer_cert_file and not node.has_secure_peers:
         reasons["peer-cert-file"] = "it is not used, because the peer URLs are plaintext"
     elif node.peer_cert_file and not node.peer_client_cert_auth:
@@ -166,7 +176,7 @@ def _address_problems(node: NodeOptions) -> Iterator[str]:
         ),
     ):
         for url in client_urls:
-            if url in peer_urls and urlsplit(url).port:
+            if url in peer_urls and not socket_path(url) and urlsplit(url).port:
                 yield f"{flags} are both {url}; give each its own port"
     if len(node.members) == 1:
         return  # nobody needs to be referred to a lone member, so it may advertise anything, as in etcd
@@ -205,7 +215,9 @@ def _client_tls_problems(node: NodeOptions) -> Iterator[str]:
             node.advertise_client_urls if "advertise-client-urls" in node.given else (),
         ),
     ):
-        yield from url_problems(flag, urls, CLIENT_PORT_TLS, has_certificates=has_certificates)
+        yield from url_problems(
+            flag, urls, CLIENT_PORT_TLS, node.plaintext_networks, has_certificates=has_certificates
+        )
     yield from metrics_url_problems(node.listen_metrics_urls, has_certificates=has_certificates)
 
 
@@ -224,4 +236,10 @@ def _peer_tls_problems(node: NodeOptions) -> Iterator[str]:
         ("initial-advertise-peer-urls", node.initial_advertise_peer_urls),
         ("initial-cluster", [url for _, url in node.initial_cluster]),
     ):
-        yield from url_problems_of(flag, urls, PEER_TLS, has_certificates=has_certificates)
+        yield from url_problems_of(
+            flag, urls, PEER_TLS, node.plaintext_networks, has_certificates=has_certificates
+        )
+    if not node.has_secure_peers and len(node.members) > 1:
+        yield from outside_url_problems(
+            "initial-cluster", list(node.members.values()), node.plaintext_networks
+        )

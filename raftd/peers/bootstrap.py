@@ -37,6 +37,7 @@ _EXISTS = re.compile(r"cluster [0-9a-f]+ knows|node .+ is not a member of cluste
 """Matches the refusals that `Introductions.identify` sends, in any release, once the cluster exists."""
 _EMPTY = re.compile(r"node .+ (is waiting to rejoin|has --initial-cluster ')")
 """Matches those that it sends only while its node has no data."""
+_OTHER_TOKEN = re.compile(r"node .+ has --initial-cluster-token ")
 _IDENTIFY = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name["Identify"]
 
 
@@ -100,10 +101,12 @@ class Introductions:
         restored_from: str = "",
         cluster_id: Callable[[], int | None] = lambda: None,
         first_revision: int = 0,
+        may_found: bool = False,
     ) -> None:
         """`restored_from` identifies the snapshot that this member was restored from. Members restored from
         another snapshot, or from none, are refused. `cluster_id` returns the cluster that the data directory
-        belongs to."""
+        belongs to. With `may_found`, a restored node does not give way to a cluster that still runs."""
+        self._keeps_restore = may_found and bool(restored_from)
         self.token = token
         self.first_revision = first_revision
         """The highest proposal that this node knows (`raftd.backup.revision_bump`)."""
@@ -130,6 +133,8 @@ class Introductions:
     def dialled_as(self, member_id: str) -> None:
         """Note that a member has opened a stream to this address. If it expects another id here, a cluster
         exists, even if --initial-cluster lists none of the members that still have its data."""
+        if self._keeps_restore:
+            return  # `form` reports the old cluster, whereas joining it would discard the restore
         if member_id.isdecimal() and member_id != str(self._me.id) and len(self._initial_cluster) > 1:
             self.has_seen_cluster = True
 
@@ -331,6 +336,10 @@ class Introductions:
                 )
         except Status as failed:
             if failed.code == errors.FAILED_PRECONDITION:
+                if self._keeps_restore and _OTHER_TOKEN.match(failed.text):
+                    raise FormationRefused(
+                        f"{failed.text}: stop all nodes of the old cluster, and restore one snapshot on all"
+                    ) from failed
                 refusal = ClusterExists if _EXISTS.match(failed.text) else FormationRefused
                 raise refusal(failed.text) from failed
             if is_refusal(failed) and failed.text != self._logged.get(name):

@@ -119,6 +119,7 @@ class Hub:
         self._compacted_revision = compacted_revision
         self._synced: RangeIndex[Watcher] = RangeIndex()
         self._synced_count = 0
+        self._outboxes: set[WatchersOutbox] = set()
         self._lagging: dict[Watcher, None] = {}
         self._isolated: dict[Watcher, None] = {}
         """Lagging watchers that are served individually, because serving them together failed."""
@@ -133,6 +134,11 @@ class Hub:
         """Return the numbers of synced and of lagging watchers."""
         return self._synced_count, len(self._lagging)
 
+    @property
+    def pending_responses(self) -> int:
+        """The number of responses that are queued for clients."""
+        return sum(map(len, self._outboxes))
+
     # Watchers
 
     def add(self, watcher: Watcher) -> None:
@@ -142,6 +148,7 @@ class Hub:
         watcher.start_revision = watcher.next_revision
         outbox = watcher.outbox
         outbox.watchers[watcher.id] = watcher
+        self._outboxes.add(outbox)
         outbox.show(self._answered_revision())
         outbox.put(control_response(header_only(outbox.shown_revision), watcher.id, created=True))
         if watcher.next_revision > self.revision:
@@ -177,6 +184,7 @@ class Hub:
 
     def leave(self, outbox: WatchersOutbox) -> None:
         """End a stream and all its watches."""
+        self._outboxes.discard(outbox)
         self._progress_requests.pop(outbox, None)
         for watcher in list(outbox.watchers.values()):
             self.remove(watcher)

@@ -3,14 +3,18 @@
 import os
 import shutil
 import subprocess
+import sys
+from dataclasses import replace
 
 import pytest
 import trio
 
+from raftd.lifecycle.restored_cluster import refuse_overlooked_restore
 from raftd.lifecycle.startup import _open_store
 from raftd.options import NodeConfiguration
+from raftd.peers.bootstrap import FormationRefused, Introductions
 from raftd.shared.pb import rpc_pb2
-from raftd.store import StoreRefused
+from raftd.store import Member, StoreRefused
 from tests.support.backup.snapshots import saved
 from tests.support.kv.replica import Replica
 from tests.support.nodes.serving import serving
@@ -27,11 +31,72 @@ def snapshot(tmp_path):
     return tmp_path / "snapshot"
 
 
-def restore(snapshot, directory, name="default"):
-    program = shutil.which("etcdutl") or "etcdctl"
-    command = [program, "snapshot", "restore", snapshot, f"--data-dir={directory}", f"--name={name}"]
-    command.append(f"--initial-cluster={name}=http://localhost:2380")
+def restore(snapshot, directory, name="default", members=None, tool="etcd's"):
+    program = (
+        [shutil.which("etcdutl") or "etcdctl"] if tool == "etcd's" else [sys.executable, "-m", "clientctl"]
+    )
+    members = members or {name: "http://localhost:2380"}
+    command = [*program, "snapshot", "restore", snapshot, f"--data-dir={directory}", f"--name={name}"]
+    command.append("--initial-cluster=" + ",".join(map("=".join, members.items())))
+    command.append(f"--initial-advertise-peer-urls={members[name]}")
     subprocess.run(command, check=True, capture_output=True, env=os.environ | {"ETCDCTL_API": "3"})
+
+
+async def restore_member(snapshot, member, members, tool="etcd's"):
+    configuration = member.configuration
+    await trio.to_thread.run_sync(
+        restore, snapshot, configuration.data_dir, configuration.name, members, tool
+    )
+
+
+@pytest.mark.parametrize("tool", ["etcd's", pytest.param("ours", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("flags", ["list nobody", "list earlier members, as kubeadm's do"])
+async def test_a_restore_keeps_its_members(tmp_path, snapshot, tool, flags):
+    async with serving(tmp_path, 2, started=0) as members:
+        for count, member in enumerate(members.all, 1):
+            await restore_member(snapshot, member, member.configuration.members, tool)
+            listed = () if flags == "list nobody" else member.configuration.initial_cluster[:count]
+            member.configuration = replace(member.configuration, initial_cluster=listed)
+            members.start(member)
+        await until(lambda: all(member.process.is_ready.is_set() for member in members.all))
+        await members.all[0].put(b"key", b"newer")
+        assert await members.all[1].get(b"key") == b"newer"
+        for member in members.all:
+            await member.stop()
+
+
+async def test_a_smaller_restore_does_not_start_beside_the_old_cluster(tmp_path, snapshot):
+    async with serving(tmp_path, 3) as members:
+        member = (await members.followers())[0]
+        await member.stop()
+        shutil.rmtree(member.configuration.data_dir)
+        await restore_member(snapshot, member, {member.configuration.name: member.configuration.peer_urls[0]})
+        member.may_be_refused = True
+        members.start(member)
+        await member.ended.wait()
+        assert "where a cluster still runs" in member.refusal.text
+
+
+async def test_a_restored_node_does_not_give_way_to_the_old_cluster(tmp_path):
+    """Even if the old leader dials it first, which makes an empty node join."""
+    async with serving(tmp_path, 1) as members:
+        listed = {**members.all[0].configuration.members, "n2": "http://127.0.0.1:1"}
+        me = Member(7, "n2", (listed["n2"],), ())
+        restored = Introductions(
+            "raftd-cluster", me, listed, restored_from=" restored from 12ab", may_found=True
+        )
+        restored.dialled_as("8")
+        assert not restored.has_seen_cluster
+        with pytest.raises(FormationRefused, match="stop all nodes of the old cluster"):
+            await restored.form()
+
+
+def test_a_restore_in_etcds_default_directory_is_not_overlooked(tmp_path, snapshot, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    restore(snapshot, "default.etcd")
+    with pytest.raises(StoreRefused, match=r"give --data-dir .*default\.etcd"):
+        refuse_overlooked_restore(NodeConfiguration())
+    refuse_overlooked_restore(NodeConfiguration(data_dir=tmp_path / "default.etcd"))
 
 
 async def test_the_members_start_with_the_restored_data_once(tmp_path, snapshot):

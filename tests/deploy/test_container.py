@@ -71,6 +71,19 @@ def test_the_images_settings_are_only_defaults(way, tmp_path):
     ]
 
 
+def test_the_guides_compose_file_serves_only_this_machine():
+    guide = (DEPLOY.parent / "docs/guides/containers.md").read_text()
+    (service,) = yaml.safe_load(re.search(r"(?s)```yaml\n(.+?)```", guide)[1])["services"].values()
+    node = load(NodeConfiguration, "raftd", "0", "", [], OF_IMAGE | service["environment"])
+    assert (node.listen_client_urls, service["ports"]) == (("http://0.0.0.0:2379",), ["127.0.0.1:2379:2379"])
+
+
+def test_no_default_allows_plaintext():
+    files = [path for path in DEPLOY.rglob("*") if path.is_file()]
+    files += (DEPLOY.parent / "clientctl/tools/machines").glob("*.py")
+    assert not [path for path in files if re.search(rb"(?i)plaintext.networks", path.read_bytes())]
+
+
 def test_the_proxy_knows_them():
     environment = {**OF_IMAGE, **SERVICES["proxy"]["environment"]}
     proxy = load(ProxyConfiguration, "proxyd", "0", "", [], environment)

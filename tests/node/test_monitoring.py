@@ -8,6 +8,7 @@ import trio
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.process.metrics import of_traffic
+from raftd.shared.process.monitoring import Monitoring
 from raftd.shared.transport.client.channel import connect
 from tests.support.http import get
 from tests.support.methods import KV
@@ -125,5 +126,27 @@ async def test_calls_are_counted_as_etcds_dashboards_expect(tmp_path: Path) -> N
         started = {it.labels["grpc_service"]: it for it in families["grpc_server_started"].samples}
         watches = started["etcdserverpb.Watch"]
         assert (watches.value, watches.labels["grpc_type"]) == (1, "bidi_stream")
+        received, sent = (
+            {
+                it.labels["grpc_service"]: it.value
+                for it in families[f"grpc_server_msg_{name}"].samples
+                if it.value
+            }
+            for name in ("received", "sent")
+        )
+        assert [(received[it], sent[it]) for it in ("etcdserverpb.KV", "etcdserverpb.Watch")] == [
+            (2, 1),
+            (1, 2),
+        ]
         assert 100_000 < traffic.received_bytes < 110_000
         assert 100_000 < traffic.sent_bytes < 110_000
+
+
+@pytest.mark.parametrize(("host", "status"), [("0.0.0.0", b" 200 "), ("127.0.0.1", b" 403 ")])
+async def test_a_scraper_may_name_the_machine_unless_the_port_is_only_for_loopback(host, status):
+    async with trio.open_nursery() as nursery:
+        (address,) = await nursery.start(Monitoring({}, {}, list).serve, [f"http://{host}:0"])
+        async with await trio.open_tcp_stream("127.0.0.1", int(address.rpartition(":")[2])) as stream:
+            await stream.send_all(b"GET /metrics HTTP/1.1\r\nHost: db1.example.com:2381\r\n\r\n")
+            assert status in await stream.receive_some()
+        nursery.cancel_scope.cancel()

@@ -32,6 +32,7 @@ from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.method import path_of
 from raftd.shared.transport.stream import StreamEnded
 from tests.support.processes.cluster import LocalCluster, lasting_cluster
+from tests.support.processes.containers import INSIDE, MEMBERS, OUTSIDE, PROXY, composed
 from tests.support.tls.certificates import (
     CALLING,
     SERVING,
@@ -251,6 +252,33 @@ async def check_row(
         for path in wanted
         if found[path] != wanted[path]
     ]
+
+
+@pytest.mark.needs("root", "ip")
+def test_plaintext_callers_inside_and_outside_the_named_networks(tmp_path: Path) -> None:
+    """At the client ports of a node and a proxy, and at a peer port."""
+    claim = forwarding(Identity("raftd-cluster", Role.ADMIN, "root"))
+    rows = (
+        (OUTSIDE, {}, UNTRUSTED),
+        (OUTSIDE, claim, UNTRUSTED),
+        (INSIDE, claim, REFUSED),
+        (INSIDE, {}, SERVED),
+    )
+    with composed(tmp_path) as containers:
+        for source, metadata, result in rows:
+            caller = Caller(source, metadata=metadata, plaintext=True)
+            for target, port in ((MEMBERS[0], 2379), (PROXY, 2379), (MEMBERS[0], 2380)):
+                wanted = {
+                    path_of(method): result
+                    if result == UNTRUSTED or (method.containing_service.full_name == PEER) == (port == 2380)
+                    else ABSENT
+                    for method in METHODS
+                }
+                address = f"{containers.address(target)}:{port}"
+                assert containers.run(source, outcome, address, caller, b"", wanted) == wanted, (
+                    caller,
+                    address,
+                )
 
 
 async def revision(cluster: LocalCluster) -> int:

@@ -307,7 +307,7 @@ EDITS = (
         0,
         "pages answer under any host name",
         "raftd/shared/process/monitoring.py",
-        "exchange.check_host(self._hosts)",
+        "exchange.check_host(hosts)",
         "pass",
         "tests/shared/gateway/test_browsers.py",
     ),

@@ -91,9 +91,17 @@ def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
         if tolerated >= 0
         else "has no quorum"
     )
-    return Diagnosis(
-        f"{len(healthy)} of {len(voters)} voters are healthy: the cluster {state}.", tolerated, problems
-    )
+    summary = f"{len(healthy)} of {len(voters)} voters are healthy: the cluster {state}."
+    return Diagnosis(summary + _plaintext(survey), tolerated, problems)
+
+
+def _plaintext(survey: Survey) -> str:
+    """Return a sentence about --plaintext-networks, if it is used. That is a choice, and not a problem."""
+    allowed = {
+        name: report.plaintext_networks for name, report in survey.servers() if report.plaintext_networks
+    }
+    networks = dict.fromkeys(network for listed in allowed.values() for network in listed)
+    return f" Plaintext is allowed on {', '.join(networks)}, by {', '.join(allowed)}." if allowed else ""
 
 
 def _takes_part(survey: Survey, member_id: int) -> bool:

@@ -20,7 +20,6 @@ _DIGEST_BYTES = 32
 _PAGE_BYTES = 512
 """The length of a file without a digest is a multiple of this."""
 _IGNORED_FLAGS = (
-    "--initial-cluster",
     "--initial-cluster-token",
     "--initial-advertise-peer-urls",
     "--wal-dir",
@@ -41,6 +40,13 @@ def add_commands(group: click.Group) -> None:
             help="Data directory of the new member, empty or nonexistent; default NAME.raftd.",
         ),
         click.option("--name", default="default", help="Name of the new member."),
+        click.option(
+            "--initial-cluster",
+            type=_members,
+            default="",
+            metavar="NAME=URL,…",
+            help="The members of the new cluster, whatever raftd's flags say later. Default: as those say.",
+        ),
         *(click.option(flag, hidden=True, expose_value=False) for flag in _IGNORED_FLAGS),
         click.option(
             "--skip-hash-check",
@@ -68,6 +74,15 @@ def _revision_bump(value: str) -> int:
 
     try:
         return revision_bump(value)
+    except ValueError as error:
+        raise click.BadParameter(f"give {error}") from None
+
+
+def _members(value: str) -> str:
+    from raftd.shared.settings.configuration import member_urls
+
+    try:
+        return ",".join(map("=".join, member_urls(value))) if value else ""
     except ValueError as error:
         raise click.BadParameter(f"give {error}") from None
 
@@ -101,6 +116,7 @@ def _restore(
     file: Path,
     data_dir: Path | None,
     name: str,
+    initial_cluster: str,
     skip_hash_check: bool,
     bump_revision: int,
     mark_compacted: bool,
@@ -118,6 +134,7 @@ def _restore(
     data_dir = data_dir or Path(f"{name}.raftd")
     # Run as a subprocess, because the client's packages do not depend on the node's storage code.
     command = [sys.executable, "-m", "raftd.backup", str(file.absolute()), str(data_dir.absolute())]
+    command.append(f"--initial-cluster={initial_cluster}")
     if skip_hash_check:
         command.append("--skip-hash-check")
     if bump_revision:

@@ -53,7 +53,7 @@ def add_commands(group: click.Group) -> None:
             is_flag=True,
             flag_value=True,
             default=True,
-            help="Without certificates, connect in plaintext (to this machine only); =false forbids it.",
+            help="Without certificates, connect in plaintext (see --plaintext-networks); =false forbids it.",
         ),
     )
     subcommand(group, "make-mirror")(flags(_make_mirror))
@@ -140,7 +140,8 @@ def _destination_client(
         return CommandClient(dest_settings)
     except click.UsageError as error:
         # The destination's flags have the prefix --dest-.
-        raise click.UsageError(f"DESTINATION: {error.message.replace('--', '--dest-')}") from None
+        message = error.message.replace("--", "--dest-").replace("--dest-plaintext-", "--plaintext-")
+        raise click.UsageError(f"DESTINATION: {message}") from None
 
 
 def _check_no_loop(

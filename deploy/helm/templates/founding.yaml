@@ -5,7 +5,9 @@ because it may be the repair of a failed installation.
 */}}
 {{- define "raftd.allowFounding" }}
 mkdir -p /tmp/served && touch /tmp/served/found
-python3 -m http.server --directory /tmp/served 2382 >/dev/null 2>&1 &
+# The address :: takes IPv4 too, but a kernel without IPv6 refuses it.
+serve() { python3 -m http.server --bind "$1" --directory /tmp/served 2382 >/dev/null 2>&1; }
+{ serve :: || serve 0.0.0.0; } &
 until clientctl member list --consistency s; do sleep 1; done
 {{- end }}
 {{- $isDue := .Release.IsInstall }}

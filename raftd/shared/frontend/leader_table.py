@@ -65,6 +65,7 @@ class TableFrontend(ABC):
         )
         if self._certificates is not None:
             own.warnings.extend(self._certificates.warnings())
+            own.plaintext_networks.extend(self._certificates.plaintext_networks)
             for version in self._certificates.revocation_lists():
                 own.revocation_lists.add(
                     issuer=version.issuer, issued_s=version.issued_s, entries=version.entries

@@ -130,6 +130,7 @@ class Gateway:
             exchange.account.on_refused(call, refused)
             raise
         requests = await self._parsed(exchange, route)
+        self._traffic.calls_of(route.method).received += len(requests)
         self._traffic.count_messages(received_bytes=sum(map(len, requests)))
         has_ended = False
         async with trio.open_nursery() as nursery:
@@ -159,7 +160,8 @@ class Gateway:
             exchange.account.count_received(-len(body))
 
     @contextmanager
-    def _sending(self, exchange: Exchange, size_bytes: int) -> Iterator[None]:
+    def _sending(self, exchange: Exchange, route: Route, size_bytes: int) -> Iterator[None]:
+        self._traffic.calls_of(route.method).sent += 1
         self._traffic.count_messages(sent_bytes=size_bytes)
         exchange.account.count_unsent(size_bytes)
         try:
@@ -168,14 +170,14 @@ class Gateway:
             exchange.account.count_unsent(-size_bytes)
 
     async def _send_result(self, exchange: Exchange, route: Route, reply: Serialized) -> None:
-        with self._sending(exchange, len(reply)):
+        with self._sending(exchange, route, len(reply)):
             line = await self._renderer.result_line(reply, route.reply)
         await exchange.send_result(line)
 
     async def _send_reply(self, exchange: Exchange, route: Route, call: AwaitedCall) -> None:
         """Send a unary call's reply. A large one is rendered only as fast as the client reads, and is in
         memory just once."""
-        with self._sending(exchange, len(call.reply or b"")):
+        with self._sending(exchange, route, len(call.reply or b"")):
             data, call.reply = await contiguous(call.reply or b""), None
             if len(data) <= SLICE_BYTES:
                 await exchange.respond(200, render(route.reply.FromString(data)))

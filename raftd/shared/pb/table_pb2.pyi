@@ -405,6 +405,7 @@ class ServerReport(_message.Message):
     FAILING_TASKS_FIELD_NUMBER: _builtins.int
     UNTESTED_TRIO_FIELD_NUMBER: _builtins.int
     BROKEN_PATHS_FIELD_NUMBER: _builtins.int
+    PLAINTEXT_NETWORKS_FIELD_NUMBER: _builtins.int
     release: _builtins.str
     """The version and a digest of the sources. Empty for a node of a release that cannot report."""
     backup_age_ms: _builtins.int
@@ -437,6 +438,10 @@ class ServerReport(_message.Message):
     def broken_paths(self) -> _containers.RepeatedCompositeFieldContainer[Global___BrokenPath]:
         """With `probes_paths`: a node's paths to peer ports, or a proxy's to client ports, that do not work."""
 
+    @_builtins.property
+    def plaintext_networks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The value of --plaintext-networks."""
+
     def __init__(
         self,
         *,
@@ -450,10 +455,11 @@ class ServerReport(_message.Message):
         failing_tasks: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         untested_trio: _builtins.str = ...,
         broken_paths: _abc.Iterable[Global___BrokenPath] | None = ...,
+        plaintext_networks: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "node", b"node", "table", b"table"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_report_age_ms", b"backup_report_age_ms", "broken_paths", b"broken_paths", "failing_tasks", b"failing_tasks", "node", b"node", "release", b"release", "revocation_lists", b"revocation_lists", "table", b"table", "untested_trio", b"untested_trio", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_report_age_ms", b"backup_report_age_ms", "broken_paths", b"broken_paths", "failing_tasks", b"failing_tasks", "node", b"node", "plaintext_networks", b"plaintext_networks", "release", b"release", "revocation_lists", b"revocation_lists", "table", b"table", "untested_trio", b"untested_trio", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__backup_age_ms: _TypeAlias = _typing.Literal["backup_age_ms"]  # noqa: Y015
     _WhichOneofArgType__backup_age_ms: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms"]  # noqa: Y015

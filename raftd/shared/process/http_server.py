@@ -22,10 +22,12 @@ async def serve_http(
     priority: Priority = Priority.CLIENTS,
     admission: Admission | None = None,
     *,
+    admits: Callable[[str], bool] = lambda host: True,
     task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve until `shutdown_requested` returns, then give requests in flight `grace_s` to finish. `address`
-    is "host:port"; `task_status` receives the bound port. Raises AddressInUse or CannotListen."""
+    is "host:port"; `task_status` receives the bound port. A connection is closed unless `admits` accepts its
+    IP address. Raises AddressInUse or CannotListen."""
     connections: set[Http1Connection] = set()
     gate = admission or Admission()
 
@@ -35,6 +37,9 @@ async def serve_http(
             connected = detach_socket(accepted, STALL_S)
         except OSError:
             return  # reset before it was served
+        if not admits(host):
+            connected.close()
+            return
         written = Socket(connected, lambda: connection.on_writable())
         connection = Http1Connection(
             written, application, {"client": (host, port)}, gate, f"http:{host}:{port}"

@@ -92,14 +92,17 @@ def of_traffic(traffic: Traffic, admission: FairAdmission) -> Iterator[Metric]:
     started = CounterMetricFamily("grpc_server_started", "Calls started.", labels=labels)
     about = "Calls completed, by status code."
     handled = CounterMetricFamily("grpc_server_handled", about, labels=[*labels, "grpc_code"])
+    received = CounterMetricFamily("grpc_server_msg_received", "Messages received.", labels=labels)
+    sent = CounterMetricFamily("grpc_server_msg_sent", "Messages sent.", labels=labels)
     for method, calls in traffic.methods():
         of = [_TYPES[method.client_streaming, method.server_streaming], *method.path[1:].split("/")]
         started.add_metric(of, calls.started)
+        received.add_metric(of, calls.received)
+        sent.add_metric(of, calls.sent)
         for code, count in enumerate(calls.ended):
             if count or code == OK:
                 handled.add_metric([*of, _go_name(code)], count)
-    yield started
-    yield handled
+    yield from (started, handled, received, sent)
     about = "Bytes received from gRPC clients."
     yield counter("etcd_network_client_grpc_received_bytes_total", about, traffic.received_bytes)
     about = "Bytes sent to gRPC clients."

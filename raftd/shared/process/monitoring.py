@@ -101,7 +101,9 @@ class Monitoring:
             for url in addresses:
                 scheme, _, address = url.rpartition("://")
                 host, _, _ = address.rpartition(":")
-                application = partial(self._respond, self._pages if is_loopback(host) else {})
+                # An address that is open to anybody needs no protection against DNS rebinding.
+                pages, hosts = (self._pages, self._hosts) if is_loopback(host) else ({}, ("*",))
+                application = partial(self._respond, pages, hosts)
                 if scheme == "https":
                     secured = partial(serve, application=application, guard=guard, grace_s=0.0)
                     (port,) = await nursery.start(
@@ -153,13 +155,15 @@ class Monitoring:
         return 503 if reason else 200, body
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        await self._respond(self._pages, scope, receive, send)
+        await self._respond(self._pages, self._hosts, scope, receive, send)
 
-    async def _respond(self, pages: Mapping[str, Page], scope: Scope, receive: Receive, send: Send) -> None:
+    async def _respond(
+        self, pages: Mapping[str, Page], hosts: Collection[str], scope: Scope, receive: Receive, send: Send
+    ) -> None:
         exchange = Exchange(scope, receive, send)
         try:
             exchange.admit(MONITORING_METHOD)
-            exchange.check_host(self._hosts)
+            exchange.check_host(hosts)
         except Status as refusal:
             await exchange.fail(refusal)
             return

@@ -8,6 +8,7 @@ uses this module for both daemons.
 import dataclasses
 import textwrap
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, ClassVar, Final, Self, TypeVar, cast
@@ -15,6 +16,7 @@ from typing import Any, ClassVar, Final, Self, TypeVar, cast
 from raftd.shared.limits import BUMP_REVISION_AUTO, BUMP_REVISION_MAX
 from raftd.shared.settings.configuration_files import ConfigurationError as ConfigurationError
 from raftd.shared.settings.configuration_files import read_toml as read_toml
+from raftd.shared.settings.hosts import checked_host
 from raftd.shared.settings.sources import (
     NOTHING_FOREIGN,
     Foreign,
@@ -167,11 +169,10 @@ def host_names(value: str) -> tuple[str, ...]:
 def host_port(value: str) -> str:
     """Parse an address such as 127.0.0.1:2379, example.org:2379 or [::1]:2379."""
     host, _, port = value.rpartition(":")
-    bracketed = host.startswith("[") and host.endswith("]")
-    number = port.isascii() and port.isdecimal() and len(port) <= 5 and int(port) <= 65535
-    if not host or not number or (":" in host and not bracketed) or any(c in host for c in "/@ "):
-        raise ValueError("HOST:PORT")
-    return value
+    if port.isascii() and port.isdecimal() and len(port) <= 5 and int(port) <= 65535:
+        with suppress(ValueError):
+            return f"{checked_host(host)}:{port}"
+    raise ValueError("HOST:PORT")
 
 
 def url(value: str) -> str:
@@ -186,6 +187,19 @@ def url(value: str) -> str:
 def client_url(value: str) -> str:
     """Parse a URL as `url` does, or a Unix socket's: unix://PATH, or unixs://PATH with TLS."""
     return value if socket_path(value) else url(value)
+
+
+def member_urls(value: str) -> tuple[tuple[str, str], ...]:
+    """Parse n1=http://HOST:PORT,n2=… into the (name, URL) of every member.
+
+    Members without a name are skipped; `etcdctl member add` prints them for members that have not started
+    yet.
+    """
+    parts = [part.strip().partition("=") for part in text(value).split(",") if part.strip()]
+    if not any(name for name, _, _ in parts) or not all(equals for _, equals, _ in parts):
+        raise ValueError("NAME=http://HOST:PORT for each member, separated by commas")
+    members = [(name, client_url(address)) for name, _, address in parts]
+    return tuple(member for member in members if member[0])
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -238,6 +252,10 @@ class Configuration:
         """Raise `ConfigurationError` when options contradict each other."""
         if problems := list(self.problems()):
             raise Refused(map(self.respelled, problems), self)
+
+    def is_default(self, flag: str) -> bool:
+        """True if a variable such as RAFTD_DEFAULT_DATA_DIR has supplied the option's value."""
+        return flag in self.given and self.given[flag].name.endswith(variable("_default", flag))
 
     def respelled(self, problem: str) -> str:
         """Return a message with its flags replaced by the variables or keys that set them."""

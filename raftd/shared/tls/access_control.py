@@ -16,6 +16,7 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import CACHE_ENTRIES
 from raftd.shared.log import get_logger
 from raftd.shared.outcomes import Outcome
+from raftd.shared.settings.networks import Networks, allows
 from raftd.shared.tls.etcd_peers import PeerRules
 from raftd.shared.tls.identity import (
     CLIENT_ROLES,
@@ -61,7 +62,8 @@ class _Certificate:
 
 class Guard:
     """The access control of one listener. `roles` are the roles that it admits, and `listener` is its name in
-    the log. `certificates` is None for plaintext, where callers are anonymous and may call everything.
+    the log. `certificates` is None for plaintext, where callers are anonymous and may call everything. If
+    there are plaintext `networks`, such a listener admits connections only from them and from loopback.
 
     The other arguments apply if the listener's own certificate has no identity: `cluster` is the cluster that
     callers' identities must name, if known, and with `names_users` the common name is a user name. With
@@ -78,6 +80,7 @@ class Guard:
         cluster: str = "",
         names_users: bool = False,
         peer_rules: PeerRules | None = None,
+        networks: Networks = (),
     ) -> None:
         self.certificates = certificates
         own = None if certificates is None else certificates.material
@@ -96,6 +99,7 @@ class Guard:
         )
         self._read = lru_cache(CACHE_ENTRIES)(read)
         self._cluster = cluster
+        self._networks = networks if certificates is None else ()
         self._listener = listener
         self._roles = frozenset(roles)
         self._refusals = refusals
@@ -106,6 +110,13 @@ class Guard:
             return
         who = "all with a certificate of --trusted-ca-file" if self._needs_certificates else "all"
         log.warning("clients may do everything while authentication is off", clients=who)
+
+    def admits_address(self, host: str) -> bool:
+        """True if a TCP connection from this IP address may be served. Logs a refusal."""
+        if not self._networks or allows(self._networks, host):
+            return True
+        self.refused_connection("it is not in --plaintext-networks", host)
+        return False
 
     def admit(self, path: str, certificate: bytes, metadata: Metadata) -> Identity | None:
         """Check a call, and return the identity that it is made for; None in plaintext and for a member

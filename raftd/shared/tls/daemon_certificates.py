@@ -5,6 +5,7 @@ from contextlib import suppress
 import trio
 
 from raftd.shared.log import get_logger
+from raftd.shared.settings.networks import Networks
 from raftd.shared.settings.secret_files import is_in_private_directory, mode_if_exposed
 from raftd.shared.tasks.containment import start_supervised
 from raftd.shared.tls.loader import ListVersion
@@ -14,9 +15,16 @@ from raftd.shared.tls.reloader import Certificates
 
 class DaemonCertificates:
     """Keeps a daemon's certificates up to date with their files. Each is passed under the name of the counter
-    that reports its expiry. `refusals` is shared by the guards of the daemon's ports."""
+    that reports its expiry. `refusals` is shared by the guards of the daemon's ports. `networks` are those
+    on which it does without certificates."""
 
-    def __init__(self, **by_counter: Certificates | None) -> None:
+    def __init__(self, networks: Networks = (), **by_counter: Certificates | None) -> None:
+        self.plaintext_networks = [str(network) for network in networks]
+        if networks:
+            get_logger().warning(
+                "plaintext is allowed: anybody on these networks can read the traffic, and pose as a member",
+                networks=",".join(self.plaintext_networks),
+            )
         self._in_use = {counter: it for counter, it in by_counter.items() if it is not None}
         self.refusals = RefusalLog()
         for key in dict.fromkeys(certificates.key_file for certificates in self._in_use.values()):

@@ -1,7 +1,8 @@
 """A daemon's certificate flags, named as in etcd, and the rules for combining them. Shared by raftd and
 proxyd.
 
-The scheme of a URL says whether it speaks TLS; plaintext is allowed only on loopback.
+The scheme of a URL says whether it speaks TLS; plaintext is allowed only on loopback, and on the networks of
+--plaintext-networks.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -12,6 +13,7 @@ from urllib.parse import urlsplit
 
 from raftd.shared.settings.configuration import Configuration, ConfigurationError, anything, option, path
 from raftd.shared.settings.loopback import is_loopback as is_loopback
+from raftd.shared.settings.networks import Networks, may_dial, parse_networks
 from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.tls.protocols import DEFAULT_PROTOCOLS, Protocols, protocols_of
 
@@ -40,8 +42,16 @@ class CertificateFiles:
 
 @dataclass(frozen=True, kw_only=True)
 class TlsConfiguration(Configuration):
-    """The options that apply to all TLS connections of a daemon, in both directions."""
+    """The options that apply to all connections of a daemon, in both directions."""
 
+    plaintext_networks: Networks = option(
+        "plaintext-networks",
+        parse_networks,
+        "Allow plaintext to and from these networks, besides loopback; private means all private ranges. "
+        "Anybody there can read the traffic, and pose as a member.",
+        "CIDR,…",
+        default=(),
+    )
     tls_min_version: str = option(
         "tls-min-version", anything, "The oldest version of TLS to allow: TLS1.2 or TLS1.3.", default="TLS1.2"
     )
@@ -56,6 +66,17 @@ class TlsConfiguration(Configuration):
         "SUITE,…",
         default="",
     )
+
+    @property
+    def allowed_hosts(self) -> tuple[str, ...]:
+        """The host names that plain HTTP requests may use. With plaintext networks, they include our own."""
+        urls = self.own_urls if self.plaintext_networks else ()
+        return (*self.host_whitelist, *(urlsplit(url).hostname or "" for url in urls if not socket_path(url)))
+
+    @property
+    def own_urls(self) -> Sequence[str]:
+        """The URLs under which others know this daemon."""
+        return ()
 
     def restricted(self, files: CertificateFiles | None) -> CertificateFiles | None:
         """Return `files` with the protocols that these options allow."""
@@ -119,28 +140,53 @@ def is_secure(url: str) -> bool:
 
 
 def url_problems(
-    flag: str, urls: Sequence[str], needed: tuple[str, ...], *, has_certificates: bool
+    flag: str,
+    urls: Sequence[str],
+    needed: tuple[str, ...],
+    networks: Networks = (),
+    *,
+    has_certificates: bool,
 ) -> Iterator[str]:
-    """Yield a line for the https URLs if there are no certificates, and one for the http URLs beyond
-    loopback. `needed` are the flags that supply certificates."""
+    """Yield a line for the https URLs if there are no certificates, and one for the http URLs beyond loopback
+    if there are no plaintext `networks`. `needed` are the flags that supply certificates."""
     together = ", ".join(f"--{name}" for name in needed)
     if not has_certificates and (secure := ",".join(filter(is_secure, urls))):
         yield f"--{flag} has {secure}, which needs certificates; give {together} {_HOW_TO_MAKE}"
-    if exposed := [url for url in urls if not is_secure(url) and not _is_local(url)]:
+    if not networks and (exposed := _exposed(urls)):
         remedy = f"write {_secured(exposed)}"
         if not has_certificates:
             remedy = f"give {together} and an https:// address {_HOW_TO_MAKE}"
-        yield f"--{flag} has {','.join(exposed)}: plaintext is for loopback addresses only; {remedy}"
+        yield (
+            f"--{flag} has {','.join(exposed)}: plaintext is for loopback addresses only; {remedy}, or name "
+            "the networks that you trust with --plaintext-networks"
+        )
 
 
 def dialed_url_problems(
-    flag: str, urls: Sequence[str], needed: tuple[str, ...], *, has_certificates: bool
+    flag: str,
+    urls: Sequence[str],
+    needed: tuple[str, ...],
+    networks: Networks = (),
+    *,
+    has_certificates: bool,
 ) -> Iterator[str]:
     """Like `url_problems`, for URLs that are all dialed alike: with TLS if there are certificates."""
     if not has_certificates:
-        yield from url_problems(flag, urls, needed, has_certificates=False)
+        yield from url_problems(flag, urls, needed, networks, has_certificates=False)
+        yield from outside_url_problems(flag, urls, networks)
     elif plaintext := [url for url in urls if not is_secure(url)]:
         yield f"--{flag} has {','.join(plaintext)}, but --{needed[0]} is given; write {_secured(plaintext)}"
+
+
+def outside_url_problems(flag: str, urls: Sequence[str], networks: Networks) -> Iterator[str]:
+    """Yield a line for the http URLs whose IP addresses could not be dialed despite plaintext `networks`."""
+    outside = [url for url in _exposed(urls) if not may_dial(networks, urlsplit(url).hostname or "")]
+    if networks and outside:
+        yield f"--{flag} has {','.join(outside)}, which is not in --plaintext-networks; correct one of them"
+
+
+def _exposed(urls: Iterable[str]) -> list[str]:
+    return [url for url in urls if not is_secure(url) and not _is_local(url)]
 
 
 def _is_local(url: str) -> bool:

@@ -5,6 +5,8 @@ Clients pass one of the `…_OPTIONS` to `connect`.
 
 from typing import Final, NamedTuple
 
+from raftd.shared.settings.networks import Networks
+
 STREAM_MESSAGES: Final = 256
 """Messages queued in each direction of a stream before the sender blocks."""
 
@@ -52,6 +54,8 @@ class ClientOptions(NamedTuple):
     """The TCP timeout for an unresponsive machine."""
     receive_bytes: int = CLIENT_RECEIVE_BYTES
     logs_slow_dns: bool = False
+    plaintext_networks: Networks = ()
+    """If there are any, a connection without TLS goes only to them, or to loopback."""
 
 
 CLIENT_OPTIONS: Final = ClientOptions(Liveness(2.0, 2.0, without_calls=False, pause_s=6.0), dead_after_s=15)

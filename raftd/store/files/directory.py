@@ -50,6 +50,9 @@ until the others reach it."""
 NO_DATA_FILE = "NO-DATA"
 """This file exists while the directory has neither a cluster nor a restored snapshot, so that `clientctl
 deliver` can tell without opening the databases."""
+RESTORED_MEMBERS_FILE = "RESTORED-MEMBERS"
+"""The value of --initial-cluster that `snapshot restore` was given; empty if it had none. It outlasts the
+deletion of a member's data."""
 NEW_CLUSTER_FILE = "NEW-CLUSTER"
 FORCE_REQUEST_FILE = "FORCE-NEW-CLUSTER"
 """An operator creates one of these two files to let the next start found a cluster, or force one. They may
@@ -60,7 +63,7 @@ _OWN_FILES = (
     *(file + suffix for file in _DATABASE_FILES for suffix in ("", READERS_SUFFIX, SIZE_SUFFIX)),
     *(JOURNAL_FILE, JOURNAL_FILE + SIZE_SUFFIX, LOCK_FILE, FENCE_FILE, FIRST_START_FILE),
     *(SNAPSHOT_FILE, SNAPSHOT_PART_FILE, FORCED_NEW_CLUSTER_FILE, CORRUPT_FILE, REPLACED_FILE),
-    *(FORMER_MEMBER_FILE, SPLIT_OFF_FILE, NO_DATA_FILE),
+    *(FORMER_MEMBER_FILE, SPLIT_OFF_FILE, NO_DATA_FILE, RESTORED_MEMBERS_FILE),
     *(
         file + suffix
         for file in (SNAPSHOT_PART_FILE, SNAPSHOT_FILE)
@@ -163,7 +166,7 @@ def empty(directory: Path) -> None:
 
 
 def _remove_all_but(directory: Path, *kept: str) -> None:
-    for name in set(_OWN_FILES) - {*kept, FORMER_MEMBER_FILE}:
+    for name in set(_OWN_FILES) - {*kept, FORMER_MEMBER_FILE, RESTORED_MEMBERS_FILE}:
         (directory / name).unlink(missing_ok=True)
 
 

@@ -3,8 +3,13 @@
 Only then does its database hold all the data. Once etcd has run, its write-ahead log may have newer writes.
 """
 
+import json
 from pathlib import Path
 from typing import Final
+
+from google.protobuf.empty_pb2 import Empty
+from google.protobuf.message import DecodeError
+from google.protobuf.unknown_fields import UnknownFieldSet
 
 ETCD_DIRECTORY: Final = "member"
 IMPORTED_DIRECTORY: Final = "member.imported"
@@ -14,8 +19,11 @@ ETCD_DATABASE: Final = "snap/db"
 _FIRST_LOG: Final = "0000000000000000-0000000000000000.wal"
 _LOG_BYTES_MAX: Final = 1 << 20
 """More than the log of a restored directory takes: it has one entry for each member."""
-_STATE, _SNAPSHOT = 3, 5
-"""Two of the record types of etcd's write-ahead log."""
+_ENTRY, _STATE, _SNAPSHOT = 2, 3, 5
+"""Three of the record types of etcd's write-ahead log."""
+_PATH_TO_MEMBER: Final = (3, 4, 4)
+"""The protobuf fields that lead from a record through its entry and configuration change to a member's
+JSON."""
 
 
 def is_fresh_restore(member: Path) -> bool:
@@ -24,20 +32,43 @@ def is_fresh_restore(member: Path) -> bool:
     logs = list((member / "wal").glob("*.wal"))
     if [log.name for log in logs] != [_FIRST_LOG] or not (member / ETCD_DATABASE).is_file():
         return False
-    with logs[0].open("rb") as file:
-        types = _record_types(file.read(_LOG_BYTES_MAX))
+    types = [_type_of(record) for record in _records(member)]
     return types.count(_STATE) == 1 and types[-2:] == [_STATE, _SNAPSHOT]
 
 
-def _record_types(log: bytes) -> list[int]:
-    """Return the types of a log's records; none if the log continues beyond these bytes."""
-    types: list[int] = []
+def restored_members(member: Path) -> list[tuple[str, str]]:
+    """Return the name and each peer URL of the members that a fresh restore was given. They are taken from
+    the log, because etcd 3.4 leaves those of the old cluster in the database. Raises OSError or
+    ValueError."""
+    members = []
+    try:
+        for record in _records(member):
+            if _type_of(record) == _ENTRY:
+                for number in _PATH_TO_MEMBER:
+                    fields = UnknownFieldSet(Empty.FromString(record))
+                    record = {fields[at].field_number: fields[at].data for at in range(len(fields))}[number]
+                added = json.loads(record)
+                members += [(added["name"], url) for url in added["peerURLs"]]
+    except (DecodeError, KeyError, TypeError) as error:
+        raise ValueError(f"an entry names no member ({error})") from None
+    return members
+
+
+def _type_of(record: bytes) -> int:
+    return int.from_bytes(record[1:2], "big")  # the value of its first protobuf field
+
+
+def _records(member: Path) -> list[bytes]:
+    """Return the records of the first log; none if it is longer than that of a restore can be."""
+    with (member / "wal" / _FIRST_LOG).open("rb") as file:
+        log = file.read(_LOG_BYTES_MAX)
+    records: list[bytes] = []
     at = 0
     while at + 10 <= len(log):
         # A frame has 7 bytes of length, and a byte with the length of its padding. The file is preallocated.
         size_bytes, padding_bytes = int.from_bytes(log[at : at + 7], "little"), log[at + 7] & 7
         if not size_bytes:
-            return types
-        types.append(log[at + 9])  # the value of the record's first protobuf field
+            return records
+        records.append(log[at + 8 : at + 8 + size_bytes])
         at += 8 + size_bytes + padding_bytes
-    return types if at == len(log) < _LOG_BYTES_MAX else []
+    return records if at == len(log) < _LOG_BYTES_MAX else []

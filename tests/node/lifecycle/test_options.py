@@ -104,7 +104,7 @@ def test_a_member_starts_with_what_member_add_has_printed() -> None:
             "--listen-client-urls http://10.0.0.1:2379",
             "--listen-client-urls has http://10.0.0.1:2379: plaintext is for loopback addresses only; give "
             "--cert-file, --key-file, --trusted-ca-file and an https:// address (clientctl certs init makes "
-            "the certificates)",
+            "the certificates), or name the networks that you trust with --plaintext-networks",
         ),
         (
             f"{PEER_FILES} --initial-advertise-peer-urls https://127.0.0.1:2380",

@@ -13,6 +13,7 @@ from google.protobuf.descriptor import MethodDescriptor
 from raftd.shared.errors import DEADLINE_EXCEEDED, UNAVAILABLE, Status
 from raftd.shared.limits import RETRY_S
 from raftd.shared.outcomes import Outcome
+from raftd.shared.settings.networks import OUTSIDE_TEXT, allows
 from raftd.shared.settings.unix_urls import server_name, socket_path
 from raftd.shared.systems import refuse_on_windows, socket_error_text
 from raftd.shared.tasks.awake_clock import Timeout, awake_time
@@ -97,6 +98,10 @@ class Server:
         """Raises Status."""
         reason = "no answer"
         hosts = [] if socket_path(self.address) else await resolve(self.address, self._options.logs_slow_dns)
+        if hosts and self._credentials is None and (networks := self._options.plaintext_networks):
+            resolved, hosts = hosts[0], [host for host in hosts if allows(networks, host)]
+            if not hosts:
+                raise _not_sent(f"; last error: {self.address}: {resolved} {OUTSIDE_TEXT}")
         latest = awake_time() + CONNECT_S_MAX
         with Timeout(CONNECT_S) as waiting:
 

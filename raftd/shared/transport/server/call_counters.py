@@ -10,12 +10,12 @@ from raftd.shared.transport.method import Method
 
 
 class MethodCalls:
-    """The calls of one method: the number started, and the number ended by status code."""
+    """The calls of one method: the number started, the number ended by status code, and their messages."""
 
-    __slots__ = ("ended", "started")
+    __slots__ = ("ended", "received", "sent", "started")
 
     def __init__(self) -> None:
-        self.started = 0
+        self.started = self.received = self.sent = 0
         self.ended = [0] * len(CODE_NAMES)
 
 

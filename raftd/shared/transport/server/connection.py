@@ -308,6 +308,7 @@ class ServedConnection:
         call: ServedCall | None = stream.call
         if call is None:
             return  # already refused
+        call.route.calls.received += len(messages)
         if call.is_page or call.method.client_streaming:
             self._account.count_messages(call, sum(map(len, messages)), 0)
             call.on_messages(messages, ended)
@@ -354,6 +355,7 @@ class ServedConnection:
             elif call.reply is None:
                 self._end(stream, Status(OK, ""))
             else:
+                call.route.calls.sent += 1
                 self._http2.reply(stream, call.reply)
             self._output.send_soon(alone=not self._unary_calls)
         if call.is_carried:
@@ -380,6 +382,7 @@ class ServedConnection:
 
     def send_messages(self, stream: Stream, messages: Sequence[Serialized]) -> None:
         if stream.id in self._http2.streams:
+            stream.call.route.calls.sent += len(messages)
             self._account.count_messages(stream.call, 0, sum([len(message) for message in messages]))
             self._http2.start(stream)
             self._http2.send_all(stream, messages)

@@ -144,6 +144,9 @@ class GrpcServer:
             connected = detach_socket(accepted, budgets.STALL_S)
         except OSError:
             return  # reset before it was served
+        if not is_unix and self._port.guard is not None and not self._port.guard.admits_address(host):
+            connected.close()
+            return
         peer = f"ipv6:[{host}]:{port}" if ":" in host else f"{'unix' if is_unix else 'ipv4'}:{host}:{port}"
         # Shielded, so that requests in flight are still answered when the server stops.
         with trio.CancelScope(shield=True), Timeout(SLOW_INTERVAL_S) as opening:

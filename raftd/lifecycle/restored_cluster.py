@@ -1,0 +1,113 @@
+"""Makes a node start from what `snapshot restore` has prepared, with the members that it was given, or not at
+all.
+
+etcd's recovery guide names the members only to the restore, and kubeadm's manifests list only some. If the
+node's flags decided, each node would found a cluster of its own from the same data.
+"""
+
+from dataclasses import replace
+from pathlib import Path
+
+import trio
+
+from raftd.backup.restore import restored_from
+from raftd.lifecycle.first_start import is_former_member
+from raftd.options import NodeConfiguration
+from raftd.peers.bootstrap import Dial, clusters_at
+from raftd.shared.log import get_logger
+from raftd.shared.settings.configuration import member_urls
+from raftd.store import Store, StoreRefused
+from raftd.store.files.directory import RESTORED_MEMBERS_FILE, refused_on_error
+from raftd.store.files.etcd_directory import ETCD_DIRECTORY, is_fresh_restore
+
+log = get_logger()
+
+
+def refuse_overlooked_restore(configuration: NodeConfiguration) -> None:
+    """Raise StoreRefused if no data directory is named, and a restore lies where the tools put it by default,
+    which is not where this node would look. Blocks."""
+    if configuration.data_dir is not None and not configuration.is_default("data-dir"):
+        return
+    for directory in (Path(f"{configuration.name}.{suffix}").absolute() for suffix in ("etcd", "raftd")):
+        try:
+            is_restore = (directory / RESTORED_MEMBERS_FILE).exists()
+            is_restore = is_restore or is_fresh_restore(directory / ETCD_DIRECTORY)
+        except OSError:
+            continue  # this user could not start from it either
+        if is_restore and directory.resolve() != configuration.directory.resolve():
+            raise StoreRefused(
+                f"{directory} holds a restored snapshot, but the data directory is "
+                f"{configuration.directory}: give --data-dir {directory} to start from it, or remove it"
+            )
+
+
+def awaits_founding(store: Store) -> bool:
+    """True if `snapshot restore` has filled the directory, and it has no cluster yet. Blocks."""
+    # The file outlasts the data of a former member, whose tables --restore may have filled again.
+    is_marked = (store.files / RESTORED_MEMBERS_FILE).exists() and not is_former_member(store)
+    return store.identity.cluster_id is None and is_marked and bool(restored_from(store))
+
+
+async def as_restored(configuration: NodeConfiguration, store: Store, dial: Dial) -> NodeConfiguration:
+    """Return the configuration with the restore's members. Once their cluster exists, they only stand in for
+    flags that are not given. Raises StoreRefused."""
+    if not await trio.to_thread.run_sync(awaits_founding, store):
+        return await trio.to_thread.run_sync(with_restored_defaults, configuration, store.files)
+    # Replacing the member of a running cluster would discard the restore.
+    configuration = replace(configuration, auto_replace_after_s=0.0)
+    members = await trio.to_thread.run_sync(_read_members, store.files)
+    if not members:
+        return configuration
+    restored = _with_members(configuration, members, store.directory)
+    left_out = {name: url for name, url in configuration.members.items() if name not in restored.members}
+    found = await clusters_at(left_out, configuration.name, dial)
+    if running := sorted(name for name, cluster_id in found.items() if cluster_id):
+        raise StoreRefused(
+            f"data directory {store.directory} was restored without {', '.join(running)}, where a cluster "
+            "still runs: stop it, or remove those members from --initial-cluster"
+        )
+    if restored.members != configuration.members:
+        log.warning("founding the cluster with the members of the restore", members=dict(restored.members))
+    return restored
+
+
+def with_restored_defaults(configuration: NodeConfiguration, directory: Path) -> NodeConfiguration:
+    """Return the configuration with the restore's members and peer URLs, unless it has its own. Blocks."""
+    members = () if configuration.initial_cluster else _read_members(directory)
+    own = tuple(url for name, url in members if name == configuration.name)
+    if not own or len(dict(members)) == 1:
+        return configuration
+    advertised = configuration.initial_advertise_peer_urls or own
+    others = tuple(member for member in members if member[0] != configuration.name)
+    members = (*others, *((configuration.name, url) for url in advertised))
+    return replace(configuration, initial_cluster=members, initial_advertise_peer_urls=advertised)
+
+
+def _with_members(
+    configuration: NodeConfiguration, members: tuple[tuple[str, str], ...], directory: Path
+) -> NodeConfiguration:
+    if len(dict(members)) == 1:  # nobody dials a lone member, so its flags may name it differently
+        own = tuple((configuration.name, url) for url in configuration.peer_urls)
+        return replace(
+            configuration, initial_cluster=own, initial_advertise_peer_urls=configuration.peer_urls
+        )
+    own_urls = tuple(url for name, url in members if name == configuration.name)
+    restored = replace(configuration, initial_cluster=members, initial_advertise_peer_urls=own_urls)
+    if problem := next(restored.problems(), ""):
+        listed = ",".join(map("=".join, members))
+        raise StoreRefused(
+            f"data directory {directory} was restored with --initial-cluster {listed}: {problem}"
+        )
+    return restored
+
+
+def _read_members(directory: Path) -> tuple[tuple[str, str], ...]:
+    path = directory / RESTORED_MEMBERS_FILE
+    try:
+        with refused_on_error(directory):
+            listed = path.read_text("utf-8-sig").strip() if path.exists() else ""
+        return member_urls(listed) if listed else ()
+    except ValueError:
+        raise StoreRefused(
+            f"{RESTORED_MEMBERS_FILE} in the data directory lists no members: restore again"
+        ) from None
