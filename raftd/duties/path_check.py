@@ -144,7 +144,7 @@ class PathCheck:
         return PathState(
             term=self._leader[1],
             lacking_index=self._unacknowledged[member] + 1 if member in self._stalled else 0,
-            command_bytes=self._links.command_bytes_from(member),
+            command_bytes=self._links.data_bytes_from(member),
             is_dispensable=member in self._dispensable,
             passes_probe=member in self._probes and self._probes[member][0],
         )
@@ -259,7 +259,7 @@ class PathCheck:
             self._start_examining(tasks, leader, are_writes_stalled)
 
     def _sample_entries(self, leader: int) -> None:
-        own, received = self._own, self._links.entry_bytes_from(leader)
+        own, received = self._own, self._links.data_bytes_from(leader)
         is_starved = False
         if own.lacking_index:
             status = self._node.raft_status()

@@ -38,6 +38,7 @@ from raftd.shared.transport.client.channel import Channel, connect, stream_alone
 from raftd.shared.transport.client.connection import DialedStream
 from raftd.shared.transport.client.path_probe import broken_paths, probe_path
 from raftd.shared.transport.client.round_trips import measure_round_trips
+from raftd.shared.transport.http2_stream import StreamMessages
 from raftd.shared.transport.options import PEER_OPTIONS
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 from raftd.store.store import BOOTSTRAP_INDEX
@@ -148,8 +149,6 @@ class _Peer:
     channel: Channel | None = None
     """The data stream's channel. It also carries forwarded commands, which are bulk traffic."""
     control_channel: Channel | None = None
-    command_streams: list[Call] = field(default_factory=list)
-    """The open streams on which it forwards writes to this node."""
     data_stream: MessageStream | None = None
     """The stream that carries entries to the peer."""
     appeared: trio.Event = field(default_factory=trio.Event)
@@ -296,27 +295,13 @@ class PeerLinks:
         peer = self._peers.get(member)
         return peer is not None and Plane.CONTROL in peer.accepted.keys() - peer.reversed_planes
 
-    def entry_bytes_from(self, member: int) -> int:
-        """Return the bytes that have arrived on a peer's open data streams, incomplete messages included."""
+    def data_bytes_from(self, member: int) -> int:
+        """Return the bytes that have arrived on the connection on which a peer sends its entries or its
+        clients' writes."""
         if (peer := self._peers.get(member)) is None:
             return 0
-        streams = [peer.accepted.get(Plane.DATA), peer.dialled.get(Plane.DATA)]
-        return sum([stream.received_bytes for stream in streams if stream is not None])
-
-    def command_bytes_from(self, member: int) -> int:
-        """Return the same for the streams on which it forwards writes."""
-        peer = self._peers.get(member)
-        return 0 if peer is None else sum([stream.received_bytes for stream in peer.command_streams])
-
-    @contextlib.contextmanager
-    def receiving_commands(self, call: Call) -> Iterator[None]:
-        """Count a stream for `command_bytes_from`. Raises Status unless it comes from a member."""
-        streams = self._check_sender(call).command_streams
-        streams.append(call)
-        try:
-            yield
-        finally:
-            streams.remove(call)
+        stream = (peer.dialled if Plane.DATA in peer.reversed_planes else peer.accepted).get(Plane.DATA)
+        return stream.connection_bytes if isinstance(stream, StreamMessages) else 0
 
     def running_twice(self) -> list[int]:
         """Return the peers as which two processes are running."""

@@ -85,9 +85,7 @@ class PeerService:
         await self._joined().links.accept(Plane.DATA, call)
 
     async def commands(self, call: Call) -> None:
-        parts = self._joined()
-        with parts.links.receiving_commands(call):
-            await parts.sessions.member_stream(call)
+        await self._for_member(call).sessions.member_stream(call)
 
     async def path(self, request: peer_pb2.PathState, call: Call) -> peer_pb2.PathState:
         parts = self._joined()

@@ -1,6 +1,7 @@
 """A broken path is no worse than a dead member: whichever paths that touch n1 fail, in whichever way, clients
 are held to the bounds of `tests.full_stack.demands`."""
 
+import re
 from random import Random, SystemRandom
 
 import pytest
@@ -83,3 +84,13 @@ def test_a_fault_that_all_members_share_causes_no_election(tmp_path):
     assert "this member is sick" in after
     assert "role changed" not in after
     assert "standing aside" not in after
+
+
+@pytest.mark.slow
+def test_a_large_value_on_thin_links_makes_nobody_sick(tmp_path):
+    faults = "\n".join(f"1 n1 finds the path {path} thin for 4 s" for path in PEER_PATHS)
+    steps = "1.5 plain-at-p1 puts a with 120 KiB\n5 plain-at-p1 reads a"
+    (tmp_path / "story").write_text(f"0 administrator lets n1 lead\n{faults}\n{steps}")
+    story = simulate("--replay", tmp_path / "story", "--log").partition("5.000 plain-at-p1 reads a")[0]
+    assert re.search(r"PutRequest.* → revision", story)
+    assert "is sick" not in story

@@ -19,7 +19,7 @@ class _Replies:
 
     def __init__(self) -> None:
         self.waiting: list[Serialized] = []
-        self.unsent_bytes = 0
+        self.read_bytes = self.unsent_bytes = 0
         self.changed = trio.Event()
 
     def send_messages(self, stream: Stream, messages: Sequence[Serialized]) -> None:

@@ -84,7 +84,7 @@ class PathState(_message.Message):
     lacking_index: _builtins.int
     """From the leader: the first entry that the follower has not acknowledged, if that has lasted for a while."""
     command_bytes: _builtins.int
-    """From the leader: the bytes that have arrived on the follower's open Commands streams."""
+    """From the leader: the bytes that have arrived on the follower's data connection, which carries its writes."""
     is_dispensable: _builtins.bool
     """From the leader: the follower's path is broken, and a majority makes progress without it."""
     is_broken: _builtins.bool

@@ -25,6 +25,10 @@ class Carrier(Protocol):
     def unsent_bytes(self) -> int:
         """The bytes not yet written to the kernel."""
 
+    @property
+    def read_bytes(self) -> int:
+        """The bytes read from the kernel so far."""
+
     def send_messages(self, stream: Stream, messages: Sequence[Serialized]) -> None: ...
 
     def on_taken(self, stream: Stream, size: int) -> None: ...
@@ -95,6 +99,12 @@ class StreamMessages:
     @property
     def received_bytes(self) -> int:
         return self._stream.received_bytes
+
+    @property
+    def connection_bytes(self) -> int:
+        """The bytes that have arrived on the stream's connection. Unlike `received_bytes`, this grows with
+        each packet, and not only with each frame of up to 64 KiB."""
+        return self._carrier.read_bytes
 
     async def receive_all(self) -> list[Any]:
         """Does not yield to other tasks when messages are waiting."""

@@ -71,7 +71,7 @@ class _Direction:
         self._receiver = receiver
         self._poller = Poller.get()
         self._deferred: list[bytes] = []
-        self._delivered_bytes = 0
+        self.read_bytes = self._delivered_bytes = 0
         self.unsent_bytes = 0
         """The bytes that the receiver has not taken yet."""
 

@@ -47,6 +47,8 @@ class Socket:
     ) -> None:
         """`tls` must have completed its `handshake`."""
         self.unsent_bytes = 0
+        self.read_bytes = 0
+        """The bytes read so far, including those of incomplete TLS records."""
         self.is_closed = False
         self._socket = connected
         self._tls = tls
@@ -134,6 +136,7 @@ class Socket:
         except OSError as error:
             self.failure = error
             return b""
+        self.read_bytes += len(data)
         self._may_have_more = len(data) == _READ_BYTES
         if self._tls is None or not data:
             return data

@@ -24,6 +24,7 @@ PARTIAL_SHARE = 0.02
 """Of so many writes the kernel takes a part only."""
 SMALL_PACKET_BYTES = 1400
 SLOW_PATH_S = 0.1
+THIN_PATH_BYTES_PER_S = 50_000
 PROBES = 3
 """Keepalives within the time after which a silent peer counts as dead."""
 DEAD_AFTER_S = 60
@@ -61,6 +62,7 @@ class Trouble(Enum):
     REFUSED = "refused"
     SLOW = "slow"
     SMALL_ONLY = "small-only"
+    THIN = "thin"
 
 
 @dataclass(eq=False)
@@ -239,7 +241,10 @@ class Socket(_Endpoint):
             raise _error(errno.EPIPE)
         if data and self._link.random.random() < PARTIAL_SHARE:
             data = data[: self._link.random.randint(1, len(data))]
-        if data:
+        if self.path.trouble is Trouble.THIN:
+            for start in range(0, len(data), SMALL_PACKET_BYTES):
+                self._transmit(bytes(data[start : start + SMALL_PACKET_BYTES]))
+        elif data:
             self._transmit(bytes(data))
         return len(data)
 
@@ -272,6 +277,8 @@ class Socket(_Endpoint):
     def _transmit(self, content: bytes | Flag) -> None:
         world, latency_s = self._network.world, self._link.latency_s()
         latency_s += SLOW_PATH_S * (self.path.trouble is Trouble.SLOW)
+        if self.path.trouble is Trouble.THIN and isinstance(content, bytes) and self._outgoing:
+            latency_s = self._outgoing[-1].arrives_at - world.now + len(content) / THIN_PATH_BYTES_PER_S
         self._outgoing.append(Segment(content, world.now + latency_s))
         if not self._is_sending:
             self._is_sending = True

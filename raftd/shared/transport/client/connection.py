@@ -114,6 +114,10 @@ class DialedConnection:
         self._broken: ConnectionAbortedError | None = None
 
     @property
+    def read_bytes(self) -> int:
+        return self._socket.read_bytes
+
+    @property
     def unsent_bytes(self) -> int:
         return self._output.unsent_bytes
 

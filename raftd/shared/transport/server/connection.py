@@ -115,6 +115,10 @@ class ServedConnection:
         return self._output.sent_bytes
 
     @property
+    def read_bytes(self) -> int:
+        return self._socket.read_bytes
+
+    @property
     def unsent_bytes(self) -> int:
         return self._output.unsent_bytes
 
