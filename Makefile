@@ -10,6 +10,11 @@ BIN := $(VENV)/bin
 RUNNABLE := $(VENV)/.runnable
 READY := $(VENV)/.ready-$(EXTRAS)
 UV := build/uv/bin/uv
+# Each version of Python has a directory here: `python` is the interpreter, and `venv` the environment for the tests.
+OTHER_PYTHONS ?= build/pythons
+# Generated code needs libraries at least as new as its protoc, so this version sets the lower bounds in setup.cfg.
+GRPCIO_TOOLS := 1.62.3
+PROTOC := $(OTHER_PYTHONS)/$(lastword $(PYTHONS))/protoc-$(GRPCIO_TOOLS)
 PACKAGES := proto raftd proxyd clientctl bench
 # Allow bytecode caching: otherwise each process would recompile all modules.
 export PYTHONDONTWRITEBYTECODE =
@@ -81,7 +86,7 @@ test: $(READY)
 	@echo 'make test: in process, with simulated clusters and one real one; make test-all runs all'
 	@$(PYTEST) --numprocesses auto -m 'not slow and not processes and not campaign' $(ARGS)
 
-test-slow: $(READY)
+test-slow: $(READY) $(PROTOC)/.ready
 	@echo 'make test-slow: the seeds, matrices and seeded bugs that make test only samples'
 	@$(PYTEST) --numprocesses auto -m 'slow and not processes and not campaign' $(ARGS)
 
@@ -113,17 +118,20 @@ test-pods: $(READY)
 
 # Runs the tests most sensitive to old dependencies: the commands (click), TLS (cryptography) and in-process servers (all
 # others). Only later versions of click have PowerShell completion, and clientctl says so.
+# The extra `dev` would silently raise the versions, so only the tools that these tests need are added.
 OLDEST = build/oldest
+OLDEST_TOOLS = pytest pytest-trio pytest-xdist pytest-timeout hypothesis greenlet pytz h2 grpcio-reflection
 test-oldest: $(UV)
 	@echo 'make test-oldest: with the oldest versions that setup.cfg allows'
 	@$(BIN)/python -m venv --clear $(OLDEST)
-	@VIRTUAL_ENV=$(OLDEST) $(UV) pip install --quiet --resolution lowest-direct --editable '.[dev]'
+	@VIRTUAL_ENV=$(OLDEST) $(UV) pip install --quiet --resolution lowest-direct --editable .
+	@VIRTUAL_ENV=$(OLDEST) $(UV) pip freeze --exclude-editable >$(OLDEST)/bounds.txt
+	@VIRTUAL_ENV=$(OLDEST) $(UV) pip install --quiet --constraints $(OLDEST)/bounds.txt $(OLDEST_TOOLS)
 	@$(OLDEST)/bin/python -m pytest --quiet --dist loadgroup --numprocesses auto -k 'not powershell' $(ARGS) \
 	  tests/clientctl/cli/test_command_line.py tests/clientctl/cli/test_verbs.py tests/shared/tls/test_tls.py tests/testing \
-	  tests/shared/test_event_loop.py
+	  tests/shared/test_event_loop.py tests/cluster/test_grpcio.py tests/clientctl/recipes tests/clientctl/test_three_clients.py \
+	  tests/shared/gateway
 
-# Each version of Python has a directory here: `python` is the interpreter, and `venv` the environment for the tests.
-OTHER_PYTHONS ?= build/pythons
 NEWEST := $(OTHER_PYTHONS)/$(firstword $(PYTHONS))
 .PRECIOUS: $(OTHER_PYTHONS)/%/python
 $(OTHER_PYTHONS)/%/python:
@@ -250,18 +258,26 @@ release:
 GENERATED ?= raftd/shared/pb
 STUBS ?= proto
 WITH_STUBS := auth election health keys lock rpc table usage
-proto: $(READY)
+proto: $(PROTOC)/.ready
 	@set -e; made=$$(mktemp -d); trap 'rm -r "$$made"' EXIT; \
-	$(BIN)/python -m grpc_tools.protoc -I. --plugin=protoc-gen-mypy=$(BIN)/protoc-gen-mypy \
+	$(PROTOC)/bin/python -m grpc_tools.protoc -I. --plugin=protoc-gen-mypy=$(PROTOC)/bin/protoc-gen-mypy \
 	  --python_out="$$made" --mypy_out=quiet:"$$made" proto/*.proto; \
 	sed -i -e 's/^from proto import/from raftd.shared.pb import/' -e "s/'proto\.\(.*_pb2\)'/'raftd.shared.pb.\1'/" \
 	  -e 's/^from google.protobuf import descriptor_pool.*/from raftd.shared.pb import message_classes as _message_classes/' \
 	  -e 's/_descriptor_pool.Default()/_message_classes.POOL/' \
 	  -e 's/_builder.BuildTopDescriptorsAndMessages/_message_classes.define/' "$$made"/proto/*; \
 	mv "$$made"/proto/* $(GENERATED); \
-	$(BIN)/python -m grpc_tools.protoc -I. --plugin=protoc-gen-mypy_grpc=$(BIN)/protoc-gen-mypy_grpc \
+	$(PROTOC)/bin/python -m grpc_tools.protoc -I. --plugin=protoc-gen-mypy_grpc=$(PROTOC)/bin/protoc-gen-mypy_grpc \
 	  --grpc_python_out="$$made" --mypy_grpc_out=quiet:"$$made" $(WITH_STUBS:%=proto/%.proto); \
 	mv "$$made"/proto/* $(STUBS)
+
+# That protoc has no wheels for the newer versions of Python. It is installed without its dependencies, because it runs
+# without them, and the plugin for the type stubs needs a newer protobuf.
+$(PROTOC)/.ready: | $(dir $(PROTOC))python
+	@$$(realpath $|) -m venv --clear $(@D)
+	@$(@D)/bin/python -m pip install -qq --disable-pip-version-check mypy-protobuf==5.1.0
+	@$(@D)/bin/python -m pip install -qq --disable-pip-version-check --no-deps grpcio-tools==$(GRPCIO_TOOLS)
+	@touch $@
 
 # Pins the hashes of all files of each release, so one list serves every Python version and architecture. `make
 # requirements` keeps existing pins as long as setup.cfg allows them; UPGRADE=--upgrade takes the newest versions.

@@ -1,7 +1,6 @@
 """The committed protobuf code matches what the compiler generates from the `.proto` files."""
 
 import subprocess
-import sys
 from importlib import import_module
 from pathlib import Path
 
@@ -16,10 +15,8 @@ ROOT = Path(__file__).parents[2]
 def generated(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """What `make proto` writes, in an empty directory."""
     directory = tmp_path_factory.mktemp("generated")
-    # `make` must not renew the environment in which this runs.
-    environment = (f"VENV={sys.prefix}", "READY=")
     subprocess.run(
-        ["make", "proto", *environment, f"GENERATED={directory}", f"STUBS={directory}"],
+        ["make", "proto", f"GENERATED={directory}", f"STUBS={directory}"],
         cwd=ROOT,
         check=True,
         timeout=BOUND_S,
@@ -27,6 +24,7 @@ def generated(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return directory
 
 
+@pytest.mark.slow
 def test_generated_code_is_fresh(generated: Path) -> None:
     made = {path.name: path.read_text() for path in generated.iterdir()}
     paths = [*ROOT.glob("raftd/shared/pb/*_pb2.py*"), *ROOT.glob("proto/*_pb2_grpc.py*")]

@@ -3,7 +3,7 @@ raw bytes."""
 
 import base64
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, MutableSequence, Sequence
 from typing import Any
 
 from google.protobuf.message import Message
@@ -78,7 +78,7 @@ def json_value(value: Any) -> Any:
     if isinstance(value, Message):
         if isinstance(value, ResponseOp):
             return {"Response": _json_response(value)}
-        return {field.name: _json_field(field, content) for field, content in value.ListFields()}
+        return {field.name: _json_field(content) for field, content in value.ListFields()}
     if isinstance(value, bytes):
         return base64.b64encode(value).decode("ascii")
     return value
@@ -100,8 +100,10 @@ def _with_hex_ids(value: Any) -> Any:
     }
 
 
-def _json_field(field: Any, content: Any) -> Any:
-    return [json_value(item) for item in content] if field.is_repeated else json_value(content)
+def _json_field(content: Any) -> Any:
+    # Old and new versions of protobuf have no common way to ask a descriptor whether its field is repeated.
+    is_repeated = isinstance(content, MutableSequence)
+    return [json_value(item) for item in content] if is_repeated else json_value(content)
 
 
 def _json_response(response: ResponseOp) -> dict[str, Any]:
