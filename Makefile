@@ -19,7 +19,7 @@ PACKAGES := proto raftd proxyd clientctl bench
 # Allow bytecode caching: otherwise each process would recompile all modules.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: help venv demo test test-slow test-processes test-all test-machines test-pods test-oldest test-newest-python test-compiled-newest-python test-pythons campaign torture lint docs reference figures missing-figures wheel release proto requirements clean
+.PHONY: help programs venv demo test test-slow test-processes test-all test-machines test-pods test-oldest test-newest-python test-compiled-newest-python test-pythons campaign torture lint docs reference figures missing-figures wheel release proto requirements clean
 
 help:
 	@echo 'make demo    a cluster on this machine, its leader killed under load'
@@ -40,10 +40,13 @@ help:
 	@echo 'make figures   measures the figures and plots of docs/design/benchmarks.md beside an etcd: some 35 minutes'
 	@echo 'make wheel   into dist: a portable wheel and, with a C compiler, a compiled one for this platform'
 	@echo 'make release   on Debian or Ubuntu, into build/release: source archive, wheels, Debian package, chart and checksums'
+	@echo 'make programs   raftd, proxyd, clientctl and bench in $(BIN), without the development tools'
 	@echo 'make venv    the virtual environment that the others use, in $(VENV)'
 	@echo 'make proto   regenerates the code from proto/*.proto'
 	@echo 'make requirements   regenerates the hash-pinned lists for deploy/install.sh from setup.cfg and the registry'
 	@echo 'make clean   removes $(VENV) and all caches'
+
+programs: $(RUNNABLE)
 
 venv: $(READY)
 

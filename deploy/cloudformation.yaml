@@ -262,7 +262,7 @@ Resources:
       GroupId: !GetAtt NodeGroup.GroupId
       SourceSecurityGroupId: !GetAtt NodeGroup.GroupId
       IpProtocol: tcp
-      FromPort: 2380
+      FromPort: 2379
       ToPort: 2380
   NodeToNode:
     Type: AWS::EC2::SecurityGroupEgress
@@ -270,7 +270,7 @@ Resources:
       GroupId: !GetAtt NodeGroup.GroupId
       DestinationSecurityGroupId: !GetAtt NodeGroup.GroupId
       IpProtocol: tcp
-      FromPort: 2380
+      FromPort: 2379
       ToPort: 2380
 
   # Each instance has its own role, tagged with its name, so that one policy lets each instance read its own secret only.

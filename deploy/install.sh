@@ -10,10 +10,11 @@
 #
 #   --compiled        compile the modules that every call passes through, which takes minutes; the wheel then fits machines
 #                     with this Python, processor and C library. By default an installation does so where there is a C
-#                     compiler with Python's headers, and --build does not
+#                     compiler with Python's headers and 1,000 MiB of free memory, and --build does not
 #   --pure            do not compile
 #   --wheel FILE      install this wheel of raftd; by default one is built from the source tree of this script
-#   --wheels DIR      take all packages from DIR instead of the package registry
+#   --wheels DIR      take all packages from DIR instead of PyPI. Fill it on a machine that is alike:
+#                     pip download --dest DIR --requirement requirements.txt --requirement requirements-build.txt
 #   --python PYTHON   by default the newest of python3.14 to python3.11, then python3
 #   --root DIR        install below DIR, for tests: creates no user and leaves services alone; needs no root
 #
@@ -27,7 +28,7 @@ unset PYTHONPATH PYTHONHOME
 # The services do not run as root, and must be able to read the programs.
 umask 022
 
-readonly program=install.sh
+readonly program=install.sh turn_wait_s=3600 compiler_memory_mib=1000
 # shellcheck source=deploy/machine.sh
 source "$here/machine.sh"
 
@@ -94,7 +95,21 @@ pip() {
 install_into() {
     local environment=$1
     shift
-    pip "$environment" install ${wheels:+--no-index --find-links "$wheels"} "$@"
+    pip "$environment" install --retries 2 ${wheels:+--no-index --find-links "$wheels"} "$@" 2>"$scratch/errors" && return
+    cat "$scratch/errors" >&2
+    # pip ends by saying that the package does not exist.
+    ! grep -qE 'after connection broken|Max retries exceeded|Could not fetch URL' "$scratch/errors" ||
+        fail 'this machine cannot reach PyPI; allow that, or install offline: the Debian package (clientctl deliver --software FILE.deb), or install.sh --wheels DIR'
+    return 1
+}
+
+# Waits until no other run of this script changes this machine.
+take_turn() {
+    mkdir -p "$root/run"
+    exec 9>"$root/run/raftd-install.lock"
+    flock --nonblock 9 && return
+    echo 'install.sh: waiting for another run of install.sh'
+    flock --timeout "$turn_wait_s" 9 || fail "another run of install.sh has not ended within $turn_wait_s s"
 }
 
 readonly sources=(proto raftd proxyd clientctl bench setup.cfg setup.py pyproject.toml README.md LICENSE)
@@ -122,6 +137,13 @@ compiler = (os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc").spli
 headers = os.path.join(sysconfig.get_path("include"), "Python.h")
 sys.exit(not (shutil.which(compiler) and os.path.exists(headers)))
 END
+}
+
+# mypyc peaks at 841 MiB.
+has_memory_to_compile() {
+    (($(sed -n 's/^MemAvailable: *\([0-9]*\).*/\1/p' /proc/meminfo) >= compiler_memory_mib * 1024)) && return
+    echo "install.sh: compiling needs $compiler_memory_mib MiB of free memory; plain Python is installed" >&2
+    return 1
 }
 
 # Sets `wheel` to a compiled wheel of this tree, if one can be built. It is kept for the next installation.
@@ -168,14 +190,15 @@ make_release() {
 }
 
 install_files() {
-    mkdir -p "$units" "$links" "${users%/*}"
+    local file target example
+    mkdir -p "$links"
     install -d -m 755 "$configuration" "$configuration/tls"
-    install -m 644 "$here"/*.{service,timer} "$units"
-    local example
+    while read -r file target; do
+        install -D -m 644 "$here/$file" "$root$target"
+    done < <(system_files /etc)
     for example in "$here"/examples/*.toml; do
         install -m 644 "$example" "$configuration/$(basename "$example").example"
     done
-    install -m 644 "$here/sysusers.conf" "$users"
     [[ $root ]] || systemd-sysusers "$users"
     local name
     for name in "${commands[@]}"; do
@@ -188,9 +211,10 @@ install_files() {
 remove_everything() {
     remove_programs
     remove_installer_files
+    rm -f "$root$needrestart"
     systemd daemon-reload
     if [[ $purge ]]; then
-        rm -rf "$configuration" "$units"/{raftd@,raftd-backup,raftd-renewal,proxyd@,proxyd.}*.service.d
+        rm -rf "$configuration" "$root/var/lib/raftd-renewal" "$units"/{raftd@,raftd-backup,raftd-renewal,proxyd@,proxyd.}*.service.d
         # The directory may be a mount point, which cannot be removed.
         [[ ! -d $root/var/lib/raftd ]] || find "$root/var/lib/raftd" -mindepth 1 -delete
         rmdir "$root/var/lib/raftd" 2>/dev/null || true
@@ -201,6 +225,7 @@ remove_everything() {
     fi
 }
 
+[[ $build ]] || take_turn
 if [[ $uninstall ]]; then
     remove_everything
     exit
@@ -209,7 +234,7 @@ found=$(find_python)
 [[ ! $compiled ]] || can_compile || fail "--compiled needs a C compiler and Python's headers: apt-get install gcc python3-dev"
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
-if [[ ! $wheel && ! $build && ! $pure ]] && can_compile; then
+if [[ ! $wheel && ! $build && ! $pure ]] && can_compile && { [[ $compiled ]] || has_memory_to_compile; }; then
     find_compiled_wheel
 fi
 if [[ ! $wheel ]]; then

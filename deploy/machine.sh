@@ -7,6 +7,18 @@
 
 readonly commands=(raftd proxyd clientctl)
 readonly unit_files=({raftd@,raftd-backup,raftd-renewal,proxyd,proxyd@}.service raftd-renewal.timer)
+readonly needrestart=/etc/needrestart/conf.d/raftd.conf
+
+# Prints each file that a machine gets besides the releases: its path in deploy, and its path on the machine. $1 is where systemd
+# finds such files: /etc for install.sh, and /usr/lib for the package.
+system_files() {
+    local name
+    for name in "${unit_files[@]}"; do
+        echo "$name $1/systemd/system/$name"
+    done
+    echo "sysusers.conf $1/sysusers.d/raftd.conf"
+    echo "needrestart.conf $needrestart"
+}
 
 fail() {
     echo "$program: $1" >&2
@@ -49,7 +61,8 @@ remove_old_releases() {
 allow_renewal() {
     local directory drop_in=$units/raftd-renewal.service.d/directory.conf
     directory=$(systemd show --value --property=Environment raftd-renewal.service | xargs -n 1 | sed -n 's/^CERTS=//p')
-    [[ $directory && $directory != /etc/raftd/certs ]] || return 0
+    # `clientctl deliver` has a drop-in of its own for /etc/raftd/renewal.
+    [[ $directory && $directory != /etc/raftd/@(certs|renewal) ]] || return 0
     mkdir -p "${drop_in%/*}"
     printf '[Service]\nReadWritePaths="%s"\n' "${directory//%/%%}" >"$drop_in"
     systemd daemon-reload
@@ -82,7 +95,8 @@ remove_programs() {
     rm -rf "$base" "$profile"
 }
 
-# Removes the files that install.sh puts into /etc. The package has its own elsewhere, which they would override.
+# Removes the files that install.sh puts into /etc. The package has its own elsewhere, which they would override; only
+# that for needrestart has the same path in both.
 remove_installer_files() {
     rm -f "${unit_files[@]/#/$units/}" "$users" "$configuration"/*.toml.example
 }

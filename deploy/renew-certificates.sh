@@ -7,44 +7,23 @@
 #   renew-certificates.sh receive [DIRECTORY]      on a machine: install the archive on standard input below DIRECTORY, by
 #                                                  default /etc/raftd. It can be the forced command of an SSH key.
 #
-# RAFTD_SSH replaces the command ssh. The exit status is 1 if a machine was not reached or refused a file; the others are still served.
+# `send` logs in as `clientctl deliver` does, and RAFTD_SSH replaces the command ssh.
+# The exit status is 1 if a machine was not reached or refused a file; the others are still served.
 set -Eeuo pipefail
 shopt -s nullglob
 readonly clientctl=${CLIENTCTL:-/opt/raftd/venv/bin/clientctl}
-readonly installed=/opt/raftd/venv/share/raftd/renew-certificates.sh
-readonly delivery_s=60
+# The Python that has the library of that clientctl.
+interpreter=$(dirname "$(realpath "$clientctl")")/python
+readonly interpreter
 
 send() {
-    local directory=$1 extended folder destination status=0
-    shift
-    extended=$("$clientctl" certs extend --dir "$directory" "$@")
-    while read -r folder; do
-        if [[ ! -e $folder/ssh-destination ]]; then
-            [[ -e $folder/server.crt ]] || continue
-            # `clientctl setup` writes a folder with settings but no destination only on request.
-            if [[ -e $folder/clientctl.toml ]]; then
-                echo "renew-certificates.sh: $folder has no ssh-destination; deliver it yourself" >&2
-            else
-                echo "renew-certificates.sh: could not deliver $folder to an unknown address; run clientctl setup --dir $directory" >&2
-                status=1
-            fi
-            continue
-        fi
-        destination=$(tr -d '[:space:]' <"$folder/ssh-destination")
-        # shellcheck disable=SC2086
-        if (cd "$folder" && tar --create -- *.cr[tl] operator/*.crt) |
-            timeout "$delivery_s" ${RAFTD_SSH:-ssh -o BatchMode=yes} -- "$destination" "$installed" receive; then
-            echo "renew-certificates.sh: delivered $folder to $destination"
-        else
-            echo "renew-certificates.sh: could not deliver $folder to $destination" >&2
-            status=1
-        fi
-    done <<<"$extended"
-    return "$status"
+    local extended
+    extended=$("$clientctl" certs extend --dir "$@")
+    "$interpreter" -I -m clientctl.machines.renewal "$1" <<<"$extended"
 }
 
 # Runs the program on standard input. With -I, it imports nothing from the unpacked archive.
-python() { "$(dirname "$(realpath "$clientctl")")/python" -I - "$@"; }
+python() { "$interpreter" -I - "$@"; }
 
 # Succeeds if the lists $3 keep all that the lists $2 revoke by the authorities $1.
 keeps_revocations() {

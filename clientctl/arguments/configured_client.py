@@ -10,15 +10,12 @@ from clientctl.arguments.durations import Duration
 from clientctl.arguments.flags_and_toml import (
     DEFAULT_ENDPOINTS,
     FLAGS,
+    installed_settings,
     merged,
     read_config_file,
     variables_of,
 )
 from clientctl.tls import Tls
-from raftd.shared.systems import IS_WINDOWS
-
-INSTALLED_FILE: Final = "/etc/raftd/clientctl.toml"
-"""Login shells name it in CLIENTCTL_CONFIG_FILE, but services and cron jobs have no such variable."""
 
 _USED: Final = (
     *("endpoints", "timeout", "dial_timeout", "user", "password"),
@@ -41,7 +38,7 @@ def arguments_of(
 ) -> Arguments:
     """Return the arguments for a client. See `Client.from_config`."""
     path = path or os.environ.get("CLIENTCTL_CONFIG_FILE")
-    file = read_config_file(os.fspath(path or INSTALLED_FILE)) if path or _is_installed() else {}
+    file = read_config_file(os.fspath(path)) if path else installed_settings()
     given = {name: value for name, value in (("user", user), ("password", password)) if value}
     values = merged(merged(file, _from_variables()), given)
     tls = Tls(*(values.get(name, "") for name in ("cacert", "cert", "key")))
@@ -60,18 +57,6 @@ def arguments_of(
         password=password,
         plaintext_networks=values.get("plaintext_networks", ()),
     )
-
-
-def _is_installed() -> bool:
-    if IS_WINDOWS:  # where any user may create that path
-        return False
-    try:
-        os.lstat(INSTALLED_FILE)
-    except FileNotFoundError:
-        return False
-    except OSError:  # reading it reports the cause
-        pass
-    return True
 
 
 def _from_variables() -> dict[str, Any]:

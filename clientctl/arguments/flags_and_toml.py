@@ -11,8 +11,11 @@ from typing import Any, Final, Literal, NamedTuple
 
 from clientctl.arguments.endpoints import parse_endpoint
 from raftd.shared.settings.units import parse_duration, parse_size
+from raftd.shared.systems import IS_WINDOWS
 
 DEFAULT_ENDPOINTS: Final = ("127.0.0.1:2379",)
+INSTALLED_FILE: Final = "/etc/raftd/clientctl.toml"
+"""The machine's settings. Login shells name it in CLIENTCTL_CONFIG_FILE, but sudo and cron do not."""
 WriteOut = Literal["simple", "json", "fields", "protobuf", "table"]
 _FORMATS = ("simple", "json", "fields", "protobuf", "table")
 
@@ -24,6 +27,27 @@ def merged(lower: Mapping[str, Any], higher: Mapping[str, Any]) -> dict[str, Any
     if all(names) and names[0] != names[1]:
         lower = {name: value for name, value in lower.items() if name != "password"}
     return {**lower, **higher}
+
+
+def with_files(given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the values of flags and variables, over those of the file that they name. If they name neither a
+    file nor endpoints, the machine's settings take its place. Raises ValueError."""
+    if "config_file" in given:
+        return merged(given["config_file"], given)
+    return merged({} if "endpoints" in given else installed_settings(), given)
+
+
+def installed_settings() -> dict[str, Any]:
+    """Return the machine's settings, if it has any. Raises ValueError."""
+    if IS_WINDOWS:  # where any user may create that path
+        return {}
+    try:
+        os.lstat(INSTALLED_FILE)
+    except FileNotFoundError:
+        return {}
+    except OSError:  # reading it reports the cause
+        pass
+    return read_config_file(INSTALLED_FILE)
 
 
 def variables_of(name: str) -> list[str]:
@@ -185,7 +209,7 @@ FLAGS: Mapping[str, Flag] = {
     "endpoints": Flag(
         ("--endpoints",),
         parse_endpoints,
-        "Servers to use, separated by commas. Default: 127.0.0.1:2379.",
+        "Servers to use, separated by commas. Default: from /etc/raftd/clientctl.toml, or 127.0.0.1:2379.",
         "HOST:PORT,…",
     ),
     "write_out": Flag(("-w", "--write-out"), parse_write_out, "Output format.", "|".join(_FORMATS)),

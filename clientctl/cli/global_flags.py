@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 import click
 from click.core import ParameterSource
 
-from clientctl.arguments.flags_and_toml import FLAGS, merged, read_config_file, variables_of
+from clientctl.arguments.flags_and_toml import FLAGS, merged, read_config_file, variables_of, with_files
 from clientctl.cli.settings import ETCDCTL, Settings, settings_from
 
 _Decorated = TypeVar("_Decorated", bound=Callable[..., Any] | click.Command)
@@ -62,14 +62,20 @@ def _store_value(name: str, context: click.Context, parameter: click.Parameter, 
 
 
 def settings_of(context: click.Context, default_file: str = "") -> Settings:
-    """Return the effective settings for a command. `default_file` is read if they name no cluster."""
+    """Return the effective settings for a command. `default_file` is read if it names no cluster."""
     root = context.find_root()
     variables, given = (dict(root.meta.get(source, {})) for source in (_VARIABLES, _GIVEN))
-    file = merged(variables, given).get("config_file", {})
-    given = merged(merged(file, variables), given)
-    if default_file and not given.keys() & {"endpoints", "cacert", "cert", "config_file"}:
-        try:
-            given = merged(read_config_file(default_file), given)
-        except ValueError as error:
-            raise click.UsageError(str(error)) from None
-    return settings_from(given, as_etcdctl=root.info_name == ETCDCTL)
+    try:
+        if default_file and not names_cluster(context):
+            variables["config_file"] = read_config_file(default_file)
+        values = with_files(merged(variables, given))
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
+    return settings_from(values, as_etcdctl=root.info_name == ETCDCTL)
+
+
+def names_cluster(context: click.Context) -> bool:
+    """True if a flag or a variable gives endpoints, certificates or a file."""
+    meta = context.find_root().meta
+    names = {*meta.get(_VARIABLES, ()), *meta.get(_GIVEN, ())}
+    return not names.isdisjoint(("endpoints", "cacert", "cert", "config_file"))

@@ -52,7 +52,12 @@ END
 mkdir -p "$tree" "$directory"
 (make_environment "${@:3}")
 cp -R "$here" "$here/../../CHANGELOG.md" "$tree"
-cp "$here/../sysusers.conf" "$tree/debian/raftd.sysusers"
+while read -r file target; do
+    install -D -m 644 "$here/../$file" "$tree/files$target"
+done < <(system_files /usr/lib)
+for name in "${commands[@]}"; do
+    echo "opt/raftd/venv/bin/$name usr/bin/$name" >>"$tree/debian/links"
+done
 write_changelog >"$tree/debian/changelog"
 "$tree/release/bin/python" -I -B "$here/copyright.py" >"$tree/debian/copyright"
 (cd "$tree" && PYTHON_PACKAGE=${python##*/} dpkg-buildpackage --build=binary --no-sign --no-check-builddeps) >"$scratch/log" 2>&1 || {

@@ -52,11 +52,9 @@ fetch() {
     new=$(mktemp -d "$tls.XXXXXX")
     trap 'rm -rf "$new"' EXIT
     download "$1" "$new"
-    chmod 755 "$new"
-    chmod 644 "$new"/*.cr?
+    find "$new" -type d -exec chmod 755 {} + -o -name '*.cr?' -exec chmod 644 {} +
     # Services can read the keys, and so load new ones without a restart.
-    chgrp raftd "$new"/*.key
-    chmod 640 "$new"/*.key
+    find "$new" -name '*.key' -exec chgrp raftd {} + -exec chmod 640 {} +
     if diff --recursive --brief "$new" "$tls" >/dev/null 2>&1; then
         return
     fi

@@ -16,14 +16,19 @@ scratch=$(mktemp -d)
 readonly scratch
 trap 'rm -rf "$scratch"' EXIT
 
-# Downloads the dependencies into $1, for Python 3.11 on Amazon Linux 2023 (glibc 2.34) with either processor.
+# Downloads the dependencies into $1, for Amazon Linux 2023 (glibc 2.34) with either processor. New instances have Python 3.14, and
+# older ones 3.11.
 download_wheels() {
-    local processor
+    local processor version
     python3 -m venv "$scratch/venv"
+    # pip would evaluate the markers for the Python that runs it. All of them are true on the instances.
+    sed -E 's/ ; [^\\]*/ /' "$deploy/requirements.txt" >"$scratch/requirements.txt"
     for processor in x86_64 aarch64; do
-        "$scratch/venv/bin/python" -m pip download --quiet --disable-pip-version-check --no-deps --require-hashes \
-            --only-binary :all: --python-version 3.11 --platform={manylinux2014,manylinux_2_{17..34}}_"$processor" \
-            --requirement "$deploy/requirements.txt" --dest "$1"
+        for version in 3.11 3.14; do
+            "$scratch/venv/bin/python" -m pip download --quiet --disable-pip-version-check --no-deps --require-hashes \
+                --only-binary :all: --python-version "$version" --platform={manylinux2014,manylinux_2_{17..34}}_"$processor" \
+                --requirement "$scratch/requirements.txt" --dest "$1"
+        done
     done
 }
 
@@ -68,7 +73,7 @@ publish_certificates() {
         [[ $name != authorities ]] || continue
         [[ $name != root || ! -e $folder/clientctl.toml ]] || continue
         tar --create --gzip --file "$scratch/folder.tar.gz" --directory "$folder" \
-            --exclude={operator,'*.toml',backup.env,ssh-destination} .
+            --exclude={'*.toml',backup.env,ssh-destination} .
         write_secret "$2/$name" "$scratch/folder.tar.gz"
         echo "release.sh: stored $folder as secret $2/$name"
     done

@@ -33,6 +33,7 @@ shift || true
 name='' secret='' volume='' members='' proxies='' backup='' signal='' attach='' priority=0 renew=''
 # Whether the data volume is the stack's own, and has never been used. Only then may the node found a cluster.
 is_first_volume=True
+is_untagged=False
 while (($#)); do
     case $1 in
         --name | --secret | --volume | --members | --proxies | --backup | --signal | --attach | --priority | --renew)
@@ -73,10 +74,19 @@ retry() {
     "$@"
 }
 
+install_python() {
+    local said
+    said=$(dnf install --quiet --assumeyes python3.14 2>&1) && return
+    echo "$said" >&2
+    [[ $said == *'Unable to find a match'* ]] && dnf install --quiet --assumeyes python3.11
+}
+
 packages() {
     local needed
     if command -v dnf >/dev/null; then
-        needed=(python3.11 e2fsprogs diffutils)
+        # An image that is older than Amazon's Python 3.14 gets 3.11.
+        rpm --query --quiet python3.14 || rpm --query --quiet python3.11 || retry install_python
+        needed=(e2fsprogs diffutils)
         [[ $role != proxy ]] || needed+=(nginx nginx-mod-stream)
         rpm --query --quiet "${needed[@]}" || retry dnf install --quiet --assumeyes "${needed[@]}"
     else
@@ -103,7 +113,7 @@ endpoints() { sed -E "s/[^,=]+=([^,]+)/\1:$client_port/g" <<<"$members"; }
 
 # Formats the data volume, whose device is $1, if it has never held data.
 format_volume() {
-    local facts is_blank=False is_untagged=False flags=() said
+    local facts is_blank=False flags=()
     # Without --attach, the instance may not ask AWS about volumes.
     if [[ $attach ]]; then
         facts=$(aws ec2 describe-volumes --volume-ids "$volume" --output text \
@@ -113,7 +123,11 @@ format_volume() {
     fi
     [[ $is_blank != True || $is_untagged != True ]] || flags=(--new)
     "$release/deploy/ec2/format-volume.sh" "$1" "${flags[@]}"
-    # Before the volume is mounted, so that none has data without the tag. The roles of an earlier template may not set it.
+}
+
+# Marks the data volume as used. The roles of an earlier template may not do that.
+tag_volume() {
+    local said
     if [[ $is_untagged == True ]] && ! said=$(aws ec2 create-tags --resources "$volume" --tags "Key=$formatted_tag,Value=yes" 2>&1); then
         [[ $said == *UnauthorizedOperation* ]] || fail "cannot tag $volume: ${said//$'\n'/ }"
         echo "setup.sh: may not tag $volume as formatted; update the stack to the current template" >&2
@@ -157,7 +171,11 @@ set_up_node() {
     if [[ $is_first_volume == True && ! -e $state/$name && ! -e $configuration/$name.toml ]]; then
         install -d -m 700 -o raftd -g raftd "$state/$name"
         touch "$state/$name/NEW-CLUSTER"
+        sync --file-system "$state"
     fi
+    # After that file, which a repeated first boot would not create any more, and before the volume gets any data.
+    tag_volume
+    [[ ! -d $tls/operator ]] || calling "$(endpoints)" "$tls/operator" >"$configuration/clientctl.toml"
     install -d "/etc/systemd/system/raftd@$name.service.d"
     cat >"/etc/systemd/system/raftd@$name.service.d/volume.conf" <<END
 # Without its volume the node would start with an empty directory, and replace its member on the root volume.
@@ -229,13 +247,14 @@ END
     systemctl start raftd-backup.service
 }
 
-# Settings with which proxyd and clientctl connect to the endpoints $1.
+# Settings with which proxyd and clientctl connect to the endpoints $1, with the certificate in $2.
 calling() {
+    local folder=${2:-$tls}
     cat <<END
 endpoints = "$1"
-cacert = "$tls/server-ca.crt"
-cert = "$tls/client.crt"
-key = "$tls/client.key"
+cacert = "$folder/server-ca.crt"
+cert = "$folder/client.crt"
+key = "$folder/client.key"
 END
 }
 

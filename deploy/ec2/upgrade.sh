@@ -7,25 +7,30 @@ set -Eeuo pipefail
 readonly stack=${1:?name the stack}
 readonly patience_s=1800
 
+fail() {
+    echo "upgrade.sh: $1" >&2
+    exit 1
+}
+
 of_stack() { aws cloudformation describe-stacks --stack-name "$stack" --query "Stacks[0].$1" --output text; }
 
 # Runs the shell commands $2 as root on instance $1 through AWS Systems Manager, and fails if they fail. They must not contain
 # double quotes.
 on() {
-    local command status='' waited=0
+    local command status='' deadline=$((SECONDS + patience_s))
     command=$(aws ssm send-command --instance-ids "$1" --document-name AWS-RunShellScript \
         --parameters "{\"commands\": [\"set -eu; $2\"]}" --query Command.CommandId --output text)
     until [[ $status == @(Success|Cancelled|TimedOut|Failed) ]]; do
-        ((waited++ < patience_s)) || status=TimedOut
+        ((SECONDS < deadline)) || fail "no result within $patience_s s on $1: $2"
         sleep 1
         # The invocation does not exist until some time after send-command.
-        status=$(answer "$1" "$command" Status 2>/dev/null) || status=''
+        status=$(answer "$1" "$command" Status 2>&1) || [[ $status == *InvocationDoesNotExist* ]] ||
+            fail "cannot get the result from $1: ${status//$'\n'/ }"
     done
     answer "$1" "$command" StandardOutputContent
     [[ $status == Success ]] || {
         answer "$1" "$command" StandardErrorContent >&2
-        echo "upgrade.sh: $status on $1: $2" >&2
-        return 1
+        fail "$status on $1: $2"
     }
 }
 
@@ -41,10 +46,7 @@ while read -r name type instance; do
     if [[ $type == *AutoScalingGroup ]]; then
         instance=$(aws autoscaling describe-auto-scaling-groups --output text --query \
             "AutoScalingGroups[?AutoScalingGroupName=='$instance'].Instances[] | [?LifecycleState=='InService'].InstanceId")
-        [[ $instance ]] || {
-            echo "upgrade.sh: $name has no instance in service; wait for it, then run this again" >&2
-            exit 1
-        }
+        [[ $instance ]] || fail "$name has no instance in service; wait for it, then run this again"
     fi
     instances[$name]=$instance
 done < <(aws cloudformation describe-stack-resources --stack-name "$stack" --output text \

@@ -357,4 +357,5 @@ async def _introductions(
         may_found=await trio.to_thread.run_sync(may_found, configuration, store),
     )
     introductions.has_seen_cluster = await trio.to_thread.run_sync(is_former_member, store)
+    introductions.may_found = await trio.to_thread.run_sync(may_found, configuration, store)
     return introductions

@@ -4,6 +4,7 @@ A node without a cluster serves no clients, and a node of another cluster looks 
 `clientctl doctor` learns of both from here.
 """
 
+from collections import Counter
 from typing import Final
 
 import trio
@@ -13,10 +14,12 @@ from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import Dial, clusters_at
 from raftd.peers.links import PeerLinks
 from raftd.shared.log import get_logger
+from raftd.shared.transport.call import DROPPED_TEXT, NOT_SENT_TEXTS
 
 log = get_logger()
 
 ENQUIRY_INTERVAL_S: Final = 3.0
+LASTING_FAILURES: Final = 3
 
 
 class AbsentNodes:
@@ -30,11 +33,15 @@ class AbsentNodes:
         self._links = links
         self._dial = dial
         self._found: dict[str, int] = {}
+        self._failures: Counter[tuple[str, str]] = Counter()
+        """For each name and reason, the enquiries in a row that have failed so."""
 
     async def run(self) -> None:
         """Keep asking, until cancelled."""
         while True:
-            found = await clusters_at(self._absent(), self._configuration.name, self._dial)
+            failures: dict[str, str] = {}
+            found = await clusters_at(self._absent(), self._configuration.name, self._dial, failures)
+            self._log_lasting(failures)
             for name, cluster_id in found.items():
                 if cluster_id not in (0, self._membership.cluster_id, self._found.get(name)):
                     log.warning(
@@ -45,6 +52,15 @@ class AbsentNodes:
                     )
             self._found = found
             await trio.sleep(ENQUIRY_INTERVAL_S)
+
+    def _log_lasting(self, failures: dict[str, str]) -> None:
+        """Say once why a node cannot be reached, unless it merely restarts."""
+        self._failures = Counter({failure: self._failures[failure] + 1 for failure in failures.items()})
+        for (name, reason), count in self._failures.items():
+            if count == LASTING_FAILURES and reason.startswith(NOT_SENT_TEXTS):
+                is_dropped = reason.endswith(DROPPED_TEXT)
+                remedy = "start its machine, or open its peer port" if is_dropped else "see its own log"
+                log.warning("cannot connect to a peer", peer=name, reason=reason, remedy=remedy)
 
     def clusters(self) -> dict[str, int]:
         """Return the cluster id of each absent node that answers, by name; 0 if it has no cluster."""

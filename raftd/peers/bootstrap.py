@@ -26,6 +26,7 @@ from raftd.shared.tls.handshake_errors import is_refusal
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.channel import Channel, connect
 from raftd.store import ClusterIdentity, Member, form_cluster
+from raftd.store.files.directory import NEW_CLUSTER_FILE
 from raftd.store.files.environment import META
 from raftd.store.meta.membership import decode_membership, encode_membership
 
@@ -72,16 +73,21 @@ def canonical(initial_cluster: Mapping[str, str]) -> str:
     return ",".join(f"{name}={url}" for name, url in sorted(initial_cluster.items()))
 
 
-async def clusters_at(urls: Mapping[str, str], own_name: str, dial: Dial) -> dict[str, int]:
+async def clusters_at(
+    urls: Mapping[str, str], own_name: str, dial: Dial, failures: dict[str, str] | None = None
+) -> dict[str, int]:
     """Ask the nodes at these peer URLs which cluster they belong to. Return the ids of those that answer, by
-    their names in `urls`; 0 for a node without a cluster."""
+    their names in `urls`; 0 for a node without a cluster. `failures` gets why the others do not answer."""
     request = peer_pb2.IdentifyRequest(name=own_name, format=config.PEER_FORMAT, is_enquiry=True)
     found: dict[str, int] = {}
 
     async def ask(name: str, url: str) -> None:
-        with suppress(Status):
+        try:
             async with dial(address_of(url)) as channel:
                 found[name] = (await channel.unary(_IDENTIFY, request, timeout=REQUEST_TIMEOUT_S)).cluster_id
+        except Status as failed:
+            if failures is not None:
+                failures[name] = failed.text
 
     async with trio.open_nursery() as nursery:
         for name, url in urls.items():
@@ -112,6 +118,8 @@ class Introductions:
         """The highest proposal that this node knows (`raftd.backup.revision_bump`)."""
         self.has_seen_cluster = False
         """True if this empty node has been a member, or a peer has told it that the cluster exists."""
+        self.may_found = True
+        """False if this node waits to join a cluster that others have founded."""
         self._cluster_id = cluster_id
         self._token = token + restored_from
         self._dial = dial
@@ -119,7 +127,7 @@ class Introductions:
         self._initial_cluster = initial_cluster
         self._cluster: Cluster | None = None
         self._founded_as = b""
-        self._logged: dict[str, str] = {}
+        self._reasons: dict[str, str] = {}
         """The last reason for which each peer could not be asked."""
 
     def joined(self, cluster: Cluster, founded_as: ClusterIdentity | None = None) -> None:
@@ -164,6 +172,7 @@ class Introductions:
             first_revision=self.first_revision,
             payload_format=PAYLOAD_FORMAT,
             founded_as=self._founded_as,
+            only_joins=not (self.may_found or self._knows_cluster),
         )
 
     @property
@@ -219,7 +228,7 @@ class Introductions:
                 # The responder has checked that this directory is a member. Another founder may be gone.
                 return decode_membership(founded, META, "")
             ids = {name: reply.member_id for name, reply in replies.items()}
-            missing = [name for name in others if name not in replies]
+            missing = [name for name in others if name not in replies] or self._needed_founders(replies)
             if not missing and ids == previous:
                 return self._cluster_of(replies)
             previous = ids
@@ -227,9 +236,16 @@ class Introductions:
                 on_waiting(awaited := missing)
             if missing and trio.current_time() >= warn_at:
                 warn_at = math.inf
-                log.warning("a new cluster needs all its members", missing=missing, remedy=self._remedy())
+                reasons = [self._reasons[name] for name in missing if name in self._reasons]
+                event = "a new cluster needs all its members"
+                log.warning(event, missing=missing, reasons=reasons, remedy=self._remedy(replies))
             if missing:
                 await self._wait_for_any(missing)
+
+    def _needed_founders(self, replies: Mapping[str, peer_pb2.IdentifyReply]) -> list[str]:
+        """Return the members that only join, if the others could not elect the leader that they wait for."""
+        joiners = [name for name, reply in replies.items() if reply.only_joins]
+        return joiners if 2 * len(joiners) >= len(self._initial_cluster) else []
 
     async def _wait_for_any(self, names: list[str]) -> None:
         """Wait a moment, or until one of these members answers. The next round reports a refusal."""
@@ -239,10 +255,12 @@ class Introductions:
                 if await self._ask_all(names):
                     return
 
-    def _remedy(self) -> str:
+    def _remedy(self, replies: Mapping[str, peer_pb2.IdentifyReply]) -> str:
         """Return the advice for founders that wait."""
+        if self._needed_founders(replies):
+            return f"they only join: create {NEW_CLUSTER_FILE} in their data directories, and restart them"
         if self._token == self.token:
-            return "start them, or correct --initial-cluster on all nodes"
+            return "start them, open their peer ports, or correct --initial-cluster on all nodes"
         return 'restore and start them, or see "Restore without a dead machine" in the runbook'
 
     def _cluster_of(self, replies: Mapping[str, peer_pb2.IdentifyReply]) -> ClusterIdentity:
@@ -342,10 +360,11 @@ class Introductions:
                     ) from failed
                 refusal = ClusterExists if _EXISTS.match(failed.text) else FormationRefused
                 raise refusal(failed.text) from failed
-            if is_refusal(failed) and failed.text != self._logged.get(name):
-                self._logged[name] = failed.text
+            if is_refusal(failed) and failed.text != self._reasons.get(name):
                 log.warning("a member refuses this node, or is refused", peer=name, reason=failed.text)
+            self._reasons[name] = failed.text
             return None
+        self._reasons.pop(name, None)
         if reply.name != name:
             raise FormationRefused(
                 f"{address} is {reply.name} and not {name}: --initial-cluster names the wrong address"

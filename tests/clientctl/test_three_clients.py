@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from clientctl import aio, election, lock, sync, watch
-from clientctl.arguments import configured_client as machine_settings
+from clientctl.arguments import configured_client, flags_and_toml
 from clientctl.errors import WaitTimeout
 from clientctl.job_queue import Queue
 from clientctl.requests import put_request
@@ -249,7 +249,7 @@ def test_an_interrupted_step_loses_no_item(other, kind):
 def installed(tmp_path, monkeypatch):
     for name in [it for it in os.environ if it.startswith(("CLIENTCTL_", "ETCDCTL_"))]:
         monkeypatch.delenv(name)
-    monkeypatch.setattr(machine_settings, "INSTALLED_FILE", str(tmp_path / "clientctl.toml"))
+    monkeypatch.setattr(flags_and_toml, "INSTALLED_FILE", str(tmp_path / "clientctl.toml"))
     return tmp_path / "clientctl.toml"
 
 
@@ -262,7 +262,7 @@ async def test_a_client_from_the_machines_file(client, cluster, installed):
 
 def test_the_precedence_of_settings(installed, tmp_path, monkeypatch):
     def found(*names, path=None, user="", password=""):
-        arguments = machine_settings.arguments_of(path, None, user, password)
+        arguments = configured_client.arguments_of(path, None, user, password)
         return [arguments[name] for name in names]
 
     assert found("endpoints", "dial_timeout") == [("127.0.0.1:2379",), float("inf")]

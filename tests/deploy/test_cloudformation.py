@@ -146,7 +146,7 @@ def test_who_may_talk_to_whom(stack: Stack, resources: Mapping[str, Any]) -> Non
     allowed = {
         ("ClientGroup", 2379, 2379, "ProxyGroup"),
         ("ProxyGroup", 2379, 2379, "NodeGroup"),
-        ("NodeGroup", 2380, 2380, "NodeGroup"),
+        ("NodeGroup", 2379, 2380, "NodeGroup"),
     }
     assert stack.rules() == allowed
     # Rules for outgoing connections allow the same, and HTTPS.

@@ -13,9 +13,12 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from tests.machines.commands import call
+from tests.machines.debian import USER
 from tests.support.waiting import BOUND_S, block_until
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+DELIVERY_BOUND_S = 1500
+"""A delivery may install, and even compile."""
 HOLD = """
 mount -t tmpfs tmpfs /run
 mkdir /run/machines
@@ -59,6 +62,8 @@ class Machine:
         self.name, self.address = name, address
         self.environment = {"PATH": PATH, "HOME": "/root", "LANG": "C.UTF-8"}
         self.init = 0
+        self.is_laptop = False
+        """If so, whoever types is not root."""
         self._fleet = fleet
         self._nspawn = None
         group = f"raftd-{secrets.token_hex(4)}-{name}"
@@ -85,14 +90,27 @@ class Machine:
         """Run a command that must succeed; return its standard output."""
         return call(*self.argv(*command), stdin=stdin)
 
-    def attempt(self, line):
-        """Type a line into root's login shell, at the top of a checkout."""
-        argv = self.argv("bash", "--login", "-c", f"cd /checkout 2>/dev/null; NODE={self.name}; {line}")
-        return subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=BOUND_S)
+    def typing(self, line, *, as_user=False):
+        """Return the command line that types a line into a login shell, at the top of a checkout."""
+        line = f"cd /checkout 2>/dev/null; NODE={self.name}; {line}"
+        if as_user or self.is_laptop:
+            return self.argv("runuser", "--login", USER, "--command", line)
+        return self.argv("bash", "--login", "-c", line)
 
-    def shell(self, line):
+    def attempt(self, line, *, as_user=False):
+        """Type a line as root, or as the image's user. There is no terminal, so nothing can prompt."""
+        bound_s = DELIVERY_BOUND_S if self.is_laptop else BOUND_S
+        options = {
+            "stdin": subprocess.DEVNULL,
+            "capture_output": True,
+            "text": True,
+            "start_new_session": True,
+        }
+        return subprocess.run(self.typing(line, as_user=as_user), timeout=bound_s, **options)
+
+    def shell(self, line, *, as_user=False):
         """Like `attempt`, for a line that must succeed; return its standard output."""
-        done = self.attempt(line)
+        done = self.attempt(line, as_user=as_user)
         assert done.returncode == 0, f"{self.name}# {line}\n{done.stdout}{done.stderr}"
         return done.stdout
 
@@ -173,12 +191,13 @@ class Fleet:
         """Return the host's path of a file in the fleet's /run."""
         return Path(f"/proc/{self.holder}/root/run/{name}")
 
-    def create(self, name, address, *releases):
-        """Create a machine with these releases in /releases. It replaces a halted one of that name."""
+    def create(self, name, address, *releases, system=None):
+        """Create a machine with these releases in /releases. It replaces a halted one of that name.
+        `system` is another root file system than the fleet's."""
         if self.machines.pop(name, None):
             remove = "ip link delete v-$1; ip netns delete $1; cd /run/machines; umount $1/root; rm -r $1"
             call(*self.argv("sh", "-ec", remove, "sh", name))
-        layers = ":".join(map(str, (*(it.layer for it in releases), self._debian)))
+        layers = ":".join(map(str, (*(it.layer for it in releases), system or self._debian)))
         call(*self.argv("sh", "-ec", CONNECT, "sh", name, address, layers))
         self.machines[name] = Machine(self, name, address)
         return self.machines[name]

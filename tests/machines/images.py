@@ -9,6 +9,7 @@ import os
 import shutil
 import sys
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from urllib.parse import unquote
@@ -22,7 +23,7 @@ SOURCES = (
     *("proto", "raftd", "proxyd", "clientctl", "bench", "deploy"),
     *("setup.cfg", "setup.py", "pyproject.toml", "README.md", "LICENSE"),
 )
-EARLIER = "7c876be1"
+EARLIER, LAST = "7c876be1", "bd962956"
 INSTALL = """
 mount -t overlay overlay -o "lowerdir=$1,upperdir=$2/upper,workdir=$2/work" "$2/root"
 mount --bind /dev "$2/root/dev"
@@ -60,6 +61,29 @@ class Images:
         self._cache = cache
         self._layers = {}
         self.debian = self._cached("debian", [Path(debian.__file__)], debian.bootstrap)
+
+    def system(self, suite):
+        """The root file system of a release of Debian."""
+        if suite == debian.SUITE:
+            return self.debian
+        return self._cached(suite, [Path(debian.__file__)], partial(debian.bootstrap, suite=suite))
+
+    def pypi(self, suite=debian.SUITE):
+        """What stands in for PyPI on that release: a directory with the pinned wheels, and pip.conf."""
+        lists = sorted((ROOT / "deploy").glob("requirements*.txt"))
+
+        def build(layer):
+            (layer / "etc").mkdir(parents=True)
+            (layer / "etc/pip.conf").write_text("[global]\nno-index = true\nfind-links = /srv/wheels\n")
+            with TemporaryDirectory(dir=self._cache) as scratch:
+                call("tar", "-xf", TESTS / f"releases/{LAST}-installer.tar.xz", "-C", scratch)
+                own = {
+                    it.read_text(): it for it in (*Path(scratch, "deploy").glob("requirements*.txt"), *lists)
+                }
+                for file in own.values():
+                    _download(file, debian.PYTHONS[suite], layer / "srv/wheels")
+
+        return Download(self._cached(f"pypi_{suite}", lists, build))
 
     def present(self):
         return self._release("present", _sources(), lambda scratch: ROOT)
@@ -108,9 +132,7 @@ class Images:
                 release = scratch / f"upper/releases/{EARLIER}"
                 call(tree / "deploy/install.sh", "--build", release, "--python", sys.executable)
                 shutil.copytree(tree / "deploy", release / "deploy")
-                download = ("download", "--no-deps", "--only-binary=:all:", "--python-version=3.11")
-                wanted = ("--requirement", tree / "deploy/requirements.txt", "--dest", release / "wheels")
-                call(sys.executable, "-m", "pip", *download, *wanted)
+                _download(tree / "deploy/requirements.txt", debian.PYTHONS[debian.SUITE], release / "wheels")
                 command = f"{Release(EARLIER, layer).installer} --wheels /releases/{EARLIER}/wheels"
                 self._install(scratch, command, layer)
 
@@ -154,6 +176,11 @@ class Images:
             unfinished.rename(layer)
         self._layers[name] = layer
         return layer
+
+
+def _download(requirements, python, directory):
+    flags = ("--no-deps", "--only-binary=:all:", f"--python-version={python}", "--dest", directory)
+    call(sys.executable, "-m", "pip", "download", *flags, "--requirement", requirements)
 
 
 def _compiled_wheel():

@@ -18,10 +18,10 @@ WAITS = (
 """A reader repeats these until a server that has just started is ready, or the backup has caught up."""
 
 
-def follow(fleet, steps, everywhere=(), nodes=NODES):
-    """Type each step on the machine that its prompt names, and check its output. `all#` means `everywhere`.
-    Returns what the steps have printed."""
-    groups = {"nodes": nodes, "all": everywhere}
+def follow(fleet, steps, nodes=NODES):
+    """Type each step on the machine that its prompt names, and check its output. Returns what the steps have
+    printed."""
+    groups = {"nodes": nodes}
     return "".join(
         _type(fleet.machines[name], step)
         for step in steps
@@ -33,7 +33,7 @@ def _type(machine, step):
     attempts = []
 
     def goes_as_printed():
-        attempts.append(done := machine.attempt(step.command))
+        attempts.append(done := machine.attempt(step.command, as_user=not step.is_root))
         is_report = step.command.startswith(REPORTS) and done.stdout and not HEALTHY.search(step.output)
         return (done.returncode == 0 or is_report or "FAILED" in step.output) and step.accepts(done.stdout)
 

@@ -1,8 +1,7 @@
 """The life of a cluster on machines with a real systemd and SSH, by the commands of the manual as printed.
 
-The five machines of the install guide begin with an earlier release from its install.sh, and move to the
-package at the upgrade; `admin` and later ones begin with the package. A client writes from the end of the
-guide to the restore.
+The five machines of the install guide begin with the last release. Later ones get this tree, and are large
+enough to compile it. A client writes from the end of the guide to the restore.
 """
 
 import json
@@ -10,58 +9,50 @@ import os
 import re
 import time
 import tomllib
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from tests.machines import WITH_PACKAGE
+from tests.machines import ON_MACHINES
 from tests.machines.fleet import each
 from tests.machines.load import Load, restored_revision
-from tests.machines.manual import follow
-from tests.manual.console import Step, sections
+from tests.machines.site import FIVE, INSTALL, LAST_RELEASE, Site
+from tests.manual.console import sections
 from tests.support.waiting import block_until
 
-pytestmark = [*WITH_PACKAGE, pytest.mark.on_demand]
+pytestmark = [*ON_MACHINES, pytest.mark.on_demand]
 
-FIRST = {"n1": 11, "n2": 12, "n3": 13, "p1": 10, "app": 20}
-LATER = {"n4": 14, "n5": 15, "p2": 9}
-"""The last byte of each address in the guides."""
-CERTS = "/etc/raftd/certs"
-SETUP, DELIVER = (f"clientctl {verb} --dir {CERTS}" for verb in ("setup", "deliver"))
-INSTALL, SECURITY = sections("guides/install.md"), sections("guides/security.md")
-RUNBOOK = sections("runbook.md")
+LATER = ("n4", "n5", "p2")
+CERTS = "/checkout/certs"
+SETUP, DELIVER = "clientctl setup", "clientctl deliver"
+SECURITY, RUNBOOK = sections("guides/security.md"), sections("runbook.md")
+(UPGRADE,) = sections("guides/operate.md")["Upgrade"]
 OWN_SETTING = 'log-level = "info"  # by hand\n'
 DAY_S = 24 * 3600
 
 
-class Site:
+class Life(Site):
     def __init__(self, fleet, images, directory):
-        self.fleet, self.machines = fleet, fleet.machines
-        self.packaged, self.earlier = images.packaged(), images.earlier()
-        self.admin = self._create("admin", 5)
-        self.admin.boot()
-        self.admin.create_ssh_key()
-        self.admin.write("/root/probe.py", Path(__file__).with_name("probe.py").read_text())
-        self.add(FIRST, self.earlier)
-        self.load = Load(self.machines["app"], directory, "app/load/")
+        super().__init__(fleet, images)
+        self.launch(FIVE)
+        self.trust_host_keys()
+        self.prober = self["n1"]
+        """It reaches all ports."""
+        self.prober.write("/root/probe.py", Path(__file__).with_name("probe.py").read_text())
+        self.load = Load(self["app"], directory, "app/load/")
         self.nodes, self.proxies = ["n1", "n2", "n3"], ["p1"]
         self.revoked_clients, self.revoked_peers = [], []
 
-    def add(self, addresses, *releases):
-        made = [self._create(name, last, *releases) for name, last in addresses.items()]
-        for machine in made:
-            machine.authorize(self.admin)
-        each(lambda it: it.boot(), made)
-
-    def _create(self, name, last, *releases):
-        return self.fleet.create(name, f"10.0.1.{last}", self.packaged, *releases)
-
     @property
     def names(self):
-        return ["admin", *self.nodes, *self.proxies, "app"]
+        return [*self.nodes, *self.proxies, "app"]
 
-    def follow(self, steps):
-        return follow(self.fleet, steps, self.names)
+    def releases(self):
+        """Return the names of the releases that the servers run."""
+        command = "tr '\\0' ' ' </proc/$(systemctl show --value --property=MainPID {})/cmdline"
+        lines = (self[it].shell(command.format(self.unit(it))) for it in self.nodes + self.proxies)
+        return {re.search(r"/opt/raftd/releases/([^/]+)", line)[1] for line in lines}
 
     def unit(self, name):
         return f"raftd@{name}" if name in self.nodes else "proxyd"
@@ -88,14 +79,13 @@ class Site:
         return [f"https://{self.machines[it].address}:{port}" for it in names]
 
     def check_that_all_is_well(self):
-        healthy = f"All is well. {len(self.nodes)} of {len(self.nodes)} voters are healthy…"
-        self.follow([Step("admin", "clientctl doctor", healthy)])
+        super().check_that_all_is_well(len(self.nodes))
 
     def steal(self, name, folder):
-        """Copy a folder with keys from a machine to `admin`, and return the copy's path."""
+        """Copy a folder with keys from a machine to the prober, and return the copy's path."""
         copy = f"/root/stolen/{name}-{Path(folder).name}"
         for file in self.machines[name].path(folder).iterdir():
-            self.admin.write(f"{copy}/{file.name}", file.read_text(), 0o600)
+            self.prober.write(f"{copy}/{file.name}", file.read_text(), 0o600)
         return copy
 
     def refusals(self, clients, peers):
@@ -109,9 +99,10 @@ class Site:
         for kind, method, keys, urls in ports:
             if keys:
                 addresses = ",".join(urls).replace("https://", "")
-                arguments = (f"{CERTS}/authorities/{kind}-ca.crt", method, ",".join(keys), addresses)
+                trusted = "operator/server-ca.crt" if kind == "server" else "tls/peer-ca.crt"
+                arguments = (f"/etc/raftd/{trusted}", method, ",".join(keys), addresses)
                 statuses |= json.loads(
-                    self.admin.run("/opt/raftd/venv/bin/python", "/root/probe.py", *arguments)
+                    self.prober.run("/opt/raftd/venv/bin/python", "/root/probe.py", *arguments)
                 )
         assert not [it for it in statuses.values() if it.startswith("UNAVAILABLE")], statuses
         return {call: bool(re.match("UNAUTHENTICATED.*revoked", it)) for call, it in statuses.items()}
@@ -138,34 +129,39 @@ class Site:
 
 @pytest.fixture(scope="module")
 def site(fleet, images, tmp_path_factory):
-    made = Site(fleet, images, tmp_path_factory.mktemp("site"))
+    made = Life(fleet, images, tmp_path_factory.mktemp("site"))
     yield made
     made.machines["app"].cut_power()
     made.load.stop()
 
 
 def test_the_install_guide(site):
-    steps = INSTALL["Five machines"]
-    follow(site.fleet, [it for it in steps if it.machine == "all"], ["admin"])
-    each(lambda name: site.machines[name].shell(site.earlier.installer), FIRST)
-    site.follow([it for it in steps if it.machine != "all"])
+    make, setup, deliver, *others = INSTALL["Five machines"]
+    site.follow(
+        [make, setup, replace(deliver, command=f"{deliver.command} --software {LAST_RELEASE}"), *others]
+    )
     site.load.start()
 
 
 def test_another_delivery_changes_nothing(site):
     before = site.invocations()
     site.machines["n1"].shell(f"printf '{OWN_SETTING}' >>/etc/raftd/n1.toml")
-    assert site.admin.shell(f"{SETUP} >/dev/null && {DELIVER}") == "".join(
-        f"{it}: up to date\n" for it in FIRST
+    assert site.laptop.shell(f"{SETUP} >/dev/null && {DELIVER}") == "".join(
+        f"{it}: up to date\n" for it in FIVE
     )
     assert site.invocations() == before
 
 
 def test_two_nodes_and_a_proxy_are_added(site):
     before = site.invocations()
-    site.add(LATER)
+    site.launch(LATER, small=False)
+    for name in LATER:  # which takes a fraction of the time
+        site[name].write("/etc/sudoers.d/quick", "Defaults env_file=/etc/quick\n", 0o440)
+        site[name].write("/etc/quick", "MYPYC_OPT_LEVEL=0\n")
     *steps, doctor = INSTALL["Add machines"]
-    site.follow(steps)
+    assert site.follow(steps).count("installed raftd (compiled)") == len(LATER)
+    assert [name for name in LATER if site[name].path("/usr/bin/gcc").is_symlink()] == ["p2"]
+    assert "(compiled)" in site["n4"].shell("raftd --version")
     site.nodes += ["n4", "n5"]
     site.proxies += ["p2"]
     site.check_members()
@@ -173,7 +169,7 @@ def test_two_nodes_and_a_proxy_are_added(site):
     assert OWN_SETTING in site.machines["n1"].shell("cat /etc/raftd/n1.toml")
     assert site.invocations()["p1"] == before["p1"], "a proxy follows the members without a restart"
     # The guide's cluster has one release.
-    said = site.admin.attempt(doctor.command).stdout
+    said = site.laptop.attempt(doctor.command).stdout
     assert doctor.accepts(said)
     assert "runs different releases" in said
     assert "--initial-cluster" not in said
@@ -182,16 +178,17 @@ def test_two_nodes_and_a_proxy_are_added(site):
 
 def test_a_browser_gets_in(site):
     password = site.follow(SECURITY["People and browsers"]).split()[-1]
-    curl = f"curl --silent --show-error --fail --cacert {CERTS}/alice/server-ca.crt"
+    site["app"].path("/root/alice.p12").write_bytes(site.laptop.path("/checkout/alice.p12").read_bytes())
+    curl = "curl --silent --show-error --fail --cacert /etc/raftd/tls/server-ca.crt"
     for url in site.urls(site.proxies, 5379):
-        page = site.admin.shell(f"{curl} --cert-type P12 --cert /root/alice.p12:{password} {url}/keys")
+        page = site["app"].shell(f"{curl} --cert-type P12 --cert /root/alice.p12:{password} {url}/keys")
         assert page.lower().startswith("<!doctype html>")
-        assert site.admin.attempt(f"{curl} {url}/keys").returncode != 0
+        assert site["app"].attempt(f"{curl} {url}/keys").returncode != 0
 
 
 def test_a_person_and_a_machine_are_revoked(site):
     site.nodes.remove("n5")
-    site.will_revoke([f"{site.steal('admin', f'{CERTS}/alice')}/client"])
+    site.will_revoke([f"{site.steal('laptop', f'{CERTS}/alice')}/client"])
     site.will_revoke_node("n5")
     site.follow(SECURITY["Revoke and replace"])
     site.check_revocations()
@@ -201,34 +198,43 @@ def test_a_person_and_a_machine_are_revoked(site):
     site.load.check()
 
 
-def test_the_upgrade(site):
-    def releases():
-        command = "tr '\\0' ' ' </proc/$(systemctl show --value --property=MainPID {})/cmdline"
-        lines = (site.machines[it].shell(command.format(site.unit(it))) for it in site.nodes + site.proxies)
-        return {re.search(r"/opt/raftd/releases/([^/]+)", line)[1] for line in lines}
-
-    present = site.admin.shell("cat /usr/lib/raftd/release").strip()
-    (earlier,) = os.listdir(site.earlier.layer / "opt/raftd/releases")
-    assert releases() == {earlier, present}
-    site.follow(sections("guides/operate.md")["Upgrade"])
-    assert releases() == {present}
+def test_an_upgrade_that_is_interrupted_is_finished_by_the_next(site):
+    before = site.releases()
+    assert len(before) == 2
+    status, shown = site.in_terminal(UPGRADE.command, {"restarting n": "\x03"})
+    assert (status, "compiling" in shown) == (130, False), shown
+    site.follow([UPGRADE])
+    (present,) = site.releases()
+    assert present in before
     site.check_that_all_is_well()
+    site.load.check()
+    invocations = site.invocations()
+    site.follow([UPGRADE])
+    assert site.invocations() == invocations
+
+
+def test_a_rollback_and_another_upgrade(site):
+    present = site.releases()
+    site.laptop.shell(f"{DELIVER} --upgrade --pure --software {LAST_RELEASE}")
+    assert len(site.releases() - present) == len(site.releases()) == 1
+    site.check_that_all_is_well()
+    site.follow([UPGRADE])
+    assert site.releases() == present
     site.load.check()
 
 
 def test_a_machine_that_cannot_be_reached_is_a_failure(site):
-    site.admin.shell(f"{SETUP} --admin bob")
-    site.will_revoke([f"{site.steal('admin', f'{CERTS}/bob')}/client"])
+    site.laptop.shell(f"{SETUP} --admin bob")
+    site.will_revoke([f"{site.steal('laptop', f'{CERTS}/bob')}/client"])
     site.machines["p2"].shell("systemctl stop ssh")
-    done = site.admin.attempt(f"{SETUP} --remove bob && {DELIVER}")
+    done = site.laptop.attempt(f"{SETUP} --remove bob && {DELIVER}")
     assert done.returncode == 3
-    assert re.findall(r"^(\S+): FAILED: .*Connection refused", done.stdout, re.MULTILINE) == ["p2"]
-    assert site.admin.attempt("systemctl start raftd-renewal").returncode != 0
-    site.admin.wait_for("journalctl -u raftd-renewal", f"could not deliver {CERTS}/p2")
+    assert re.findall(r"^(\S+): FAILED: ssh: .*Connection refused", done.stdout, re.MULTILINE) == ["p2"]
+    assert re.search("^p1: FAILED: .*could not deliver /etc/raftd/renewal/p2", done.stdout, re.MULTILINE)
 
     def outdated():
         return re.findall(
-            r"^(.+): its revocation list", site.admin.attempt("clientctl doctor").stdout, re.MULTILINE
+            r"^(.+): its revocation list", site.laptop.attempt("clientctl doctor").stdout, re.MULTILINE
         )
 
     block_until(lambda: outdated() == [f"proxy {site.urls(['p2'], 5379)[0]}"], outdated)
@@ -241,7 +247,7 @@ def test_the_power_of_all_is_cut(site):
     site.load.stop()
     others = [site.machines[it] for it in site.names]
     each(lambda it: it.halt(), others)
-    others.remove(site.admin)
+    others.remove(site["p1"])
     each(lambda it: it.boot(), others)
     site.load.excuse()
     site.load.start()
@@ -249,27 +255,26 @@ def test_the_power_of_all_is_cut(site):
 
 
 def test_the_timer_renews(site):
-    """`admin` returns after two days, so the renewal is overdue. It also brings p2 the list that it lacks."""
+    """p1 returns after two days, so the renewal is overdue. It also brings p2 the list that it lacks."""
 
     def certificates():
-        found = [
-            it for name in site.names[1:] for it in site.machines[name].path("/etc/raftd").glob("*/*.crt")
-        ]
+        found = [it for name in site.names for it in site.machines[name].path("/etc/raftd").glob("*/*.crt")]
         return {path: path.read_text() for path in found if not path.name.endswith("-ca.crt")}
 
+    p1 = site["p1"]
+    site.proxies.remove("p1")
     before, invocations = certificates(), site.invocations()
     assert len(before) == 3 * len(invocations) + 1
-    os.utime(
-        site.admin.path("/var/lib/systemd/timers/stamp-raftd-renewal.timer"), (time.time() - 2 * DAY_S,) * 2
-    )
-    site.admin.write("/etc/systemd/system/raftd-renewal.timer.d/now.conf", "[Timer]\nRandomizedDelaySec=0\n")
-    site.admin.boot()
-    block_until(lambda: site.admin.shown("raftd-renewal", "ExecMainExitTimestampMonotonic") != "0")
-    assert site.admin.shown("raftd-renewal", "Result") == "success"
+    os.utime(p1.path("/var/lib/systemd/timers/stamp-raftd-renewal.timer"), (time.time() - 2 * DAY_S,) * 2)
+    p1.write("/etc/systemd/system/raftd-renewal.timer.d/now.conf", "[Timer]\nRandomizedDelaySec=0\n")
+    p1.boot()
+    block_until(lambda: p1.shown("raftd-renewal", "ExecMainExitTimestampMonotonic") != "0")
+    assert p1.shown("raftd-renewal", "Result") == "success"
     assert not [path for path, text in certificates().items() if text == before[path]]
     for name in invocations:
         site.machines[name].wait_for(f"journalctl --boot -u {site.unit(name)}", "certificates reloaded")
     assert site.invocations() == invocations
+    site.proxies.insert(0, "p1")
     site.check_revocations()
     site.check_that_all_is_well()
     site.load.check()

@@ -1,6 +1,7 @@
-"""`clientctl deliver` when things go wrong, on machines with a real systemd and SSH."""
+"""`clientctl deliver` when things go wrong, on machines with a real systemd that let root log in."""
 
 import json
+import re
 
 import pytest
 
@@ -46,13 +47,22 @@ def test_no_cluster_is_founded_with_a_wrong_address(admin, fleet):
     status, said = deliver(admin, "--node n1=10.0.1.11 --node n2=10.0.1.12 --node n3=10.0.1.99")
     assert status == 3
     assert said["n3"].startswith("FAILED: ssh: connect to host 10.0.1.99")
-    assert said["(cluster)"] == "FAILED: not started, because a new cluster needs n3"
-    assert fleet.machines["n1"].shown("raftd@n1", "ActiveState") == "inactive"
+    assert said["(cluster)"].startswith("FAILED: nothing was changed")
+    assert not fleet.machines["n1"].path("/etc/raftd/n1.toml").exists()
 
 
-def test_founders_that_wait_get_the_corrected_list(admin, fleet):
-    fleet.machines["n1"].shell("systemctl start raftd@n1")
-    status, said = deliver(admin, "--node n3=10.0.1.13 --backup /srv/backup")
+def test_a_node_that_does_not_start_ends_the_delivery_with_its_last_words(admin, fleet):
+    admin.shell("cd /root && clientctl setup --node n3=10.0.1.13 && echo 'colour = 1' >>certs/n3/n3.toml")
+    status, said = deliver(admin)
+    assert status == 3
+    assert re.search("FAILED: raftd@n3 does not start: .*colour", said["n3"])
+    assert said["(cluster)"] == "FAILED: it cannot serve without n3"
+    assert fleet.machines["n3"].shown("raftd@n3", "UnitFileState") == "enabled"
+
+
+def test_founders_that_wait_get_the_corrected_node(admin, fleet):
+    admin.shell("sed -i /colour/d /root/certs/n3/n3.toml")
+    status, said = deliver(admin, "--backup /srv/backup --lifetime 365d")
     assert status == 0, said
     assert members(admin).keys() == {"n1", "n2", "n3"}
     admin.wait_for("cd /root && clientctl doctor", "All is well. 3 of 3")
@@ -102,3 +112,29 @@ def test_a_lost_machine_is_replaced(admin, fleet, images):
     assert status == 0, said
     assert members(admin)["n3"]["ID"] != before["ID"]
     admin.wait_for("cd /root && clientctl doctor", "All is well. 3 of 3")
+
+
+def test_a_timer_outside_the_cluster_renews_whatever_ssh_shares(admin):
+    admin.write("/root/.ssh/config", "ControlMaster auto\nControlPath ~/.ssh/%C\nControlPersist 10m\n")
+    admin.shell("mv /root/certs /etc/raftd && clientctl setup --dir /etc/raftd/certs")
+    admin.shell("systemctl enable --now raftd-renewal.timer && systemctl start raftd-renewal")
+    admin.wait_for("journalctl -u raftd-renewal", "delivered /etc/raftd/certs/n3")
+    admin.wait_for("clientctl doctor", "All is well. 3 of 3")
+
+
+@pytest.mark.needs("dh")
+def test_a_package_is_delivered_to_machines_without_pypi(admin, fleet, images):
+    (package,) = images.packaged().files.glob("raftd_*.deb")
+    admin.path("/root/raftd.deb").write_bytes(package.read_bytes())
+    (new := fleet.create("app", "10.0.1.20")).boot()
+    new.authorize(admin)
+    admin.shell("clientctl setup --dir /etc/raftd/certs --client app=10.0.1.20")
+    assert (
+        admin.shell("clientctl deliver --upgrade --software /root/raftd.deb").count("installed raftd.deb")
+        == 4
+    )
+    assert new.shell("clientctl get key --print-value-only") == "value\n"
+    assert (
+        "it has the Debian package"
+        in admin.attempt("clientctl deliver --upgrade --software /releases/present").stdout
+    )

@@ -13,7 +13,7 @@ from tests.machines.cloud import LOGICAL, USER_DATA, VOLUME_BYTES, serving
 from tests.machines.commands import call
 from tests.machines.load import Load
 from tests.machines.manual import NODES, follow
-from tests.manual.console import DOCS, Step, sections
+from tests.manual.console import DOCS, Step, blocks, sections
 from tests.support.waiting import block_until
 
 pytestmark = [
@@ -172,6 +172,29 @@ def test_a_node_whose_volume_is_gone_replaces_its_member(fleet, cloud, load):
         name for name in NODES if fleet.machines[name].path(f"/var/lib/raftd/{name}/NEW-CLUSTER").exists()
     ]
     load.check()
+
+
+def test_the_runbook_recovers_from_two_lost_volumes(fleet, cloud, load):
+    fleet.machines["n2"].shell("systemctl stop raftd@n2")
+    load.wait_for_a_write()
+    for name in ("n2", "n3"):
+        (volume,) = cloud.terminate(name)
+        cloud.stack.ec2.delete_volume(VolumeId=volume)
+    cloud.launch("n2", "n3")
+    doctor, force, *_ = blocks("runbook.md")["`has the cluster's data, but no quorum`"]
+    follow(fleet, [*doctor, *force, *GUIDE["In an outage"]])
+    check_that_all_is_well(fleet)
+    load.wait_for_a_write()
+    load.excuse()
+    load.check()
+
+
+def test_an_upgrade_ends_if_it_may_not_see_its_results(operator):
+    denying = '[ "$1" = ssm ] || exec /usr/local/bin/aws "$@"; echo AccessDenied >&2; exit 254'
+    sending = '[ "$2" != send-command ] || exec echo 1'
+    operator.write("/root/denied/aws", f"#!/bin/sh\n{sending}\n{denying}\n", 0o755)
+    done = operator.attempt("PATH=/root/denied:$PATH deploy/ec2/upgrade.sh raftd")
+    assert (done.returncode, "AccessDenied" in done.stderr) == (1, True)
 
 
 def test_renewed_certificates_arrive_without_a_restart(fleet, cloud, operator, load):

@@ -96,6 +96,26 @@ def test_installing_starts_nothing(machine):
         assert ("(compiled)" in version) == is_compiled
 
 
+def test_the_package_and_the_installer_set_a_machine_up_alike(machine, fleet, images):
+    """The units and the commands are where each may put them."""
+
+    def set_up(it):
+        units = it.shell("systemctl list-unit-files --no-legend 'raftd*' 'proxyd*' | cut -d' ' -f1").split()
+        files = "find /etc/needrestart /etc/sysusers.d /usr/lib/sysusers.d -name 'raftd*' | sort | xargs cat"
+        shared = f"cd {SHARE} && find . -type f -printf '%p %m\\n' | sort"
+        commands = "ls /usr/bin /usr/local/bin | grep -E 'raftd|proxyd|clientctl'"
+        lines = (f"systemctl cat {' '.join(units)} | grep -v '^# /'", "id -nG raftd", shared, commands)
+        return [*(it.shell(line) for line in lines), it.attempt(files).stdout]
+
+    other = fleet.create("installed", "10.0.1.4", release := images.present())
+    other.boot()
+    # Two at once wait for each other.
+    other.shell(f"{release.installer} & {release.installer} && wait $!")
+    assert set_up(other) == set_up(machine)
+    assert "override_rc" in set_up(other)[-1]
+    other.halt()
+
+
 def test_every_library_comes_with_its_licence(machine):
     pinned = re.findall(r"^([\w-]+)==(\S+)", (DEPLOY / "requirements.txt").read_text(), re.MULTILINE)
     headings = re.findall(r"={79}\n(\S+) (\S+): ", machine.shell("cat /usr/share/doc/raftd/copyright"))

@@ -10,17 +10,15 @@ import time
 import pytest
 
 from tests.machines import ON_MACHINES
-from tests.machines.fleet import each
 from tests.machines.load import Load
 from tests.machines.manual import follow
+from tests.machines.site import SERVERS, Site
 from tests.machines.troubles import RUNBOOK, TROUBLES
-from tests.manual.console import DOCS, Step, sections
+from tests.manual.console import DOCS
 from tests.support.waiting import block_until
 
 pytestmark = ON_MACHINES
 
-ADDRESSES = {"admin": 5, "n1": 11, "n2": 12, "n3": 13, "p1": 10, "app": 20}
-SERVERS = ("n1", "n2", "n3", "p1")
 IN_CI = ("majority-lost", "volumes-empty", "old-image", "deleted")
 """Each case takes half a minute or more, so CI types only these, and only quickly."""
 PAUSE_S = 6
@@ -29,43 +27,23 @@ NOTHING_LEFT = "clientctl undelete"
 """When this is repeated, it fails because there is nothing left to do."""
 
 
-class Site:
-    def __init__(self, fleet, release, directory):
-        self.fleet, self._release = fleet, release
+class Guided(Site):
+    def __init__(self, fleet, images, directory):
+        release = images.present()
+        super().__init__(fleet, images, release, installer=release.installer)
         self.is_lost = lambda revision: False
-        self._create("admin").create_ssh_key()
-        self.replace([*SERVERS, "app"])
-        follow(
-            fleet, [step for step in sections("guides/install.md")["Five machines"] if step.machine != "all"]
-        )
+        self.install()
         self.load = Load(self["app"], directory, "app/load/")
-
-    def __getitem__(self, name):
-        return self.fleet.machines[name]
-
-    def _create(self, name):
-        machine = self.fleet.create(name, f"10.0.1.{ADDRESSES[name]}", self._release)
-        machine.boot()
-        machine.shell(self._release.installer)
-        return machine
-
-    def replace(self, names):
-        """Put new machines, on which raftd is only installed, in the place of these."""
-        for name in set(names) & set(self.fleet.machines):
-            self[name].halt()
-        for machine in each(self._create, names):
-            machine.authorize(self["admin"])
 
     def reboot(self, names):
         if "p1" in names:
             # An uploader that is cut off leaves its lineage live for a while, so the next restore would ask.
             self["p1"].shell("systemctl stop raftd-backup")
-        each(lambda name: self[name].halt(), names)
-        each(lambda name: self[name].boot(), names)
+        super().reboot(names)
 
     def check(self):
         """Check that all is well, that the users are in force, and that no write is missing."""
-        follow(self.fleet, [Step("admin", "clientctl doctor", "All is well. 3 of 3 voters are healthy…")])
+        self.check_that_all_is_well()
         self.load.wait_for_a_write()
         self.load.excuse(lost=self.is_lost)
         self.load.check()
@@ -75,7 +53,7 @@ class Site:
 
 @pytest.fixture(scope="module")
 def site(fleet, images, tmp_path_factory):
-    made = Site(fleet, images.present(), tmp_path_factory.mktemp("site"))
+    made = Guided(fleet, images, tmp_path_factory.mktemp("site"))
     made.load.start()
     yield made
     made["app"].cut_power()
@@ -106,7 +84,7 @@ def check_advice(site, diagnosis):
     printed = []
 
     def has_diagnosis():
-        printed.append(site["admin"].attempt("clientctl doctor"))
+        printed.append(site.laptop.attempt("clientctl doctor"))
         return all(text in printed[-1].stdout + printed[-1].stderr for text in diagnosis)
 
     block_until(has_diagnosis, lambda: printed[-1])

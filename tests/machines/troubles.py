@@ -9,8 +9,8 @@ from tests.machines.manual import NODES, follow
 from tests.manual.console import blocks
 
 RUNBOOK = blocks("runbook.md")
-CERTS, BACKUP = "/etc/raftd/certs", "/var/lib/raftd-backup"
-DELIVER = f"clientctl deliver --dir {CERTS}"
+BACKUP = "/var/lib/raftd-backup"
+DELIVER = "clientctl deliver"
 RESTORE = "Restore a backup"
 REVISION = "$(clientctl get x -w json | grep -o '\"revision\": *[0-9]*' | tr -dc 0-9)"
 
@@ -63,17 +63,17 @@ def empty_all_volumes(site):
 
 def lose_all_machines(site):
     go_back_to_the_backup(site)
-    site.replace(NODES)
+    site.launch(NODES)
 
 
 def restore_with_a_dead_machine(site):
     go_back_to_the_backup(site)
-    site.replace(["n3"])  # without a configuration, it is as good as dead
-    steps = [step for block in RUNBOOK[RESTORE][:4] for step in block if "10.0.1.13" not in step.command]
+    site.launch(["n3"])  # without a configuration, it is as good as dead
+    steps = [step for block in RUNBOOK[RESTORE][:4] for step in block if "203.0.113.13" not in step.command]
     follow(site.fleet, steps, nodes=("n1", "n2"))
     site["n1"].wait_for("systemctl status raftd@n1", "forming the cluster: waiting for n3")
     site["n1"].wait_for("journalctl --boot -u raftd@n1", "Restore without a dead machine")
-    assert "surviv" not in site["admin"].attempt("clientctl doctor").stdout
+    assert "surviv" not in site.laptop.attempt("clientctl doctor").stdout
 
 
 def exceed_the_quota(site):
@@ -107,7 +107,7 @@ def return_to_an_old_image(site):
     """The image is from a time when n1 was the only member."""
     site["n1"].shell("clientctl member apply n1=https://10.0.1.11:2380")
     site["n1"].shell("systemctl stop raftd@n1 && cp -a /var/lib/raftd/n1 /root/image")
-    site["admin"].shell(DELIVER)
+    site.laptop.shell(DELIVER)
     site.load.wait_for_a_write()
     site["n1"].shell("systemctl stop raftd@n1 && rm -r /var/lib/raftd/n1 && mv /root/image /var/lib/raftd/n1")
     list_only_itself(site["n1"])
@@ -130,7 +130,9 @@ def found_a_second_cluster(site):
 
 
 def let_the_certificates_expire(site):
-    site["admin"].shell(f"/opt/raftd/venv/share/raftd/renew-certificates.sh send {CERTS} --days 0.0001")
+    variables = "$(systemctl show --value --property=Environment raftd-renewal)"
+    send = "/opt/raftd/venv/share/raftd/renew-certificates.sh send /etc/raftd/renewal --days 0.0001"
+    site["p1"].shell(f'eval "env {variables} {send}"')
     site["n2"].wait_for("systemctl restart raftd@n2; journalctl --boot -u raftd@n2", "it expired at")
 
 

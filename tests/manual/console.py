@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 DOCS = Path(__file__).parents[2] / "docs"
-PROMPT = re.compile(r"(?:\$|(\w+)#) (.*)")
+PROMPT = re.compile(r"(\w+)?((?<=\w)#|\$) (.*)")
 
 
 @dataclass
@@ -14,6 +14,7 @@ class Step:
     machine: str | None
     command: str
     output: str = ""
+    is_root: bool = True
 
     def accepts(self, printed):
         """Whether the command printed what the page shows, if it shows anything. `…` stands for any text."""
@@ -42,7 +43,8 @@ def steps(block):
     found, in_here_document = [], False
     for line in block.splitlines():
         if not in_here_document and (prompt := PROMPT.fullmatch(line)):
-            found.append(Step(*prompt.groups()))
+            machine, sign, command = prompt.groups()
+            found.append(Step(machine, command, is_root=sign == "#"))
             in_here_document = line.endswith("<<'END'")
         elif in_here_document or line.startswith(" "):
             found[-1].command += f"\n{line}"

@@ -62,7 +62,7 @@ def console_block(source, *_, **__):
     """
     tokens = []
     for step in steps(source):
-        tokens.append((Generic.Prompt, f"{step.machine}# " if step.machine else "$ "))
+        tokens.append((Generic.Prompt, f"{step.machine or ''}{'#' if step.is_root else '$'} "))
         tokens += BashLexer().get_tokens(step.command)
         tokens.append((Generic.Output, step.output))
     # The formatter puts line breaks outside its spans, where they would be copied as empty lines.

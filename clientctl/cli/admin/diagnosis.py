@@ -9,10 +9,12 @@ from clientctl.cli.admin.broken_paths import ailment_in, broken_paths, has_broke
 from clientctl.cli.output.streams import plain_reason
 from clientctl.tools.members.steps import MemberState
 from clientctl.tools.members.survey import LAGGING_ENTRIES, Survey
+from clientctl.tools.members.survey import Problem as Problem
 from raftd.shared.limits import BACKUP_REPORT_LASTS_S, MIB
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.table_pb2 import NodeReport, ServerReport, TableMember
 from raftd.shared.tls.limits import NOT_RELOADED
+from raftd.shared.transport.call import DROPPED_TEXT
 
 SLOW_SYNC_US: Final = 128_000
 """Above the 100 ms of the alert RaftdSlowDisk, at a bound of the nodes' histogram."""
@@ -21,13 +23,7 @@ NEARLY_FULL_SHARE: Final = 0.9
 BACKUP_AGE_MAX_MS: Final = 300_000
 BACKUP_LOST_MS: Final = 10**12
 """An uploader whose backup cannot be restored reports it as complete up to 1970."""
-DELIVER: Final = "clientctl deliver --dir /etc/raftd/certs"
-
-
-class Problem(NamedTuple):
-    subject: str
-    problem: str
-    remedy: str
+DELIVER: Final = "clientctl deliver"
 
 
 class Diagnosis(NamedTuple):
@@ -49,7 +45,7 @@ _NO_NODE: Final = Problem(
 
 
 def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
-    problems = list(_endpoints(survey))
+    problems = [*survey.machine_problems, *_endpoints(survey)]
     problems += map(Problem._make, broken_paths(survey))
     if not survey.members and any(map(ailment_in, survey.failures.values())):
         summary = "The other members serve in its place: give them as --endpoints to check the cluster."
@@ -166,8 +162,8 @@ def _no_leader(survey: Survey, voters: Sequence[int]) -> Problem:
     survivor = f'see "no quorum" in the runbook, where the survivor is {_newest(survey)}'
     if len(voters) - len(empty) <= len(voters) // 2:
         remedy = f"put back the old disks of {', '.join(empty)}, or {survivor}"
-    elif len(voters) - len(silent) <= len(voters) // 2:
-        down = ", ".join(name for name in silent if name not in empty)
+    elif len(voters) - len(set(silent) - (survey.running - set(empty))) <= len(voters) // 2:
+        down = ", ".join(name for name in silent if name not in empty and name not in survey.running)
         remedy = f"start {down}; only if a majority has lost its data for good, {survivor}"
     else:
         remedy = 'check that the nodes reach each other\'s peer ports; see "no leader" in the runbook'
@@ -240,6 +236,11 @@ def _silent(survey: Survey, name: str) -> Problem:
     if not survey.nodes:
         remedy = f"on {name}, run `systemctl status raftd@{name}`, which says what it waits for, if it runs"
         return Problem(name, "does not answer, or waits for other nodes", remedy)
+    if survey.absent().get(name) != 0 and name in survey.running:
+        return Problem(name, "runs, but does not answer", "check its ports, and read its log")
+    if survey.absent().get(name) != 0 and _is_dropped(survey, name):
+        remedy = "start its machine, or allow its ports in the security group or firewall"
+        return Problem(name, "does not answer, and does not refuse connections either", remedy)
     if survey.absent().get(name) != 0:
         remedy = (
             f"on {name}, run `systemctl start raftd@{name}`; if it does not stay up, see "
@@ -250,6 +251,12 @@ def _silent(survey: Survey, name: str) -> Problem:
         return Problem(name, "waits without data", "it joins by itself once the cluster has a leader")
     remedy = f"wait until it has replaced its member, or run `clientctl member replace {name}`"
     return Problem(name, "waits without data", remedy)
+
+
+def _is_dropped(survey: Survey, name: str) -> bool:
+    """True if connections to the member's client port are lost, whereas a stopped node's would be refused."""
+    urls = {parse_endpoint(url) for it in survey.members if it.name == name for url in it.client_urls}
+    return any(DROPPED_TEXT in text for url, text in survey.failures.items() if parse_endpoint(url) in urls)
 
 
 def _outsiders(survey: Survey) -> Iterator[Problem]:
@@ -366,7 +373,10 @@ def _certificate(name: str, warning: str) -> Problem:
         return Problem(name, warning, "correct the file before this server restarts; it is then reloaded")
     if warning.startswith("authority"):
         return Problem(name, warning, 'see "Revoke and replace" in the security guide')
-    return Problem(name, warning, "renew it; `journalctl -u raftd-renewal` says why the timer has not")
+    remedy = (
+        f"run `clientctl setup` and `{DELIVER}`; `journalctl -u raftd-renewal` says why a timer has failed"
+    )
+    return Problem(name, warning, remedy)
 
 
 def _revocation_lists(survey: Survey) -> Iterator[Problem]:

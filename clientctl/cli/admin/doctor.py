@@ -1,52 +1,62 @@
 """The `doctor` command: collects the servers' reports, and prints what `diagnosis` finds in them."""
 
 import os
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
+from clientctl.cli.admin.deliver import DIRECTORIES
 from clientctl.cli.command import subcommand, with_client
-from clientctl.cli.global_flags import settings_of
+from clientctl.cli.global_flags import names_cluster, settings_of
 from clientctl.cli.output.formats import refuse_formats
-from clientctl.cli.output.streams import DONE, NEGATIVE, write
+from clientctl.cli.output.streams import DONE, NEGATIVE, say, write
 from clientctl.cli.settings import Settings
 from raftd.shared.systems import IS_WINDOWS
 
 if TYPE_CHECKING:
+    from clientctl.tools.members.survey import Survey
     from raftd.shared.pb.table_pb2 import RevocationList
 
-OWN_SETTINGS = (
-    "certs/root/clientctl.toml",
-    "/etc/raftd/certs/root/clientctl.toml",
-    "/etc/raftd/clientctl.toml",
-)
-"""Where `setup` and `deliver` leave the settings of an administrator's machine and of the cluster's."""
+_OPERATORS_SETTINGS = "root/clientctl.toml"
+"""Within the directory of `setup`."""
 
 
 def add_commands(group: click.Group) -> None:
     """Add `doctor` to the root command."""
     no_backup = click.option("--no-backup", is_flag=True, help="Accept a cluster without continuous backup.")
-    subcommand(group, "doctor")(no_backup(_doctor))
+    directory = click.option(
+        "--dir",
+        "directory",
+        type=click.Path(exists=True, file_okay=False, path_type=Path),
+        metavar="DIR",
+        help="The directory of `setup`.  Default: certs, or else /etc/raftd/certs.",
+    )
+    subcommand(group, "doctor")(no_backup(directory(_doctor)))
 
 
-def _doctor(settings: Settings, no_backup: bool) -> int:
+def _doctor(settings: Settings, no_backup: bool, directory: Path | None) -> int:
     """Check the cluster, and print each problem with its remedy.
 
     Exits with 0 if all is well, and with 1 otherwise. It needs no quorum and no user, and a proxy is enough
-    as an endpoint. Without endpoints and certificates, it takes those that `setup` has written in ./certs or
-    /etc/raftd/certs, or else this machine's.
+    as an endpoint. Without endpoints and certificates, it takes the directory of `setup`, and checks the
+    machines over SSH too: their ports, clocks, services and renewal. Otherwise it checks only this machine.
     """
-    from clientctl.cli.admin.broken_paths import survey_with_paths
     from clientctl.cli.admin.diagnosis import diagnose
     from clientctl.cli.output import replies
 
     refuse_formats(settings, "table", "fields", "protobuf")
-    # On Windows, any user may create a folder \etc.
-    trusted = [file for file in OWN_SETTINGS if not (IS_WINDOWS and file.startswith("/"))]
-    default_file = next((file for file in trusted if os.access(file, os.R_OK)), "")
-    settings = settings_of(click.get_current_context(), default_file)
-    # Without the user: signing in needs a quorum, or a long wait.
-    found = with_client(settings._replace(user="", password=""), survey_with_paths)
+    context = click.get_current_context()
+    if directory is None and not names_cluster(context):
+        # On Windows, any user may create a folder \etc.
+        trusted = [Path(it) for it in DIRECTORIES if not (IS_WINDOWS and it.startswith("/"))]
+        directory = next((it for it in trusted if os.access(it / _OPERATORS_SETTINGS, os.R_OK)), None)
+    if directory is not None and not IS_WINDOWS and (directory / "cluster.toml").exists():
+        found = _survey_over_ssh(directory)
+        settings = settings._replace(cert=str(directory / "root/client.crt"))
+    else:
+        settings = settings_of(context, str(directory / _OPERATORS_SETTINGS) if directory else "")
+        found = _survey_directly(settings)
     found.own_warning = _own_certificate_warning(settings.cert)
     found.own_lists = _own_revocation_lists(settings.cert)
     diagnosis = diagnose(found, expects_backup=not no_backup)
@@ -61,10 +71,32 @@ def _doctor(settings: Settings, no_backup: bool) -> int:
     return NEGATIVE if diagnosis.problems else DONE
 
 
+def _survey_over_ssh(directory: Path) -> "Survey":
+    from clientctl.cli.admin.broken_paths import survey_with_paths
+    from clientctl.tools.certificates.authority import CertificatesRefused
+    from clientctl.tools.machines.examination import examine
+
+    try:
+        return examine(directory, survey_with_paths, say)
+    except (CertificatesRefused, OSError, ValueError) as error:
+        raise click.UsageError(str(error)) from None
+
+
+def _survey_directly(settings: Settings) -> "Survey":
+    from clientctl.cli.admin.broken_paths import survey_with_paths
+
+    # Without the user: signing in needs a quorum, or a long wait.
+    found = with_client(settings._replace(user="", password=""), survey_with_paths)
+    if not IS_WINDOWS:
+        from clientctl.tools.machines.examination import examine_this_machine
+
+        found.machine_problems = list(examine_this_machine())
+    return found
+
+
 def _own_revocation_lists(certificate: str) -> "list[RevocationList]":
     """Return the authorities' lists, if the caller's certificate is in the directory that has them."""
     from contextlib import suppress
-    from pathlib import Path
 
     from cryptography import x509
 
@@ -83,7 +115,6 @@ def _own_revocation_lists(certificate: str) -> "list[RevocationList]":
 
 def _own_certificate_warning(path: str) -> str:
     from datetime import UTC, datetime
-    from pathlib import Path
 
     from raftd.shared.tls.loader import parse_certificate
     from raftd.shared.tls.reloader import expiry_warning

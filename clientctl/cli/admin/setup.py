@@ -1,36 +1,27 @@
-"""The commands `setup` and `deliver`, which make folders and machines match a cluster's description."""
+"""The `setup` command, which makes the folders match a cluster's description."""
 
+import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.arguments.flags_and_toml import parse_interval
+from clientctl.cli.admin import deliver
 from clientctl.cli.auth.certs import print_changes, run_in_directory
 from clientctl.cli.command import subcommand
 from clientctl.cli.options import DAYS
-from clientctl.cli.output.streams import NOT_DONE, say, say_error, write_line
+from clientctl.cli.output.streams import say, write_line
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
     from clientctl.tools.certificates.issuing import CertificateDirectory, Holder
-    from clientctl.tools.machines.description import DescriptionFile
-
-_DIRECTORY = click.option(
-    "--dir",
-    "directory",
-    type=click.Path(file_okay=False, path_type=Path),
-    metavar="DIR",
-    default="certs",
-    show_default=True,
-    help="The directory with cluster.toml, the folders and the authorities' keys.",
-)
+    from clientctl.tools.machines.description import Description, DescriptionFile
 
 
 def add_commands(group: click.Group) -> None:
     """Add `setup` and `deliver` to the root command."""
     subcommand(group, "setup")(_setup)
-    subcommand(group, "deliver")(_deliver)
+    deliver.add_commands(group)
 
 
 @click.option("--node", multiple=True, metavar="NAME=HOST[,HOST]", help="A raftd node. May be repeated.")
@@ -45,21 +36,47 @@ def add_commands(group: click.Group) -> None:
 @click.option("--remove", multiple=True, metavar="NAME", help="Retire a machine or person. May be repeated.")
 @click.option("--backup", metavar="URL", help="Where the first proxy, or else node, keeps a backup.")
 @click.option("--cluster", help="The name of a new cluster.  Default: raftd-cluster.")
-@_DIRECTORY
+@click.option("--ssh-user", metavar="USER", help="Who logs in to the machines, and may sudo.  Default: root.")
 @click.option(
-    "--days",
-    type=DAYS,
-    default="30d",
-    show_default=True,
-    help="Lifetime of new certificates.",
+    "--ssh-key",
+    type=click.Path(exists=True, dir_okay=False, resolve_path=True),
+    metavar="FILE",
+    help="The private key for those logins.  Default: that of ssh.",
 )
+@click.option(
+    "--ssh",
+    multiple=True,
+    metavar="NAME=[USER@]HOST[:PORT]",
+    help="Where to log in to a machine, if not at its first HOST. May be repeated.",
+)
+@click.option(
+    "--renew-on",
+    metavar="NAME",
+    help="The machine that renews all certificates daily. It gets the authorities' keys. '' for none.",
+)
+@click.option("--lifetime", type=DAYS, help="Lifetime of all certificates from now on.  Default: 30d.")
+@click.option(
+    "--dir",
+    "directory",
+    type=click.Path(file_okay=False, path_type=Path),
+    metavar="DIR",
+    default="certs",
+    show_default=True,
+    help="The directory with cluster.toml, the folders and the authorities' keys.",
+)
+@click.option("--days", type=DAYS, help="Lifetime of the certificates that this run issues or extends.")
 def _setup(
     settings: Settings,
     remove: tuple[str, ...],
     backup: str | None,
     cluster: str | None,
+    ssh_user: str | None,
+    ssh_key: str | None,
+    ssh: tuple[str, ...],
+    renew_on: str | None,
+    lifetime: float | None,
     directory: Path,
-    days: float,
+    days: float | None,
     **added: tuple[str, ...],
 ) -> int:
     """Make the folder of each machine and person match DIR/cluster.toml. The flags edit that file first.
@@ -67,31 +84,66 @@ def _setup(
     New ones get certificates and configuration, and those that have left are revoked. Machines are dialled at
     their first HOST. This changes no machine: run `deliver` next.
     """
-    from clientctl.tools.certificates.issuing import AUTHORITY_DAYS
     from clientctl.tools.machines.preparation import MachineFolders, set_up
+
+    values = {"cluster": cluster, "backup": backup, "ssh-user": ssh_user, "ssh-key": ssh_key}
+    values |= {"renew-on": renew_on, "lifetime": None if lifetime is None else f"{lifetime:g}d"}
 
     def write(certificates: "CertificateDirectory") -> None:
         is_new = not certificates.exists
-        file = _edited(certificates, _holders(added), remove, {"cluster": cluster, "backup": backup})
-        changes = set_up(certificates, file, days)
+        file = _edited(certificates, _holders(added), remove, values)
+        for name, destination in map(_split_destination, ssh):
+            file.set_ssh(name, destination)
         description = file.description()
+        granted_days = days or description.certificate_days
+        changes = set_up(certificates, file, granted_days)
         for machine in description.machines:
             write_line(f"{directory / machine.name}")
         if is_new:
             say(f"Wrote {file.path}. Keep {directory} secret, and back it up.")
-            granted_days = min(days, AUTHORITY_DAYS)
-            say(f"Certificates last {granted_days:g} days: enable raftd-renewal.timer on this machine.")
         else:
             print_changes(changes)
-        retiring = MachineFolders(certificates, description, days).retiring()
+        is_chosen_now = renew_on is not None or lifetime is not None
+        if is_new or is_chosen_now:
+            say(_cost_of_renewal(description, granted_days))
+        retiring = MachineFolders(certificates, description, granted_days).retiring()
         for node in retiring:
             say(f"{node.name}: stays valid until `clientctl deliver` has removed its member")
-        if not changes and not retiring:
+        if not changes and not retiring and not is_chosen_now:
             say(f"The folders match {file.path}.")
         elif any(machine.ssh for machine in description.machines):
-            say(f"The machines get this from: clientctl deliver --dir {directory}")
+            say(f"The machines get this from: clientctl deliver --dir {shlex.quote(str(directory))}")
 
     return run_in_directory(directory, write)
+
+
+def _split_destination(text: str) -> tuple[str, str]:
+    name, equals, destination = text.partition("=")
+    if not equals:
+        raise click.UsageError(f"--ssh {text}: give NAME=[USER@]HOST, such as n1=203.0.113.11")
+    return name, destination
+
+
+def _cost_of_renewal(description: "Description", days: float) -> str:
+    """Say how the certificates stay valid, and what that choice costs."""
+    from clientctl.tools.certificates.issuing import AUTHORITY_DAYS
+
+    lasting = f"Certificates last {min(days, AUTHORITY_DAYS):g} days"
+    if name := description.renew_on:
+        return (
+            f"{lasting}, and {name} renews them daily. For that, `deliver` copies the authorities' keys to "
+            f"{name}: whoever controls it can assume any identity in the cluster."
+        )
+    if description.lifetime_days:
+        return (
+            f"{lasting}: run `setup` and `deliver` in the last third of that time, or the cluster stops. The "
+            "authorities' keys stay here, but a stolen server's key can pose as that server for as long."
+        )
+    return (
+        f"{lasting}, and then the cluster stops. Give --renew-on NAME to have a machine renew them, which "
+        "gets the authorities' keys; or --lifetime 1825d, for which a stolen key lasts as long; or enable "
+        "raftd-renewal.timer on this machine, which must then stay on."
+    )
 
 
 def _holders(flags: dict[str, tuple[str, ...]]) -> "list[Holder]":
@@ -137,55 +189,3 @@ def _edited(
         if value is not None:
             file.set(setting, value)
     return file
-
-
-@_DIRECTORY
-@click.option(
-    "--wait",
-    type=parse_interval,
-    default="2m",
-    show_default=True,
-    metavar="DURATION",
-    help="How long to wait for all changes of members, and for each restarted node to catch up.",
-)
-@click.option("--new-cluster", is_flag=True, help="Found an empty cluster, although there has been one.")
-@click.option(
-    "--replace",
-    multiple=True,
-    metavar="NAME",
-    help="Move this node's data aside, and let it join again, if the others have a quorum. May be repeated.",
-)
-def _deliver(
-    settings: Settings, directory: Path, wait: float, new_cluster: bool, replace: tuple[str, ...]
-) -> int:
-    """Deliver each machine's folder over SSH, and make the cluster match DIR/cluster.toml.
-
-    This starts new machines, adds and removes members one at a time, stops retired machines, and restarts
-    nodes in turn if their settings have changed. It prints what it did on each machine, and exits with 3 if
-    one failed. Run it again to resume. The variable RAFTD_SSH replaces the command ssh.
-    """
-    from clientctl.tools.certificates.authority import CertificatesRefused
-    from clientctl.tools.certificates.issuing import CERTIFICATE_DAYS
-    from clientctl.tools.machines.delivery import Delivery
-    from clientctl.tools.machines.description import DescriptionFile
-    from clientctl.tools.machines.preparation import MachineFolders
-
-    failed = []
-
-    def deliver(certificates: "CertificateDirectory") -> None:
-        file = DescriptionFile(directory)
-        if not file.exists:
-            raise CertificatesRefused(f"{file.path} does not exist; give --dir, or run `clientctl setup`")
-        folders = MachineFolders(certificates, file.description(), CERTIFICATE_DAYS)
-        outcomes = Delivery(folders, wait, say, founds_again=new_cluster, replaced=replace).run()
-        for name, outcome in outcomes.items():
-            parts = [*outcome.changes, *([f"FAILED: {outcome.error}"] if outcome.error else [])]
-            line = f"{name}: {'; '.join(parts) or 'up to date'}"
-            write_line("".join(it if it.isprintable() else "?" for it in line))
-            if outcome.error:
-                failed.append(name)
-
-    status = run_in_directory(directory, deliver)
-    if failed:
-        say_error(f"the delivery failed for {', '.join(failed)}")
-    return NOT_DONE if failed else status

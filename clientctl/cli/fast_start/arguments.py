@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from clientctl.arguments.flags_and_toml import FLAGS, merged
+from clientctl.arguments.flags_and_toml import FLAGS, with_files
 from clientctl.cli.settings import Settings, settings_from
 
 _VARIABLES: Final = {
@@ -64,12 +64,9 @@ def read_arguments(
                     given[spelling] = value
                 else:
                     settings[name] = FLAGS[name].parse(value)
+        return Arguments(settings_from(with_files(settings)), words[1:], given) if words else None
     except (ValueError, KeyError, StopIteration):
         return None
-    if not words:
-        return None
-    file = settings.pop("config_file", {})
-    return Arguments(settings_from(merged(file, settings)), words[1:], given)
 
 
 def _from_variables(variables: Mapping[str, str]) -> dict[str, Any]:

@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Final, TypeVar
 
 from google.protobuf.message import DecodeError
@@ -20,6 +19,7 @@ from clientctl.tools.backup.errors import BackupError, Damaged
 from clientctl.tools.backup.moments import Moment
 from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT, Entry, Row, Segment
 from clientctl.tools.backup.repository import Repository
+from clientctl.tools.backup.scratch import scratch_directory
 from clientctl.tools.backup.snapshot_file import SnapshotFile, is_tombstone, revision_of, rows_of
 from clientctl.tools.backup.storage.directory import sync
 from raftd.shared.bolt.reader import NotBolt
@@ -209,7 +209,7 @@ def replayed(
     """Return what `consume` makes of a replay, and the damaged objects that others have stood in for. Each
     attempt excludes one more object."""
     bypassed: list[Damaged] = []
-    with TemporaryDirectory(prefix="raftd-backup-", dir=scratch) as directory:
+    with scratch_directory(scratch) as directory:
         while True:
             usable = timeline.without({it.name for it in bypassed})
             try:
@@ -223,7 +223,7 @@ def replayed(
 
 def restore(repository: Repository, timeline: Timeline, moment: Moment, path: Path) -> Restored:
     """Write the moment to a new file, which appears only once it is complete."""
-    with TemporaryDirectory(prefix="raftd-backup-", dir=path.parent) as directory:
+    with scratch_directory(path.parent) as directory:
         partial = Path(directory) / "restored"
         facts, bypassed = replayed(repository, timeline, moment, lambda it: it.write(partial), partial.parent)
         partial.chmod(0o600)

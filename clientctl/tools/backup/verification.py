@@ -5,7 +5,6 @@ All functions block.
 
 from collections.abc import Iterator
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 from msgspec.structs import replace
 
@@ -15,6 +14,7 @@ from clientctl.tools.backup.moments import Moment, lost_end
 from clientctl.tools.backup.objects import FAILED, SEGMENT, SNAPSHOT, VERIFIED, Check, Entry, Segment
 from clientctl.tools.backup.replay import restore
 from clientctl.tools.backup.repository import Repository
+from clientctl.tools.backup.scratch import scratch_directory
 from clientctl.tools.backup.snapshot_file import SnapshotFile
 
 
@@ -22,7 +22,7 @@ def compare(repository: Repository, timeline: Timeline, revision: int, check: Ch
     """Restore a revision from the check's snapshot, and compare the result with the cluster's HashKV. Raises
     Mismatch, or another BackupError if the revision cannot be restored."""
     others = {it.name for it in timeline.snapshots} - {check.snapshot}
-    with TemporaryDirectory(prefix="raftd-backup-") as directory:
+    with scratch_directory() as directory:
         path = Path(directory) / "restored"
         restored = restore(repository, timeline.without(others), Moment(revision), path)
         with SnapshotFile(path) as file:

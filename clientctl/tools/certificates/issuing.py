@@ -13,11 +13,12 @@ Used by `clientctl setup`, `clientctl certs` and `bench cluster --tls`.
 
 import fcntl
 import json
+import math
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, Final
 
@@ -39,6 +40,7 @@ CERTIFICATE_DAYS: Final = 30
 AUTHORITY_DAYS: Final = 5 * 365
 
 DESCRIPTION_FILE: Final = "cluster.toml"
+REGISTER_FILE: Final = "register.json"
 OPERATOR: Final = "root"
 """The user that operators' certificates name, and the holder whose key stays with the authorities. That user
 exists, with all rights, whenever authentication is on."""
@@ -89,7 +91,7 @@ class CertificateDirectory:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self._register = directory / "register.json"
+        self._register = directory / REGISTER_FILE
 
     @property
     def exists(self) -> bool:
@@ -194,6 +196,7 @@ class CertificateDirectory:
         for name in names:
             if self._holder(register, name)["revoked"]:
                 raise CertificatesRefused(f"{name} is revoked; use certs issue to give it new certificates")
+        self.backdate_authorities()
         renewed = []
         for name, known in register["holders"].items():
             if known["revoked"] or (names and name not in names):
@@ -280,6 +283,29 @@ class CertificateDirectory:
             if not _lists_all(self._authority_path(kind, "crl"), serials):
                 self._write_crl(kind, self.authority(kind), serials)
         self._distribute_to_all()
+
+    def premature_authorities(self) -> list[str]:
+        """Return the authorities that are not valid yet, because a clock was ahead when they were made."""
+        now, paths = datetime.now(UTC), {kind: self._authority_path(kind, "crt") for kind in AUTHORITIES}
+        return [
+            kind
+            for kind, path in paths.items()
+            if _read_certificate(path, "restore it from a backup").not_valid_before_utc > now
+        ]
+
+    def backdate_authorities(self) -> None:
+        """Make `premature_authorities` and their revocation lists valid from now on, with the same keys."""
+        for kind in self.premature_authorities():
+            authority, path = self.authority(kind), self._authority_path(kind, "crt")
+            old = authority.certificate
+            period = Period(Period.from_now(1).start, old.not_valid_after_utc)
+            if kind in REVOCABLE:
+                self._write_crl(kind, authority, self._load()["revoked"][kind])
+            new = _certificate_pem(authority.extend(old, period, old.serial_number))
+            write_output(path, _read_pem(path).replace(_certificate_pem(old), new), 0o644)
+            self._distribute_to_all()
+            for folder in self.directory.glob(f"*/{OPERATOR_FOLDER}/"):
+                self._distribute(f"{folder.parent.name}/{OPERATOR_FOLDER}", Role.ADMIN)
 
     def recover_revocations(self, lists: str) -> bool:
         """Add what these PEM lists revoke to the register and all lists, as an older copy of the directory
@@ -385,8 +411,20 @@ class CertificateDirectory:
             os.close(descriptor)
 
     def is_due(self, name: str, role: Role) -> bool:
-        """True if one of the holder's certificates has less than a third of its lifetime left."""
+        """True if one of the holder's certificates has less than a third of its lifetime left, or is not
+        valid yet."""
         return any(_state(self._certificate(name, kind)) != "valid" for kind in HOLDINGS[role])
+
+    def lifetime_days(self, name: str, role: Role) -> float:
+        """Return the shortest lifetime of the holder's certificates. One that lasts as long as its authority
+        counts as infinite, since it cannot be extended."""
+        lifetimes = [math.inf]
+        for kind in HOLDINGS[role]:
+            own = self._certificate(name, kind)
+            authority = _read_certificate(self._authority_path(kind, "crt"), "restore it from a backup")
+            if own.not_valid_after_utc < authority.not_valid_after_utc:
+                lifetimes.append((own.not_valid_after_utc - own.not_valid_before_utc) / timedelta(days=1))
+        return min(lifetimes)
 
     def export(self, name: str, password: str) -> bytes:
         """Return a person's certificate and key as an encrypted PKCS #12 file, which browsers import."""
@@ -478,7 +516,7 @@ def check_holders(holders: Sequence[Holder]) -> None:
             raise CertificatesRefused(f"{holder.name} is named twice; every holder needs a name of its own")
         if (
             not holder.name.isprintable()
-            or holder.name in ("", "authorities", "register.json", DESCRIPTION_FILE)
+            or holder.name in ("", "authorities", REGISTER_FILE, DESCRIPTION_FILE)
             or holder.name.startswith(".")
             or "/" in holder.name
         ):
@@ -495,6 +533,8 @@ def _state(certificate: x509.Certificate) -> str:
     now, end = datetime.now(UTC), certificate.not_valid_after_utc
     if now > end:
         return "expired"
+    if now < certificate.not_valid_before_utc:
+        return "due"
     return "due" if end - now < RENEWAL_DUE * (end - certificate.not_valid_before_utc) else "valid"
 
 

@@ -7,6 +7,7 @@ from clientctl.tools.machines.description import Description, Machine, is_addres
 from raftd.shared.tls.identity import Role
 
 CLIENT_PORT, PEER_PORT, PROXY_PORT = 2379, 2380, 5379
+PROXY_METRICS_PORT: Final = 5381
 ADDRESS_SETTINGS: Final = (
     *("listen-client-urls", "advertise-client-urls", "listen-peer-urls", "initial-advertise-peer-urls"),
     *("listen-addr", "initial-cluster", "endpoints"),
@@ -45,9 +46,9 @@ def proxy_url(proxy: Machine) -> str:
 
 def _node(description: Description, node: Machine) -> dict[str, str]:
     return {
-        "listen-client-urls": _url(_listening_host(node), CLIENT_PORT),
+        "listen-client-urls": _url(listening_host(node), CLIENT_PORT),
         "advertise-client-urls": _url(node.hosts[0], CLIENT_PORT),
-        "listen-peer-urls": _url(_listening_host(node), PEER_PORT),
+        "listen-peer-urls": _url(listening_host(node), PEER_PORT),
         "initial-advertise-peer-urls": peer_url(node),
         "initial-cluster": ",".join(f"{it.name}={peer_url(it)}" for it in description.of(Role.NODE)),
         "initial-cluster-token": description.cluster,
@@ -63,8 +64,8 @@ def _node(description: Description, node: Machine) -> dict[str, str]:
 
 def _proxy(nodes: Sequence[Machine], proxy: Machine) -> dict[str, str]:
     return {
-        "listen-addr": _url(_listening_host(proxy), PROXY_PORT).removeprefix("https://"),
-        "listen-metrics-urls": "http://127.0.0.1:5381",
+        "listen-addr": _url(listening_host(proxy), PROXY_PORT).removeprefix("https://"),
+        "listen-metrics-urls": f"http://127.0.0.1:{PROXY_METRICS_PORT}",
         **_serving(),
         **_calling(_urls(nodes, CLIENT_PORT), _TLS),
     }
@@ -84,8 +85,9 @@ def _calling(endpoints: Sequence[str], folder: str) -> dict[str, str]:
     return {"endpoints": ",".join(endpoints)} | {key: f"{folder}/{file}" for key, file in files.items()}
 
 
-def _listening_host(machine: Machine) -> str:
-    """A machine's own name often resolves to loopback there, so one without an address listens on all."""
+def listening_host(machine: Machine) -> str:
+    """Return where a server listens. A machine's own name often resolves to loopback there, so one without an
+    address listens on all."""
     return machine.hosts[0] if is_address(machine.hosts[0]) else "0.0.0.0"
 
 

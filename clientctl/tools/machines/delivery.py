@@ -5,23 +5,26 @@ Each stage begins with what the machines and the cluster report, so running it a
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import dataclass, field
 from typing import Final
 
 import trio
 
 from clientctl.connection.administration import Administration
-from clientctl.tls import Tls
 from clientctl.tools.certificates.authority import CertificatesRefused
 from clientctl.tools.certificates.issuing import OPERATOR
-from clientctl.tools.machines import remote
-from clientctl.tools.machines.configuration import operator_settings, peer_url, proxy_url
+from clientctl.tools.machines import installer, remote, renewal
+from clientctl.tools.machines.checks import Inspection, inspect
+from clientctl.tools.machines.configuration import peer_url, proxy_url
 from clientctl.tools.machines.description import Machine
-from clientctl.tools.machines.host import read_text
+from clientctl.tools.machines.host import Refused, read_text
+from clientctl.tools.machines.installation import Choice, Installation
+from clientctl.tools.machines.operator_client import operator_client
+from clientctl.tools.machines.outcomes import CLUSTER, Outcome
 from clientctl.tools.machines.preparation import MachineFolders
-from clientctl.tools.machines.receiver import BACKUP_UNIT, JOINING, MEMBER, read_folder
+from clientctl.tools.machines.receiver import BACKUP_UNIT, JOINING, LEFT_ALONE, MEMBER, read_folder
+from clientctl.tools.machines.ssh.logins import Logins
+from clientctl.tools.machines.users import enable_auth
 from clientctl.tools.members.reconciliation import (
     POLL_S,
     Action,
@@ -32,76 +35,59 @@ from clientctl.tools.members.reconciliation import (
     reconcile,
     until_healthy,
 )
-from clientctl.tools.members.survey import survey
+from clientctl.tools.members.survey import Problem, survey
 from raftd.shared.lineage import differ
 from raftd.shared.tls.identity import Role
 
-PARALLEL_MACHINES: Final = 8
-CALL_TIMEOUT_S: Final = 10.0
-CLUSTER: Final = "(cluster)"
-"""Takes the place of a machine's name in the outcome that concerns all nodes."""
 PROXY_FOLLOWS_S: Final = 5.0
 """How long a proxy may take to find the cluster's leader by itself."""
 _DONE: Final = {Action.ADD: "joined the cluster", Action.REMOVE: "removed from the cluster"}
 _CONFIGURE: Final = "/opt/raftd/venv/share/raftd/configure.sh"
-
-
-@dataclass
-class Outcome:
-    """What has been done for a machine, and what has failed."""
-
-    changes: list[str] = field(default_factory=list)
-    error: str = ""
-    node: str = ""
-    stale: list[str] = field(default_factory=list)
-    lists: list[str] = field(default_factory=list)
+_ONLY_MISSING: Final = Choice()
 
 
 class Delivery:
     """`wait_s` bounds each wait for the cluster. `progress` gets a line whenever a slow step begins. With
     `founds_again`, empty nodes may found a cluster although there has been one. The nodes named in
-    `replaced` get new members, and their data is moved aside."""
+    `replaced` get new members, and their data is moved aside. With `enables_auth`, the client machines get
+    users, and authentication is turned on."""
 
     def __init__(
         self,
         folders: MachineFolders,
+        logins: Logins,
         wait_s: float,
         progress: Callable[[str], None],
         *,
         founds_again: bool = False,
         replaced: Sequence[str] = (),
+        software: Choice = _ONLY_MISSING,
+        enables_auth: bool = False,
     ) -> None:
         self._founds_again = founds_again
         self._replaced = replaced
+        self._software = software
+        self._enables_auth = enables_auth
         self._folders = folders
         self._description = folders.description
+        self._logins = logins
         self._wait_s = wait_s
         self._progress = progress
         self._outcomes: defaultdict[str, Outcome] = defaultdict(Outcome)
+        self._inspection = Inspection()
 
     def run(self) -> dict[str, Outcome]:
         """Deliver, and return the outcomes by machine. Raises CertificatesRefused or OSError.
 
-        The checks that need no machine come first, so that an invalid configuration changes no machine. The
-        folders are installed before the cluster is looked at, so that revocations take effect whatever its
-        state. No node is started until it is known whether a cluster exists, because empty nodes would found
-        a second one. A step that is blocked skips the later steps that concern the cluster, but not the
-        restarts of the other services.
+        The checks come first, so that an invalid configuration changes no machine. The folders are installed
+        before the cluster is looked at, so that revocations take effect whatever its state. No node is
+        started until it is known whether a cluster exists, because empty nodes would found a second one. A
+        step that is blocked skips the later steps that concern the cluster, but not the restarts of the
+        other services.
         """
-        certificates = self._folders.certificates
-        # The operator may have added the lists of a machine without SSH to its folder.
-        lists = (read_text(path) or "" for path in certificates.directory.glob("*/*.crl"))
-        certificates.recover_revocations("".join(lists))
-        if changes := self._folders.changes():
-            names = ", ".join(dict.fromkeys(change.name for change in changes))
-            raise CertificatesRefused(f"the folders of {names} are out of date; run `clientctl setup` first")
-        nodes = {machine.name: machine for machine in self._description.of(Role.NODE) if machine.ssh}
-        if unknown := [name for name in self._replaced if name not in nodes]:
-            raise CertificatesRefused(f"--replace {unknown[0]}: the nodes with SSH are {', '.join(nodes)}")
-        for machine in self._folders.in_service().machines:
-            self._outcomes[machine.name] = Outcome(
-                [] if machine.ssh else [f"not delivered: copy its folder, and run {_CONFIGURE} FOLDER"]
-            )
+        self._check_directory()
+        if not self._prepare_machines():
+            return dict(self._outcomes)
         in_use = {machine.hosts[0] for machine in self._description.machines}
         revoked = self._folders.revoked()
         self._stop_revoked(
@@ -109,21 +95,110 @@ class Delivery:
         )
         self._install()
         self._stop_revoked(machine for machine in self._folders.revoked() if machine.role is not Role.NODE)
+        if self._software.upgrades:
+            self._ask_all("outdate", self._description.machines)
         try:
-            if not self._cluster_exists():
-                self._prepare_founding()
-            for name in self._replaced:
-                self._replace(nodes[name])
-            self._ask_all("start", self._description.machines)
-            self._change_members()
-            self._restart_nodes()
-            self._reconnect_proxies()
+            self._change_cluster()
         except Blocked as blocked:
             self._outcomes[CLUSTER].error = str(blocked)
         self._restart_others()
+        self._admit_login_users()
+        directory = self._folders.certificates.directory
+        renewal.arrange(
+            self._folders.in_service(), directory, self._logins, self._inspection.facts, self._outcomes
+        )
         with suppress(Blocked):  # the cluster's outcome has it already
             self._check_undelivered_lists()
         return dict(self._outcomes)
+
+    def _check_directory(self) -> None:
+        certificates = self._folders.certificates
+        # The operator may have added the lists of a machine without SSH to its folder.
+        lists = (read_text(path) or "" for path in certificates.directory.glob("*/*.crl"))
+        certificates.recover_revocations("".join(lists))
+        if changes := self._folders.changes():
+            names = ", ".join(dict.fromkeys(change.name for change in changes))
+            raise CertificatesRefused(f"the folders of {names} are out of date; run `clientctl setup` first")
+        nodes = [machine.name for machine in self._description.of(Role.NODE) if machine.ssh]
+        if unknown := [name for name in self._replaced if name not in nodes]:
+            raise CertificatesRefused(f"--replace {unknown[0]}: the nodes with SSH are {', '.join(nodes)}")
+
+    def _prepare_machines(self) -> bool:
+        """Check all machines, and install the software. Returns False if the delivery must end here."""
+        in_service = self._folders.in_service()
+        for machine in in_service.machines:
+            self._outcomes[machine.name] = Outcome(
+                [] if machine.ssh else [f"not delivered: copy its folder, and run {_CONFIGURE} FOLDER"]
+            )
+        self._progress("checking the machines")
+        self._logins.open(in_service.machines)
+        found = self._inspection = inspect(in_service, self._logins, stands_in=True)
+        directory = self._folders.certificates.directory
+        installation = Installation(
+            self._software, self._description.machines, found.facts, self._logins, directory, self._progress
+        )
+        for name, reason in found.unreachable.items():
+            self._outcomes[name].error = reason
+        self._record(found.problems, found)
+        self._record(installation.problems(), Inspection())
+        retiring = {machine.name for machine in self._folders.retiring()}
+        has_problems = any(it.failures for name, it in self._outcomes.items() if name not in retiring)
+        is_running = any(
+            it["state"] == "active" for own in found.facts.values() for it in own["units"].values()
+        )
+        if has_problems and (self._software.upgrades or not (self._folders.is_founded or is_running)):
+            self._outcomes[CLUSTER].error = "nothing was changed; correct the problems, and deliver again"
+            return False
+        installation.run(self._outcomes)
+        if self._software.upgrades and any(self._outcomes[it.name].error for it in installation.machines):
+            self._outcomes[CLUSTER].error = "nothing was restarted; correct the problems, and deliver again"
+            return False
+        return True
+
+    def _record(self, problems: Iterable[Problem], found: Inspection) -> None:
+        """A problem ends a machine's delivery, unless `found` shows that it has been set up: it must still
+        get its certificates and revocation lists."""
+        for problem in problems:
+            outcome = self._outcomes[problem.subject]
+            if problem.subject in found.facts and found.facts[problem.subject]["is_configured"]:
+                outcome.problems.append(str(problem))
+            else:
+                outcome.problems, outcome.error = outcome.failures, str(problem)
+
+    def _change_cluster(self) -> None:
+        """Raises Blocked."""
+        is_new = not self._cluster_exists()
+        if is_new:
+            self._prepare_founding()
+        for node in self._description.of(Role.NODE):
+            if node.name in self._replaced:
+                self._replace(node)
+        self._start(needs_all=is_new)
+        self._change_members()
+        self._restart_nodes()
+        self._reconnect_proxies()
+        if self._enables_auth:
+            names = [machine.name for machine in self._description.of(Role.CLIENT)]
+            if changes := trio.run(enable_auth, self._client(), names, self._wait_s):
+                self._outcomes[CLUSTER].changes += changes
+
+    def _start(self, *, needs_all: bool) -> None:
+        """Start all services. Raises Blocked if it is plain that no leader can be elected."""
+        nodes, unreached = self._folders.in_service().of(Role.NODE), self._failed_nodes()
+        self._ask_all("start", self._description.machines)
+        # A node that SSH does not reach may be running well.
+        missing = (set(self._failed_nodes()) - set(unreached)) | self._inspection.cut_off
+        if missing and (needs_all or len(nodes) - len(missing) <= len(nodes) // 2):
+            raise Blocked(f"it cannot serve without {', '.join(sorted(missing))}")
+
+    def _admit_login_users(self) -> None:
+        """Let whoever delivers to a client machine use `clientctl` there."""
+        for machine in self._description.of(Role.CLIENT):
+            outcome, facts = self._outcomes[machine.name], self._inspection.facts.get(machine.name)
+            if facts and not outcome.error:
+                with outcome.catching():
+                    if self._logins.to(machine).call(installer.join_group, user=facts["user"]):
+                        outcome.changes.append(f"added {facts['user']} to the group raftd")
 
     def _install(self) -> None:
         """Install the folders. If machines know of more revocations, recover those and install again."""
@@ -259,10 +334,15 @@ class Delivery:
     def _stop_revoked(self, machines: Iterable[Machine]) -> None:
         """Each is tried once only, because it may be gone for good."""
         running = [machine for machine in machines if machine.ssh]
+        self._logins.open(running)
         self._ask_all("retire", running)
         for machine in running:
             self._folders.forget_destination(machine.name)
-            if (outcome := self._outcomes[machine.name]).error:
+            outcome = self._outcomes[machine.name]
+            if not outcome.error and LEFT_ALONE not in outcome.changes:
+                with outcome.catching():
+                    renewal.withdraw(machine, self._logins, outcome)
+            if outcome.error:
                 outcome.error = f"revoked, but not stopped, so switch it off yourself: {outcome.error}"
 
     def _restart_nodes(self) -> None:
@@ -278,6 +358,8 @@ class Delivery:
         for node in sorted(stale, key=lambda machine: machine.name == leader):
             self._progress(f"restarting {node.name}")
             self._ask("restart", node)
+            if self._outcomes[node.name].error:
+                raise Blocked(f"no other node restarts until {node.name} runs again")
             trio.run(until_healthy, self._client(), self._wait_s)
 
     def _reconnect_proxies(self) -> None:
@@ -351,17 +433,13 @@ class Delivery:
         ]
 
     def _client(self) -> Administration:
-        folder = self._folders.certificates.directory / OPERATOR
-        settings = operator_settings(self._folders.in_service(), str(folder))
-        tls = Tls(settings["cacert"], settings["cert"], settings["key"])
         try:
-            return Administration(settings["endpoints"].split(","), CALL_TIMEOUT_S, tls=tls)
+            return operator_client(self._folders, self._logins)
         except ValueError as error:
             raise Blocked(str(error)) from None
 
     def _ask_all(self, action: str, machines: Iterable[Machine]) -> None:
-        with ThreadPoolExecutor(PARALLEL_MACHINES) as pool:
-            list(pool.map(lambda machine: self._ask(action, machine), machines))
+        self._logins.each(lambda machine: self._ask(action, machine), machines)
 
     def _ask(self, action: str, machine: Machine) -> None:
         """Have a machine carry out an action, unless an earlier one has failed."""
@@ -369,7 +447,12 @@ class Delivery:
         if outcome.error or not machine.ssh:
             return
         files = read_folder(self._folders.certificates.directory / machine.name)
-        reply = remote.ask(machine.ssh, action, f"{machine.name} of {self._description.cluster}", files)
+        try:
+            connection = self._logins.to(machine)
+        except Refused as refused:
+            outcome.error = str(refused)
+            return
+        reply = remote.ask(connection, action, f"{machine.name} of {self._description.cluster}", files)
         outcome.changes += [change for change in reply.changes if change not in outcome.changes]
         outcome.error, outcome.node, outcome.stale = reply.error, reply.node, list(reply.stale)
         outcome.lists = list(reply.lists)

@@ -1,6 +1,7 @@
 """The file `cluster.toml`, which describes a cluster's machines and people."""
 
 import ipaddress
+import os
 import re
 import tomllib
 from collections.abc import Mapping, Sequence
@@ -9,21 +10,29 @@ from pathlib import Path
 from typing import Any, Final
 
 from clientctl.arguments.output_file import write_output
-from clientctl.tools.certificates.authority import CertificatesRefused
-from clientctl.tools.certificates.issuing import DESCRIPTION_FILE, OPERATOR, Holder, check_holders
+from clientctl.tools.certificates.authority import DAYS_MAX, CertificatesRefused
+from clientctl.tools.certificates.issuing import (
+    CERTIFICATE_DAYS,
+    DESCRIPTION_FILE,
+    OPERATOR,
+    Holder,
+    check_holders,
+)
 from clientctl.tools.machines.toml_text import as_toml, with_value
 from raftd.shared.encoding.text_files import decode_text
+from raftd.shared.settings.units import parse_duration
 from raftd.shared.tls.identity import Role
 
 DEFAULT_CLUSTER: Final = "raftd-cluster"
 _TABLES: Final = {Role.NODE: "nodes", Role.PROXY: "proxies", Role.CLIENT: "clients"}
 _PEOPLE: Final = "people"
-_SETTINGS: Final = ("cluster", "backup", "backup-on")
+_SETTINGS: Final = ("cluster", "backup", "backup-on", "ssh-user", "ssh-key", "renew-on", "lifetime")
 _TEMPLATE: Final = """\
 # The machines and people of a raftd cluster. After a change, run `clientctl setup` and `clientctl deliver`.
 #
 # A machine is NAME = "HOST". With several hosts, NAME = ["HOST", "OTHER"], it is dialled at the first.
-# Deliveries go to root@HOST, unless you write NAME = {{ hosts = "HOST", ssh = "root@OTHER" }}.
+# Deliveries log in at HOST as ssh-user, or else as root.
+# For another address, write NAME = {{ hosts = "HOST", ssh = "[USER@]OTHER" }}.
 {settings}
 [nodes]
 
@@ -38,6 +47,7 @@ _TEMPLATE: Final = """\
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
 _HOST_NAME: Final = re.compile(r"(?![\d.]+$)[A-Za-z0-9][A-Za-z0-9.-]{0,252}")
+_WITH_PORT: Final = re.compile(r"([^:]+|.*\[.+\]):\d+")
 _RESERVED: Final = re.compile(r"clientctl|proxyd(-.*)?")
 """Names that would collide with another file in /etc/raftd."""
 _HIDDEN: Final = re.compile(r"/*(/home|/root|/run/user|/tmp|/var/tmp|/dev)(/|$)")
@@ -61,16 +71,25 @@ class Machine:
 
 @dataclass(frozen=True, slots=True)
 class Description:
-    """`backup` is a URL or empty, and `backup_on` names the machine that runs the uploader."""
+    """`backup` is a URL or empty, and `backup_on` names the machine that runs the uploader. `ssh_key` is a
+    path, `renew_on` names the machine that renews the certificates, and `lifetime_days` is their lifetime;
+    each is empty or 0 if it was not chosen."""
 
     cluster: str
     machines: Sequence[Machine]
     people: Sequence[Holder]
     backup: str
     backup_on: str
+    ssh_key: str = ""
+    renew_on: str = ""
+    lifetime_days: float = 0
 
     def of(self, role: Role) -> list[Machine]:
         return [machine for machine in self.machines if machine.role is role]
+
+    @property
+    def certificate_days(self) -> float:
+        return self.lifetime_days or CERTIFICATE_DAYS
 
     @property
     def holders(self) -> list[Holder]:
@@ -101,8 +120,20 @@ class DescriptionFile:
         except CertificatesRefused as refused:
             raise CertificatesRefused(f"{self.path}: {refused}" if self.exists else str(refused)) from None
 
-    def set(self, setting: str, value: str) -> None:
+    def set(self, setting: str, value: str | None) -> None:
+        """Change a setting, or remove it with None."""
         self._change((setting,), value)
+
+    def set_ssh(self, name: str, destination: str) -> None:
+        """Change where a machine gets its deliveries."""
+        document = self._document()
+        for role, table in _TABLES.items():
+            if name in document.get(table, {}):
+                self.add(_machine(name, role, document[table][name], "").holder, destination)
+                return
+        raise CertificatesRefused(
+            f"--ssh {name}: there is no such machine; add it with --node, --proxy or --client"
+        )
 
     def add(self, holder: Holder, ssh: str | None = None) -> None:
         """Add a machine or change its hosts; without hosts, add a person. `ssh` replaces the default
@@ -117,7 +148,7 @@ class DescriptionFile:
         if ssh is None and isinstance(before, dict):
             ssh = before.get("ssh")
         hosts = holder.hosts[0] if len(holder.hosts) == 1 else list(holder.hosts)
-        is_default = ssh is None or ssh == _default_ssh(holder.hosts)
+        is_default = ssh is None or ssh == _destination(None, holder.hosts, document.get("ssh-user", ""))
         self._change((table, holder.name), hosts if is_default else {"hosts": hosts, "ssh": ssh})
 
     def remove(self, name: str) -> bool:
@@ -126,8 +157,9 @@ class DescriptionFile:
         tables = [table for table in (*_TABLES.values(), _PEOPLE) if name in document.get(table, {})]
         for table in tables:
             self._change((table, name), None)
-        if document.get("backup-on") == name:
-            self._change(("backup-on",), None)
+        for setting in ("backup-on", "renew-on"):
+            if document.get(setting) == name:
+                self._change((setting,), None)
         return bool(tables)
 
     def save(self) -> None:
@@ -145,11 +177,12 @@ class DescriptionFile:
             if key not in (*_SETTINGS, *tables):
                 known = ", ".join((*_SETTINGS, *(f"[{it}]" for it in tables)))
                 raise CertificatesRefused(f"{self.path}: {key!r} is unknown; there are {known}")
-            if key in tables and isinstance(value, dict) and "backup-on" in value:
+            entries = value if key in tables and isinstance(value, dict) else ()
+            if misplaced := [it for it in _SETTINGS if "-" in it and it in entries]:
                 raise CertificatesRefused(
-                    f"{self.path}: backup-on is in [{key}]; move it above the first table"
+                    f"{self.path}: {misplaced[0]} is in [{key}]; move it above the first table"
                 )
-            if not isinstance(value, dict if key in tables else str):
+            if key != "lifetime" and not isinstance(value, dict if key in tables else str):
                 form = f"a table, [{key}]" if key in tables else "a string in quotes"
                 raise CertificatesRefused(f"{self.path}: {key} must be {form}")
         return document
@@ -178,13 +211,28 @@ def canonical(host: str) -> str:
     return str(ipaddress.ip_address(host)) if is_address(host) else host.lower()
 
 
-def _default_ssh(hosts: Sequence[str]) -> str:
-    return f"root@{hosts[0]}" if hosts else ""
+def _destination(given: str | None, hosts: Sequence[str], user: str) -> str:
+    """Return a machine's SSH destination. Without any `user`, ssh chooses one for a `given` host."""
+    if given is None:
+        return f"{user or 'root'}@{hosts[0]}" if hosts else ""
+    scheme = "ssh://" if given.startswith("ssh://") or _WITH_PORT.fullmatch(given) else ""
+    address = given.removeprefix("ssh://")
+    return f"{scheme}{user}@{address}" if user and address and "@" not in address else scheme + address
+
+
+def _days(value: object) -> float:
+    try:
+        days = parse_duration(str(value), "d")
+    except ValueError:
+        days = 0
+    if not 0 < days <= DAYS_MAX:
+        raise CertificatesRefused(f'lifetime: {value!r} is not up to {DAYS_MAX} days, such as "365d"')
+    return days
 
 
 def _parsed(document: Mapping[str, Any]) -> Description:
     machines = [
-        _machine(name, role, entry)
+        _machine(name, role, entry, document.get("ssh-user", ""))
         for role, table in _TABLES.items()
         for name, entry in document.get(table, {}).items()
     ]
@@ -198,10 +246,22 @@ def _parsed(document: Mapping[str, Any]) -> Description:
     if servers and backup_on not in servers:
         raise CertificatesRefused(f"backup-on: {backup_on!r} is no node or proxy; name one of them")
     cluster = document.get("cluster", DEFAULT_CLUSTER)
-    return Description(cluster, machines, people, document.get("backup", ""), backup_on)
+    renew_on = document.get("renew-on", "")
+    if renew_on and renew_on not in [machine.name for machine in machines if machine.ssh]:
+        raise CertificatesRefused(f"renew-on: {renew_on!r} is no machine with SSH; name one of them")
+    return Description(
+        cluster,
+        machines,
+        people,
+        document.get("backup", ""),
+        backup_on,
+        ssh_key=os.path.expanduser(document.get("ssh-key", "")),
+        renew_on=renew_on,
+        lifetime_days=_days(document["lifetime"]) if "lifetime" in document else 0,
+    )
 
 
-def _machine(name: str, role: Role, entry: object) -> Machine:
+def _machine(name: str, role: Role, entry: object, ssh_user: str) -> Machine:
     fields = entry if isinstance(entry, dict) else {"hosts": entry}
     given = fields.get("hosts")
     listed = given.split(",") if isinstance(given, str) else given
@@ -211,9 +271,10 @@ def _machine(name: str, role: Role, entry: object) -> Machine:
         and all(isinstance(it, str) for it in (*listed, fields.get("ssh", "")))
     ):
         key = f'"{name}"' if name.isprintable() else repr(name)
-        raise CertificatesRefused(f'write {key} = "HOST", or {key} = {{ hosts = "HOST", ssh = "root@HOST" }}')
+        raise CertificatesRefused(f'write {key} = "HOST", or {key} = {{ hosts = "HOST", ssh = "USER@HOST" }}')
     hosts = tuple(host.strip("[] ") for host in listed if host.strip())
-    return Machine(name, role, hosts, str(fields.get("ssh", _default_ssh(hosts))))
+    ssh = str(fields["ssh"]) if "ssh" in fields else None
+    return Machine(name, role, hosts, _destination(ssh, hosts, ssh_user))
 
 
 def _checked(description: Description) -> Description:
@@ -230,7 +291,7 @@ def _checked(description: Description) -> Description:
         if not is_address(host) and not _HOST_NAME.fullmatch(host):
             raise CertificatesRefused(f"{host!r} is neither an IP address nor a host name (without port)")
         if not re.fullmatch(r"[!-~]*", machine.ssh):
-            raise CertificatesRefused(f"{machine.ssh!r} is no SSH destination; write root@HOST")
+            raise CertificatesRefused(f"{machine.ssh!r} is no SSH destination; write USER@HOST")
         # Each would overwrite the other's certificates in /etc/raftd/tls.
         if (other := seen.setdefault(canonical(host), machine.name)) != machine.name:
             raise CertificatesRefused(

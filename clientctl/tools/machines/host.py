@@ -1,7 +1,10 @@
-"""A machine's files and programs, as `receiver` uses them.
+"""A machine's files and programs, as a delivery uses them there.
 
-`remote` sends this module to machines with other releases, so it imports only what it sends too.
+This module is sent to machines with other releases, and to their system's Python, so it must run on Python
+3.9, and import only the standard library.
 """
+
+from __future__ import annotations
 
 import os
 import re
@@ -65,7 +68,9 @@ def entries_of(directory: Path) -> list[Path]:
 
 def run(*argv: str) -> str:
     """Run a program, and return its output. Raises Refused."""
-    done = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace", check=False
+    )
     if done.returncode:
         raise Refused(" ".join(done.stderr.split()) or f"{' '.join(argv)} failed")
     return done.stdout.strip()

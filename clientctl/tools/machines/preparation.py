@@ -127,6 +127,9 @@ class MachineFolders:
         return Machine(holder.name, holder.role, holder.hosts, ssh.strip())
 
     def _revocations(self) -> Iterator[Change]:
+        if self.certificates.premature_authorities():
+            text = "corrected their start, which was in the future"
+            yield Change("authorities", text, self.certificates.backdate_authorities)
         if self.certificates.has_incomplete_lists():
             yield Change("authorities", "completed the revocation lists", self.certificates.complete_lists)
         listed = {OPERATOR, *(holder.name for holder in self.description.holders)}
@@ -164,12 +167,17 @@ class MachineFolders:
                 yield Change(name, "revoked its former certificates", partial(certificates.revoke, name))
             if name not in valid or has_moved or not _has_keys(folder, *HOLDINGS[holder.role]):
                 yield Change(name, "issued certificates", partial(certificates.issue, holder, self._days))
-            elif certificates.is_due(name, holder.role):
+            elif certificates.is_due(name, holder.role) or self._is_too_short(holder):
                 yield Change(name, "extended certificates", partial(certificates.extend, folder, self._days))
             operator = folder / OPERATOR_FOLDER
             if is_server and (operator in shared or not _has_keys(operator, "client")):
                 issue = partial(certificates.issue_operator, name, self._days)
                 yield Change(name, "issued an operator's key", issue)
+
+    def _is_too_short(self, holder: Holder) -> bool:
+        """True if the description has come to ask for a longer lifetime."""
+        wanted_days = min(self._days, self.description.lifetime_days)
+        return self.certificates.lifetime_days(holder.name, holder.role) < wanted_days
 
     def _files(self) -> Iterator[Change]:
         description = self.in_service()

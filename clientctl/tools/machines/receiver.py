@@ -39,6 +39,7 @@ EMPTY, FORMING, JOINING, MEMBER = "empty", "forming", "joining", "member"
 FOUNDED_FILE: Final = "founded"
 """This file exists in the authorities' directory, and in each node's folder, once a delivery has seen the
 cluster run."""
+LEFT_ALONE: Final = "left alone: the machine at its address has other keys"
 _NEW_CLUSTER, _NO_DATA, _FORMER_MEMBER = "NEW-CLUSTER", "NO-DATA", "FORMER-MEMBER"
 """Files of a data directory (docs/reference/formats.md)."""
 _SERVICE_CHECK: Final = "clientctl.backup.service_check"
@@ -68,7 +69,7 @@ class Receiver:
         self._configuration = Path(f"{root}/etc/raftd")
         self._delivered = self._configuration / "delivered"
         """The folder's settings as of the last delivery, by which local edits are recognized."""
-        self._units = {name: unit for name in files if (unit := _unit_of(name))}
+        self._units = {name: unit for name in files if (unit := unit_of(name))}
         self._node = next((unit for unit in self._units.values() if unit.startswith("raftd@")), "")
         self._data = Path(f"{root}/var/lib/raftd/{self._node.removeprefix('raftd@')}")
 
@@ -79,7 +80,7 @@ class Receiver:
             read_text(self._target(name)) == text for name, text in self._files.items() if ".key" in name
         )
         if action == "retire" and not (known == identity if known else has_its_keys):
-            return {"changes": ["left alone: the machine at its address has other keys"]}
+            return {"changes": [LEFT_ALONE]}
         if known not in (None, identity):
             raise Refused(
                 f"this machine is {known}; correct the address, or delete {self._delivered} there to reuse it"
@@ -88,14 +89,14 @@ class Receiver:
             self.install(updates=True)
             write_text(self._delivered / "identity", identity)
         else:
-            steps = (self.start, self.stop, self.restart, self.reconnect, self.found, self.join, self.retire)
-            {step.__name__: step for step in steps}[action]()
+            services = (self.start, self.stop, self.restart, self.reconnect, self.outdate)
+            {step.__name__: step for step in (*services, self.found, self.join, self.retire)}[action]()
         return {"changes": self.changes, "node": self._node_state(), "stale": self._stale()}
 
     def install(self, *, updates: bool) -> None:
         """Install the certificates and the missing settings. With `updates`, also change existing ones."""
         self._check_lists(updates=updates)
-        self._install_certificates()
+        self._install_certificates(updates=updates)
         for name in (file for file in self._files if file.endswith((".toml", ".env"))):
             self._install_settings(name, updates=updates)
         profile = Path(f"{self._root}/etc/profile.d/raftd-clientctl.sh")
@@ -108,10 +109,13 @@ class Receiver:
     def start(self) -> None:
         """Enable the services, and start those that are not running."""
         for unit in self._units.values():
-            if not self._systemd.is_running(unit):
-                self._run_unit("start", unit)
+            # First, because systemd may still succeed with a start that fails now.
             if self._systemd.show(unit, "UnitFileState") != "enabled":
                 self._systemd.control("enable", unit)
+                if self._systemd.is_running(unit):
+                    self.changes.append(f"enabled {unit}")
+            if not self._systemd.is_running(unit):
+                self._run_unit("start", unit)
 
     def stop(self) -> None:
         """Stop the services that run with outdated settings."""
@@ -122,6 +126,14 @@ class Receiver:
         """Restart the services that run with outdated settings."""
         for unit in self._stale():
             self._run_unit("restart", unit)
+
+    def outdate(self) -> None:
+        """Mark the services that run another release than the installed one for `restart`."""
+        release = os.path.realpath(f"{self._root}/opt/raftd/venv")
+        for unit in filter(self._systemd.is_running, self._units.values()):
+            command = read_text(Path(f"/proc/{self._systemd.show(unit, 'MainPID')}/cmdline")) or ""
+            if f"{release}/" not in command:
+                self._systemd.mark_stale(unit)
 
     def reconnect(self) -> None:
         """Restart the proxy, so that it looks for its cluster at its endpoints."""
@@ -192,22 +204,29 @@ class Receiver:
         return self._configuration / "tls" / name if is_certificate else self._configuration / name
 
     def _check_lists(self, *, updates: bool) -> None:
-        """Fill `lists`, and refuse the folder if there are any. Without `updates`, it may be merely older."""
-        is_older = not updates
+        """Fill `lists`, and refuse a folder that would take a revocation back.
+
+        Somebody may install an old copy of a folder by hand, which is without `updates`. That does no harm,
+        because the machine keeps its own lists.
+        """
         for name in (file for file in self._files if file.endswith(".crl")):
-            trusted = name.replace(".crl", "-ca.crt")
-            authorities, installed = self._files.get(trusted, ""), read_text(self._target(name)) or ""
-            if drops_revocations(authorities, installed, self._files[name]):
+            installed = read_text(self._target(name)) or ""
+            if drops_revocations(self._files.get(_authorities_of(name), ""), installed, self._files[name]):
                 self.lists[name] = installed
-                is_older &= read_text(self._target(trusted)) == authorities
-                is_older &= not drops_revocations(authorities, self._files[name], installed)
-        if self.lists and not is_older:
+        if self.lists and (updates or not all(map(self._is_old_copy, self.lists))):
             raise Refused(
                 f"{self._target(min(self.lists))} has revocations that the folder lacks; append it to the "
                 "folder's list in the authorities' directory, and run `clientctl deliver`"
             )
 
-    def _install_certificates(self) -> None:
+    def _is_old_copy(self, name: str) -> bool:
+        """True if the installed list `name` is of the same authorities as the folder's, and has all its
+        revocations."""
+        authorities = self._files.get(_authorities_of(name), "")
+        is_of_same = read_text(self._target(_authorities_of(name))) == authorities
+        return is_of_same and not drops_revocations(authorities, self._files[name], self.lists[name])
+
+    def _install_certificates(self, *, updates: bool) -> None:
         # Each key precedes its certificate. A program that reads between the two retries.
         for name in sorted(
             self._files, key=lambda file: (Path(file).with_suffix(""), not file.endswith(".key"))
@@ -216,7 +235,8 @@ class Receiver:
             if not name.endswith(PEM_SUFFIXES) or (installed := read_text(target)) == text:
                 continue
             if name in self.lists or (installed is not None and _is_newer(name, installed, text)):
-                self.changes.append(f"kept {target}, which is newer")
+                if not updates:  # a delivery expects that, because a machine may renew them
+                    self.changes.append(f"kept {target}, which is newer")
                 continue
             is_key = name.endswith(".key")
             write_text(target, text, 0o640 if is_key else 0o644, "raftd" if is_key and not self._root else "")
@@ -300,16 +320,20 @@ class Receiver:
             self.prepare_backup()
         try:
             self._systemd.control(verb, unit)
-        except Refused:
-            raise Refused(f"{unit} does not start; `journalctl -u {unit}` says why") from None
+        except Refused as refused:
+            raise Refused(f"{unit} does not start: {self._systemd.last_words(unit) or refused}") from None
         if self._systemd.is_present:
             self.changes.append(f"{verb}ed {unit}")
 
 
-def _unit_of(file: str) -> str:
+def unit_of(file: str) -> str:
     """Return the service that a file of the folder configures, if any."""
     units = {"clientctl.toml": "", "proxyd.toml": "proxyd", BACKUP_FILE: BACKUP_UNIT}
     return units.get(file, f"raftd@{file.removesuffix('.toml')}" if file.endswith(".toml") else "")
+
+
+def _authorities_of(revocation_list: str) -> str:
+    return revocation_list.replace(".crl", "-ca.crt")
 
 
 def _knows_new_cluster_file() -> bool:
@@ -325,7 +349,9 @@ def _is_newer(name: str, installed: str, text: str) -> bool:
     with suppress(ValueError):
         if name.endswith(".crt") and not name.endswith("-ca.crt"):
             old, new = (x509.load_pem_x509_certificate(pem.encode()) for pem in (installed, text))
-            return old.public_key() == new.public_key() and old.not_valid_after_utc > new.not_valid_after_utc
+            is_later = old.not_valid_after_utc > new.not_valid_after_utc
+            is_valid_yet = old.not_valid_before_utc.timestamp() <= time.time()
+            return old.public_key() == new.public_key() and is_later and is_valid_yet
     return False
 
 

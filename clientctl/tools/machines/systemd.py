@@ -1,12 +1,22 @@
 """Controls a machine's services, and remembers which of them run with outdated settings.
 
-`remote` sends this module to machines with other releases, so it imports only what it sends too.
+This module is sent to machines with other releases, and to their system's Python, so it must run on Python
+3.9, and import only what is sent too.
 """
 
+import json
 import os
+import re
+from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
-from clientctl.tools.machines.host import read_text, run, write_text
+from clientctl.tools.machines.host import Refused, read_text, run, write_text
+
+JOURNAL_LINES: Final = 30
+_OF_SYSTEMD: Final = re.compile(
+    r"\S+\.service: |(Starting|Started|Stopping|Stopped|Finished|Failed to start) |-- "
+)
 
 
 class Systemd:
@@ -30,6 +40,23 @@ class Systemd:
 
     def is_running(self, unit: str) -> bool:
         return self.show(unit, "ActiveState") == "active"
+
+    def last_words(self, unit: str) -> str:
+        """Return the last line that a service itself has logged, or else systemd's; nothing if the journal
+        cannot be read."""
+        with suppress(Refused, OSError):  # only root may
+            run("journalctl", "--sync")
+        try:
+            flags = ("--quiet", "--output=cat", f"--lines={JOURNAL_LINES}", f"--unit={unit}")
+            lines = run("journalctl", *flags).splitlines()
+        except (Refused, OSError):
+            return ""
+        own = [line for line in lines if not _OF_SYSTEMD.match(line)]
+        last = ["", *(own or lines[:-1])][-1]
+        with suppress(ValueError, TypeError, KeyError):
+            event = json.loads(last)
+            return ": ".join(str(event[it]) for it in ("event", "reason", "error", "remedy") if it in event)
+        return last
 
     def mark_stale(self, unit: str) -> None:
         """Record that a running service needs a restart."""

@@ -1,8 +1,8 @@
 """Collects the reports of a cluster's servers. That needs neither a quorum nor a user."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence, Set
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 
@@ -19,6 +19,15 @@ HUNG_SYNC_MS: Final = 10_000
 """Nor is one whose disk has been busy with one sync for this long, which also fails its /livez."""
 
 
+class Problem(NamedTuple):
+    subject: str
+    problem: str
+    remedy: str
+
+    def __str__(self) -> str:
+        return f"{self.problem}; {self.remedy}"
+
+
 @dataclass
 class Survey:
     """What the servers have answered: `nodes` by member id, `proxies` and `failures` by endpoint."""
@@ -30,6 +39,10 @@ class Survey:
     """About the caller's certificate."""
     own_lists: Sequence[RevocationList] = ()
     """The authorities' current revocation lists, if the caller has them."""
+    machine_problems: Sequence[Problem] = ()
+    """What the caller has found on the machines themselves."""
+    running: Set[str] = frozenset()
+    """The names of the nodes whose services the caller has seen run."""
     sources: dict[int, str] = field(default_factory=dict)
     """An endpoint through which each of `nodes` has reported."""
     loses_large_messages: list[str] = field(default_factory=list)

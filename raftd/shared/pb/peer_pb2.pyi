@@ -773,6 +773,7 @@ class IdentifyReply(_message.Message):
     FIRST_REVISION_FIELD_NUMBER: _builtins.int
     PAYLOAD_FORMAT_FIELD_NUMBER: _builtins.int
     FOUNDED_AS_FIELD_NUMBER: _builtins.int
+    ONLY_JOINS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     member_id: _builtins.int
     cluster_id: _builtins.int
@@ -783,6 +784,8 @@ class IdentifyReply(_message.Message):
     """The newest format of log entries that the responder reads. 0 from earlier releases."""
     founded_as: _builtins.bytes
     """The membership with which the responder's cluster was founded, if a late founder may adopt it."""
+    only_joins: _builtins.bool
+    """The responder has no cluster and may found none, so it joins only once the others have a leader."""
     @_builtins.property
     def peer_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -798,10 +801,11 @@ class IdentifyReply(_message.Message):
         first_revision: _builtins.int = ...,
         payload_format: _builtins.int = ...,
         founded_as: _builtins.bytes = ...,
+        only_joins: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_urls", b"client_urls", "cluster_id", b"cluster_id", "first_revision", b"first_revision", "founded_as", b"founded_as", "member_id", b"member_id", "name", b"name", "payload_format", b"payload_format", "peer_urls", b"peer_urls"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_urls", b"client_urls", "cluster_id", b"cluster_id", "first_revision", b"first_revision", "founded_as", b"founded_as", "member_id", b"member_id", "name", b"name", "only_joins", b"only_joins", "payload_format", b"payload_format", "peer_urls", b"peer_urls"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -6,6 +6,7 @@ nothing.
 
 import os
 import stat
+from contextlib import suppress
 from pathlib import Path
 
 from raftd.shared.systems import IS_WINDOWS
@@ -32,3 +33,15 @@ def is_in_private_directory(path: Path) -> bool:
     directory = path.resolve().parent.stat()
     is_closed = directory.st_uid in (os.geteuid(), 0) and not directory.st_mode & 0o077
     return is_closed and path.stat().st_nlink == 1
+
+
+def how_to_read(path: Path) -> str:
+    """Return the advice for somebody who may not read a secret file: the group to join, if that would do."""
+    with suppress(OSError, KeyError, ImportError):  # Windows has no groups
+        import grp
+
+        found = path.stat()
+        if found.st_mode & stat.S_IRGRP and found.st_gid:
+            group = grp.getgrgid(found.st_gid).gr_name
+            return f"use sudo, or join the group {group} (sudo usermod -aG {group} $USER) and log in again"
+    return "check its owner and mode"

@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from raftd.shared.settings.configuration import ConfigurationError
-from raftd.shared.settings.secret_files import is_in_private_directory, mode_if_exposed
+from raftd.shared.settings.secret_files import how_to_read, is_in_private_directory, mode_if_exposed
 from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.handshake_errors import explained
@@ -290,9 +290,7 @@ def _read_private(path: Path, *, trusts_directory: bool) -> bytes:
     except PermissionError:
         copy = _systemd_copy(path)
         if copy is None:
-            raise CertificateRefused(
-                f"cannot read {path}: permission denied; check its owner and mode"
-            ) from None
+            raise CertificateRefused(f"cannot read {path}: permission denied; {how_to_read(path)}") from None
         return copy
     except OSError as error:
         raise CertificateRefused(f"cannot read {path}: {error.strerror}") from None

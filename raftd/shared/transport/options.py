@@ -3,9 +3,13 @@
 Clients pass one of the `…_OPTIONS` to `connect`.
 """
 
-from typing import Final, NamedTuple
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftd.shared.settings.networks import Networks
+
+if TYPE_CHECKING:
+    import trio
 
 STREAM_MESSAGES: Final = 256
 """Messages queued in each direction of a stream before the sender blocks."""
@@ -56,6 +60,8 @@ class ClientOptions(NamedTuple):
     logs_slow_dns: bool = False
     plaintext_networks: Networks = ()
     """If there are any, a connection without TLS goes only to them, or to loopback."""
+    tunnel: "Callable[[str, int], Awaitable[trio.SocketStream]] | None" = None
+    """Connects to a host and port from another machine, which also resolves the name. It raises OSError."""
 
 
 CLIENT_OPTIONS: Final = ClientOptions(Liveness(2.0, 2.0, without_calls=False, pause_s=6.0), dead_after_s=15)

@@ -1,9 +1,15 @@
+import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 from cryptography import x509
 
 from clientctl.main import run
+from clientctl.tools.machines import delivery, remote, renewal
+from clientctl.tools.machines.checks import Inspection
+from clientctl.tools.machines.ssh.command import ssh_command
+from clientctl.tools.machines.ssh.connection import Connection
 
 NODES = ("--node", "n1=10.0.0.1", "--node", "n2=n2.example.org,10.0.0.2", "--node", "n3=[fd00::3]")
 
@@ -17,3 +23,38 @@ def made(tmp_path: Path) -> Path:
 
 def certificate(path: Path) -> x509.Certificate:
     return x509.load_pem_x509_certificate(path.read_bytes())
+
+
+SSH = """#!/bin/sh
+# Stands in for ssh -- DESTINATION COMMAND: each machine is a directory beside this file.
+printf Welcome
+ROOT=${0%/bin/ssh}/$2 PATH=${0%/ssh}:$PATH exec sh -c "$3"
+"""
+
+
+@pytest.fixture
+def directories(tmp_path, monkeypatch):
+    """Makes each SSH destination a directory in `tmp_path`. The checks, which need real machines, are left
+    out."""
+    programs = {
+        "ssh": SSH,
+        "sudo": '#!/bin/sh\nshift; exec "$@"',
+        "python3": f'#!/bin/sh\nexec {sys.executable} "$@"',
+        "receiver": f'#!/bin/sh\nexec {sys.executable} "$@" "$ROOT"',
+    }
+    (tmp_path / "bin").mkdir()
+    for name, text in programs.items():
+        (tmp_path / "bin" / name).write_text(text)
+        (tmp_path / "bin" / name).chmod(0o755)
+    monkeypatch.setenv("RAFTD_SSH", str(tmp_path / "bin/ssh"))
+    monkeypatch.setattr(remote, "PYTHON", str(tmp_path / "bin/receiver"))
+    monkeypatch.setattr(delivery, "inspect", lambda *_, **__: Inspection())
+    monkeypatch.setattr(renewal, "withdraw", lambda *_: None)
+
+
+@pytest.fixture
+def connection(directories):
+    """To the machine in tmp_path/machine."""
+    with ssh_command() as ssh, closing(Connection(ssh, "machine")) as made:
+        made.log_in()
+        yield made

@@ -1,7 +1,6 @@
 """`clientctl deliver` to machines that are directories. No cluster runs."""
 
 import shutil
-import sys
 
 import pytest
 from cryptography import x509
@@ -15,9 +14,8 @@ from tests.clientctl.machines.conftest import certificate
 
 
 @pytest.fixture
-def deliver(made, tmp_path, monkeypatch, capsys):
+def deliver(made, directories, monkeypatch, capsys):
     """Returns the exit status, and the lines by machine."""
-    monkeypatch.setenv("RAFTD_SSH", f"sh -c 'exec {sys.executable} -I - {tmp_path}/$1'")
     monkeypatch.setattr(delivery.Delivery, "_cluster_exists", lambda _: True)
     for stage in ("_change_members", "_restart_nodes", "_reconnect_proxies"):
         monkeypatch.setattr(delivery.Delivery, stage, lambda _: None)

@@ -7,6 +7,7 @@ import pytest
 from clientctl.main import run
 from clientctl.tools.machines import delivery, remote
 from clientctl.tools.machines.receiver import EMPTY, JOINING, MEMBER
+from clientctl.tools.machines.ssh.logins import Logins
 from clientctl.tools.members.survey import Survey
 from raftd.shared.pb.table_pb2 import ServerReport
 
@@ -26,10 +27,10 @@ class Site:
 
 
 @pytest.fixture
-def site(monkeypatch):
+def site(directories, monkeypatch):
     site = Site()
 
-    def ask(_destination, action, identity, _files):
+    def ask(_connection, action, identity, _files):
         name = identity.split()[0]
         site.started += [name] * (action == "start")
         return remote.Reply(node=site.states.get(name, EMPTY))
@@ -40,6 +41,8 @@ def site(monkeypatch):
     async def reconcile(*_, **__): ...
 
     monkeypatch.setattr(remote, "ask", ask)
+    monkeypatch.setattr(Logins, "open", lambda *_: None)
+    monkeypatch.setattr(Logins, "to", lambda *_: None)
     monkeypatch.setattr(delivery, "survey", survey)
     monkeypatch.setattr(delivery, "reconcile", reconcile)
     monkeypatch.setattr(delivery.Delivery, "_restart_nodes", lambda _: None)

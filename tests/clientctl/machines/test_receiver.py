@@ -1,7 +1,6 @@
 """What a delivery does to a machine's files. Each machine is a directory; `tests/machines` has real ones."""
 
 import shutil
-import sys
 import tomllib
 
 import pytest
@@ -11,10 +10,10 @@ from clientctl.tools.machines import receiver, remote
 
 
 @pytest.fixture
-def ask(made, tmp_path, monkeypatch):
-    """Asks the machine in tmp_path/machine, through a stand-in for ssh."""
-    monkeypatch.setenv("RAFTD_SSH", f"sh -c 'echo Welcome; exec {sys.executable} -I - {tmp_path}/machine'")
-    return lambda name, action="install": remote.ask("there", action, name, receiver.read_folder(made / name))
+def ask(made, connection):
+    return lambda name, action="install": remote.ask(
+        connection, action, name, receiver.read_folder(made / name)
+    )
 
 
 @pytest.fixture
@@ -94,23 +93,8 @@ def test_a_retired_node_keeps_its_data_and_can_be_used_again(ask, etc, tmp_path)
     assert ask("n2").error == ""
 
 
-@pytest.mark.sample(first=1)
-@pytest.mark.parametrize(
-    ("script", "words"),
-    [
-        ("echo Connection refused >&2; exit 255", "Connection refused"),
-        ("exit 127", "raftd is not installed at there"),
-        ("exec tar --list", "accepts only renewals"),
-        ("cat >/dev/null", "did not answer"),
-    ],
-)
-def test_no_reply_is_a_failure(ask, monkeypatch, script, words):
-    monkeypatch.setenv("RAFTD_SSH", f"sh -c '{script}'")
-    assert words in ask("n1").error
-
-
 @pytest.mark.slow
-def test_the_list_of_a_replaced_authority_leaves_with_it(ask, made, etc, tmp_path):
+def test_the_list_of_a_replaced_authority_leaves_with_it(connection, made, etc, tmp_path):
     assert run(["setup", f"--dir={made}", "--remove=app"]) == 0
     (new := tmp_path / "new").mkdir()
     (new / "cluster.toml").write_text((made / "cluster.toml").read_text())
@@ -118,7 +102,7 @@ def test_the_list_of_a_replaced_authority_leaves_with_it(ask, made, etc, tmp_pat
     files = receiver.read_folder(new / "n1")
     both = {it: (made / "n1" / it).read_text() + files[it] for it in ("client-ca.crt", "client.crl")}
     for delivered in (files | both, files):
-        assert not remote.ask("there", "install", "n1", delivered).error
+        assert not remote.ask(connection, "install", "n1", delivered).error
         assert {it: (etc / "tls" / it).read_text() for it in both} == {it: delivered[it] for it in both}
 
 

@@ -27,7 +27,7 @@ def test_setup_accepts_the_example(tmp_path):
     assert run(["setup", "--dir", str(directory)]) == 0
     holders = {path.parent.name for path in directory.glob("*/server-ca.crt")}
     assert holders >= {"p1", "app", "batch", "alice", "bob"}
-    assert (directory / "n3/ssh-destination").read_text() == "root@n3.mgmt.example.org\n"
+    assert (directory / "n3/ssh-destination").read_text() == "ubuntu@n3.mgmt.example.org\n"
     assert not (directory / "batch/ssh-destination").exists()
     assert (directory / "p1/backup.env").exists()
 
@@ -327,3 +327,39 @@ def test_a_member_is_not_revoked_because_nodes_without_ssh_are_silent(tmp_path, 
     assert setup(certs, "--remove=n3") == 0
     assert run(["deliver", f"--dir={certs}", "--wait=1ms"]) == 3
     assert not is_revoked(certs, certificate(certs / "n3/peer.crt"), "peer")
+
+
+@pytest.mark.parametrize(
+    ("flags", "destination"),
+    [
+        ([], "root@10.0.0.1"),
+        (["--ssh-user=ubuntu"], "ubuntu@10.0.0.1"),
+        (["--ssh=n1=alias"], "alias"),
+        (["--ssh-user=ubuntu", "--ssh=n1=2001:db8::1"], "ubuntu@2001:db8::1"),
+        (["--ssh-user=ubuntu", "--ssh=n1=root@10.0.0.1"], "root@10.0.0.1"),
+        (["--ssh-user=ubuntu", "--ssh=n1=public:2222"], "ssh://ubuntu@public:2222"),
+    ],
+)
+def test_the_ssh_destination_is_recorded(made, flags, destination):
+    for given in (flags, ["--admin=alice"]):
+        assert run(["setup", f"--dir={made}", *given]) == 0
+        assert (made / "n1/ssh-destination").read_text() == f"{destination}\n"
+
+
+@pytest.mark.parametrize("flag", ["--ssh=n9=host", "--renew-on=n9", "--ssh-user=two words"])
+def test_a_wrong_ssh_setting_changes_nothing(made, flag):
+    before = (made / "cluster.toml").read_text()
+    assert run(["setup", f"--dir={made}", flag]) == 3
+    assert (made / "cluster.toml").read_text() == before
+
+
+@pytest.mark.parametrize("days", [365, 3650])
+def test_a_lifetime_holds_for_old_and_new_holders(made, capsys, days):
+    """No certificate outlasts its authority."""
+    assert run(["setup", f"--dir={made}", f"--lifetime={days}"]) == 0
+    assert "or the cluster stops" in capsys.readouterr().err
+    assert run(["setup", f"--dir={made}", "--node=n4=10.0.0.14"]) == 0
+    assert "extended" not in capsys.readouterr().err
+    for path in ("n1/peer.crt", "n4/server.crt", "p1/operator/client.crt", "root/client.crt"):
+        found = certificate(made / path)
+        assert (found.not_valid_after_utc - found.not_valid_before_utc).days == min(days, 1825)

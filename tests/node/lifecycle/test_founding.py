@@ -73,6 +73,36 @@ async def test_the_file_lets_nodes_found_one_cluster(tmp_path, size):
             assert all(path.with_name("NO-DATA").exists() for path in permits)
 
 
+@pytest.mark.parametrize(("size", "founders"), [(3, 1), (2, 1), (5, 2)])
+async def test_a_minority_with_the_file_waits_for_one_more(tmp_path, size, founders):
+    async with serving(tmp_path, size, started=0, **EXISTING) as members:
+        permits = [create(member, "NEW-CLUSTER") for member in members.all[:founders]]
+        joiners = members.all[founders:]
+        for member in joiners:
+            members.start(member)
+        await until(lambda: all(JOINING in member.process.told for member in joiners))
+        for member in members.all[:founders]:
+            members.start(member)
+        waiting = f"forming the cluster: waiting for {', '.join(it.configuration.name for it in joiners)}"
+        await until(lambda: waiting in members.all[0].process.told)
+        assert all(path.exists() for path in permits)
+        await crash(joiners[0])
+        create(joiners[0], "NEW-CLUSTER")
+        await start(members, joiners[0])
+        await members.all[0].put(b"key", b"value")
+
+
+async def test_the_log_says_why_a_peer_is_not_reached(tmp_path):
+    async with serving(tmp_path, 3) as members:
+        await members.all[0].put(b"key", b"value")
+        with capture_logs() as logs:
+            await crash(members.all[2])
+            await until(lambda: any(it["event"] == "cannot connect to a peer" for it in logs))
+        assert next(it for it in logs if it["event"] == "cannot connect to a peer")["reason"].endswith(
+            "refused"
+        )
+
+
 async def test_a_snapshot_in_the_configuration_founds_no_cluster(tmp_path):
     async with serving(tmp_path, 1) as members:
         (member,) = members.all

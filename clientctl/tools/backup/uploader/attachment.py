@@ -8,7 +8,6 @@ A timeline that is being written for a clone of the cluster is left alone.
 from dataclasses import dataclass
 from operator import attrgetter
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 from trio.to_thread import run_sync
@@ -24,6 +23,7 @@ from clientctl.tools.backup.lineage import (
 )
 from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT, VERIFIED, Entry, Mark, Row, Segment, TimelineId
 from clientctl.tools.backup.repository import Repository
+from clientctl.tools.backup.scratch import scratch_directory
 from clientctl.tools.backup.uploader.chain import Chain
 from clientctl.tools.backup.uploader.clones import is_of_clone
 from clientctl.tools.backup.uploader.context import Context, in_thread
@@ -225,7 +225,7 @@ def _read_tip(repository: Repository, timeline: Timeline) -> Tip:
             if entry.kind == SEGMENT:
                 segment = repository.get_record(entry, Segment)
                 return Tip(entry, segment.last_row, segment.leases)
-            with TemporaryDirectory(prefix="raftd-backup-") as directory:
+            with scratch_directory() as directory:
                 repository.get_file(entry, Path(directory) / SNAPSHOT)
                 return Tip(entry, *describe(Path(directory) / SNAPSHOT, timeline.id.cluster_id)[1:])
         except Damaged:

@@ -4,7 +4,6 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 import trio
 from trio.to_thread import run_sync
@@ -13,6 +12,7 @@ from clientctl.errors import NotDone
 from clientctl.tools.backup import config
 from clientctl.tools.backup.errors import Diverged
 from clientctl.tools.backup.objects import SNAPSHOT, Entry, Row, TimelineId
+from clientctl.tools.backup.scratch import scratch_directory
 from clientctl.tools.backup.snapshot_file import SnapshotFile
 from clientctl.tools.backup.uploader.context import Context, in_thread
 from clientctl.tools.backup.uploader.observer import read_auth
@@ -35,7 +35,7 @@ class Snapshot:
 @asynccontextmanager
 async def fetch_snapshot(context: Context, source: Source) -> AsyncIterator[Snapshot]:
     """Raises KeyValueError, Diverged, NotBolt or OSError."""
-    directory = await run_sync(lambda: TemporaryDirectory(prefix="raftd-backup-"))
+    directory = await run_sync(scratch_directory)
     try:
         path = Path(directory.name) / SNAPSHOT
         auth = await read_auth(source.client)

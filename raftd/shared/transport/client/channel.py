@@ -21,7 +21,7 @@ from raftd.shared.tasks.containment import spawn_detached
 from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.handshake_errors import FAILED, explained
-from raftd.shared.transport.call import NOT_CONNECTED_TEXT
+from raftd.shared.transport.call import DROPPED_TEXT, NOT_CONNECTED_TEXT
 from raftd.shared.transport.client.addresses import connect_to_any, resolve
 from raftd.shared.transport.client.connection import DialedConnection, DialedStream, NotTaken
 from raftd.shared.transport.http2_stream import decoded
@@ -96,8 +96,9 @@ class Server:
 
     async def _connect(self) -> DialedConnection:
         """Raises Status."""
-        reason = "no answer"
-        hosts = [] if socket_path(self.address) else await resolve(self.address, self._options.logs_slow_dns)
+        reason = DROPPED_TEXT
+        is_resolved_here = not socket_path(self.address) and self._options.tunnel is None
+        hosts = await resolve(self.address, self._options.logs_slow_dns) if is_resolved_here else []
         if hosts and self._credentials is None and (networks := self._options.plaintext_networks):
             resolved, hosts = hosts[0], [host for host in hosts if allows(networks, host)]
             if not hosts:
@@ -106,6 +107,8 @@ class Server:
         with Timeout(CONNECT_S) as waiting:
 
             def on_progress() -> None:
+                nonlocal reason
+                reason = "no answer"
                 waiting.restart(min(CONNECT_S, latest - awake_time()))
 
             try:
@@ -128,7 +131,8 @@ class Server:
             authority = self.address
             host, _, port = authority.rpartition(":")
             host = host.strip("[]")
-            stream = await connect_to_any(hosts, int(port))
+            tunnel = self._options.tunnel
+            stream = await (connect_to_any(hosts, int(port)) if tunnel is None else tunnel(host, int(port)))
         connected = detach_socket(stream, self._options.dead_after_s)
         on_progress()
         connection = tls = None

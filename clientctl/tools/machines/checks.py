@@ -1,0 +1,171 @@
+"""Inspects all machines of a cluster, and finds what would keep it from running."""
+
+import time
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from clientctl.tools.machines import inspection
+from clientctl.tools.machines.configuration import CLIENT_PORT, PEER_PORT, PROXY_PORT, listening_host
+from clientctl.tools.machines.description import Description, Machine
+from clientctl.tools.machines.host import Refused
+from clientctl.tools.machines.inspection import OPEN, REFUSED, Facts
+from clientctl.tools.machines.receiver import BACKUP_UNIT
+from clientctl.tools.machines.ssh.logins import Logins
+from clientctl.tools.members.survey import Problem
+from raftd.shared.tls.identity import Role
+
+CLOCK_SKEW_MAX_S: Final = 120
+"""Well within the five minutes by which certificates are backdated."""
+MEMORY_MIN_MIB: Final = 400
+"""What the kernel leaves of 512 MiB."""
+DISK_MIN_MIB: Final = 500
+SYSTEMD_MIN: Final = 250
+PYTHON_MINORS: Final = range(11, 15)
+PROCESSORS: Final = ("x86_64", "aarch64")
+THIS_COMPUTER: Final = "(this computer)"
+_PORTS: Final = {Role.NODE: (CLIENT_PORT, PEER_PORT), Role.PROXY: (PROXY_PORT,)}
+_SUPPORTED: Final = "use Debian 12 or later, Ubuntu 24.04 or later, or Amazon Linux 2023"
+
+
+class _Path(NamedTuple):
+    source: Machine
+    target: Machine
+    port: int
+
+
+@dataclass
+class Inspection:
+    """What was found, by machine name. A machine with SSH is either in `facts` or in `unreachable`."""
+
+    facts: dict[str, Facts] = field(default_factory=dict)
+    unreachable: dict[str, str] = field(default_factory=dict)
+    problems: list[Problem] = field(default_factory=list)
+    cut_off: set[str] = field(default_factory=set)
+    """The nodes that have a working peer connection neither to nor from any other."""
+
+
+def server_unit(machine: Machine) -> str:
+    """Return the service of a node or a proxy; nothing for a client machine."""
+    return {Role.NODE: f"raftd@{machine.name}", Role.PROXY: "proxyd"}.get(machine.role, "")
+
+
+def inspect(description: Description, logins: Logins, *, stands_in: bool) -> Inspection:
+    """Inspect the machines that `logins` has opened. With `stands_in`, listen for a moment in the place of
+    the servers that do not run, so that their ports can be tried too."""
+    found = Inspection()
+    skews_s: dict[str, float] = {}
+
+    def look_at(machine: Machine) -> None:
+        has_backup = bool(description.backup) and machine.name == description.backup_on
+        units = [unit for unit in (server_unit(machine), BACKUP_UNIT if has_backup else "") if unit]
+        try:
+            connection = logins.to(machine)
+            facts: Facts = connection.call(inspection.facts, units=units)
+            skews_s[machine.name] = _skew_s(time.time(), connection.call(inspection.now), time.time())
+            if unit := server_unit(machine):
+                is_stopped = facts["units"][unit]["state"] != "active"
+                ports = _PORTS[machine.role] if stands_in and is_stopped else ()
+                texts = connection.call(inspection.listen, host=listening_host(machine), ports=ports)
+                found.problems += [Problem(machine.name, *text.split("; ", 1)) for text in texts]
+            found.facts[machine.name] = facts
+        except Refused as refused:
+            found.unreachable[machine.name] = str(refused)
+
+    def release(machine: Machine) -> None:
+        with suppress(Refused):  # the next request fails too
+            logins.to(machine).call(inspection.release)
+
+    logins.each(look_at, [machine for machine in description.machines if machine.ssh])
+    reached = [machine for machine in description.machines if machine.name in found.facts]
+    _try_paths(_needed_paths(description, reached, found), logins, found)
+    logins.each(release, reached)
+    found.problems += _clocks(skews_s)
+    return found
+
+
+def unfitness(machine: Machine, facts: Facts, *, needs_python: bool) -> Iterator[Problem]:
+    """Yield why raftd cannot be installed on a machine."""
+    name, system = machine.name, facts["system"]
+    if facts["processor"] not in PROCESSORS:
+        yield Problem(name, f"its processor is {facts['processor']}", "use x86-64 or ARM64")
+    if facts["systemd"] < SYSTEMD_MIN:
+        has = f"has systemd {facts['systemd']}, not {SYSTEMD_MIN}" if facts["systemd"] else "runs no systemd"
+        yield Problem(name, f"{system} {has}", _SUPPORTED)
+    if needs_python and int(facts["python"].partition(".")[2]) not in PYTHON_MINORS:
+        yield Problem(name, f"{system} has Python {facts['python']}, not Python 3.11 to 3.14", _SUPPORTED)
+    if facts["memory_mib"] < MEMORY_MIN_MIB:
+        yield Problem(
+            name, f"it has {facts['memory_mib']} MiB of memory", "use a machine with 512 MiB or more"
+        )
+    if facts["disk_mib"] < DISK_MIN_MIB:
+        problem = f"it has {facts['disk_mib']} MiB free for /opt and /var, and needs {DISK_MIN_MIB}"
+        yield Problem(name, problem, "delete files, or enlarge the volume")
+
+
+def _skew_s(asked_at: float, theirs: float, answered_at: float) -> float:
+    """Return how far a machine's clock is certainly ahead of ours; negative if it is behind."""
+    return max(0.0, theirs - answered_at) + min(0.0, theirs - asked_at)
+
+
+def _clocks(skews_s: Mapping[str, float]) -> Iterator[Problem]:
+    wrong = {name: skew_s for name, skew_s in skews_s.items() if abs(skew_s) > CLOCK_SKEW_MAX_S}
+    if wrong and len(wrong) == len(skews_s) and max(wrong.values()) - min(wrong.values()) < CLOCK_SKEW_MAX_S:
+        problem = f"its clock is {_difference(-max(wrong.values()))} the machines' clocks"
+        yield Problem(THIS_COMPUTER, problem, "correct it, and run `clientctl setup` again")
+        return
+    for name, skew_s in sorted(wrong.items()):
+        problem = f"its clock is {_difference(skew_s)} this computer's, so certificates may look invalid"
+        yield Problem(name, problem, "synchronize it, for example with `timedatectl set-ntp true`")
+
+
+def _difference(skew_s: float) -> str:
+    return f"{abs(skew_s) / 60:.0f} minutes {'ahead of' if skew_s > 0 else 'behind'}"
+
+
+def _needed_paths(description: Description, reached: Sequence[Machine], found: Inspection) -> list[_Path]:
+    """Each target also tries its own port, which tells whether anything listens there."""
+    ailing = {problem.subject for problem in found.problems if problem.problem.startswith("no interface")}
+    paths = []
+    for target in (machine for machine in reached if machine.name not in ailing):
+        for source in reached:
+            ports = list(_PORTS.get(target.role, ()))
+            if source.role is not Role.NODE and PEER_PORT in ports:
+                ports.remove(PEER_PORT)
+            if source.role is Role.CLIENT and target.role is Role.NODE and description.of(Role.PROXY):
+                ports.remove(CLIENT_PORT)
+            if description.renew_on and source.name in (description.renew_on, target.name):
+                ports.append(found.facts[target.name]["ssh_port"])
+            paths += [_Path(source, target, port) for port in ports]
+    return paths
+
+
+def _try_paths(paths: Sequence[_Path], logins: Logins, found: Inspection) -> None:
+    results: dict[_Path, str] = {}
+
+    def probe_from(source: Machine) -> None:
+        own = [path for path in paths if path.source == source]
+        targets = [(path.target.hosts[0], path.port) for path in own]
+        with suppress(Refused):  # the next request fails too
+            results.update(zip(own, logins.to(source).call(inspection.probe, targets=targets), strict=True))
+
+    logins.each(probe_from, {path.source for path in paths})
+    sources: defaultdict[tuple[str, str, int, str], list[str]] = defaultdict(list)
+    working: set[str] = set()
+    for path in (path for path in paths if path in results and path.source != path.target):
+        source, target, result = path.source.name, path.target.name, results[path]
+        is_down = result == REFUSED and results.get(path._replace(source=path.target)) != OPEN
+        if result != OPEN and not is_down:
+            # A new machine is to blame rather than one that serves.
+            is_source_new = found.facts[target]["is_configured"] and not found.facts[source]["is_configured"]
+            sources[source if is_source_new else target, target, path.port, result].append(source)
+        elif path.port == PEER_PORT:
+            working |= {source, target}
+    found.cut_off = {target for _, target, port, _ in sources if port == PEER_PORT} - working
+    for (subject, target, port, result), names in sources.items():
+        problem = f"{', '.join(names)} cannot reach {target} on port {port} ({result})"
+        is_blocked = result in (REFUSED, inspection.DROPPED, "No route to host", "Operation not permitted")
+        remedy = "allow it in the security group or firewall" if is_blocked else "check its address"
+        found.problems.append(Problem(subject, problem, remedy))

@@ -1,0 +1,193 @@
+"""Runs on a machine: finds the facts that `checks` and `doctor` judge, and tries its ports.
+
+`ssh.connection` sends this module to the system's Python, so it must run on Python 3.9, and import only what
+is sent too.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import platform
+import re
+import shutil
+import socket
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, TypedDict
+
+from clientctl.tools.machines.host import Refused, read_text, run
+from clientctl.tools.machines.ssh.session import login_user, ssh_port
+from clientctl.tools.machines.systemd import Systemd
+
+CURRENT_RELEASE: Final = Path("/opt/raftd/venv")
+SOURCE_FILE: Final = "delivered-from"
+"""In a release's directory: the digest of the software from which `deliver` has installed it."""
+RENEWAL_UNIT: Final = "raftd-renewal"
+RENEWAL_RESULT: Final = Path("/var/lib/raftd-renewal/result")
+"""The unit writes it, because systemd forgets its result at a reboot."""
+PROBE_TIMEOUT_S: Final = 4.0
+PARALLEL_PROBES: Final = 64
+OPEN, REFUSED, DROPPED = "open", "connection refused", "no answer"
+"""What a probe finds, unless it is another error, such as an unknown host name."""
+_MIB: Final = 1024 * 1024
+_listeners: Final[list[socket.socket]] = []
+
+
+class Unit(TypedDict):
+    state: str
+    """systemd's ActiveState; empty without systemd."""
+    is_enabled: bool
+    last_words: str
+    """The last line of its log, if it has failed."""
+
+
+class Renewal(TypedDict):
+    directory: str
+    """The directory whose certificates the machine's timer renews; empty if the timer is not enabled."""
+    failure: str
+    """Why the last renewal has failed; empty if it has not."""
+
+
+class Facts(TypedDict):
+    system: str
+    """As in /etc/os-release: ID and VERSION_ID, separated by a space."""
+    processor: str
+    systemd: int
+    """Its version; 0 if it does not run."""
+    python: str
+    """The version of the newest Python 3 that it has, or that its package manager is known to offer."""
+    memory_mib: int
+    available_mib: int
+    disk_mib: int
+    """The free space for programs."""
+    user: str
+    """Who has logged in."""
+    ssh_port: int
+    host_keys: list[str]
+    is_installed: bool
+    is_packaged: bool
+    is_compiled: bool
+    is_configured: bool
+    source: str
+    """The content of `SOURCE_FILE`."""
+    units: dict[str, Unit]
+    renewal: Renewal
+
+
+def facts(units: list[str]) -> Facts:
+    """Describe this machine, and the state of these services."""
+    release = dict(re.findall(r'^(\w+)="?([^"\n]*)', read_text(Path("/etc/os-release")) or "", re.MULTILINE))
+    memory_kib = dict(re.findall(r"^(\w+): *(\d+)", read_text(Path("/proc/meminfo")) or "", re.MULTILINE))
+    systemd = Systemd("")
+    return Facts(
+        system=f"{release.get('ID', platform.system())} {release.get('VERSION_ID', '')}".strip(),
+        processor=platform.machine(),
+        systemd=int([*re.findall(r"\d+", systemd.control("--version")), "0"][0]),
+        python=_newest_python(),
+        memory_mib=int(memory_kib.get("MemTotal", 0)) // 1024,
+        available_mib=int(memory_kib.get("MemAvailable", 0)) // 1024,
+        disk_mib=min(shutil.disk_usage(it).free for it in ("/opt", "/var") if os.path.isdir(it)) // _MIB,
+        user=login_user(),
+        ssh_port=ssh_port(),
+        host_keys=[read_text(path) or "" for path in sorted(Path("/etc/ssh").glob("ssh_host_*_key.pub"))],
+        is_installed=(CURRENT_RELEASE / "bin/python").exists(),
+        is_packaged=os.path.exists("/opt/raftd/packaged"),
+        is_compiled=any(CURRENT_RELEASE.glob("lib/*/site-packages/raftd/shared/http2/frames.*.so")),
+        is_configured=os.path.exists("/etc/raftd/clientctl.toml"),
+        source=read_text(CURRENT_RELEASE / SOURCE_FILE) or "",
+        units={unit: state_of(unit) for unit in units},
+        renewal=renewal(),
+    )
+
+
+def now() -> float:
+    return time.time()
+
+
+def state_of(unit: str) -> Unit:
+    systemd = Systemd("")
+    state = systemd.show(unit, "ActiveState")
+    has_failed = state != "active" and systemd.show(unit, "Result") not in ("", "success")
+    return Unit(
+        state=state,
+        is_enabled=systemd.show(unit, "UnitFileState") == "enabled",
+        last_words=systemd.last_words(unit) if has_failed else "",
+    )
+
+
+def renewal() -> Renewal:
+    systemd = Systemd("")
+    if systemd.show(f"{RENEWAL_UNIT}.timer", "UnitFileState") != "enabled":
+        return Renewal(directory="", failure="")
+    variables = systemd.show(RENEWAL_UNIT, "Environment")
+    directories = [quoted or plain for quoted, plain in re.findall(r'"CERTS=([^"]*)"|CERTS=(\S*)', variables)]
+    result = (read_text(RENEWAL_RESULT) or systemd.show(RENEWAL_UNIT, "Result")).strip()
+    failure = "" if result == "success" else systemd.last_words(RENEWAL_UNIT) or result
+    return Renewal(directory=["", *directories][-1], failure=failure)
+
+
+def listen(host: str, ports: list[int]) -> list[str]:
+    """Listen in the place of a server that does not run, until `release`, so that other machines can try its
+    ports. Returns why the server could not listen. Without `ports`, this checks only the address."""
+    problems = []
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    for port in ports or [0]:
+        try:
+            _listeners.append(socket.create_server((host, port), family=family, backlog=PARALLEL_PROBES))
+        except OSError as error:
+            if error.errno == errno.EADDRNOTAVAIL:
+                return [
+                    f"no interface has the address {host}{_own_addresses()}; give `clientctl setup` the "
+                    "machine's private address, and a public one only with --ssh"
+                ]
+            if error.errno != errno.EADDRINUSE:
+                raise
+            problems.append(f"port {port} is in use by {_owner_of(port)}; stop that, and disable it")
+    return problems
+
+
+def release() -> None:
+    while _listeners:
+        _listeners.pop().close()
+
+
+def probe(targets: list[tuple[str, int]]) -> list[str]:
+    """Connect to each host and port, and return what was found."""
+    with ThreadPoolExecutor(PARALLEL_PROBES) as pool:
+        return list(pool.map(lambda target: _probe(*target), targets))
+
+
+def _probe(host: str, port: int) -> str:
+    try:
+        socket.create_connection((host, port), PROBE_TIMEOUT_S).close()
+    except ConnectionRefusedError:
+        return REFUSED
+    except OSError as error:
+        return error.strerror or DROPPED
+    return OPEN
+
+
+def _newest_python() -> str:
+    minors = [minor for minor in range(11, 15) if shutil.which(f"python3.{minor}")]
+    offered = [11] if shutil.which("dnf") else []
+    return f"3.{max([*minors, *offered] or [sys.version_info.minor])}"
+
+
+def _own_addresses() -> str:
+    with suppress(OSError, Refused):
+        if found := re.findall(
+            r"inet6? ([^/ ]+)", run("ip", "-oneline", "address", "show", "scope", "global")
+        ):
+            return f" (it has {', '.join(found)})"
+    return ""
+
+
+def _owner_of(port: int) -> str:
+    with suppress(OSError, Refused):
+        if found := re.search(r'"([^"]+)",pid=(\d+)', run("ss", "-Hltnp", f"sport = :{port}")):
+            return f"{found[1]} (process {found[2]})"
+    return "another program"

@@ -1,0 +1,204 @@
+"""Runs on a machine, as root: installs what `install.sh` needs, and runs it, or installs the Debian package.
+
+`ssh.connection` sends this module to the system's Python, so it must run on Python 3.9, and import only what
+is sent too. Files come and go in Base64. Functions may raise Refused or OSError.
+"""
+
+from __future__ import annotations
+
+import base64
+import fcntl
+import os
+import re
+import shutil
+import signal
+import subprocess
+import threading
+import time
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from clientctl.tools.machines.host import Refused, run, write_text
+from clientctl.tools.machines.inspection import CURRENT_RELEASE, SOURCE_FILE
+from clientctl.tools.machines.ssh.session import hung_up, progress
+
+WORKSPACE: Final = Path("/var/cache/raftd-delivery")
+"""Not in /tmp, which may be in memory, or forbid running programs."""
+BUSY_WAIT_S: Final = 15 * 60
+"""How long a package manager may be busy, as with the updates of a machine's first boot."""
+BUSY_PAUSE_S: Final = 3.0
+KEPT_LINES: Final = 200
+REASON_LINES: Final = 3
+_BUSY: Final = re.compile(r"Could not get lock|Unable to lock|lock was locked|is locked by|transaction lock")
+_ERROR: Final = re.compile(r"E: |ERROR|[Ee]rror:|install\.sh: ")
+_APT_VARIABLES: Final = {"DEBIAN_FRONTEND": "noninteractive", "NEEDRESTART_SUSPEND": "1"}
+_APT_INSTALL: Final = (
+    *("apt-get", "install", "--quiet", "--yes", "--no-install-recommends"),
+    *("--option=Dpkg::Options::=--force-confdef", "--option=Dpkg::Options::=--force-confold"),
+)
+_HAS_VENV: Final = "import sys, venv, ensurepip; assert (3, 11) <= sys.version_info[:2] <= (3, 14)"
+_HAS_HEADERS: Final = "import os, sysconfig; os.stat(sysconfig.get_path('include') + '/Python.h')"
+
+
+def prepare() -> str:
+    """Install a Python that can run raftd, unless there is one. Returns its command."""
+    if not _python() and shutil.which("dnf"):
+        try:
+            _install_packages("python3.14")
+        except Refused:  # older images do not offer it
+            _install_packages("python3.11")
+    elif not _python():
+        _install_packages("python3-venv")
+    if not (python := _python()):
+        raise Refused("found no Python 3.11 to 3.14 with the module venv; install one")
+    return python
+
+
+def build(archive: str, python: str, compiled: bool) -> dict[str, str]:
+    """Build a wheel of the source in `archive`, and return its `name` and `content`."""
+    if compiled and not (shutil.which("gcc") and _succeeds(python, "-c", _HAS_HEADERS)):
+        headers = [f"{python}-devel"] if shutil.which("dnf") else ["libc6-dev", "python3-dev"]
+        _install_packages("gcc", *headers)
+    with _workspace():
+        progress("compiling raftd, which takes some minutes" if compiled else "building raftd")
+        flags = ["--build", "wheel", "--python", python, *(["--compiled"] if compiled else [])]
+        _run("nice", _unpack(archive), *flags, may_abandon=True)
+        (wheel,) = (WORKSPACE / "wheel").iterdir()
+        return {"name": wheel.name, "content": base64.b64encode(wheel.read_bytes()).decode()}
+
+
+def install_wheel(archive: str, python: str, name: str, content: str, source: str) -> None:
+    """Install a wheel that `build` has made of `archive`. Running services keep their release."""
+    with _workspace():
+        progress("installing raftd")
+        (WORKSPACE / name).write_bytes(base64.b64decode(content))
+        _run(_unpack(archive), "--wheel", name, "--python", python)
+        write_text(CURRENT_RELEASE / SOURCE_FILE, source)
+
+
+def install_package(content: str, source: str) -> None:
+    """Install a Debian package of raftd, whether it is newer or older than the installed one."""
+    with _workspace():
+        progress("installing the package")
+        (package := WORKSPACE / "raftd.deb").write_bytes(base64.b64decode(content))
+        _apt_install("--allow-downgrades", "--reinstall", str(package))
+        write_text(CURRENT_RELEASE / SOURCE_FILE, source)
+
+
+def join_group(user: str) -> bool:
+    """Let a user read this machine's key. Returns False if they could already."""
+    if user == "root" or "raftd" in run("id", "-nG", user).split():
+        return False
+    run("gpasswd", "--add", user, "raftd")
+    return True
+
+
+def _python() -> str:
+    candidates = (f"python3.{minor}" for minor in range(14, 10, -1))
+    return next((it for it in candidates if _succeeds(it, "-c", _HAS_VENV)), "")
+
+
+def _succeeds(*argv: str) -> bool:
+    try:
+        run(*argv)
+    except (Refused, OSError):
+        return False
+    return True
+
+
+def _install_packages(*names: str) -> None:
+    progress(f"installing {', '.join(names)}")
+    if shutil.which("apt-get"):
+        _apt_install(*names)
+    elif shutil.which("dnf"):
+        _when_free("dnf", "install", "--assumeyes", "--setopt=exit_on_lock=True", *names)
+    else:
+        raise Refused(f"it has neither apt-get nor dnf; install the likes of {', '.join(names)} yourself")
+
+
+def _apt_install(*arguments: str) -> None:
+    try:
+        _when_free(*_APT_INSTALL, *arguments)
+    except Refused:
+        # A new machine has no package lists, or outdated ones, and dpkg may have been interrupted.
+        for repair in (("dpkg", "--configure", "--pending"), ("apt-get", "update", "--quiet")):
+            with suppress(Refused):  # the next attempt tells whether that matters
+                _when_free(*repair)
+        _when_free(*_APT_INSTALL, *arguments)
+
+
+def _when_free(*argv: str) -> None:
+    """Run a package manager once no other holds its lock."""
+    deadline, holder = time.monotonic() + BUSY_WAIT_S, ""
+    while True:
+        try:
+            return _run(*argv)
+        except Refused as refused:
+            is_busy = _BUSY.search(str(refused)) or "is currently holding" in str(refused)
+            if not is_busy or time.monotonic() > deadline or hung_up.wait(BUSY_PAUSE_S):
+                raise
+            if holder != (holder := str(refused).partition("; ")[0]):
+                progress(f"waiting for another package manager ({holder})")
+
+
+@contextmanager
+def _workspace() -> Iterator[None]:
+    """Have `WORKSPACE` to oneself, empty. An interrupted delivery may still be using it."""
+    with open(f"{WORKSPACE}.lock", "w") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            progress("waiting for an earlier delivery to finish its installation")
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        shutil.rmtree(WORKSPACE, ignore_errors=True)
+        WORKSPACE.mkdir(mode=0o755)
+        try:
+            yield
+        finally:
+            shutil.rmtree(WORKSPACE, ignore_errors=True)
+
+
+def _unpack(archive: str) -> str:
+    """Unpack the source into the workspace, and return the path of its installer."""
+    (WORKSPACE / "source.tar.gz").write_bytes(base64.b64decode(archive))
+    run("tar", "--extract", f"--file={WORKSPACE}/source.tar.gz", f"--directory={WORKSPACE}")
+    return f"{WORKSPACE}/deploy/install.sh"
+
+
+def _run(*argv: str, may_abandon: bool = False) -> None:
+    """Run a program, and pass on what `install.sh` waits for. Raises Refused with its errors. With
+    `may_abandon`, it is killed when the connection ends."""
+    directory = str(WORKSPACE if WORKSPACE.is_dir() else "/var/tmp")
+    lines: deque[str] = deque(maxlen=KEPT_LINES)
+    with subprocess.Popen(
+        argv,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        cwd=directory,
+        env={**os.environ, **_APT_VARIABLES, "TMPDIR": directory},
+        text=True,
+        errors="replace",
+        start_new_session=True,
+    ) as process:
+        if may_abandon:
+            threading.Thread(target=_kill_at_hangup, args=(process,), daemon=True).start()
+        for line in filter(None, map(str.strip, process.stdout or ())):
+            lines.append(line)
+            if line.startswith("install.sh: waiting"):
+                progress(line.removeprefix("install.sh: "))
+    if process.returncode:
+        errors = [line for line in lines if _ERROR.match(line) or _BUSY.search(line)] or list(lines)
+        raise Refused(
+            "; ".join(errors[-REASON_LINES:]) or f"{argv[0]} ended with status {process.returncode}"
+        )
+
+
+def _kill_at_hangup(process: subprocess.Popen[str]) -> None:
+    hung_up.wait()
+    if process.poll() is None:
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)

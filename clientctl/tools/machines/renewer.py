@@ -1,0 +1,121 @@
+"""Runs on a machine, as root: makes it the one that renews the certificates, or lets that one log in.
+
+`ssh.connection` sends this module to the system's Python, so it must run on Python 3.9, and import only what
+is sent too. Functions may raise Refused or OSError.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import pwd
+import shutil
+import subprocess
+from pathlib import Path
+from typing import Final
+
+from clientctl.tools.machines.host import Refused, read_text, run, write_text
+from clientctl.tools.machines.inspection import RENEWAL_RESULT, RENEWAL_UNIT, renewal
+from clientctl.tools.machines.ssh.session import login_user
+from clientctl.tools.machines.systemd import Systemd
+
+DIRECTORY: Final = Path("/etc/raftd/renewal")
+"""A certificate directory with the authorities' keys, but with no holder's."""
+HOST_KEYS: Final = "ssh-host-keys"
+"""In a machine's folder: its lines of `_KNOWN_HOSTS`."""
+RECEIVE: Final = "/opt/raftd/venv/share/raftd/renew-certificates.sh receive"
+_KEY: Final = DIRECTORY / ".ssh/key"
+_KNOWN_HOSTS: Final = DIRECTORY / ".ssh/known_hosts"
+_TRIED: Final = DIRECTORY / ".tried"
+"""The digest of the files with which a renewal has succeeded."""
+_COMMENT: Final = "raftd-renewal"
+_DROP_IN: Final = Path(f"/etc/systemd/system/{RENEWAL_UNIT}.service.d/delivered.conf")
+_SSH: Final = (
+    f"ssh -F none -i {_KEY} -o IdentitiesOnly=yes -o UserKnownHostsFile={_KNOWN_HOSTS} "
+    "-o BatchMode=yes -o ConnectTimeout=15"
+)
+_SETTINGS: Final = f"""\
+[Service]
+Environment=CERTS={DIRECTORY}
+Environment="RAFTD_SSH={_SSH}"
+ReadWritePaths={DIRECTORY}
+"""
+
+
+def create_key() -> str:
+    """Return the public SSH key with which this machine delivers renewals."""
+    DIRECTORY.mkdir(mode=0o700, exist_ok=True)
+    if not _KEY.with_suffix(".pub").exists():
+        _KEY.parent.mkdir(mode=0o700, exist_ok=True)
+        _KEY.unlink(missing_ok=True)
+        run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", _COMMENT, "-f", str(_KEY))
+    return (read_text(_KEY.with_suffix(".pub")) or "").strip()
+
+
+def authorize(key: str) -> None:
+    """Let this key deliver renewals as the user who has logged in, and do nothing else. It replaces any
+    earlier one; an empty one only removes that."""
+    user = login_user()
+    account = pwd.getpwnam(user)
+
+    def as_user(script: str, text: str = "") -> str:
+        """The user can replace these files by links, so root must not write to them."""
+        argv = ["sh", "-ec", f'cd "$0"; umask 077; {script}', account.pw_dir]
+        done = subprocess.run(
+            argv, input=text, capture_output=True, check=False, user=user, errors="surrogateescape"
+        )
+        if done.returncode:
+            raise Refused(f"cannot change the authorized keys of {user}: {' '.join(done.stderr.split())}")
+        return done.stdout
+
+    if not key and not os.path.exists(f"{account.pw_dir}/.ssh/authorized_keys"):
+        return
+    lines = as_user("[ ! -e .ssh/authorized_keys ] || cat .ssh/authorized_keys").splitlines()
+    command = RECEIVE if account.pw_uid == 0 else f"sudo -n {RECEIVE}"
+    wanted = [line for line in lines if not (line.endswith(f" {_COMMENT}") and RECEIVE in line)]
+    wanted += [f'restrict,command="{command}" {key}'] if key else []
+    if sorted(wanted) != sorted(lines):
+        replace = "mkdir -p .ssh; cd .ssh; cat >keys.$$; sync keys.$$; mv keys.$$ authorized_keys"
+        as_user(replace, "".join(f"{line}\n" for line in wanted))
+
+
+def take_over(files: dict[str, str]) -> bool:
+    """Store the directory's files, enable the timer, and renew once to see that it works. Returns False if
+    that has been done with the same files before."""
+    systemd = Systemd("")
+    digest = hashlib.sha256(json.dumps([files, _SETTINGS], sort_keys=True).encode()).hexdigest()
+    if read_text(_TRIED) == digest and renewal() == {"directory": str(DIRECTORY), "failure": ""}:
+        return False
+    _TRIED.unlink(missing_ok=True)
+    systemd.control("stop", RENEWAL_UNIT)
+    kept = {_KEY.parent.name, *(Path(name).parts[0] for name in files)}
+    for folder in DIRECTORY.iterdir():
+        if folder.is_dir() and folder.name not in kept:
+            shutil.rmtree(folder)
+    for name, text in files.items():
+        write_text(DIRECTORY / name, text, 0o600)
+    write_text(_KNOWN_HOSTS, "".join(read_text(it) or "" for it in sorted(DIRECTORY.glob(f"*/{HOST_KEYS}"))))
+    write_text(_DROP_IN, _SETTINGS)
+    systemd.control("daemon-reload")
+    systemd.control("enable", "--now", f"{RENEWAL_UNIT}.timer")
+    try:
+        systemd.control("start", RENEWAL_UNIT)
+    except Refused:
+        raise Refused(f"its first renewal has failed: {systemd.last_words(RENEWAL_UNIT)}") from None
+    write_text(_TRIED, digest)
+    return True
+
+
+def resign() -> bool:
+    """Stop renewing, and delete the authorities' keys. Returns False if this machine has none."""
+    if not DIRECTORY.exists():
+        return False
+    systemd = Systemd("")
+    systemd.control("disable", "--now", f"{RENEWAL_UNIT}.timer")
+    systemd.control("stop", RENEWAL_UNIT)
+    _DROP_IN.unlink(missing_ok=True)
+    RENEWAL_RESULT.unlink(missing_ok=True)
+    systemd.control("daemon-reload")
+    shutil.rmtree(DIRECTORY)
+    return True

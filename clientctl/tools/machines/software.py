@@ -1,0 +1,83 @@
+"""The software that `deliver` installs: the source of a checkout, or a Debian package."""
+
+import hashlib
+import io
+import json
+import tarfile
+from contextlib import suppress
+from dataclasses import dataclass
+from importlib import metadata
+from pathlib import Path
+from typing import Final
+from urllib.parse import unquote, urlsplit
+
+from clientctl.tools.certificates.authority import CertificatesRefused
+
+SOURCES: Final = (
+    *("proto", "raftd", "proxyd", "clientctl", "bench", "deploy", "docs"),
+    *("setup.cfg", "setup.py", "pyproject.toml", "README.md", "LICENSE"),
+)
+"""What `install.sh` takes from a checkout."""
+BYTES_MAX: Final = 256 * 1024 * 1024
+_DEBIAN_PACKAGE: Final = b"!<arch>\ndebian-binary"
+_INSTALLER: Final = "deploy/install.sh"
+
+
+@dataclass(frozen=True)
+class Software:
+    """`content` is a package, or a compressed tar archive of a checkout. Equal software has one `digest`."""
+
+    path: Path
+    is_package: bool
+    content: bytes
+    digest: str
+
+
+def read_software(path: Path | None) -> Software:
+    """Read the checkout or package at `path`, by default the checkout from which this program was installed.
+    Raises CertificatesRefused or OSError."""
+    path = path or _own_checkout()
+    if (path / _INSTALLER).is_file():
+        return _packed(path)
+    if not path.is_dir() and path.stat().st_size <= BYTES_MAX:
+        content = path.read_bytes()
+        if content.startswith(_DEBIAN_PACKAGE):
+            return Software(path, True, content, hashlib.sha256(content).hexdigest())
+    raise CertificatesRefused(f"--software {path}: give a checkout of raftd, or its Debian package")
+
+
+def _own_checkout() -> Path:
+    candidates = [Path(__file__).resolve().parents[3]]
+    with suppress(metadata.PackageNotFoundError, ValueError, KeyError):
+        origin = urlsplit(
+            json.loads(metadata.distribution("raftd").read_text("direct_url.json") or "")["url"]
+        )
+        candidates += [Path(unquote(origin.path))] if origin.scheme == "file" else []
+    for candidate in candidates:
+        if (candidate / _INSTALLER).is_file():
+            return candidate
+    raise CertificatesRefused("give --software, with a checkout of raftd or its Debian package")
+
+
+def _packed(checkout: Path) -> Software:
+    tops = [checkout / name for name in SOURCES]
+    files = sorted(path for top in tops for path in (top, *top.rglob("*")) if _is_source(path, checkout))
+    if sum(path.stat().st_size for path in files) > BYTES_MAX:
+        raise CertificatesRefused(f"{checkout} has more than {BYTES_MAX >> 20} MiB of source; clean it")
+    digest, packed = hashlib.sha256(), io.BytesIO()
+    with tarfile.open(fileobj=packed, mode="w:gz", compresslevel=6) as archive:
+        for path in files:
+            content = path.read_bytes()
+            if b"\0" not in content:  # git's autocrlf may have converted it
+                content = content.replace(b"\r\n", b"\n")
+            member = tarfile.TarInfo(path.relative_to(checkout).as_posix())
+            member.size, member.mode = len(content), 0o755 if content.startswith(b"#!") else 0o644
+            archive.addfile(member, io.BytesIO(content))
+            digest.update(f"{member.name}\0{member.size}\0".encode() + content)
+    return Software(checkout, False, packed.getvalue(), digest.hexdigest())
+
+
+def _is_source(path: Path, checkout: Path) -> bool:
+    """Keys are left out in case somebody keeps the certificates' directory among the sources."""
+    is_hidden = any(part.startswith((".", "__pycache__")) for part in path.relative_to(checkout).parts)
+    return path.is_file() and not is_hidden and path.suffix not in (".so", ".key", ".pem", ".p12", ".env")

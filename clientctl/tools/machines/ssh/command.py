@@ -1,0 +1,108 @@
+"""The command line of ssh, and the explanation of its failures."""
+
+import os
+import pwd
+import re
+import shlex
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+from clientctl.tools.machines.host import Refused
+
+CONNECT_TIMEOUT_S: Final = 15
+EXPLANATION_LINES: Final = 6
+_OVERRIDES: Final = f"""\
+ConnectTimeout {CONNECT_TIMEOUT_S}
+ServerAliveInterval 15
+LogLevel INFO
+ControlMaster no
+RemoteCommand none
+RequestTTY no
+PermitLocalCommand no
+ClearAllForwardings yes
+ForwardAgent no
+ForwardX11 no
+VisualHostKey no
+"""
+"""These precede the person's configuration. Unlike options on the command line, they reach jump hosts too."""
+AS_ROOT: Final = 'as=; [ "$(id -u)" = 0 ] || as="sudo -n"; exec $as'
+"""Precedes a command for `sh`. Only the machine knows the user, whom ~/.ssh/config may name."""
+UNKNOWN_HOST_KEY: Final = "Host key verification failed"
+CHANGED_HOST_KEY: Final = "REMOTE HOST IDENTIFICATION HAS CHANGED"
+_REMEDIES: Final = (
+    (CHANGED_HOST_KEY, "if the machine has been replaced, delete its old host key with `ssh-keygen -R`"),
+    (UNKNOWN_HOST_KEY, "run this in a terminal to confirm the host key, or first run `ssh {destination}`"),
+    ('Please login as the user "([^"]+)"', "run `clientctl setup --ssh-user {0}`"),
+    ('Load key "(.+)": bad permissions', "run `chmod 600 {0}`"),
+    ("Too many authentication failures", "name the right key with `clientctl setup --ssh-key FILE`"),
+    ("System is booting up", "try again when it has booted"),
+    ("^tar: ", "it accepts only renewals with this SSH key; use one that is not restricted"),
+    ("sudo: .*not found|^sudo(-rs)?: ", "give the user sudo without a password, or log in as root"),
+    ("python3: .*not found", "install python3 there"),
+    ("closed by UNKNOWN port", "the jump host is not reached, or does not reach the machine"),
+    (r"Permission denied \(", "check `clientctl setup --ssh-user USER --ssh-key FILE`"),
+    ("timed out|No route to host", "check the address, and allow SSH in the security group or firewall"),
+    ("Connection refused", "check that sshd runs there, and that no firewall rejects or limits connections"),
+)
+"""Patterns in what ssh, sudo or the login have printed. The first that matches gives the remedy."""
+_NOISE: Final = re.compile(
+    "sudo: unable to resolve host|Warning: Permanently added|"
+    "IT IS POSSIBLE|Someone could be|It is also possible|Please contact your"
+)
+
+
+class SshCommand:
+    """Builds command lines that take the person's hosts, users, keys and jump hosts, and none of their
+    settings for interactive use. The variable RAFTD_SSH replaces the program and all its options."""
+
+    def __init__(self, configuration: Path, key: str) -> None:
+        self._configuration = configuration
+        self._key = key
+
+    def argv(self, destination: str, script: str, *, may_prompt: bool = False) -> list[str]:
+        """Return the command line that runs `script` in `sh` on a machine. Raises Refused."""
+        try:
+            program = shlex.split(os.environ.get("RAFTD_SSH", "")) or self._ssh(may_prompt=may_prompt)
+        except ValueError as error:
+            raise Refused(f"RAFTD_SSH: {error}") from None
+        return [*program, "--", destination, f"sh -c {shlex.quote(script)}"]
+
+    def hint(self, destination: str, *options: str) -> str:
+        """Return the command with which a person logs in to a machine."""
+        return shlex.join(["ssh", *(["-i", self._key] if self._key else []), *options, destination])
+
+    def _ssh(self, *, may_prompt: bool) -> list[str]:
+        key = ["-i", self._key, "-o", "IdentitiesOnly=yes"] if self._key else []
+        batch_mode = f"BatchMode={'no' if may_prompt else 'yes'}"
+        return ["ssh", "-F", str(self._configuration), "-o", "ControlPath=none", "-o", batch_mode, *key]
+
+
+@contextmanager
+def ssh_command(key: str = "") -> Iterator[SshCommand]:
+    """`key` is the path of a private key, or empty for ssh's own choice."""
+    try:
+        home = pwd.getpwuid(os.getuid()).pw_dir  # as ssh does, whatever HOME says
+    except KeyError:
+        home = "~"
+    with TemporaryDirectory(prefix="raftd-ssh-") as directory:
+        configuration = Path(directory, "config")
+        configuration.write_text(f'{_OVERRIDES}Include "{home}/.ssh/config"\nInclude /etc/ssh/ssh_config\n')
+        yield SshCommand(configuration, key)
+
+
+def explain(destination: str, status: int | None, printed: Iterable[str]) -> str:
+    """Return one line about a failed login: what was printed, and the remedy if it is known. `status` is None
+    if ssh was still waiting."""
+    stripped = (line.strip("@ \t\r\n") for line in printed)
+    lines = list(dict.fromkeys(line for line in stripped if line and not _NOISE.match(line)))
+    # ssh often gives the cause first, and ends with a line that says nothing.
+    said = "; ".join(line.rstrip(".") for line in lines[-EXPLANATION_LINES:])
+    for pattern, remedy in _REMEDIES:
+        if found := re.search(pattern, "\n".join(lines), re.MULTILINE):
+            return f"{said}; {remedy.format(*found.groups(), destination=destination)}"
+    if status is None:
+        return "; ".join(filter(None, (said, f"{destination} did not answer")))
+    return said or f"{destination} did not answer; ssh exited with status {status}"

@@ -1,0 +1,217 @@
+"""One SSH connection to a machine. `session` runs at its other end, and describes the messages."""
+
+import base64
+import json
+import os
+import queue
+import socket
+import subprocess
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from importlib import resources
+from itertools import count
+from typing import IO, Any, Final
+
+from clientctl.tools.machines.host import Refused
+from clientctl.tools.machines.ssh import session
+from clientctl.tools.machines.ssh.command import AS_ROOT, SshCommand, explain
+
+LOGIN_TIMEOUT_S: Final = 60.0
+"""ssh itself gives up much earlier on a machine that does not answer at all."""
+PROMPT_TIMEOUT_S: Final = 10 * 60.0
+REQUEST_TIMEOUT_S: Final = 2 * 60.0
+EXIT_TIMEOUT_S: Final = 1.0
+STILL_RUNNING_S: Final = 30.0
+"""A call that has reported progress, and then is silent for this long, reports it again."""
+PRINTED_LINES: Final = 50
+SESSION_MODULES: Final = tuple(
+    f"machines/{name}" for name in ("host", "systemd", "ssh/session", "inspection", "installer", "renewer")
+)
+"""The modules whose functions can be called on a machine, in the order of their imports."""
+_BOOTSTRAP: Final = "import sys; exec(eval(sys.stdin.buffer.readline()))"
+_SCRIPT: Final = f'{AS_ROOT} python3 -I -c "{_BOOTSTRAP}" "$(id -un)" "$SSH_CONNECTION"'
+_LOADER: Final = """
+import sys, types
+for name, source in {modules!a}:
+    module = sys.modules[name] = types.ModuleType(name)
+    exec(compile(source, name, "exec"), vars(module))
+"""
+_Message = dict[str, Any]
+
+
+def loader_of(paths: Iterable[str]) -> str:
+    """Return a program that loads these modules of `clientctl.tools`, whichever release a machine has. Its
+    variable `module` is the last of them."""
+    tools = resources.files("clientctl.tools")
+    modules = [
+        (f"clientctl.tools.{path.replace('/', '.')}", tools.joinpath(f"{path}.py").read_text("utf-8"))
+        for path in paths
+    ]
+    return _LOADER.format(modules=modules)
+
+
+class Connection:
+    """Starts ssh; call `log_in` next. Any thread may use it. All methods but `close` may raise Refused.
+
+    With `may_prompt`, ssh may ask for a passphrase, or for the confirmation of a host key.
+    """
+
+    def __init__(self, ssh: SshCommand, destination: str, *, may_prompt: bool = False) -> None:
+        self.destination = destination
+        self.printed: deque[str] = deque(maxlen=PRINTED_LINES)
+        """The last lines that ssh and the login have printed."""
+        self._may_prompt = may_prompt
+        self._numbers = count(1)
+        self._replies: dict[int, queue.SimpleQueue[_Message]] = {0: queue.SimpleQueue()}
+        self._tunnels: dict[int, socket.socket] = {}
+        self._writing = threading.Lock()
+        self._failure = ""
+        # BatchMode does not reach a jump host's ssh, but that cannot prompt without a terminal either.
+        variables = None if may_prompt else {**os.environ, "SSH_ASKPASS_REQUIRE": "never"}
+        try:
+            self._ssh = subprocess.Popen(
+                ssh.argv(destination, _SCRIPT, may_prompt=may_prompt),
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.PIPE,
+                env=variables,
+                start_new_session=not may_prompt,
+            )
+        except OSError as error:
+            raise Refused(f"cannot run ssh: {error}") from None
+        self._error_reader = _start(self._read_errors)
+        self._reply_reader = _start(self._read_replies)
+
+    def log_in(self) -> None:
+        """Wait until the machine takes requests."""
+        program = ascii(f"{loader_of(SESSION_MODULES)}sys.modules[{session.__name__!r}].serve()\n")
+        # In a thread, because ssh reads nothing until it has logged in.
+        _start(lambda: self._write(program))
+        try:
+            reply = self._replies[0].get(timeout=PROMPT_TIMEOUT_S if self._may_prompt else LOGIN_TIMEOUT_S)
+        except queue.Empty:
+            reply = {"error": explain(self.destination, None, list(self.printed))}
+        if "error" in reply:
+            self.close()
+            raise Refused(reply["error"])
+
+    def call(
+        self,
+        function: Callable[..., object],
+        *,
+        timeout_s: float = REQUEST_TIMEOUT_S,
+        progress: Callable[[str], None] = lambda _: None,
+        **arguments: object,
+    ) -> Any:
+        """Call a function of `SESSION_MODULES` on the machine, as root, and return its result."""
+        request = {"call": f"{function.__module__}:{function.__name__}", "arguments": arguments}
+        return self._ask(next(self._numbers), request, timeout_s, progress)
+
+    def tunnel(self, host: str, port: int) -> socket.socket:
+        """Return a socket that the machine has connected to this address."""
+        number, (ours, theirs) = next(self._numbers), socket.socketpair()
+        ours.settimeout(session.TUNNEL_TIMEOUT_S)
+        self._tunnels[number] = ours
+
+        def relay() -> None:
+            with ours:
+                session.pump(ours, lambda text: self._write(json.dumps({"id": number, "data": text})))
+                del self._tunnels[number]
+
+        try:
+            self._ask(number, {"connect": [host, port]}, REQUEST_TIMEOUT_S, lambda _: None)
+        except Refused:
+            theirs.close()
+            raise
+        finally:
+            _start(relay)
+        return theirs
+
+    def close(self) -> None:
+        """End ssh, and with it the waits for replies. The machine still finishes what it has begun."""
+        self._ssh.terminate()
+        _start(self._end_input)  # RAFTD_SSH may be a script, whose children outlive it
+        self._reply_reader.join(2 * EXIT_TIMEOUT_S)
+
+    def _ask(self, number: int, request: _Message, timeout_s: float, progress: Callable[[str], None]) -> Any:
+        replies = self._replies[number] = queue.SimpleQueue()
+        began_at, activity = time.monotonic(), ""
+        try:
+            if self._failure:
+                raise Refused(self._failure)
+            self._write(json.dumps({"id": number, **request}))
+            while (elapsed_s := time.monotonic() - began_at) < timeout_s:
+                try:
+                    reply = replies.get(timeout=min(STILL_RUNNING_S, timeout_s - elapsed_s))
+                except queue.Empty:
+                    if activity:
+                        progress(f"{activity} ({time.monotonic() - began_at:.0f} s so far)")
+                    continue
+                if "error" in reply:
+                    raise Refused(reply["error"])
+                if "result" in reply:
+                    return reply["result"]
+                progress(activity := reply["progress"])
+        finally:
+            del self._replies[number]
+        raise Refused(f"{self.destination} did not answer within {timeout_s:g} s")
+
+    def _write(self, line: str) -> None:
+        with self._writing, suppress(OSError, ValueError):  # `_read_replies` reports why ssh has ended
+            _pipe(self._ssh.stdin).write(f"{line}\n".encode())
+            _pipe(self._ssh.stdin).flush()
+
+    def _end_input(self) -> None:
+        with self._writing, suppress(OSError):
+            _pipe(self._ssh.stdin).close()
+
+    def _read_errors(self) -> None:
+        with _pipe(self._ssh.stderr) as errors:
+            for line in errors:
+                self.printed.append(line.decode(errors="replace"))
+                if line.startswith(b"tar: "):  # the forced command of a renewal's key, which reads to the end
+                    self._end_input()
+
+    def _read_replies(self) -> None:
+        has_logged_in = False
+        with _pipe(self._ssh.stdout) as output:
+            for line in output:
+                noise, mark, text = line.partition(session.MARK)
+                if noise:
+                    self.printed.append(noise.decode(errors="replace"))
+                if mark:
+                    has_logged_in = True
+                    with suppress(ValueError):  # the last line of a connection that was cut
+                        self._take(json.loads(text))
+        self._error_reader.join(EXIT_TIMEOUT_S)
+        with suppress(subprocess.TimeoutExpired):
+            self._ssh.wait(EXIT_TIMEOUT_S)
+        self._ssh.kill()
+        reason = explain(self.destination, self._ssh.wait(), list(self.printed))
+        self._failure = f"the SSH connection was lost: {reason}" if has_logged_in else reason
+        self._end_input()
+        for replies in list(self._replies.values()):
+            replies.put({"error": self._failure})
+        for tunnel in list(self._tunnels.values()):
+            session.deliver(tunnel, b"")
+
+    def _take(self, reply: _Message) -> None:
+        if "data" not in reply:
+            if replies := self._replies.get(reply["id"]):
+                replies.put(reply)
+        elif tunnel := self._tunnels.get(reply["id"]):
+            session.deliver(tunnel, base64.b64decode(reply["data"]))
+
+
+def _start(function: Callable[[], None]) -> threading.Thread:
+    thread = threading.Thread(target=function, daemon=True)
+    thread.start()
+    return thread
+
+
+def _pipe(pipe: IO[bytes] | None) -> IO[bytes]:
+    assert pipe is not None
+    return pipe

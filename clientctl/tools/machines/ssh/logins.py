@@ -1,0 +1,127 @@
+"""The SSH connections of one run, and gRPC connections to the cluster through them."""
+
+import os
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractAsyncContextManager, contextmanager
+from typing import Final, TypeVar
+
+import trio
+
+from clientctl.connection.link import Dial, Link
+from clientctl.tls import Credentials, Tls
+from clientctl.tools.machines.description import Machine, canonical
+from clientctl.tools.machines.host import Refused
+from clientctl.tools.machines.ssh.command import CHANGED_HOST_KEY, UNKNOWN_HOST_KEY, SshCommand, ssh_command
+from clientctl.tools.machines.ssh.connection import Connection
+from raftd.shared.tls.identity import Role
+from raftd.shared.transport.client.channel import connect
+from raftd.shared.transport.options import CLIENT_OPTIONS
+
+PARALLEL_MACHINES: Final = 32
+
+_Item = TypeVar("_Item")
+_Result = TypeVar("_Result")
+
+
+class Logins:
+    """`progress` gets what ssh says about host keys that it has accepted."""
+
+    def __init__(self, ssh: SshCommand, progress: Callable[[str], None]) -> None:
+        self.ssh = ssh
+        self._progress = progress
+        self._connections: dict[str, Connection] = {}
+        self._failures: dict[str, str] = {}
+        self._servers: list[Machine] = []
+
+    def open(self, machines: Iterable[Machine]) -> None:
+        """Log in to all machines at once. Those for which ssh must ask the person follow one at a time."""
+        with_ssh = [machine for machine in machines if machine.ssh]
+        self._servers += [machine for machine in with_ssh if machine.role is not Role.CLIENT]
+        tried = self._connections.keys() | self._failures.keys()
+        destinations = [it for it in dict.fromkeys(machine.ssh for machine in with_ssh) if it not in tried]
+        self.each(self._log_in, destinations)
+        for destination in destinations:
+            if _needs_prompt(self._failures.get(destination, "")) and _has_terminal():
+                del self._failures[destination]
+                self._log_in(destination, may_prompt=True)
+
+    def to(self, machine: Machine) -> Connection:
+        """Return the connection to a machine that was given to `open`. Raises Refused if there is none."""
+        if machine.ssh in self._failures:
+            raise Refused(self._failures[machine.ssh])
+        return self._connections[machine.ssh]
+
+    def each(self, function: Callable[[_Item], _Result], items: Iterable[_Item]) -> list[_Result]:
+        """Call a function for all items at once, and return the results."""
+        with ThreadPoolExecutor(PARALLEL_MACHINES) as pool:
+            try:
+                return list(pool.map(function, items))
+            except KeyboardInterrupt:
+                self.close()  # or the pool would wait for the machines
+                raise
+
+    def dialling(self, tls: Tls) -> Dial:
+        """Return a dial function that reaches the cluster's ports from its own machines, or directly if no
+        server has SSH. Raises ValueError for invalid files."""
+        credentials = Credentials(tls).present
+
+        def dial(address: str) -> AbstractAsyncContextManager[Link]:
+            options = CLIENT_OPTIONS._replace(tunnel=self._tunnel if self._gateways() else None)
+            return connect(address, credentials=credentials, options=options, isolated=True)
+
+        return dial
+
+    def close(self) -> None:
+        for connection in list(self._connections.values()):
+            connection.close()
+
+    def _log_in(self, destination: str, *, may_prompt: bool = False) -> None:
+        try:
+            connection = self._connections[destination] = Connection(
+                self.ssh, destination, may_prompt=may_prompt
+            )
+            connection.log_in()
+        except Refused as refused:
+            self._failures[destination] = str(refused)
+            return
+        for line in list(connection.printed):
+            if line.startswith("Warning: Permanently added"):
+                self._progress(line.strip())
+
+    def _gateways(self) -> list[Machine]:
+        return [server for server in self._servers if server.ssh not in self._failures]
+
+    async def _tunnel(self, host: str, port: int) -> trio.SocketStream:
+        """Connect from the server itself if possible, so that no firewall is in the way."""
+        gateway = min(self._gateways(), key=lambda server: canonical(server.hosts[0]) != canonical(host))
+        try:
+            made = await trio.to_thread.run_sync(self.to(gateway).tunnel, host, port, abandon_on_cancel=True)
+        except Refused as refused:
+            raise OSError(str(refused)) from None
+        return trio.SocketStream(trio.socket.from_stdlib_socket(made))
+
+
+@contextmanager
+def logins(key: str, progress: Callable[[str], None]) -> Iterator[Logins]:
+    """`key` is the path of the SSH key, or empty. Leaving the context ends all connections."""
+    with ssh_command(key) as ssh:
+        made = Logins(ssh, progress)
+        try:
+            yield made
+        finally:
+            made.close()
+
+
+def _needs_prompt(failure: str) -> bool:
+    """True for an unknown host key, and for a key that may have a passphrase."""
+    is_changed = CHANGED_HOST_KEY in failure or "has changed and you have requested" in failure
+    return not is_changed and (UNKNOWN_HOST_KEY in failure or "Permission denied (" in failure)
+
+
+def _has_terminal() -> bool:
+    try:
+        os.close(os.open(os.ctermid(), os.O_RDONLY))
+    except OSError:
+        return False
+    return True

@@ -1,0 +1,57 @@
+"""Creates the first users of a cluster, and turns authentication on."""
+
+from collections.abc import Sequence
+from typing import Any
+
+import trio
+from google.protobuf.message_factory import GetMessageClass
+
+from clientctl.connection.administration import Administration
+from clientctl.errors import InvalidRequest, KeyValueError
+from clientctl.tools.certificates.issuing import OPERATOR
+from clientctl.tools.members.reconciliation import POLL_S, Blocked
+from clientctl.user import AUTH
+from raftd.shared import errors
+from raftd.shared.etcd.key_ranges import prefix_end
+
+
+async def enable_auth(client: Administration, names: Sequence[str], timeout_s: float) -> list[str]:
+    """Give each name a user who may read and write the keys below NAME/, unless it has one with a role. All
+    sign in by their certificates. Returns what has changed. Raises Blocked."""
+    deadline, changes = trio.current_time() + timeout_s, list[str]()
+    while True:
+        try:
+            await _complete(client, names, changes)
+            return changes
+        except KeyValueError as error:
+            if isinstance(error, InvalidRequest) or trio.current_time() >= deadline:
+                raise Blocked(f"cannot create the users: {error}") from None
+        await trio.sleep(POLL_S)
+
+
+async def _complete(client: Administration, names: Sequence[str], changes: list[str]) -> None:
+    """Each user gets its role last, so one without is taken to be left over from an interruption."""
+
+    async def call(method: str, **fields: object) -> Any:
+        try:
+            return await client.call_once(AUTH[method], GetMessageClass(AUTH[method].input_type)(**fields))
+        except KeyValueError as error:
+            if not (errors.USER_EXISTS.matches(error) or errors.ROLE_EXISTS.matches(error)):
+                raise
+            return None
+
+    existing = (await call("UserList")).users
+    for name in (OPERATOR, *names):
+        if name in existing and (await call("UserGet", name=name)).roles:
+            continue
+        await call("RoleAdd", name=name)
+        if name != OPERATOR:
+            prefix = f"{name}/".encode()
+            permission = {"permType": "READWRITE", "key": prefix, "range_end": prefix_end(prefix)}
+            await call("RoleGrantPermission", name=name, perm=permission)
+        await call("UserAdd", name=name, options={"no_password": True})
+        await call("UserGrantRole", user=name, role=name)
+        changes.append(f"created the user {name}{'' if name == OPERATOR else f' for the keys below {name}/'}")
+    if not (await call("AuthStatus")).enabled:
+        await call("AuthEnable")
+        changes.append("enabled authentication")

@@ -1,0 +1,83 @@
+"""The connection to a machine, through a stand-in for ssh. `tests/machines` has the real one."""
+
+import ast
+import socket
+from contextlib import closing
+from importlib import resources
+
+import pytest
+
+from clientctl.tools.machines import inspection
+from clientctl.tools.machines.host import Refused
+from clientctl.tools.machines.ssh import session
+from clientctl.tools.machines.ssh.command import ssh_command
+from clientctl.tools.machines.ssh.connection import SESSION_MODULES, Connection
+from tests.support.waiting import BOUND_S
+
+
+@pytest.mark.parametrize(
+    ("script", "words"),
+    [
+        ("echo Connection refused >&2; exit 255", "^Connection refused; check that sshd runs"),
+        ("echo cause >&2; echo Disconnected >&2; exit 255", "^cause; Disconnected$"),
+        ("echo sudo: unable to resolve host a >&2; echo cause; exit 1", "^cause$"),
+        ("echo sh: exec: python3: not found >&2; exit 127", "install python3 there"),
+        ("exec tar --list", "accepts only renewals"),
+        ("exit 0", "there did not answer; ssh exited with status 0"),
+    ],
+)
+def test_a_failed_login_is_explained(monkeypatch, script, words):
+    monkeypatch.setenv("RAFTD_SSH", f"sh -c '{script}'")
+    with ssh_command() as ssh, closing(Connection(ssh, "there")) as made, pytest.raises(Refused, match=words):
+        made.log_in()
+
+
+def test_a_call_that_fails_leaves_the_connection_usable(connection):
+    with pytest.raises(Refused, match="No such file"):
+        connection.call(session.run_program, argv=["/nowhere"], text="")
+    with pytest.raises(Refused, match="TypeError"):
+        connection.call(session.run_program)
+    text = "ä\x1eraftd {}\n" * 100_000
+    assert connection.call(session.run_program, argv=["cat"], text=text)["output"] == text
+
+
+def test_a_lost_connection_ends_its_calls(connection):
+    for _ in range(2):
+        with pytest.raises(Refused, match="connection was lost"):
+            connection.call(session.run_program, argv=["sh", "-c", "kill -9 $PPID"], text="")
+
+
+def test_a_tunnel_carries_both_directions_and_its_end(connection):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        address = server.getsockname()
+        with connection.tunnel(*address) as near, server.accept()[0] as far:
+            for sender, receiver in ((near, far), (far, near)):
+                receiver.settimeout(BOUND_S)
+                sender.sendall(b"\0\n")
+                assert receiver.recv(2, socket.MSG_WAITALL) == b"\0\n"
+            far.close()
+            assert near.recv(1) == b""
+    with socket.socket() as bound:
+        bound.bind(("127.0.0.1", 0))
+        with pytest.raises(Refused, match="Connection refused"):
+            connection.tunnel(*bound.getsockname())
+
+
+def test_a_taken_port_is_told_from_a_free_one(connection):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        port = server.getsockname()[1]
+        (problem,) = connection.call(inspection.listen, host="127.0.0.1", ports=[0, port])
+        assert problem.startswith(f"port {port} is in use by ")
+        assert connection.call(inspection.probe, targets=[("127.0.0.1", port)]) == [inspection.OPEN]
+
+
+@pytest.mark.parametrize("path", SESSION_MODULES)
+def test_what_is_sent_to_the_systems_python_needs_only_what_was_sent_before(path):
+    """Amazon Linux 2023 has Python 3.9."""
+    source = resources.files("clientctl.tools").joinpath(f"{path}.py").read_text("utf-8")
+    tree = ast.parse(source, feature_version=(3, 9))
+    imported = {node.module for node in ast.walk(tree) if isinstance(node, ast.ImportFrom)}
+    earlier = SESSION_MODULES[: SESSION_MODULES.index(path)]
+    own = {name for name in imported if name.startswith(("clientctl", "raftd"))}
+    assert own <= {f"clientctl.tools.{it.replace('/', '.')}" for it in earlier}
+    assert "__future__" in imported or " | None" not in source
