@@ -50,6 +50,7 @@ nav:
       - nginx: guides/nginx.md
   - Run:
       - Operation: guides/operate.md
+      - Measuring: guides/measure.md
       - Misbehaving clients: guides/misbehaving-clients.md
       - Security: guides/security.md
       - Backup: guides/backup.md

@@ -19,6 +19,7 @@ import trio
 
 from bench.clusters import process
 from bench.clusters.layout import LayoutRefused, open_layout, plan
+from bench.clusters.patience import fail_after_idle
 from bench.clusters.readiness import until_healthy, until_leader_known
 from bench.clusters.records import (
     ClusterRecord,
@@ -94,16 +95,18 @@ class Launcher:
 
     async def _wait_until_all_serve(self) -> None:
         dial = dialling(self._planned.tls)
-        with trio.move_on_after(START_TIMEOUT_S) as scope:
-            async with trio.open_nursery() as nursery:
-                for node in self._planned.nodes:
-                    nursery.start_soon(self._until_serves, node, dial)
-                for proxy in self._planned.proxies:
-                    nursery.start_soon(until_healthy, proxy.client_url, dial)
-        if scope.cancelled_caught:
+        try:
+            with fail_after_idle(START_TIMEOUT_S):
+                async with trio.open_nursery() as nursery:
+                    for node in self._planned.nodes:
+                        nursery.start_soon(self._until_serves, node, dial)
+                    for proxy in self._planned.proxies:
+                        nursery.start_soon(until_healthy, proxy.client_url, dial)
+        except trio.TooSlowError:
             raise LaunchFailed(
-                f"not all servers are ready after {START_TIMEOUT_S:.0f} s; the logs are in {self._directory}"
-            )
+                f"not all servers are ready, after idling for {START_TIMEOUT_S:.0f} s; the logs are in "
+                f"{self._directory}"
+            ) from None
 
     async def _until_serves(self, node: NodeRecord, dial: Dial) -> None:
         with self._waits[node.name]:

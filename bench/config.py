@@ -92,6 +92,35 @@ FAILOVER_POLL_S: Final = 0.02
 HISTORY_READERS: Final = 8
 TRIALS_MAX: Final = 10_000
 
+OBSERVATION_WAIT_S: Final = 600.0
+"""How long a person may take to fail the leader of a running cluster, or to bring it back."""
+OBSERVATION_POLL_S: Final = 0.5
+OVER_SSH_TRIALS: Final = 3
+OVER_SSH_S: Final = 3600.0
+"""Timeout of a run on another machine, besides its trials."""
+
+PREFIX_BYTES_MAX: Final = 80
+"""Keys stay below 128 bytes, whose length the generator encodes in one byte."""
+CLEANUP_S: Final = 30.0
+CLEANUP_PAUSE_S: Final = 0.2
+SPACE_SHARE: Final = 0.5
+"""A run writes at most this fraction of the space that the fullest member has left."""
+SPACE_PER_BYTE: Final = 2
+SPACE_PER_PUT_BYTES: Final = 200
+"""With half-filled pages and the indexes, a put takes this multiple of its size, and this much more."""
+ETCD_QUOTA_BYTES: Final = 2 << 30
+"""etcd's default. Only its newest releases report their quota."""
+UNKNOWN_HEADROOM_BYTES: Final = 256 << 20
+"""What is assumed of servers that do not tell this user their size."""
+
+MEASURE_STEP_S: Final = 5.0
+MEASURE_WARMUP_S: Final = 1.0
+MEASURE_LIGHT_RATE: Final = 100.0
+MEASURE_CLIENTS: Final = (1, 8, 64, 256, 1024)
+MEASURE_KEYS: Final = 1000
+MEASURE_CLIENTS_PER_PROCESS: Final = 32
+MEASURE_PROCESSES_MAX: Final = 8
+
 CLUSTER_START_S: Final = 60.0
 CLUSTER_STOP_S: Final = 10.0
 STATUS_TIMEOUT_S: Final = 1.0

@@ -22,6 +22,7 @@ import click
 import trio
 
 from bench.clusters import process, programs
+from bench.clusters.patience import fail_after_idle
 from bench.clusters.readiness import until_leader_known
 from bench.clusters.records import ClusterRecord, NodeRecord, read_record, record_path, replace_pid
 from bench.flags import first_error
@@ -36,6 +37,7 @@ MEASURE_S = 2.0
 CLIENTS = (1, 64)
 INTERRUPTED = 130
 VALUE = b"v" * 256
+_PATIENT = ("--timeout", f"{STEP_BOUND_S:g}s", "--dial-timeout", f"{STEP_BOUND_S:g}s")
 
 
 class DemonstrationFailed(Exception):
@@ -56,8 +58,8 @@ def say(line: str) -> None:
 async def clientctl(endpoint: str, *arguments: str) -> str:
     """Run clientctl as a user would, echo the command and its output, and return the output."""
     say(click.style("$ clientctl " + " ".join(arguments), fg="cyan"))
-    command = [*programs.command("clientctl", "--endpoints", endpoint, *arguments)]
-    with trio.fail_after(STEP_BOUND_S):
+    command = [*programs.command("clientctl", "--endpoints", endpoint, *_PATIENT, *arguments)]
+    with fail_after_idle(STEP_BOUND_S):
         done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
     if done.returncode != 0:
         raise DemonstrationFailed(f"clientctl ended with {done.returncode}: {done.stderr.decode().strip()}")
@@ -92,7 +94,7 @@ async def running_cluster(directory: Path) -> AsyncIterator[RunningCluster]:
     launcher = process.start([*command, "--data-dir", str(directory / "cluster")], log)
     restarted: list[subprocess.Popen[bytes]] = []
     try:
-        with trio.fail_after(START_BOUND_S):
+        with fail_after_idle(START_BOUND_S):
             while launcher.poll() is None:
                 if record_path(directory / "cluster").exists():
                     break
@@ -126,7 +128,7 @@ async def statuses(client: Client, record: ClusterRecord) -> dict[str, StatusRes
 
 
 async def leader_of(client: Client, record: ClusterRecord) -> NodeRecord:
-    with trio.fail_after(STEP_BOUND_S):
+    with fail_after_idle(STEP_BOUND_S):
         while True:
             for name, status in (await statuses(client, record)).items():
                 if status.leader and status.leader == status.header.member_id:
@@ -167,7 +169,7 @@ class Load:
     async def until_more(self, puts: int) -> None:
         """Wait until `puts` more puts are acknowledged."""
         wanted = len(self.times) + puts
-        with trio.fail_after(STEP_BOUND_S):
+        with fail_after_idle(STEP_BOUND_S):
             while len(self.times) < wanted:
                 await self.more.wait()
 
@@ -288,7 +290,7 @@ async def kill_the_leader(cluster: RunningCluster, client: Client, load: Load) -
 
     step(f"{leader.name} comes back and catches up, while the writers continue")
     cluster.restart(leader)
-    with trio.fail_after(STEP_BOUND_S):
+    with fail_after_idle(STEP_BOUND_S):
         await until_leader_known(leader.client_url)
         while True:
             answers = await statuses(client, record)
@@ -310,7 +312,7 @@ async def bring_a_folder_back(client: Client, proxy: str, directory: Path) -> No
         [sys.executable, "-m", "clientctl", "--endpoints", proxy, "backup", "run", url], log
     )
     try:
-        with trio.fail_after(STEP_BOUND_S):
+        with fail_after_idle(STEP_BOUND_S):
             while "verified" not in await trio.Path(log).read_text():
                 if uploader.poll() is not None:
                     raise DemonstrationFailed(f"the backup has ended: {await trio.Path(log).read_text()}")
@@ -335,15 +337,19 @@ async def show_figures(proxy: str, gap_ms: float) -> None:
 
 
 def run_in(directory: Path, script: Callable[[Path], Awaitable[None]]) -> None:
+    """Run the script, and remove the directory, unless the script fails and its logs are needed."""
     exit_status: str | int | None = None
     try:
         trio.run(script, directory)
     except* DemonstrationFailed as failed:
         exit_status = f"bench demo: {first_error(failed)}"
     except* trio.TooSlowError:
-        exit_status = f"bench demo: a step took longer than {STEP_BOUND_S:g} s; is this machine very busy?"
+        exit_status = f"bench demo: the servers have made no progress for {STEP_BOUND_S:g} s"
     except* KeyboardInterrupt:
         exit_status = INTERRUPTED
+    if isinstance(exit_status, str):
+        sys.exit(f"{exit_status}\nThe processes' logs are in {directory}")
+    shutil.rmtree(directory, ignore_errors=True)
     if exit_status is not None:
         sys.exit(exit_status)
 
@@ -353,9 +359,5 @@ def demo() -> None:
     """Show a cluster at work: put, get, kill the leader, keep serving, and measure."""
     # Treat SIGTERM as Ctrl-C, which Trio handles, so that everything is stopped and removed first.
     signal.signal(signal.SIGTERM, lambda number, frame: signal.raise_signal(signal.SIGINT))
-    directory = Path(tempfile.mkdtemp(prefix="raftd-demo-"))
-    try:
-        run_in(directory, demonstrate)
-    finally:
-        shutil.rmtree(directory, ignore_errors=True)
+    run_in(Path(tempfile.mkdtemp(prefix="raftd-demo-")), demonstrate)
     step("Done. Everything was stopped and removed.")

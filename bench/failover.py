@@ -23,37 +23,51 @@ from bench.clusters.netns import Partition, check_possible, network
 from bench.clusters.records import ClusterRecord
 from bench.disk import DiskRefused, measure
 from bench.flags import ROUND_TRIP_OPTION, FiniteRange, directory_option, duration, first_error
-from bench.generator.connections import open_connections
+from bench.generator.connections import NoServer, open_connections
 from bench.generator.workload import PROTOCOLS, Protocol, Workload
-from bench.results.document import heading
+from bench.live.observation import OBSERVED, Observation
+from bench.live.options import (
+    ALL,
+    SSH_OPTIONS,
+    SYNONYMS,
+    faults_over_ssh,
+    given,
+    operator_of,
+    passed_on,
+    refuse,
+)
+from bench.live.over_ssh import Order, run_over_ssh
+from bench.live.workspace import announced, below_fresh_prefix, in_workspace
+from bench.results.document import heading, write_document
 from bench.results.plots import plot_failover
 from bench.results.publish import output_options, publish
-from bench.results.tables import number
+from bench.server_options import PREFIX_OPTION, SERVER_PARAMETERS, SERVERS, take_credentials
 from bench.signals import stop_at_signal
 from bench.trials.faults import FAULTS, Fault, FaultName, Kill, Pause, Term
-from bench.trials.outages import failover_figures, notes, tables, totals
+from bench.trials.outages import failover_figures, notes, report_trial, tables, totals
 from bench.trials.probe import RoundRobin
 from bench.trials.trial import FailoverRun, Trial
+from clientctl.cli.options import combined
 from raftd.shared.process.ports import PortGuard
 
-ALL = "all"
+_OF_OWN_CLUSTER = ("nodes", "proxies", "cluster_directory", "directory", "seed", "tls", "round_trip_ms")
+_TRIALS = 30
 
 
 @click.command()
 @click.option(
     "--fault",
     "wanted",
-    type=click.Choice((*FAULTS, ALL)),
+    type=click.Choice((*FAULTS, *SYNONYMS, ALL)),
     default="kill",
     show_default=True,
-    help="all: each fault that is possible on this machine, in turn.",
+    help="stop is term, and freeze is pause. all: each fault that is possible, in turn.",
 )
 @click.option(
     "--trials",
     type=click.IntRange(1, config.TRIALS_MAX),
-    default=30,
-    show_default=True,
-    help="Failovers of each kind.",
+    help=f"Failovers of each kind. Default: {_TRIALS}; 1 if you cause them, and {config.OVER_SSH_TRIALS} "
+    "over SSH.",
 )
 @click.option("--nodes", type=click.IntRange(3, 9), default=3, show_default=True)
 @click.option("--proxies", type=click.IntRange(1, 9), default=2, show_default=True)
@@ -84,25 +98,111 @@ ALL = "all"
 @click.option("--seed", type=int, default=1, show_default=True, help="Seed for the timing of the faults.")
 @click.option("--tls", is_flag=True, help="Use TLS in its own cluster; always on for a partition.")
 @ROUND_TRIP_OPTION
+@click.option(
+    "--observe",
+    is_flag=True,
+    help="Measure a running cluster, whose leader you fail when you are asked to. "
+    "--endpoints and --prefix imply it.",
+)
+@combined(*SERVERS, PREFIX_OPTION)
+@SSH_OPTIONS
 @output_options
 def failover(
+    json_path: Path | None, markdown_path: Path | None, plot_path: Path | None, **flags: Any
+) -> None:
+    """Fail the leader repeatedly under write load, and measure each phase of the outage.
+
+    By default it starts a cluster of its own. kill is SIGKILL, term is SIGTERM, pause is SIGSTOP. partition
+    cuts off the leader's network: it needs root, and uses network namespaces that this command creates.
+
+    With --observe, it harms nothing: it writes to a running raftd or etcd, below a prefix that it deletes
+    afterwards, and waits for you to stop the leader. With --dir and --fault, it does that itself, over SSH.
+    """
+    if flags["setup_directory"] or given("observe", "prefix", "cues", *SERVER_PARAMETERS):
+        refuse("is for a cluster that bench starts itself", *_OF_OWN_CLUSTER)
+        document, failure = _of_running_cluster(flags)
+    else:
+        refuse("needs --dir", "yes")
+        flags["trials"] = flags["trials"] or _TRIALS
+        names = ("wanted", "trials", "protocol", "rate", "timeout_s", *_OF_OWN_CLUSTER)
+        document, failure = _of_own_cluster(**{name: flags[name] for name in names})
+    if flags["cues"]:  # the caller shows it
+        write_document(Path("-"), document)
+    else:
+        publish(document, partial(tables, document), notes(document), json_path, markdown_path)
+    if plot_path is not None:
+        plot_failover(document, plot_path)
+    if failure is not None:
+        raise click.ClickException(failure)
+    if document["problems"]:
+        sys.exit(1)
+
+
+def _figures(done: Mapping[str, Sequence[Trial]], planned: int, failure: str | None) -> dict[str, Any]:
+    """Return the figures of the trials of each fault. Raises ClickException if there is none."""
+    if not (every_trial := [trial for trials in done.values() for trial in trials]):
+        raise click.ClickException(failure or "interrupted before the first trial finished")
+    faults = {fault: failover_figures(done[fault]) for fault in (*FAULTS, OBSERVED) if done.get(fault)}
+    return totals(every_trial) | {"faults": faults, "interrupted": len(every_trial) < planned}
+
+
+def _of_running_cluster(flags: dict[str, Any]) -> tuple[dict[str, Any], str | None]:
+    """Return the document, and why the run has ended early, if it has failed."""
+    if directory := flags["setup_directory"]:
+        refuse("does not go with --dir, which takes the client machine's settings", *SERVER_PARAMETERS)
+        faults = faults_over_ssh(flags["wanted"] if given("wanted") else None)
+        passed = passed_on(flags, "protocol", "rate", "timeout_s", *([] if faults else ["trials"]))
+        trials = flags["trials"] or config.OVER_SSH_TRIALS
+        document = run_over_ssh(
+            Order(directory, ["failover", *passed], flags["prefix"], faults, trials, flags["yes"])
+        )
+        return document, "not all trials have finished" if document["interrupted"] else None
+    refuse(
+        "needs --dir, the directory of `clientctl setup`; without it, you cause the faults", "wanted", "yes"
+    )
+    credentials, (operator, faults), trials = (
+        take_credentials(flags),
+        operator_of(flags["cues"]),
+        flags["trials"] or 1,
+    )
+    shown = {name: flags[name] for name in ("endpoints", "protocol", "rate", "timeout_s")}
+    workload = Workload(
+        "put", total=1, prefix=flags["prefix"] or Workload.DEFAULT_PREFIX, **shown, **credentials._asdict()
+    )
+    done: dict[str, list[Trial]] = {fault: [] for fault in faults}
+
+    def on_trial(fault: str, trial: Trial) -> None:
+        done[fault].append(trial)
+        report_trial(fault, trial, trials)
+
+    async def observe() -> None:
+        chosen = await announced(below_fresh_prefix(workload), may_switch_protocol=may_switch_protocol)
+        shown["protocol"] = chosen.protocol
+        await in_workspace(chosen, partial(Observation(chosen, operator, on_trial).run, faults, trials))
+
+    failure, may_switch_protocol = None, not given("protocol")
+    try:
+        trio.run(observe)
+    except* (ClusterFailed, NoServer) as failures:
+        failure = first_error(failures)
+    figures = _figures(done, trials * len(faults), failure)
+    return heading("failover", shown | {"fault": ",".join(faults), "trials": trials}, None) | figures, failure
+
+
+def _of_own_cluster(
     wanted: str,
     cluster_directory: Path | None,
     directory: Path | None,
     nodes: int,
     proxies: int,
     tls: bool,
-    json_path: Path | None,
-    markdown_path: Path | None,
-    plot_path: Path | None,
     **flags: Any,
-) -> None:
-    """Fail the leader repeatedly under write load, and measure each phase of the outage.
-
-    kill is SIGKILL, term is SIGTERM, pause is SIGSTOP. partition cuts off the leader's network: it needs
-    root, and uses network namespaces that this command creates for its own cluster.
-    """
+) -> tuple[dict[str, Any], str | None]:
+    """Like `_of_running_cluster`."""
+    wanted = SYNONYMS.get(wanted, wanted)
     faults = _faults(wanted, cluster_directory, flags["round_trip_ms"])
+    if cluster_directory is None:
+        click.echo("Starting a cluster of its own; to measure a running one, give --observe.", err=True)
     done: dict[str, list[Trial]] = {}
     failure: str | None = None
     base = cluster_directory or directory or Path(tempfile.gettempdir())
@@ -118,22 +218,9 @@ def failover(
                     break
     except* (ClusterFailed, DiskRefused) as failures:
         failure = first_error(failures)
-    every_trial = [trial for trials in done.values() for trial in trials]
-    if not every_trial:
-        raise click.ClickException(failure or "interrupted before the first trial finished")
-    document = heading(
-        "failover", {"fault": wanted, "nodes": nodes, "proxies": proxies, "tls": tls, **flags}, disk
-    )
-    document |= totals(every_trial)
-    document["faults"] = {fault: failover_figures(done[fault]) for fault in FAULTS if done.get(fault)}
-    document["interrupted"] = len(every_trial) < flags["trials"] * len(faults)
-    publish(document, partial(tables, document), notes(document), json_path, markdown_path)
-    if plot_path is not None:
-        plot_failover(document, plot_path)
-    if failure is not None:
-        raise click.ClickException(failure)
-    if document["problems"]:
-        sys.exit(1)
+    figures = _figures(done, flags["trials"] * len(faults), failure)
+    shown = {"fault": wanted, "nodes": nodes, "proxies": proxies, "tls": tls, **flags}
+    return heading("failover", shown, disk) | figures, failure
 
 
 def _faults(wanted: str, cluster_directory: Path | None, round_trip_ms: float | None) -> list[FaultName]:
@@ -257,16 +344,7 @@ async def _trials(
             if stop.is_set():
                 return
             trials.append(await run.trial(index))
-            click.echo(_progress(fault_plan.name, trials[-1], flags["trials"]), err=True)
-
-
-def _progress(fault: FaultName, trial: Trial, of: int) -> str:
-    errors = sum(trial.errors.values())
-    return (
-        f"{fault} {trial.number}/{of}: {trial.leader} failed, "
-        f"first success after {number(trial.first_success)} ms, {errors} errors"
-        + "".join(f"\n  {problem}" for problem in trial.findings.problems)
-    )
+            report_trial(fault_plan.name, trials[-1], flags["trials"])
 
 
 @asynccontextmanager

@@ -39,15 +39,17 @@ _COUNT = click.IntRange(0, config.KEY_SPACE_MAX)
     _option("timeout", duration(0, 3600, min_open=True), 10.0, "Timeout of one operation."),
 )
 @JSON_OPTION
-def kubernetes(json_path: Path | None, timeout: float, endpoints: tuple[str, ...], **flags: Any) -> None:
+def kubernetes(json_path: Path | None, timeout: float, **flags: Any) -> None:
     """Put the load of a large Kubernetes cluster's API servers on raftd or etcd.
 
     Leases are renewed and pods are changed by transactions, everything is watched, and all pods are listed in
     pages. Changes are sent on schedule, regardless of replies.
     """
-    credentials = take_credentials({**flags, "endpoints": endpoints})
+    credentials = take_credentials(flags)
+    endpoints = flags["endpoints"]
     size = Size(**{name: flags[name] for name in Size.__dataclass_fields__})
     simulation = Simulation(endpoints, credentials, size, timeout)
+    click.echo(f"Loading {', '.join(endpoints)}", err=True)
     failure = None
     try:
         load_s = trio.run(_run, simulation)
@@ -58,7 +60,7 @@ def kubernetes(json_path: Path | None, timeout: float, endpoints: tuple[str, ...
     figures = {name: _figures(recording) for name, recording in simulation.recordings.items()}
     click.echo(_table(figures), err=str(json_path) == "-")
     if json_path is not None:
-        given = {"endpoints": endpoints, "timeout": timeout, **flags, "user": credentials.user}
+        given = {"timeout": timeout, **flags, "user": credentials.user}
         write_document(
             json_path, heading("kubernetes", given, None) | {"load_s": load_s, "operations": figures}
         )

@@ -3,6 +3,8 @@
 import math
 import secrets
 import tempfile
+from contextlib import nullcontext
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -12,19 +14,21 @@ import trio
 from bench import config
 from bench.disk import DiskFigures, DiskRefused, measure
 from bench.flags import VALUE_SIZE, FiniteRange, directory_option, duration, first_error
-from bench.generator.connections import NoServer, check_endpoints
+from bench.generator.connections import NoServer
 from bench.generator.preload import fill
 from bench.generator.processes import LoadFailed, LoadResult, generate
 from bench.generator.recorder import Interval
 from bench.generator.watchers import HEADER
 from bench.generator.workload import CONSISTENCIES, DISTRIBUTIONS, PROTOCOLS, Operation, Workload
+from bench.live.space import check_space, writes_allowed
+from bench.live.workspace import announced, below_fresh_prefix, how_to_delete, removed_afterwards
 from bench.results.caveats import load_caveats
 from bench.results.document import load_document, write_document
 from bench.results.plots import plot_load
 from bench.results.progress import Progress
 from bench.results.publish import JSON_OPTION, PLOT_OPTION
 from bench.results.tables import number
-from bench.server_options import SERVERS, take_credentials
+from bench.server_options import PREFIX_OPTION, SERVERS, take_credentials
 from bench.signals import stop_at_signal
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.cli.options import combined
@@ -42,6 +46,7 @@ DISTRIBUTION = click.option(
 )
 OPTIONS = (
     *SERVERS,
+    PREFIX_OPTION,
     click.option(
         "--protocol",
         type=click.Choice(PROTOCOLS),
@@ -181,6 +186,7 @@ def _run(
     disk_directory: Path | None,
     json_path: Path | None,
     plot_path: Path | None,
+    prefix: str | None,
     **flags: Any,
 ) -> None:
     rate: float | None = flags["rate"]
@@ -215,6 +221,20 @@ def _run(
         timeout_s=timeout,
         **flags,
     )
+    if prefix is not None:
+        workload = below_fresh_prefix(replace(workload, prefix=prefix))
+    _report(workload, processes, disk_directory, json_path, plot_path, fill_keys=fill_keys)
+
+
+def _report(
+    workload: Workload,
+    processes: int,
+    disk_directory: Path | None,
+    json_path: Path | None,
+    plot_path: Path | None,
+    *,
+    fill_keys: bool,
+) -> None:
     failure: str | None = None
     try:
         figures = _disk_figures(disk_directory, workload.endpoints)
@@ -225,10 +245,19 @@ def _run(
         raise click.ClickException(failure)
     document = load_document(workload, processes, result, figures)
     click.echo(summary(document), err=str(json_path) == "-")
+    if _keeps_keys(workload) and (fill_keys or workload.reads_share < 1):
+        click.echo(f"The keys stay. To delete them: {how_to_delete(workload.prefix)}", err=True)
     if json_path is not None:
         write_document(json_path, document)
     if plot_path is not None:
         plot_load(document, plot_path)
+    if not document["operations"]:
+        raise click.ClickException("no operation has succeeded")
+
+
+def _keeps_keys(workload: Workload) -> bool:
+    """True for a run without --prefix, whose keys later runs may read."""
+    return workload.prefix == Workload.DEFAULT_PREFIX
 
 
 def _clients_for(rate: float, timeout_s: float, connections: int) -> int:
@@ -247,32 +276,53 @@ def _disk_figures(directory: Path | None, endpoints: tuple[str, ...]) -> DiskFig
 async def _measure(workload: Workload, processes: int, fill_keys: bool) -> LoadResult[None]:
     """Check the endpoints, run the load, and return the merged samples. The first Ctrl-C ends the run
     early."""
-    for trouble in await check_endpoints(workload):
-        click.echo(f"Warning: {trouble}", err=True)
+    workload = await announced(workload)
+    allowed = await writes_allowed(workload)
     if fill_keys:
-        await _fill(workload)
+        check_space(workload.key_space, allowed, "lower --key-space")
+        allowed -= workload.key_space
+    if workload.operation == "watch":
+        assert workload.rate is not None
+        assert workload.seconds is not None
+        check_space(
+            math.ceil(workload.rate * (workload.warmup_s + workload.seconds)), allowed, "lower --rate"
+        )
+    elif workload.reads_share < 1:
+        check_space(processes, allowed, "lower --value-size")
     stop = trio.Event()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(stop_at_signal, stop)
+        async with nullcontext() if _keeps_keys(workload) else removed_afterwards(workload):
+            if fill_keys:
+                await _fill(workload, stop)
+            result = await _generate(replace(workload, writes_max=allowed), processes, stop)
+        nursery.cancel_scope.cancel()
+    return result
+
+
+async def _generate(workload: Workload, processes: int, stop: trio.Event) -> LoadResult[None]:
     progress = Progress(
         f"{workload.operation}, {workload.clients} clients",
         seconds=None if workload.seconds is None else workload.seconds + workload.warmup_s,
         total=workload.total,
     )
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(stop_at_signal, stop)
-        try:
-            result = await generate(
-                workload, processes, sample=_nothing, on_interval=progress.take, stop=stop
-            )
-        finally:
-            progress.close()
-        nursery.cancel_scope.cancel()
-    return result
-
-
-async def _fill(workload: Workload) -> None:
-    progress = Progress("writing the keys to read", total=workload.key_space)
     try:
-        written = await fill(workload, lambda keys: progress.take(Interval(keys, 0, None)))
+        return await generate(workload, processes, sample=_nothing, on_interval=progress.take, stop=stop)
+    finally:
+        progress.close()
+
+
+async def _fill(workload: Workload, stop: trio.Event) -> None:
+    """Raises NoServer, also if it is stopped."""
+    progress = Progress("writing the keys to read", total=workload.key_space)
+
+    def on_batch(keys: int) -> None:
+        if stop.is_set():
+            raise NoServer("interrupted while writing the keys to read")
+        progress.take(Interval(keys, 0, None))
+
+    try:
+        written = await fill(workload, on_batch)
     finally:
         progress.close()
     if written:
@@ -334,6 +384,8 @@ def _generator_lines(generator: dict[str, Any]) -> list[str]:
             "  LIMITED BY THE GENERATOR: these are figures of bench, not of the server; "
             "give it more --processes (and cores)"
         )
+    if generator["space_limit_reached"]:
+        lines.append("  ended early: it has written half of the space that the cluster had left")
     if generator["operations_limit_reached"]:
         lines.append("  ended early: the sample limit was reached")
     return lines

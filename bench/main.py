@@ -1,4 +1,4 @@
-"""`bench`: run, show and measure clusters on this machine."""
+"""`bench`, which is also installed as `raftd-bench`: measures clusters, and runs some on this machine."""
 
 import click
 
@@ -17,6 +17,7 @@ from bench.generator.worker import worker
 from bench.growth import growth
 from bench.kubernetes import kubernetes
 from bench.load import get, mixed, put, watch
+from bench.measure import measure
 from bench.profile import profile
 from bench.report import report
 from clientctl.cli.parsing import summary
@@ -26,12 +27,13 @@ from raftd.shared.settings.installed_version import installed_version
 @click.group(context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(installed_version(), prog_name="bench")
 def main() -> None:
-    """Run, show and measure clusters on this machine."""
+    """Measure a running cluster, or run, show and measure one on this machine."""
 
 
 for command in (
     cluster,
     demo,
+    measure,
     put,
     get,
     mixed,

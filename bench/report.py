@@ -136,7 +136,21 @@ def _range_rows(
     return rows
 
 
+def _measure_rows(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[tuple[str, str, str, str]]:
+    rows = []
+    for one, other in zip(before["runs"], after["runs"], strict=False):  # an interrupted run has fewer
+        title = f"{one['operation']}, " + (
+            f"{one['rate']:g}/s" if one["rate"] else f"{one['clients']} clients"
+        )
+        rows.append(_row(f"{title}: ops/s", one["ops_per_s"], other["ops_per_s"]))
+        rows.append(_row(f"{title}: p99 ms", one["latency_ms"]["p99"], other["latency_ms"]["p99"]))
+    for fault in (fault for fault in before["faults"] if fault in after["faults"]):
+        rows += _outage_rows(fault, before["faults"][fault], after["faults"][fault])
+    return rows
+
+
 _ROWS = {
+    "measure": _measure_rows,
     "load": _load_rows,
     "failover": _failover_rows,
     "compare": _compare_rows,

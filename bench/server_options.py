@@ -1,39 +1,55 @@
 """The options for the servers' endpoints, TLS and the user."""
 
-import os
 import sys
 from typing import Any, Final
 
 import click
 
+from bench.config import PREFIX_BYTES_MAX
 from bench.generator.credentials import Credentials
+from clientctl.arguments.configured_client import command_settings
 from clientctl.arguments.flags_and_toml import (
+    DEFAULT_ENDPOINTS,
     FLAGS,
+    is_text,
     parse_endpoints,
     parse_plaintext_networks,
     parse_user,
-    variables_of,
 )
 from clientctl.connection.link import dialling
 from clientctl.tls import Tls, check_transport, networks_of
 
 
-def _endpoints(context: click.Context, parameter: click.Parameter, text: str) -> tuple[str, ...]:
+def _endpoints(
+    context: click.Context, parameter: click.Parameter, text: str | None
+) -> tuple[str, ...] | None:
     try:
-        return parse_endpoints(text)
+        return None if text is None else parse_endpoints(text)
     except ValueError as error:
         raise click.BadParameter(str(error), context, parameter) from None
 
 
+def _prefix(context: click.Context, parameter: click.Parameter, text: str | None) -> str | None:
+    if text is not None and not (is_text(text) and len(text.encode()) <= PREFIX_BYTES_MAX):
+        raise click.BadParameter(f"give UTF-8 text of at most {PREFIX_BYTES_MAX} bytes", context, parameter)
+    return text
+
+
+PREFIX_OPTION: Final = click.option(
+    "--prefix",
+    callback=_prefix,
+    help="Work below a fresh prefix within this one, and delete that afterwards.",
+)
+SERVER_PARAMETERS: Final = ("endpoints", "cacert", "cert", "key", "user", "config_file", "plaintext_networks")
 SERVERS: Final = (
     click.option(
         "--endpoints",
         callback=_endpoints,
-        default="127.0.0.1:2379",
-        show_default=True,
         metavar="HOST:PORT,…",
-        help="Servers; connections are spread across them.",
+        help="Servers; connections are spread across them. These settings default to those of clientctl: its "
+        "variables, or the machine's file, or 127.0.0.1:2379.",
     ),
+    click.option("--config-file", type=click.Path(exists=True, dir_okay=False), help="clientctl's settings."),
     *(
         click.option(f"--{name}", type=click.Path(exists=True, dir_okay=False), help=about)
         for name, about in (
@@ -46,7 +62,6 @@ SERVERS: Final = (
         "--plaintext-networks",
         type=parse_plaintext_networks,
         default="",
-        envvar=variables_of("plaintext_networks"),
         metavar="CIDR,…",
         help=FLAGS["plaintext_networks"].help,
     ),
@@ -61,16 +76,23 @@ SERVERS: Final = (
 
 
 def take_credentials(flags: dict[str, Any]) -> Credentials:
-    """Remove the options for TLS and the user from `flags`, and return them validated. Raises UsageError."""
-    tls = Tls(*(flags.pop(name) or "" for name in ("cacert", "cert", "key"))) or None
-    networks = flags.pop("plaintext_networks")
+    """Remove the options for TLS and the user from `flags`, and return them validated. What is not given,
+    including `flags["endpoints"]`, comes from where clientctl takes it. Raises UsageError."""
+    given = {name: value for name in SERVER_PARAMETERS if (value := flags.pop(name, None))}
     try:
+        settings = command_settings(given)
+        flags["endpoints"] = settings.get("endpoints", DEFAULT_ENDPOINTS)
+        tls = Tls(*(settings.get(name, "") for name in ("cacert", "cert", "key"))) or None
+        networks = settings.get("plaintext_networks", "")
         check_transport(flags["endpoints"], tls, networks_of(networks))
         dialling(tls)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
-    user, _, password = flags.pop("user").partition(":")
-    if user and not (password := password or os.environ.get("CLIENTCTL_PASSWORD", "")):
+    user, separator, password = settings.get("user", "").partition(":")
+    password = password or settings.get("password", "")
+    if separator and not password:  # identified by the certificate
+        user = ""
+    if user and not password:
         if not sys.stdin.isatty():
             raise click.UsageError(f"--user {user} needs a password: set CLIENTCTL_PASSWORD")
         password = click.prompt(f"Password of {user}", hide_input=True, err=True)

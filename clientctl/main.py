@@ -81,6 +81,10 @@ def _start_fast(arguments: Sequence[str]) -> tuple[int | None, int]:
         from clientctl.cli.fast_start.get import get
 
         status = get(arguments, os.environ)
+    if status is None and "health" in arguments:
+        from clientctl.cli.fast_start.health import health
+
+        status = health(arguments, os.environ)
     if status is None and ("put" in arguments or "del" in arguments):
         from clientctl.cli.fast_start.write import Unanswered, delete, put
 

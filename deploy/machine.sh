@@ -5,7 +5,7 @@
 # keeps its own release, because Python imports some modules long after the start.
 # shellcheck disable=SC2034,SC2154  # the scripts that source this file share its variables
 
-readonly commands=(raftd proxyd clientctl)
+readonly commands=(raftd proxyd clientctl raftd-bench)
 readonly unit_files=({raftd@,raftd-backup,raftd-renewal,proxyd,proxyd@}.service raftd-renewal.timer)
 readonly needrestart=/etc/needrestart/conf.d/raftd.conf
 

@@ -43,6 +43,10 @@ class NoServer(Exception):
     """No usable server is available for the run. The text is a one-line message for the user."""
 
 
+class IsEtcd(NoServer):
+    """A server answers etcd's calls, but the workload's protocol is the session."""
+
+
 Callback = Callable[[bytes | Exception], None]
 """A callback that receives an operation's serialized reply, or its error, which is counted by its text."""
 
@@ -211,6 +215,7 @@ class _Probe:
 
     trouble: str
     is_fatal: bool = False
+    is_etcd: bool = False
 
 
 async def check_endpoints(workload: Workload) -> list[str]:
@@ -226,7 +231,7 @@ async def check_endpoints(workload: Workload) -> list[str]:
             nursery.start_soon(ask, endpoint)
     for probe in probes.values():
         if probe.is_fatal:
-            raise NoServer(probe.trouble)
+            raise (IsEtcd if probe.is_etcd else NoServer)(probe.trouble)
     troubles = [probe.trouble for probe in probes.values() if probe.trouble]
     if len(troubles) == len(probes):
         raise NoServer("; ".join(troubles))
@@ -235,10 +240,11 @@ async def check_endpoints(workload: Workload) -> list[str]:
 
 async def _probe(endpoint: str, workload: Workload) -> _Probe:
     ask = _probe_session if workload.protocol == "session" else _probe_range
+    request = RangeRequest(key=key_at(0, workload.key_prefix), count_only=True)
     with trio.move_on_after(PROBE_TIMEOUT_S):
         try:
             async with workload.credentials.dialling()(parse_endpoint(endpoint)) as channel:
-                return await ask(endpoint, channel)
+                return await ask(endpoint, channel, request)
         except StreamEnded:
             return _Probe(f"{endpoint} ended the session stream without an answer")
         except Status as status:
@@ -253,38 +259,35 @@ async def _probe(endpoint: str, workload: Workload) -> _Probe:
 def _refusal(endpoint: str, text: str) -> _Probe:
     advice = {
         errors.USER_EMPTY.text: "; give --user NAME",
-        errors.PERMISSION_DENIED_ERROR.text: "; give a --user who may use the prefix bench/",
+        errors.PERMISSION_DENIED_ERROR.text: "; give a --prefix that this user may write, or another --user",
     }
     return _Probe(f"{endpoint} cannot serve: {text}{advice.get(text, '')}")
 
 
-_PROBE_REQUEST = RangeRequest(key=key_at(0), count_only=True)
-
-
-async def _probe_session(endpoint: str, channel: Link) -> _Probe:
+async def _probe_session(endpoint: str, channel: Link, request: RangeRequest) -> _Probe:
     """Probe with a read on a session stream. Raises Status, StreamEnded."""
     try:
         async with channel.stream(SESSION_STREAM) as stream:
-            await stream.send(encode_request(reads=[Read(1, _PROBE_REQUEST.SerializeToString())]))
+            await stream.send(encode_request(reads=[Read(1, request.SerializeToString())]))
             answers = await stream.receive_all()
     except Status as status:
         if status.code != errors.UNIMPLEMENTED:
             raise
-        other = await _probe_range(endpoint, channel)
+        other = await _probe_range(endpoint, channel, request)
         if other.is_fatal:
             return other
         text = f"{endpoint} does not speak the session protocol (an etcd?); use --protocol etcd"
-        return _Probe(text, is_fatal=True)
+        return _Probe(text, is_fatal=True, is_etcd=True)
     for _, code, text, _ in read_results_of(answers[0]):
         if code != errors.OK:
             return _refusal(endpoint, text)
     return _Probe("")
 
 
-async def _probe_range(endpoint: str, channel: Link) -> _Probe:
+async def _probe_range(endpoint: str, channel: Link, request: RangeRequest) -> _Probe:
     """Probe with a unary read. Raises Status."""
     try:
-        await channel.unary(KV["Range"], _PROBE_REQUEST)
+        await channel.unary(KV["Range"], request)
     except Status as status:
         if status.code != errors.UNIMPLEMENTED:
             raise

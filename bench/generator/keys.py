@@ -18,8 +18,8 @@ _EXACT_TERMS = 10_000
 _SCATTER = 0x9E3779B97F4A7C15  # odd, so that multiplying by it permutes the numbers below 2**64
 
 
-def key_at(index: int) -> bytes:
-    return b"%b%010d" % (KEY_PREFIX, index)
+def key_at(index: int, prefix: bytes = b"bench/") -> bytes:
+    return b"%bkey%010d" % (prefix, index)
 
 
 def chooser(

@@ -32,7 +32,9 @@ class Generator:
         self.begin = start + workload.warmup_s
         self.end = self.begin + workload.seconds if workload.seconds is not None else float("inf")
         self.recorder = Recorder(self.begin, open_loop=workload.rate is not None)
-        self.operations_limit_reached = False
+        self.operations_limit_reached = self.space_limit_reached = False
+        self._prefix = workload.key_prefix
+        self._writes_left = math.inf if workload.writes_max is None else workload.writes_max
         source = random.Random(workload.seed)
         self._source = source
         self._next_key = chooser(
@@ -116,13 +118,22 @@ class Generator:
         assert workload.rate is not None
         return self._start + (slot * workload.workers + workload.worker) / workload.rate
 
+    def _count_write(self) -> None:
+        """Close the window with the last put for which there is space."""
+        self._writes_left -= 1
+        if self._writes_left <= 0 and not self.space_limit_reached:
+            self.space_limit_reached = True
+            self.end = min(self.end, trio.current_time())
+
     def _may_send(self) -> bool:
         return self._measured + self._in_flight < self._limit
 
     def _operate(self, client: "_Client", waiting_since: float | None) -> None:
         reads = self._reads_share and (self._reads_share == 1.0 or self._source.random() < self._reads_share)
-        client.key, client.kind = key_at(self._next_key()), READ if reads else WRITE
+        client.key, client.kind = key_at(self._next_key(), self._prefix), READ if reads else WRITE
         client.waiting_since, client.sent = waiting_since, None
+        if not reads:
+            self._count_write()
         self._slot += 1
         self._in_flight += 1
         if client.has_task and not client.connection.can_begin:

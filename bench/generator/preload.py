@@ -1,6 +1,7 @@
 """Writes the keys that a run will read, whatever earlier runs have left in their place."""
 
 from collections.abc import Callable
+from functools import partial
 
 import trio
 
@@ -20,11 +21,12 @@ FILLER = b"v"
 async def fill(
     workload: Workload,
     on_batch: Callable[[int], None] | None = None,
-    key_of: Callable[[int], bytes] = key_at,
+    key_of: Callable[[int], bytes] | None = None,
 ) -> int:
     """Make sure that every key of the key space exists, with a value of the workload's size, and return how
     many were written. `on_batch` receives the number of keys in each finished batch. Raises NoServer."""
     batch = max(1, min(FILL_BATCH_KEYS, FILL_BATCH_BYTES // max(1, workload.value_size)))
+    key_of = key_of or partial(key_at, prefix=workload.key_prefix)
     firsts = iter(range(0, workload.key_space, batch))
     value = FILLER * workload.value_size
     written = 0

@@ -40,6 +40,7 @@ class LoadResult(Generic[_T]):
     after: _T
     interrupted: bool = False
     operations_limit_reached: bool = False
+    space_limit_reached: bool = False
 
     @property
     def limited_by_generator(self) -> bool:
@@ -118,15 +119,17 @@ async def generate(
 def _merged(workers: list[_Worker], sampler: "_Sampler[_T]", interrupted: bool) -> LoadResult[_T]:
     whole = Recording()
     shares, wait_shares = [], []
-    limit_reached = False
+    limit_reached = is_short_of_space = False
     for worker in workers:
         assert worker.done is not None
         whole.add(Recording.from_json(worker.done["recording"]))
         shares.append(worker.done["cpu_share"])
         wait_shares.append(worker.done["wait_share"])
         limit_reached |= worker.done["operations_limit_reached"]
+        is_short_of_space |= worker.done["space_limit_reached"]
         worker.done = {}
-    return LoadResult(whole, shares, wait_shares, sampler.before, sampler.after, interrupted, limit_reached)
+    samples = sampler.before, sampler.after
+    return LoadResult(whole, shares, wait_shares, *samples, interrupted, limit_reached, is_short_of_space)
 
 
 class _Sampler(Generic[_T]):

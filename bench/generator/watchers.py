@@ -33,7 +33,7 @@ UNFINISHED = "a watcher timed out before receiving all events"
 
 
 def prefix(workload: Workload) -> bytes:
-    return b"bench/watch/%b/" % workload.token.encode()
+    return b"%bwatch/%b/" % (workload.key_prefix, workload.token.encode())
 
 
 @dataclass(slots=True)
@@ -60,7 +60,7 @@ class Watchers:
         self._monotonic_ahead = time.monotonic() - trio.current_time()
         self._start = self.begin = self.end = 0.0
         self.recorder = Recorder(0.0, open_loop=True)
-        self.operations_limit_reached = False
+        self.operations_limit_reached = self.space_limit_reached = False
 
     def starting_at(self, start: float) -> Self:
         """Set when the first write is due, on Trio's clock, and return self."""

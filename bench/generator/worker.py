@@ -55,6 +55,7 @@ async def _work() -> None:
                 "cpu_share": cpu.share(),
                 "wait_share": cpu.wait_share(),
                 "operations_limit_reached": generator.operations_limit_reached,
+                "space_limit_reached": generator.space_limit_reached,
             }
             nursery.cancel_scope.cancel()
         _send({"done": done})
@@ -66,6 +67,7 @@ class _Source(Protocol):
     begin: float
     recorder: Recorder
     operations_limit_reached: bool
+    space_limit_reached: bool
 
     async def run(self, stop: trio.Event) -> None: ...
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace
-from typing import Any, Literal, get_args
+from typing import Any, ClassVar, Literal, get_args
 
 from bench.generator.credentials import Credentials
 from clientctl.tls import Tls
@@ -22,7 +22,10 @@ class Workload:
     """The parameters of a run. Times are in seconds, and exactly one of `seconds` and `total` is set. `rate`
     is operations per second across all processes, or None for a closed loop. `clients` and `connections` are
     those of this process, which is number `worker` of `workers` (0 of 1 for the whole run). For `watch`, the
-    clients are watchers, `rate` is the single writer's, and `token` separates its keys from other runs'."""
+    clients are watchers, `rate` is the single writer's, and `token` separates its keys from other runs'.
+    All keys are below `prefix`. The run ends early after `writes_max` puts."""
+
+    DEFAULT_PREFIX: ClassVar[str] = "bench/"
 
     operation: Operation
     endpoints: tuple[str, ...]
@@ -43,6 +46,8 @@ class Workload:
     worker: int = 0
     workers: int = 1
     token: str = ""
+    prefix: str = DEFAULT_PREFIX
+    writes_max: int | None = None
     tls: Tls | None = None
     user: str = ""
     password: str = field(default="", repr=False)
@@ -55,6 +60,10 @@ class Workload:
     @property
     def credentials(self) -> Credentials:
         return Credentials(self.tls, self.user, self.password, self.plaintext_networks)
+
+    @property
+    def key_prefix(self) -> bytes:
+        return self.prefix.encode()
 
     @property
     def reads_share(self) -> float:
@@ -71,6 +80,7 @@ class Workload:
             clients=clients,
             connections=min(clients, max(1, _part(self.connections, worker, workers))),
             total=None if self.total is None else _part(self.total, worker, workers),
+            writes_max=None if self.writes_max is None else _part(self.writes_max, worker, workers),
             seed=self.seed * workers + worker,
             worker=worker,
             workers=workers,

@@ -52,7 +52,7 @@ def load_document(
     """Return the document of a load run."""
     flags = {**workload.to_json(), "processes": processes}
     del flags["password"]
-    for internal in ("worker", "workers"):
+    for internal in ("worker", "workers", "writes_max"):
         del flags[internal]
     return heading("load", flags, disk) | {"interrupted": result.interrupted, **load_figures(result)}
 
@@ -81,6 +81,7 @@ def load_figures(result: LoadResult[Any]) -> dict[str, Any]:
             "wait_shares": [round(share, 3) for share in result.wait_shares],
             "limited": result.limited_by_generator,
             "operations_limit_reached": result.operations_limit_reached,
+            "space_limit_reached": result.space_limit_reached,
         },
     }
     kinds = set(recording.kinds)
@@ -95,7 +96,9 @@ def load_figures(result: LoadResult[Any]) -> dict[str, Any]:
     return figures | {"percentile_curve": percentile_curve_ns(response), "series": recording.series()}
 
 
-def check_writable(context: click.Context, parameter: click.Parameter, path: Path | None) -> Path | None:
+def check_writable(
+    context: click.Context, parameter: click.Parameter | None, path: Path | None
+) -> Path | None:
     """An option callback that checks before the run, as far as possible, that the file can be written."""
     try:
         if path is not None:

@@ -4,6 +4,7 @@ matplotlib is imported only when a plot is requested.
 """
 
 import io
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -24,7 +25,10 @@ def check_plotting(context: click.Context, parameter: click.Parameter, path: Pat
     try:
         import matplotlib  # noqa: F401
     except ImportError:
-        raise click.BadParameter("needs matplotlib: pip install matplotlib", context, parameter) from None
+        text = (
+            f"needs matplotlib ({sys.executable} -m pip install matplotlib); `bench measure` draws without it"
+        )
+        raise click.BadParameter(text, context, parameter) from None
     return check_writable(context, parameter, path)
 
 

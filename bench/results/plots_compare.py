@@ -1,10 +1,11 @@
-"""The plots of `bench compare`: throughput against latency, latency percentiles, reads, and failovers."""
+"""The plots of `bench compare`: throughput, latency percentiles, reads, and failovers."""
 
 from pathlib import Path
 from typing import Any
 
-from bench.results.compare_tables import FAULT_TITLES, cell, p50_of, p99_of, rate_of, task_names
-from bench.results.plots import draw_percentiles, logarithmic_ms, new_figure, save_figure
+from bench.results.compare_tables import FAULT_TITLES, Figure, cell, p99_of, rate_of, task_names
+from bench.results.plots import draw_percentiles, new_figure, save_figure
+from bench.results.tables import number
 from bench.trials.comparison import EQUAL_RATE, PUTS
 
 COLOURS = {
@@ -19,53 +20,54 @@ CLOSED = "put, 64 clients"
 
 
 def plot_compare(document: dict[str, Any], path: Path) -> None:
-    figure, ((rates, reads), (percentiles, open_loop), *rows) = new_figure(2, rows=4)
-    _draw_rates(rates, document)
-    _draw_reads(reads, document)
+    figure, ((rates, latencies), (percentiles, open_loop), *rows) = new_figure(2, rows=5)
+    draw_puts(rates, latencies, document)
     _draw_percentiles(percentiles, document, CLOSED)
     _draw_percentiles(open_loop, document, EQUAL_RATE.name)
     unused = [axes for row in rows for axes in row]
+    _draw_reads(unused.pop(0), document)
     for fault, access_paths in document["failover"].items():
-        _draw_failovers(unused.pop(0), FAULT_TITLES[fault], access_paths)
+        draw_outages(unused.pop(0), FAULT_TITLES[fault], access_paths)
     for axes in unused:
         axes.set_visible(False)
     save_figure(figure, path)
 
 
-def _draw_rates(axes: Any, document: dict[str, Any]) -> None:
-    """Plot put latency against throughput, one point per client count. Lower and further right is better."""
+def draw_puts(rates: Any, latencies: Any, document: dict[str, Any]) -> None:
+    """Draw the throughput and the p99 latency of puts, as a group of bars for each number of clients."""
     runs = document["runs"]
-    puts = [task for task in task_names(runs) if task in {put.name for put in PUTS}]
-    clients = {run["task"]: run["clients"] for run in runs}
-    for access_path, title in document["ways"].items():
-        found = [(clients[task], its) for task in puts if (its := cell(runs, task, access_path)) is not None]
-        for style, figure in (("-", p50_of), (":", p99_of)):
-            points = [(its.median(rate_of), its.median(figure)) for _, its in found if its.median(figure)]
-            if not points:
-                continue
-            label = title if style == "-" else None
-            axes.plot(
-                *zip(*points, strict=True),
-                style,
-                marker="o",
-                markersize=3,
-                color=COLOURS[access_path],
-                label=label,
-            )
-        for count, its in found:
-            axes.annotate(
-                f"{count}",
-                (its.median(rate_of), its.median(p50_of)),
-                fontsize=7,
-                xytext=(3, -9),
-                textcoords="offset points",
-            )
-    axes.set_xscale("log")
-    logarithmic_ms(axes)
-    axes.set_xlabel("puts per second (log)")
-    axes.set_title("put: p50 (line) and p99 (dots) by number of clients", fontsize=9)
-    axes.grid(alpha=0.3)
-    axes.legend(fontsize=8)
+    tasks = [task for task in task_names(runs) if task in {put.name for put in PUTS}]
+    labels = [task.removeprefix("put, ") for task in tasks]
+    for axes, figure, title in (
+        (rates, rate_of, "Puts per second; longer is better"),
+        (latencies, p99_of, "99 % of the puts take at most this many ms; shorter is better"),
+    ):
+        _draw_groups(axes, document, dict(zip(tasks, labels, strict=True)), figure)
+        axes.set_title(title, fontsize=10)
+    if tasks:
+        rates.legend(fontsize=8, loc="upper right")
+
+
+def _draw_groups(axes: Any, document: dict[str, Any], labels: dict[str, str], figure: Figure) -> None:
+    """Draw a group of bars for each task, with the median of each access path."""
+    height = 0.85 / len(document["ways"])
+    for position, (access_path, title) in enumerate(document["ways"].items()):
+        cells = [cell(document["runs"], task, access_path) for task in labels]
+        values = {row: value for row, its in enumerate(cells) if its and (value := its.median(figure))}
+        rows = [row + (position - (len(document["ways"]) - 1) / 2) * height for row in values]
+        bars = axes.barh(rows, list(values.values()), height, color=COLOURS[access_path], label=title)
+        axes.bar_label(bars, [number(value) for value in values.values()], padding=2, fontsize=7)
+    axes.set_yticks(range(len(labels)), list(labels.values()))
+    _finish_bars(axes)
+
+
+def _finish_bars(axes: Any) -> None:
+    """Each bar has its number, so it needs no scale."""
+    axes.invert_yaxis()
+    axes.margins(x=0.12, y=0.02)
+    axes.set_xticks([])
+    axes.tick_params(length=0)
+    axes.spines[["top", "right", "bottom"]].set_visible(False)
 
 
 def _draw_percentiles(axes: Any, document: dict[str, Any], task: str) -> None:
@@ -87,50 +89,21 @@ def _draw_percentiles(axes: Any, document: dict[str, Any], task: str) -> None:
 
 
 def _draw_reads(axes: Any, document: dict[str, Any]) -> None:
-    """Plot the median reads per second as bars, and each round as a point."""
-    runs = document["runs"]
-    reads = [task for task in task_names(runs) if task.startswith(("linearizable get", "serializable get"))]
-    access_paths = list(document["ways"])
-    width = 0.8 / len(access_paths)
-    for position, access_path in enumerate(access_paths):
-        for row, task in enumerate(reads):
-            its = cell(runs, task, access_path)
-            if its is None:
-                continue
-            x = row + (position - (len(access_paths) - 1) / 2) * width
-            axes.bar(
-                x,
-                its.median(rate_of),
-                width,
-                color=COLOURS[access_path],
-                label=document["ways"][access_path] if row == 0 else None,
-            )
-            rounds = [rate_of(run) for run in its.by_round.values()]
-            axes.plot([x] * len(rounds), rounds, ".", color="black", markersize=3)
-    axes.set_xticks(range(len(reads)), [task.replace(" get, ", "\nget, ") for task in reads], fontsize=7)
-    axes.set_ylabel("gets per second")
-    axes.set_title("get: medians, and every round as a point", fontsize=9)
-    axes.grid(axis="y", alpha=0.3)
-    if reads:
-        axes.legend(fontsize=8)
+    tasks = task_names(document["runs"])
+    reads = [task for task in tasks if task.startswith(("linearizable get", "serializable get"))]
+    _draw_groups(axes, document, {task: task.replace(" get, ", ",\n") for task in reads}, rate_of)
+    axes.set_title("Gets per second; longer is better", fontsize=10)
 
 
-def _draw_failovers(axes: Any, title: str, access_paths: dict[str, Any]) -> None:
-    """Draw one row per trial, each ending shortly after writes resume."""
-    row = 0
-    last_ms = 0.0
-    ticks = []
+def draw_outages(axes: Any, title: str, access_paths: dict[str, Any]) -> None:
+    """Draw a bar for each trial, as long as its time without a write."""
+    row, ticks = 0, {}
     for access_path, its in access_paths.items():
-        first = row
-        for trial in its["trials"]:
-            moments = trial["acknowledged_at_ms"]
-            axes.plot(moments, [row] * len(moments), "|", color=COLOURS[access_path], markersize=4)
-            last_ms = max(last_ms, trial["first_success_ms"] or 0.0)
-            row += 1
-        ticks.append(((first + row - 1) / 2, its["title"]))
-        row += 1
-    axes.set_title(f"{title.removesuffix(', ms')}\neach stroke is an acknowledged write", fontsize=9)
-    axes.axvline(0, color="black", linewidth=0.8)
-    axes.set_xlim(-0.1 * last_ms - 50, 1.1 * last_ms + 50)
-    axes.set_yticks([tick for tick, _ in ticks], [title for _, title in ticks], fontsize=7)
-    axes.set_xlabel("ms since the fault; a row for each trial")
+        outages = [trial["unavailable_ms"] or 0.0 for trial in its["trials"]]
+        bars = axes.barh(range(row, row + len(outages)), outages, color=COLOURS[access_path])
+        axes.bar_label(bars, [f"{number(ms)} ms" for ms in outages], padding=2, fontsize=7)
+        ticks[row + (len(outages) - 1) / 2] = its["title"].replace(", ", ",\n", 1)
+        row += len(outages) + 1
+    axes.set_title(f"{title.removesuffix(', ms')}\ntime without a write in each trial", fontsize=10)
+    axes.set_yticks(list(ticks), list(ticks.values()), fontsize=9)
+    _finish_bars(axes)

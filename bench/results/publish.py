@@ -43,7 +43,7 @@ def publish(
     """Print the results, and write the requested files. Raises ClickException if one cannot be written."""
     # The heading was created before the benchmark ran, so update its time.
     document["finished_at"] = now()
-    disk = DiskFigures(**document["disk"]).line()
+    disk = DiskFigures(**document["disk"]).line() if document["disk"] else "disk: not measured here"
     to_stderr = any(path and names_standard_output(path) for path in (json_path, markdown_path))
     for title, table in tables(aligned):
         click.echo(f"\n{title}\n\n{table}", err=to_stderr)

@@ -5,6 +5,8 @@ from collections.abc import Mapping, Sequence
 from statistics import median
 from typing import Any
 
+import click
+
 from bench.results.statistics import percentile, summarize_ns
 from bench.results.tables import Draw, number
 from bench.trials.timeline import MILESTONES
@@ -24,6 +26,8 @@ TITLES = {
     "table_lag": "leader to last proxy's table",
 }
 assert set(MILESTONES) < set(TITLES)
+
+FAULT_WORDS = {"kill": "killed", "term": "stopped", "pause": "frozen", "observed": "failed by hand"}
 
 _NO_LOSS = "no acknowledged write lost, none applied twice: every version of every key was checked"
 
@@ -61,6 +65,16 @@ def failover_figures(trials: Sequence[Trial]) -> dict[str, Any]:
     }
 
 
+def report_trial(fault: str, trial: Trial, of: int) -> None:
+    """Print the progress after a trial."""
+    errors = sum(trial.errors.values())
+    text = (
+        f"{fault} {trial.number}/{of}: {trial.leader} failed, "
+        f"first success after {number(trial.first_success)} ms, {errors} errors"
+    )
+    click.echo("\n  ".join([text, *trial.findings.problems]), err=True)
+
+
 def spread(values: Sequence[float | None]) -> dict[str, float | None]:
     """Return p50, p95 and max of the values that are not None, and their number as `seen`."""
     known = sorted(value for value in values if value is not None)
@@ -84,12 +98,13 @@ def tables(document: Mapping[str, Any], draw: Draw) -> list[tuple[str, str]]:
     rows = [
         [title, *(_cell(its["summary_ms"][name], len(its["trials"])) for its in faults.values())]
         for name, title in TITLES.items()
+        if any(its["summary_ms"][name]["seen"] for its in faults.values())
     ]
     rows.append(["trials", *(str(len(its["trials"])) for its in faults.values())])
     rows.append(["errors seen by clients", *(f"{sum(its['errors'].values()):,}" for its in faults.values())])
     title = (
         f"Failures of the leader, {flags['rate']:g} writes/s by {flags['protocol']} protocol: "
-        "ms since the fault, p50 / p95 / max"
+        f"ms since the {'last write before the fault' if 'endpoints' in flags else 'fault'}, p50 / p95 / max"
     )
     return [(title, draw(["", *faults], rows))]
 
@@ -113,7 +128,9 @@ def notes(document: Mapping[str, Any]) -> list[str]:
     )
     if document["unsent"]:
         lines.append(f"{document['unsent']:,} writes were due and not sent: too many were waiting")
-    problems = document["problems"]
-    if not problems:
-        return [*lines, _NO_LOSS]
-    return [*lines, f"PROBLEMS: {len(problems)}", *problems[:PROBLEMS_SHOWN]]
+    return [*lines, *verdict(document["problems"])]
+
+
+def verdict(problems: Sequence[str]) -> list[str]:
+    """Return the result of the history check."""
+    return [f"PROBLEMS: {len(problems)}", *problems[:PROBLEMS_SHOWN]] if problems else [_NO_LOSS]

@@ -7,6 +7,7 @@ import time
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from itertools import takewhile
 
 import trio
 
@@ -61,11 +62,13 @@ class Write:
 
 @dataclass(slots=True)
 class Probe:
-    """Writes `rate` times per second to keys under `prefix`, which no other client may write."""
+    """Writes `rate` times per second to keys under `prefix`, which no other client may write. It takes
+    `keys` keys in turn, or with None a new one for each write."""
 
     connection: Writer
     rate: float
     prefix: bytes
+    keys: int | None = FAILOVER_KEYS
     writes: list[Write] = field(default_factory=list)
     unsent: list[float] = field(default_factory=list)
     """The due times of the writes that were skipped, because too many were in flight."""
@@ -86,7 +89,7 @@ class Probe:
                 if self._outstanding >= FAILOVER_OUTSTANDING_MAX:
                     self.unsent.append(due + epoch)
                 else:
-                    key = self.prefix + b"%d" % (number % FAILOVER_KEYS)
+                    key = self.prefix + b"%d" % (number if self.keys is None else number % self.keys)
                     write = Write(key, _value(number), trio.current_time() + epoch)
                     self.writes.append(write)
                     nursery.start_soon(self._write, write, epoch)
@@ -112,7 +115,10 @@ class Probe:
 
     async def until_served_since(self, moment: float) -> None:
         """Wait until several writes that were sent after `moment` have been acknowledged."""
-        while sum(write.acknowledged and write.sent > moment for write in self.writes) < FAILOVER_SUCCESSES:
+        while True:
+            recent = takewhile(lambda write: write.sent > moment, reversed(self.writes))
+            if sum(write.acknowledged for write in recent) >= FAILOVER_SUCCESSES:
+                return
             await self._acknowledged.wait()
 
     def latencies_ns(self) -> list[int]:

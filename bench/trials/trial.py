@@ -226,6 +226,12 @@ def _measure(
         trial.table_updated = since(change.tables.get(proxy))
         trial.table_lag = None if change.table_lag_s is None else round(change.table_lag_s * 1000, 3)
     trial.first_commit = since(first_commit)
+    measure_writes(trial, probe, fault_at)
+
+
+def measure_writes(trial: Trial, probe: Probe, fault_at: float) -> None:
+    """Fill in the figures that need only the writes."""
+    writes = probe.writes
     trial.errors = dict(probe.errors_since(fault_at).most_common())
     trial.writes, trial.unsent = len(writes), len(probe.unsent)
     acknowledged = [write for write in writes if write.acknowledged]

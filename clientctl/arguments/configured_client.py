@@ -2,7 +2,7 @@
 
 import math
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, TypedDict
 
 from clientctl.arguments.default_timeouts import TIMEOUT_S
@@ -14,6 +14,7 @@ from clientctl.arguments.flags_and_toml import (
     merged,
     read_config_file,
     variables_of,
+    with_files,
 )
 from clientctl.tls import Tls
 
@@ -57,6 +58,14 @@ def arguments_of(
         password=password,
         plaintext_networks=values.get("plaintext_networks", ()),
     )
+
+
+def command_settings(given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings that `clientctl` would have with these flags. Raises ValueError."""
+    values = merged(_from_variables(), given)
+    if path := values.get("config_file") or os.environ.get("CLIENTCTL_CONFIG_FILE"):
+        values["config_file"] = read_config_file(path)
+    return with_files(values)
 
 
 def _from_variables() -> dict[str, Any]:

@@ -153,7 +153,7 @@ def read_config_file(path: str) -> dict[str, Any]:
     setting."""
     from pathlib import Path
 
-    from raftd.shared.settings.configuration import ConfigurationError, read_toml
+    from raftd.shared.settings.configuration_files import ConfigurationError, read_toml
 
     try:
         table = read_toml(Path(path))

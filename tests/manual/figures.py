@@ -17,7 +17,7 @@ from bench.results.compare_tables import (
     task_names,
 )
 from bench.results.plots import new_figure, save_figure
-from bench.results.plots_compare import _draw_failovers, _draw_rates
+from bench.results.plots_compare import draw_outages, draw_puts
 from tests.manual.markup import table, text
 from tests.manual.reference import ROOT
 
@@ -263,15 +263,17 @@ def fill_pages(root, documents):
 
 
 def draw(folder, document):
-    figure, ((axes,),) = new_figure(1)
+    figure, (panels,) = new_figure(2)
     ways = {path: f"raftd, {place}" for path, place in PATHS.items()} | {"etcd": "etcd"}
-    _draw_rates(axes, document | {"ways": ways})
+    draw_puts(*panels, document | {"ways": ways})
     save_figure(figure, folder / "latency.png")
     figure, (panels,) = new_figure(2)
     for axes, fault in zip(panels, ("kill", "pause"), strict=True):
         results = document["failover"][fault]
         labelled = {path: results[path] | {"title": label} for path, label in FAILOVER_LABELS.items()}
-        _draw_failovers(axes, f"The leader is {FAULTS[fault]}", labelled)
+        draw_outages(axes, f"The leader is {FAULTS[fault]}", labelled)
+    panels[1].sharex(panels[0])
+    panels[0].set_xlim(0, 1.15 * max(axes.dataLim.x1 for axes in panels))
     save_figure(figure, folder / "failover.png")
 
 

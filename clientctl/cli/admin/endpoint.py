@@ -11,6 +11,7 @@ from clientctl.cli.admin import caught_up
 from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.options import INT64
 from clientctl.cli.output.formats import refuse_formats, write_rows
+from clientctl.cli.output.health_text import healthy_line
 from clientctl.cli.output.streams import DONE, plain_reason, say, say_error, write
 from clientctl.cli.output.tables import printable
 from clientctl.cli.settings import Settings
@@ -152,9 +153,7 @@ def _health(settings: Settings, cluster: bool) -> int:
             if response.error:
                 say(f"{response.endpoint} is unhealthy: failed to commit proposal: {response.error}")
             else:
-                took = replies.duration(response.took_s)
-                text = f"{response.endpoint} is healthy: successfully committed proposal: took = {took}"
-                write(replies.simple_lines([[text]]))
+                write(healthy_line(response.endpoint, response.took_s))
     if any(response.error for response in responses):
         say_error("unhealthy cluster")
         return settings.not_done

@@ -3,19 +3,12 @@
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from clientctl.arguments.flags_and_toml import FLAGS, with_files
+from clientctl.arguments.flags_and_toml import FLAGS, merged, variables_of, with_files
 from clientctl.cli.settings import Settings, settings_from
 
+_USED: Final = ("endpoints", "write_out", "timeout", "dial_timeout", "config_file", "cacert", "cert", "key")
 _VARIABLES: Final = {
-    "ETCDCTL_ENDPOINTS": "endpoints",
-    "ETCDCTL_WRITE_OUT": "write_out",
-    "ETCDCTL_COMMAND_TIMEOUT": "timeout",
-    "ETCDCTL_DIAL_TIMEOUT": "dial_timeout",
-    "CLIENTCTL_ENDPOINTS": "endpoints",
-    "CLIENTCTL_WRITE_OUT": "write_out",
-    "CLIENTCTL_TIMEOUT": "timeout",
-    "CLIENTCTL_DIAL_TIMEOUT": "dial_timeout",
-    "CLIENTCTL_CONFIG_FILE": "config_file",
+    variable: flag for flag in (*_USED, "user", "password") for variable in reversed(variables_of(flag))
 }
 """Maps environment variables to flags. For the same flag, a later entry takes precedence."""
 _PREFIXES: Final = ("CLIENTCTL_", "ETCDCTL_", "_CLIENTCTL_", "_ETCDCTL_")
@@ -44,7 +37,7 @@ def read_arguments(
     given: dict[str, str] = {}
     rest = iter(arguments)
     try:
-        settings = _from_variables(variables)
+        lower, settings = _from_variables(variables), {}
         for word in rest:
             if not word.startswith("-") or word == "-":
                 words.append(word)
@@ -64,7 +57,9 @@ def read_arguments(
                     given[spelling] = value
                 else:
                     settings[name] = FLAGS[name].parse(value)
-        return Arguments(settings_from(with_files(settings)), words[1:], given) if words else None
+        return (
+            Arguments(settings_from(with_files(merged(lower, settings))), words[1:], given) if words else None
+        )
     except (ValueError, KeyError, StopIteration):
         return None
 

@@ -1,12 +1,14 @@
-"""Makes one gRPC call over a plain blocking socket."""
+"""Makes gRPC calls over one blocking socket."""
 
 import socket
 import time
 from collections import deque
-from typing import TYPE_CHECKING, Final, Self
+from contextlib import closing
+from typing import TYPE_CHECKING, Final
 
 from clientctl.arguments.endpoints import host_of, parse_endpoint, scheme_of
 from clientctl.cli.fast_start.limits import FAST_START_CALL_S, FAST_START_REPLY_BYTES_MAX
+from raftd.shared.encoding.protobuf_wire import encoded, fields_of
 from raftd.shared.http2.client import ClientConnection, Ended
 from raftd.shared.http2.events import Received
 from raftd.shared.http2.grpc import request_block
@@ -18,34 +20,53 @@ if TYPE_CHECKING:
 _READ_BYTES: Final = 256 * 1024
 
 
-class BlockingStream:
-    """The stream of one call, on its own connection. Methods raise OSError, including on timeout.
+class BlockingConnection:
+    """A connection that carries one call after another, as the settings' user. Methods raise OSError,
+    including on timeout.
 
-    The constructor raises ValueError unless the connection is unauthenticated plaintext to a loopback
-    address.
+    The constructor also raises ValueError for settings that the full client must handle, or refuse.
     """
 
-    def __init__(self, settings: "Settings", path: str) -> None:
-        endpoint = settings.endpoints[0]
-        host, address = host_of(endpoint), parse_endpoint(endpoint)
-        has_tls = settings.cacert or settings.cert or settings.key or scheme_of(endpoint) == "https"
-        is_unusual = "://" in address or settings.user or settings.debug or not settings.insecure_transport
-        if has_tls or is_unusual or not is_loopback(host):
-            raise ValueError("the fast start is for plaintext on this machine")
-        self.until = time.monotonic() + min(FAST_START_CALL_S, settings.timeout, settings.dial_timeout)
-        """The deadline, on the monotonic clock."""
+    def __init__(self, settings: "Settings", endpoint: str) -> None:
+        host, self._address = host_of(endpoint), parse_endpoint(endpoint)
+        name, _, password = settings.user.partition(":")
+        password = password or settings.password
+        has_tls = bool(settings.cacert or settings.cert or settings.key)
+        self._scheme = "https" if has_tls else "http"
+        is_unusual = "://" in self._address or settings.debug or settings.insecure_skip_tls_verify
+        is_allowed = has_tls or (settings.insecure_transport and is_loopback(host))
+        if is_unusual or not is_allowed or scheme_of(endpoint) not in ("", self._scheme):
+            raise ValueError("the fast start is for TLS, or plaintext on this machine")
+        if name and not password:
+            raise ValueError("the full client asks for the password")
+        self._step_s = min(FAST_START_CALL_S, settings.dial_timeout)
+        self._latest = time.monotonic() + settings.timeout
+        self.until = 0.0
+        """The deadline of the present round trip, on the monotonic clock."""
         self.code: int | None = None
-        """The call's gRPC status code, once the server has ended it."""
-        self._socket = socket.create_connection((host, int(address.rpartition(":")[2])), self._left_s())
+        """The present call's gRPC status code, once the server has ended it."""
         self._http2 = ClientConnection(FAST_START_REPLY_BYTES_MAX)
-        self._stream = self._http2.open(request_block(path, address, "http", ()))
         self._messages: deque[bytes] = deque()
+        self._metadata: list[tuple[str, str]] = []
+        self._socket = self._connect(settings, host)
+        try:
+            if name:
+                self._sign_in(name, password)
+        except BaseException:
+            self.close()
+            raise
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
+    def close(self) -> None:
         self._socket.close()
+
+    def begin(self, path: str) -> None:
+        """Begin a call. An earlier one must have ended."""
+        self.code = None
+        self._stream = self._http2.open(request_block(path, self._address, self._scheme, self._metadata))
+
+    def allow(self, seconds: float = FAST_START_CALL_S) -> None:
+        """Set the deadline of the next round trip."""
+        self.until = min(time.monotonic() + min(seconds, self._step_s), self._latest)
 
     def send(self, message: bytes, *, is_last: bool = False) -> None:
         """Send a message."""
@@ -68,6 +89,31 @@ class BlockingStream:
             self._flush()
         return self._messages.popleft() if self._messages else None
 
+    def unary(self, path: str, request: bytes) -> bytes | None:
+        """Return the serialized reply of a call, or None if it has failed."""
+        self.allow()
+        self.begin(path)
+        self.send(request, is_last=True)
+        reply = self.receive()
+        return reply if self.receive() is None and self.code == 0 else None
+
+    def _connect(self, settings: "Settings", host: str) -> socket.socket:
+        if self._scheme == "https":
+            from clientctl.cli.fast_start import tls
+
+            context = tls.context_of(settings)
+        self.allow()
+        connected = socket.create_connection((host, int(self._address.rpartition(":")[2])), self._left_s())
+        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        return tls.handshake(context, connected, host) if self._scheme == "https" else connected
+
+    def _sign_in(self, name: str, password: str) -> None:
+        request = encoded([(1, name.encode()), (2, password.encode())])
+        token = dict(fields_of(self.unary("/etcdserverpb.Auth/Authenticate", request) or b"")).get(2)
+        if not isinstance(token, bytes):
+            raise ValueError("the full client explains why, or continues while authentication is off")
+        self._metadata = [("token", token.decode())]
+
     def _flush(self) -> None:
         if data := self._http2.data_to_send():
             self._socket.settimeout(self._left_s())
@@ -86,9 +132,7 @@ def call(settings: "Settings", path: str, request: bytes) -> bytes | None:
     fail over and report errors properly.
     """
     try:
-        with BlockingStream(settings, path) as stream:
-            stream.send(request, is_last=True)
-            reply = stream.receive()
-            return reply if stream.receive() is None and stream.code == 0 else None
+        with closing(BlockingConnection(settings, settings.endpoints[0])) as connection:
+            return connection.unary(path, request)
     except (OSError, ValueError):
         return None

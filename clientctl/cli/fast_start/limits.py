@@ -3,7 +3,7 @@
 from typing import Final
 
 FAST_START_CALL_S: Final = 0.5
-"""Timeout of a fast-start call. After it, the full client takes over, with retries and failover."""
+"""Timeout of each round trip. After it, the full client takes over, with retries and failover."""
 
 FAST_START_CLOSE_S: Final = 0.1
 """Timeout for closing the session of a fast-start write."""

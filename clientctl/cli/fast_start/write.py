@@ -6,14 +6,14 @@ retries under the same number, so the write is executed only once.
 
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
 from clientctl.arguments.key_ranges import key_range
 from clientctl.cli.fast_start.arguments import read_arguments
-from clientctl.cli.fast_start.call import BlockingStream
+from clientctl.cli.fast_start.call import BlockingConnection
 from clientctl.cli.fast_start.limits import FAST_START_CLOSE_S
 from clientctl.cli.output.streams import DONE, Interrupted, write
 from raftd.shared.encoding.protobuf_wire import encoded, fields_of
@@ -85,15 +85,18 @@ def execute(settings: "Settings", kind: Kind, request: bytes) -> bytes | None:
     # The full client will run into the same problem, and handle it properly.
     with suppress(OSError, ValueError):
         try:
-            with BlockingStream(settings, "/raftd.session.Session/Stream") as stream:
+            with closing(BlockingConnection(settings, settings.endpoints[0])) as stream:
+                stream.begin("/raftd.session.Session/Stream")
+                stream.allow()
                 registered = _result(stream, 0, _FIRST, Kind.REGISTER, b"")
                 if registered is None:
                     return None
                 session = int(dict(fields_of(registered)).get(1, 0))
+                stream.allow()
                 reply = _result(stream, session, _FIRST, kind, request)
                 if reply is not None:
                     # Close the session, so that the server need not wait for it to expire.
-                    stream.until = min(stream.until, time.monotonic() + FAST_START_CLOSE_S)
+                    stream.allow(FAST_START_CLOSE_S)
                     _result(stream, session, _FIRST + 1, Kind.CLOSE, b"")
         except _NotDone:
             return None
@@ -104,7 +107,9 @@ def execute(settings: "Settings", kind: Kind, request: bytes) -> bytes | None:
     return reply
 
 
-def _result(stream: BlockingStream, session: int, number: int, kind: Kind, request: bytes) -> bytes | None:
+def _result(
+    stream: BlockingConnection, session: int, number: int, kind: Kind, request: bytes
+) -> bytes | None:
     """Send a command and return its serialized reply, or None if it failed or its outcome is unknown.
 
     Raises `_NotDone`, OSError, or ValueError for a malformed response.

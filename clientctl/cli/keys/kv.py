@@ -230,6 +230,8 @@ def _read_value(settings: Settings) -> bytes:
         raise click.UsageError(f"the value on standard input has more than {VALUE_BYTES_MAX} bytes")
     if settings.as_etcdctl and not value:
         raise click.UsageError("put command needs 1 argument and input from stdin or 2 arguments")
+    if not value:
+        say("Warning: standard input was empty, so the value is empty; to mean that, give put KEY ''")
     return value
 
 

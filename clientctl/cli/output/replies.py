@@ -8,6 +8,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
+from clientctl.cli.output.health_text import duration as duration
 from clientctl.cli.output.ranges import PAIR_HEADINGS as PAIR_HEADINGS
 from clientctl.cli.output.ranges import Show
 from clientctl.cli.output.ranges import pair_row as pair_row
@@ -160,15 +161,6 @@ def member_rows(reply: MemberListResponse) -> list[list[str]]:
         ]
         for member in reply.members
     ]
-
-
-def duration(seconds: float) -> str:
-    """Format a time as Go does, to the microsecond: `1.215ms`, `5.000642s`."""
-    if seconds < 1e-3:
-        return f"{seconds * 1e6:.3f}".rstrip("0").rstrip(".") + "µs"
-    if seconds < 1:
-        return f"{seconds * 1e3:.3f}".rstrip("0").rstrip(".") + "ms"
-    return f"{seconds:.6f}".rstrip("0").rstrip(".") + "s"
 
 
 def _boolean(value: bool) -> str:

@@ -11,14 +11,13 @@ from typing import Final
 import trio
 
 from clientctl.connection.administration import Administration
-from clientctl.tools.certificates.authority import CertificatesRefused
-from clientctl.tools.certificates.issuing import OPERATOR, CertificateDirectory
+from clientctl.tools.certificates.issuing import CertificateDirectory
 from clientctl.tools.machines import inspection, renewer
 from clientctl.tools.machines.checks import THIS_COMPUTER, Inspection, inspect, server_unit
 from clientctl.tools.machines.description import Description, DescriptionFile
 from clientctl.tools.machines.host import Refused
 from clientctl.tools.machines.inspection import RENEWAL_UNIT, Renewal, Unit
-from clientctl.tools.machines.operator_client import operator_client
+from clientctl.tools.machines.operator_client import operator_client, refresh_operator
 from clientctl.tools.machines.preparation import MachineFolders
 from clientctl.tools.machines.receiver import unit_of
 from clientctl.tools.machines.ssh.logins import logins
@@ -36,10 +35,7 @@ def examine(
     CertificatesRefused, OSError, or ValueError for an invalid key."""
     certificates, description = CertificateDirectory(directory), DescriptionFile(directory).description()
     folders = MachineFolders(certificates, description, description.certificate_days)
-    # This one never leaves the directory, so no machine of the cluster renews it.
-    if certificates.is_due(OPERATOR, Role.ADMIN):
-        with suppress(CertificatesRefused, OSError), certificates.alone():  # the diagnosis then warns of it
-            certificates.extend(directory / OPERATOR, None)
+    refresh_operator(certificates)
     with logins(description.ssh_key, progress) as made:
         made.open(description.machines)
         inspected = inspect(description, made, stands_in=False)

@@ -13,7 +13,6 @@ import re
 import shutil
 import signal
 import subprocess
-import threading
 import time
 from collections import deque
 from collections.abc import Iterator
@@ -23,7 +22,7 @@ from typing import Final
 
 from clientctl.tools.machines.host import Refused, run, write_text
 from clientctl.tools.machines.inspection import CURRENT_RELEASE, SOURCE_FILE
-from clientctl.tools.machines.ssh.session import hung_up, progress
+from clientctl.tools.machines.ssh.session import at_hangup, hung_up, progress
 
 WORKSPACE: Final = Path("/var/cache/raftd-delivery")
 """Not in /tmp, which may be in memory, or forbid running programs."""
@@ -185,7 +184,7 @@ def _run(*argv: str, may_abandon: bool = False) -> None:
         start_new_session=True,
     ) as process:
         if may_abandon:
-            threading.Thread(target=_kill_at_hangup, args=(process,), daemon=True).start()
+            at_hangup(lambda: _kill(process))
         for line in filter(None, map(str.strip, process.stdout or ())):
             lines.append(line)
             if line.startswith("install.sh: waiting"):
@@ -197,8 +196,7 @@ def _run(*argv: str, may_abandon: bool = False) -> None:
         )
 
 
-def _kill_at_hangup(process: subprocess.Popen[str]) -> None:
-    hung_up.wait()
+def _kill(process: subprocess.Popen[str]) -> None:
     if process.poll() is None:
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)

@@ -21,20 +21,16 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from raftd.shared.settings.configuration import ConfigurationError
-from raftd.shared.settings.secret_files import how_to_read, is_in_private_directory, mode_if_exposed
 from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.credentials import TlsCredentials
+from raftd.shared.tls.files import CertificateRefused as CertificateRefused
+from raftd.shared.tls.files import blocks_of, read_file, read_key, read_pem
 from raftd.shared.tls.handshake_errors import explained
 from raftd.shared.tls.identity import SCHEME, Identity, NoIdentity
 from raftd.shared.tls.incompatibilities import ambiguity_in, flaws_of
 from raftd.shared.tls.options import CertificateFiles
-from raftd.shared.tls.pem import CERTIFICATE, PRIVATE_KEY, REVOCATION_LIST, pem_blocks, plain_pem
+from raftd.shared.tls.pem import CERTIFICATE, REVOCATION_LIST, pem_blocks, plain_pem
 from raftd.shared.tls.self_test import try_credentials
-
-
-class CertificateRefused(ConfigurationError):
-    """These files cannot be used."""
 
 
 class NotValidYet(CertificateRefused):
@@ -106,8 +102,8 @@ def load(
     files: CertificateFiles, usages: Collection[Usage], now: datetime, *, needs_identity: bool = True
 ) -> Material:
     """Load and validate the files. Raises CertificateRefused."""
-    key = _read_key(files.key, trusts_directory=not needs_identity and _is_ordinary(files.certificate))
-    chain = _read_pem(files.certificate, CERTIFICATE)
+    key = read_key(files.key, trusts_directory=not needs_identity and _is_ordinary(files.certificate))
+    chain = read_pem(files.certificate, CERTIFICATE)
     certificate = _own_certificate(files.certificate, chain)
     _check_match(files.certificate, files.key, certificate, key)
     _check_time(files.certificate, certificate, now)
@@ -163,7 +159,7 @@ def load_caller(authorities: Path | None, certificate: Path | None, key: Path | 
     CertificateRefused."""
     credentials = TlsCredentials(authorities=_read_authorities(authorities)[0])
     if certificate is not None and key is not None:
-        key_pem, chain = _read_key(key), _read_pem(certificate, CERTIFICATE)
+        key_pem, chain = read_key(key), read_pem(certificate, CERTIFICATE)
         own = _own_certificate(certificate, chain)
         _check_match(certificate, key, own, key_pem)
         _check_time(certificate, own, datetime.now(UTC))
@@ -176,7 +172,7 @@ def load_caller(authorities: Path | None, certificate: Path | None, key: Path | 
 
 def flaws_of_caller(authorities: Path | None, certificate: Path) -> list[str]:
     """Return why raftd refuses a client's certificate that etcd accepts. Raises CertificateRefused."""
-    own = _own_certificate(certificate, _read_pem(certificate, CERTIFICATE))
+    own = _own_certificate(certificate, read_pem(certificate, CERTIFICATE))
     return _flaws(certificate, own, _read_authorities(authorities)[1], [Usage.CALLING])
 
 
@@ -222,24 +218,6 @@ def as_text(when: datetime) -> str:
 # Reading.
 
 
-def _read(path: Path) -> bytes:
-    try:
-        return path.read_bytes()
-    except OSError as error:
-        raise CertificateRefused(f"cannot read {path}: {error.strerror}") from None
-
-
-def _read_pem(path: Path, kind: bytes) -> bytes:
-    return b"".join(_blocks(path, _read(path), kind))
-
-
-def _blocks(path: Path, content: bytes, kind: bytes) -> list[bytes]:
-    try:
-        return pem_blocks(content, kind)
-    except ValueError as error:
-        raise CertificateRefused(f"{path} is damaged: {error}; copy it again") from None
-
-
 @contextmanager
 def _tried(certificate: Path | None, authorities: Path | None, credentials: TlsCredentials) -> Iterator[None]:
     """Turn an error of OpenSSL in the block into a refusal of the file that has caused it."""
@@ -257,7 +235,7 @@ def _tried(certificate: Path | None, authorities: Path | None, credentials: TlsC
 def _read_authorities(path: Path | None) -> tuple[bytes | None, list[x509.Certificate]]:
     if path is None:
         return None, []
-    pem = _read_pem(path, CERTIFICATE)
+    pem = read_pem(path, CERTIFICATE)
     return pem, _certificates(path, pem)
 
 
@@ -268,40 +246,6 @@ def _is_ordinary(path: Path) -> bool:
     except (OSError, *PARSE_ERRORS) as error:
         return isinstance(error, NoIdentity)
     return False
-
-
-def _read_key(path: Path, *, trusts_directory: bool = False) -> bytes:
-    return b"".join(_blocks(path, _read_private(path, trusts_directory=trusts_directory), PRIVATE_KEY))
-
-
-def _read_private(path: Path, *, trusts_directory: bool) -> bytes:
-    """Read a private key, refusing one that anyone but its owner and its group can read. With
-    `trusts_directory`, a private directory is enough, as many installations of etcd have. If we cannot read
-    the key at all, systemd may have provided a copy."""
-    try:
-        with path.open("rb") as file:
-            mode = mode_if_exposed(file.fileno(), trusts_group=True)
-            if mode and not (trusts_directory and is_in_private_directory(path)):
-                raise CertificateRefused(
-                    f"key file {path} is accessible to others (mode {mode}); chmod 600 it, or take a "
-                    "new key if others had access"
-                )
-            return file.read()
-    except PermissionError:
-        copy = _systemd_copy(path)
-        if copy is None:
-            raise CertificateRefused(f"cannot read {path}: permission denied; {how_to_read(path)}") from None
-        return copy
-    except OSError as error:
-        raise CertificateRefused(f"cannot read {path}: {error.strerror}") from None
-
-
-def _systemd_copy(path: Path) -> bytes | None:
-    """Return the copy that systemd made at startup through LoadCredential=tls:/etc/raftd/tls in our units.
-    Its name joins the credential's name and the file's."""
-    directory = os.environ.get("CREDENTIALS_DIRECTORY")
-    copy = Path(directory or "/nonexistent") / f"{path.parent.name}_{path.name}"
-    return copy.read_bytes() if copy.is_file() else None
 
 
 def _certificates(path: Path, pem: bytes) -> list[x509.Certificate]:
@@ -375,8 +319,8 @@ def _flaws(
 def _revocations(path: Path, authorities: list[x509.Certificate]) -> Revocations:
     """Read the revocation lists: any number in PEM, or one in DER as cfssl writes it. Each must be signed by
     one of the authorities."""
-    content = _read(path)
-    parts = _blocks(path, content, REVOCATION_LIST)
+    content = read_file(path)
+    parts = blocks_of(path, content, REVOCATION_LIST)
     serials: set[Serial] = set()
     updates = []
     versions = []

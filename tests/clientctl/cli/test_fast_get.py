@@ -66,7 +66,7 @@ async def test_status_and_output(capfdbinary: pytest.CaptureFixture[bytes]) -> N
         assert await run("a", "--from-key", "--count-only") == (0, b"3\n")
         endpoints = {"ETCDCTL_API": "3", "ETCDCTL_ENDPOINTS": address, "ETCDCTL_HEX": ""}
         assert await run("a", ETCDCTL_WRITE_OUT="json", CLIENTCTL_WRITE_OUT="simple") == (0, b"a\nA\n")
-        assert await run("a", ETCDCTL_USER="joe:pw") == (None, b"")
+        assert await run("a", ETCDCTL_DEBUG="true") == (None, b"")
         # An error, whose words the application finds.
         assert await run("a", "--rev=99") == (None, b"")
 

@@ -90,6 +90,9 @@ async def test_a_minority_with_the_file_waits_for_one_more(tmp_path, size, found
         create(joiners[0], "NEW-CLUSTER")
         await start(members, joiners[0])
         await members.all[0].put(b"key", b"value")
+        for member in joiners:
+            await member.process.is_ready.wait()
+        await crash(*members.all)
 
 
 async def test_the_log_says_why_a_peer_is_not_reached(tmp_path):

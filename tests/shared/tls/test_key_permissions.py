@@ -6,8 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftd.shared.tls import loader
-from raftd.shared.tls.loader import CertificateRefused
+from raftd.shared.tls.files import CertificateRefused, read_private
 
 
 def test_a_key_that_others_can_read_is_refused_unless_nobody_can_change_that(
@@ -18,6 +17,6 @@ def test_a_key_that_others_can_read_is_refused_unless_nobody_can_change_that(
     key.write_bytes(b"secret")
     key.chmod(0o644)
     with pytest.raises(CertificateRefused, match="accessible to others"):
-        loader._read_private(key, trusts_directory=False)
+        read_private(key, trusts_directory=False)
     monkeypatch.setattr(os, "fstatvfs", lambda number: SimpleNamespace(f_flag=os.ST_RDONLY))
-    assert loader._read_private(key, trusts_directory=False) == b"secret"
+    assert read_private(key, trusts_directory=False) == b"secret"

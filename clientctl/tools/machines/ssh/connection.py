@@ -28,7 +28,8 @@ STILL_RUNNING_S: Final = 30.0
 """A call that has reported progress, and then is silent for this long, reports it again."""
 PRINTED_LINES: Final = 50
 SESSION_MODULES: Final = tuple(
-    f"machines/{name}" for name in ("host", "systemd", "ssh/session", "inspection", "installer", "renewer")
+    f"machines/{name}"
+    for name in ("host", "systemd", "ssh/session", "inspection", "installer", "renewer", "faults")
 )
 """The modules whose functions can be called on a machine, in the order of their imports."""
 _BOOTSTRAP: Final = "import sys; exec(eval(sys.stdin.buffer.readline()))"
@@ -154,7 +155,8 @@ class Connection:
                     raise Refused(reply["error"])
                 if "result" in reply:
                     return reply["result"]
-                progress(activity := reply["progress"])
+                activity = reply["progress"] if reply["is_activity"] else ""
+                progress(reply["progress"])
         finally:
             del self._replies[number]
         raise Refused(f"{self.destination} did not answer within {timeout_s:g} s")

@@ -68,9 +68,19 @@ def ssh_port() -> int:
     return int(["22", *sys.argv[2].split()][-1])
 
 
-def progress(text: str) -> None:
-    """Tell the caller of the present call what is going on."""
-    _send(_request.id, progress=text)
+def progress(text: str, *, is_activity: bool = True) -> None:
+    """Tell the caller of the present call what is going on. It repeats an activity that takes long."""
+    _send(_request.id, progress=text, is_activity=is_activity)
+
+
+def at_hangup(function: Callable[[], None]) -> None:
+    """Call a function when the connection ends."""
+
+    def wait() -> None:
+        hung_up.wait()
+        function()
+
+    threading.Thread(target=wait).start()
 
 
 def run_program(argv: list[str], text: str) -> dict[str, Any]:

@@ -1,0 +1,54 @@
+"""A timeout that does not run while the servers are busy, or wait for a core or the disk."""
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+import trio
+
+SAMPLE_S: Final = 0.25
+PATIENCE_MAX_S: Final = 3600.0
+"""A server that spins is busy forever."""
+
+
+@contextmanager
+def fail_after_idle(seconds: float) -> Iterator[None]:
+    """Raise trio.TooSlowError once the processes that this one has started, directly or not, have had nothing
+    to do for this long. On a crowded machine they are slow, but not idle."""
+    watching = trio.CancelScope()
+
+    async def extend(scope: trio.CancelScope) -> None:
+        idle_s = 0.0
+        with watching:
+            while idle_s < seconds:
+                await trio.sleep(SAMPLE_S)
+                idle_s += 0 if _is_any_busy(os.getpid()) else SAMPLE_S
+            scope.deadline = trio.current_time()
+
+    with trio.fail_after(PATIENCE_MAX_S) as scope:
+        # Not in a nursery, which would wrap the block's exceptions in a group.
+        trio.lowlevel.spawn_system_task(extend, scope)
+        try:
+            yield
+        finally:
+            watching.cancel()
+
+
+def _is_any_busy(parent: int) -> bool:
+    """True if a thread of a descendant is runnable, or waits for the disk."""
+    for child in _read_all(parent, "children").split():
+        states = {stat.rpartition(") ")[2][:1] for stat in _read_all(int(child), "stat").splitlines()}
+        if states & {"R", "D"} or _is_any_busy(int(child)):
+            return True
+    return False
+
+
+def _read_all(pid: int, name: str) -> str:
+    """Return this file of each of a process's threads."""
+    texts = []
+    with suppress(OSError):  # it has ended
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            texts.append((thread / name).read_text(errors="replace"))
+    return "\n".join(texts)

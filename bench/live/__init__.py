@@ -1,0 +1,1 @@
+"""Measures a cluster that `bench` has not started, and that may hold real data."""

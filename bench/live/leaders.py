@@ -1,0 +1,108 @@
+"""Follows the leader of a running cluster, as its endpoints report it."""
+
+import time
+from contextlib import suppress
+from typing import NamedTuple
+
+import trio
+
+from bench import config
+from bench.generator.workload import Workload
+from clientctl.arguments.endpoints import parse_endpoint
+from clientctl.client import Client
+from clientctl.connection.link import LEADER_TABLE, MAINTENANCE, Link
+from clientctl.errors import KeyValueError
+from clientctl.tools.members.survey import survey
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.pb.rpc_pb2 import StatusRequest
+from raftd.shared.pb.table_pb2 import WatchTableRequest
+from raftd.shared.transport.stream import StreamEnded
+
+
+class Leader(NamedTuple):
+    id: int
+    term: int
+    name: str
+    address: str
+    is_raftd: bool
+
+
+async def leader_of_whole_cluster(client: Client) -> Leader | str:
+    """Return the leader if all members that can be asked follow it, and otherwise what is missing."""
+    found = await survey(client)
+    if (leader := found.leader) is not None:
+        following = {
+            member for member, it in found.nodes.items() if it.table.leader == leader.table.member_id
+        }
+        if absent := [found.name_of(it.id) for it in found.members if it.id not in following]:
+            return f"{', '.join(absent)} to run"
+        (member,) = (it for it in found.members if it.id == leader.table.member_id)
+        return Leader(member.id, leader.table.term, member.name, ", ".join(member.client_urls), True)
+    if found.members:
+        return "a leader"
+    try:  # an etcd
+        statuses = [await client.status(endpoint) for endpoint in client.endpoints]
+        members = (await client.member_list()).members
+    except KeyValueError as error:
+        return f"all endpoints ({error})"
+    named = [it for it in members if {it.ID} == {status.leader for status in statuses}]
+    term = max(status.raftTerm for status in statuses)
+    return (
+        Leader(named[0].ID, term, named[0].name, ", ".join(named[0].clientURLs), False)
+        if named
+        else "a leader"
+    )
+
+
+class Succession:
+    """Notes when the endpoints first report that the leader is gone, and then a leader of a later term. The
+    times are seconds since the epoch."""
+
+    def __init__(self, workload: Workload, leader: Leader) -> None:
+        self.lost_at: float | None = None
+        self.replaced_at = 0.0
+        self.is_replaced = trio.Event()
+        self._workload = workload
+        self._leader = leader
+
+    async def run(self) -> None:
+        """Follow all endpoints, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            for endpoint in self._workload.endpoints:
+                nursery.start_soon(self._follow, endpoint)
+
+    async def _follow(self, endpoint: str) -> None:
+        async with self._workload.credentials.dialling()(parse_endpoint(endpoint)) as link:
+            while True:
+                with suppress(Status, StreamEnded):  # this may be the member that fails
+                    await (self._watch(link) if self._leader.is_raftd else self._poll(link))
+                await trio.sleep(config.FAILOVER_POLL_S)
+
+    async def _watch(self, link: Link) -> None:
+        async with link.stream(LEADER_TABLE["Watch"], WatchTableRequest()) as updates:
+            while True:
+                for update in await updates.receive_all():
+                    self._note(update.term, update.leader)
+
+    async def _poll(self, link: Link) -> None:
+        try:
+            status = await link.unary(MAINTENANCE["Status"], StatusRequest(), timeout=config.STATUS_TIMEOUT_S)
+        except Status as failed:
+            if errors.NO_LEADER.matches(failed):
+                self._note(self._leader.term, 0)
+            raise
+        self._note(status.raftTerm, status.leader)
+
+    def _note(self, term: int, leader: int) -> None:
+        if self.is_replaced.is_set():
+            return
+        if (term, leader) == (self._leader.term, self._leader.id):
+            return
+        now = time.time()
+        # An earlier doubt that led to no election says nothing about this failure.
+        if self.lost_at is None or now - self.lost_at > config.FAILOVER_TRIAL_S:
+            self.lost_at = now
+        if leader and term > self._leader.term:
+            self.replaced_at = now
+            self.is_replaced.set()

@@ -1,0 +1,178 @@
+"""Measures failovers that somebody else causes: writes steadily, waits for another leader, and checks every
+write. The moment of the fault is not known here, so a trial's times count from the last write before it."""
+
+import json
+from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, replace
+from itertools import pairwise
+from typing import Protocol
+
+import click
+import trio
+
+from bench import config
+from bench.clusters.cluster_under_test import ClusterFailed
+from bench.generator.connections import Writer, open_connections
+from bench.generator.workload import Workload
+from bench.live.leaders import Leader, Succession, leader_of_whole_cluster
+from bench.live.space import check_space, writes_allowed
+from bench.trials.probe import Probe, RoundRobin, Write
+from bench.trials.trial import Trial, measure_writes
+from bench.trials.version_check import Version, check
+from clientctl.client import Client
+from clientctl.errors import KeyValueError
+
+OBSERVED = "observed"
+"""Takes the place of a fault's name if a person causes it."""
+CUE = "cue: "
+"""Begins the lines of `Cues`."""
+
+
+class Operator(Protocol):
+    """Whoever fails the leader, and brings it back."""
+
+    def fail(self, leader: Leader, fault: str) -> None: ...
+
+    def heal(self, leader: Leader) -> None: ...
+
+
+class Person:
+    def fail(self, leader: Leader, fault: str) -> None:
+        how = f" (there: sudo systemctl kill --signal=KILL raftd@{leader.name})" if leader.is_raftd else ""
+        text = f"The leader is {leader.name}, at {leader.address}. Now stop its service or its machine{how}."
+        click.echo(text, err=True)
+
+    def heal(self, leader: Leader) -> None:
+        click.echo(
+            f"Another member leads. Start {leader.name} again, unless it restarts by itself.", err=True
+        )
+
+
+class Cues:
+    """Tells the `bench` that has started this one over SSH, on standard error."""
+
+    def fail(self, leader: Leader, fault: str) -> None:
+        click.echo(CUE + json.dumps([leader.name, fault]), err=True)
+
+    def heal(self, leader: Leader) -> None:
+        click.echo(CUE + json.dumps([leader.name, ""]), err=True)
+
+
+@dataclass(frozen=True, slots=True)
+class Observation:
+    """`workload` has the servers, the rate and a prefix that nobody else uses."""
+
+    workload: Workload
+    operator: Operator
+    on_trial: Callable[[str, Trial], None]
+
+    async def run(self, faults: Sequence[str], trials: int) -> None:
+        """Run this many trials of each fault. Raises ClusterFailed or NoServer."""
+        workload = self.workload
+        assert workload.rate is not None
+        # etcd's own client uses all endpoints in turn.
+        routes = (
+            [workload.endpoints] if workload.protocol == "session" else zip(workload.endpoints, strict=True)
+        )
+        async with AsyncExitStack() as stack:
+            client = await stack.enter_async_context(
+                workload.credentials.client(workload.endpoints, workload.timeout_s)
+            )
+            connections: list[Writer] = []
+            for endpoints in routes:
+                connections += await stack.enter_async_context(
+                    open_connections(replace(workload, endpoints=endpoints))
+                )
+            for fault in faults:
+                for number in range(1, trials + 1):
+                    prefix = b"%b%b/%d/" % (workload.key_prefix, fault.encode(), number)
+                    probe = Probe(RoundRobin(connections), workload.rate, prefix, keys=None)
+                    self.on_trial(fault, await self._trial(client, probe, fault, number))
+
+    async def _trial(self, client: Client, probe: Probe, fault: str, number: int) -> Trial:
+        leader = await _until_whole(client)
+        affordable_s = (allowed := await writes_allowed(self.workload)) / probe.rate - config.FAILOVER_TRIAL_S
+        check_space(int(2 * config.FAILOVER_TRIAL_S * probe.rate), allowed, "lower --rate")
+        succession = Succession(self.workload, leader)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(probe.run)
+            async with trio.open_nursery() as following:
+                following.start_soon(succession.run)
+                await _until_served(probe, 0.0)
+                await trio.sleep(config.FAILOVER_LEAD_S)
+                self.operator.fail(leader, fault)
+                with trio.move_on_after(wait_s := min(config.OBSERVATION_WAIT_S, affordable_s)):
+                    await succession.is_replaced.wait()
+                following.cancel_scope.cancel()
+            if not succession.is_replaced.is_set():
+                raise ClusterFailed(f"no other leader than {leader.name} has appeared within {wait_s:.0f} s")
+            await _until_served(probe, succession.replaced_at)
+            await trio.sleep(config.FAILOVER_TRAIL_S)
+            probe.stop()
+        self.operator.heal(leader)
+        trial = measured(Trial(number, leader.name), probe, succession)
+        trial.findings = check(probe.writes, await _stored(client, probe.prefix))
+        return trial
+
+
+def measured(trial: Trial, probe: Probe, succession: Succession) -> Trial:
+    """Fill in the figures of the outage that belongs to the change of leader."""
+    lost_at = succession.lost_at or succession.replaced_at
+    began, ended = _outage(probe.writes, lost_at, succession.replaced_at)
+
+    def since(moment: float) -> float:
+        return round(max(0.0, moment - began) * 1000, 3)
+
+    trial.detected, trial.elected = since(lost_at), since(succession.replaced_at)
+    trial.unavailable = trial.first_success = since(ended)
+    measure_writes(trial, probe, began)
+    trial.acknowledged_at = [ms for ms in trial.acknowledged_at if ms >= -1000 * config.FAILOVER_LEAD_S]
+    return trial
+
+
+def _outage(writes: Sequence[Write], lost_at: float, replaced_at: float) -> tuple[float, float]:
+    """Return the longest gap between acknowledgements around a change of leader. A stall while the person was
+    still getting ready does not count."""
+    moments = sorted(write.ended for write in writes if write.acknowledged)
+    first, last = lost_at - config.FAILOVER_TRAIL_S, replaced_at + config.FAILOVER_TRAIL_S
+    gaps = [(begin, end) for begin, end in pairwise(moments) if end >= first and begin <= last]
+    return max(gaps, key=lambda gap: gap[1] - gap[0])
+
+
+async def _until_whole(client: Client) -> Leader:
+    """Raises ClusterFailed."""
+    missing = ""
+    with trio.move_on_after(config.OBSERVATION_WAIT_S):
+        while isinstance(found := await leader_of_whole_cluster(client), str):
+            if found != missing:
+                click.echo(f"Waiting for {found}.", err=True)
+            missing = found
+            await trio.sleep(config.OBSERVATION_POLL_S)
+        return found
+    raise ClusterFailed(f"still waiting for {missing} after {config.OBSERVATION_WAIT_S:g} s")
+
+
+async def _until_served(probe: Probe, since: float) -> None:
+    """Raises ClusterFailed."""
+    with trio.move_on_after(config.FAILOVER_TRIAL_S):
+        await probe.until_served_since(since)
+        return
+    reasons = "".join(f": {text}" for text, _ in probe.errors_since(since).most_common(1))
+    raise ClusterFailed(f"writes have not succeeded within {config.FAILOVER_TRIAL_S:g} s{reasons}")
+
+
+async def _stored(client: Client, prefix: bytes) -> dict[bytes, list[Version]]:
+    """Each write has a key of its own, so no history is needed, which the cluster may compact at any time: a
+    write that was applied twice has the version 2. Raises ClusterFailed."""
+    try:
+        pairs = (await client.get(prefix, prefix=True, timeout=config.CLEANUP_S)).kvs
+    except KeyValueError as error:
+        raise ClusterFailed(f"the keys could not be read back: {error}") from None
+    return {
+        pair.key: [
+            Version(version, pair.create_revision, pair.mod_revision, pair.value)
+            for version in range(1, pair.version + 1)
+        ]
+        for pair in pairs
+    }

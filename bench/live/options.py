@@ -1,0 +1,61 @@
+"""The options of the commands that fail the leader of a running cluster, or watch it fail."""
+
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from bench.live.observation import OBSERVED, Cues, Operator, Person
+from clientctl.cli.options import combined
+
+ALL: Final = "all"
+SYNONYMS: Final = {"stop": "term", "freeze": "pause"}
+OVER_SSH: Final = ("kill", "term", "pause")
+"""The faults that can be caused on other machines."""
+
+SSH_OPTIONS = combined(
+    click.option(
+        "--dir",
+        "setup_directory",
+        type=click.Path(exists=True, file_okay=False, path_type=Path),
+        metavar="DIR",
+        help="The directory of `clientctl setup`: run the load on its client machine, and cause each "
+        "--fault, over SSH.",
+    ),
+    click.option("--yes", is_flag=True, help="Cause the faults without asking."),
+    click.option("--cues", default="", hidden=True),
+)
+
+
+def faults_over_ssh(wanted: str | None) -> list[str]:
+    """Raises UsageError."""
+    if wanted == "partition":
+        raise click.UsageError("--fault partition only works on a cluster of its own")
+    return [] if wanted is None else list(OVER_SSH) if wanted == ALL else [SYNONYMS.get(wanted, wanted)]
+
+
+def operator_of(cues: str) -> tuple[Operator, list[str]]:
+    """Return who causes the faults, and their names."""
+    return (Cues(), cues.split(",")) if cues else (Person(), [OBSERVED])
+
+
+def given(*names: str) -> list[str]:
+    """Return the flags of those among these parameters that are on the command line."""
+    context = click.get_current_context()
+    return [
+        parameter.opts[0]
+        for parameter in context.command.params
+        if parameter.name in names
+        and context.get_parameter_source(parameter.name) is click.core.ParameterSource.COMMANDLINE
+    ]
+
+
+def refuse(reason: str, *names: str) -> None:
+    """Raise UsageError if one of these parameters is on the command line."""
+    if flags := given(*names):
+        raise click.UsageError(f"{flags[0]} {reason}")
+
+
+def passed_on(flags: dict[str, Any], *names: str) -> list[str]:
+    """Return the arguments that give another `bench` those of these parameters that this one was given."""
+    return [f"{flag}={flags[name]}" for name in names for flag in given(name)]

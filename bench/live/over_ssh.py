@@ -1,0 +1,140 @@
+"""Runs `bench` on a cluster's client machine, and causes the faults that it asks for, over the SSH access
+that `clientctl setup` has recorded."""
+
+import json
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import click
+import trio
+
+from bench import config
+from bench.live.observation import CUE
+from clientctl.tools.certificates.authority import CertificatesRefused
+from clientctl.tools.certificates.issuing import CertificateDirectory
+from clientctl.tools.machines import faults
+from clientctl.tools.machines.checks import server_unit
+from clientctl.tools.machines.description import DescriptionFile, Machine
+from clientctl.tools.machines.host import Refused
+from clientctl.tools.machines.operator_client import operator_client, refresh_operator
+from clientctl.tools.machines.preparation import MachineFolders
+from clientctl.tools.machines.ssh.logins import Logins, logins
+from clientctl.tools.members.reconciliation import Blocked, until_healthy
+from raftd.shared.tls.identity import Role
+
+_BENCH = "/opt/raftd/venv/bin/bench"
+_VERBS = {"kill": "kill", "term": "stop", "pause": "freeze"}
+
+
+class Order(NamedTuple):
+    """`arguments` are those of `bench` on the client machine. It asks for `trials` of each of `faults`."""
+
+    directory: Path
+    arguments: Sequence[str]
+    prefix: str | None
+    faults: Sequence[str]
+    trials: int
+    is_confirmed: bool
+
+
+def run_over_ssh(order: Order) -> dict[str, Any]:
+    """Return the run's document. Raises ClickException."""
+    try:
+        file = DescriptionFile(order.directory)
+        if not file.exists:
+            raise CertificatesRefused(f"{file.path} does not exist; give the --dir of `clientctl setup`")
+        description = file.description()
+        folders = MachineFolders(
+            CertificateDirectory(order.directory), description, description.certificate_days
+        )
+        refresh_operator(folders.certificates)
+        with logins(description.ssh_key, _say) as made:
+            return _Run(order, folders, made).run()
+    except (CertificatesRefused, Refused, Blocked, OSError, ValueError) as error:
+        raise click.ClickException(str(error)) from None
+
+
+class _Run:
+    """Methods may raise Refused or Blocked."""
+
+    def __init__(self, order: Order, folders: MachineFolders, made: Logins) -> None:
+        self._order = order
+        self._folders = folders
+        self._logins = made
+        self._nodes = {node.name: node for node in folders.description.of(Role.NODE)}
+        self._harmed: Machine | None = None
+
+    def run(self) -> dict[str, Any]:
+        order, description = self._order, self._folders.description
+        client = next((machine for machine in description.of(Role.CLIENT) if machine.ssh), None)
+        if client is None:
+            raise Refused("the load needs a client machine with SSH; add one with `clientctl setup --client`")
+        self._logins.open(description.machines)
+        connection = self._logins.to(client)
+        argv = [_BENCH, *order.arguments, f"--prefix={order.prefix or f'{client.name}/'}", "--json=-"]
+        if order.faults:
+            self._confirm()
+            argv += [f"--cues={','.join(order.faults)}", f"--trials={order.trials}"]
+        _say(f"The load runs on {client.name}.")
+        timeout_s = config.OVER_SSH_S + config.OBSERVATION_WAIT_S * order.trials * len(order.faults)
+        try:
+            output = connection.call(faults.run_load, timeout_s=timeout_s, progress=self._on_line, argv=argv)
+        finally:
+            self._heal()
+        if not output.startswith("{"):
+            raise Refused(f"bench has failed on {client.name}; if it is older than this one, upgrade it")
+        if order.faults:
+            self._until_spare_member()
+        document: dict[str, Any] = json.loads(output)
+        return document
+
+    def _confirm(self) -> None:
+        for node in self._nodes.values():
+            if not node.ssh:
+                raise Refused(f"{node.name} has no SSH, so it could not be failed if it leads")
+            self._logins.to(node)
+        self._until_spare_member(0)
+        if not self._order.is_confirmed:
+            verbs = ", then ".join(_VERBS[fault] for fault in self._order.faults)
+            cluster, times = self._folders.description.cluster, self._order.trials
+            question = (
+                f"This will {verbs} the leader of {cluster}, {times} time{'s' * (times != 1)}. Every "
+                "client's writes will stall for a moment. Continue?"
+            )
+            click.confirm(question, abort=True, err=True)
+
+    def _until_spare_member(self, timeout_s: float = config.FAILOVER_STEADY_S) -> None:
+        try:
+            state = trio.run(until_healthy, operator_client(self._folders, self._logins), timeout_s)
+        except Blocked as blocked:
+            raise Blocked(f"the cluster cannot spare a member: {blocked}") from None
+        if len(state.members) < 3 or any(member.has_alarm for member in state.members):
+            raise Blocked("the cluster cannot spare a member: that takes three voters, and no alarm")
+
+    def _on_line(self, line: str) -> None:
+        if not line.startswith(CUE):
+            _say(line)
+            return
+        name, fault = json.loads(line.removeprefix(CUE))
+        self._heal()
+        if fault:
+            if name not in self._nodes or fault not in self._order.faults:
+                raise Refused(f"the leader {name} is not a node of {self._order.directory}")
+            self._until_spare_member()
+            self._harmed = node = self._nodes[name]
+            _say(f"{name}: {_VERBS[fault]}")
+            self._logins.to(node).call(faults.harm, unit=server_unit(node), fault=fault)
+
+    def _heal(self) -> None:
+        if (node := self._harmed) is None:
+            return
+        self._harmed = None
+        try:
+            self._logins.to(node).call(faults.heal, unit=server_unit(node))
+        except Refused as refused:
+            _say(f"{node.name}: {refused}; a timer there brings it back within {faults.HEAL_AFTER_S} s")
+
+
+def _say(line: str) -> None:
+    click.echo(line, err=True)

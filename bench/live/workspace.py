@@ -1,0 +1,84 @@
+"""The keys of one run: a fresh prefix, which is deleted afterwards."""
+
+import secrets
+import shlex
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import click
+import trio
+
+from bench import config
+from bench.generator.connections import IsEtcd, NoServer, check_endpoints
+from bench.generator.workload import Workload
+from bench.signals import cancel_at_signal
+from clientctl.errors import InvalidRequest, KeyValueError
+
+
+def below_fresh_prefix(workload: Workload) -> Workload:
+    """Return the workload with a prefix below its own, which no other run or program uses."""
+    return replace(workload, prefix=f"{workload.prefix}bench-{secrets.token_hex(6)}/")
+
+
+async def announced(workload: Workload, *, may_switch_protocol: bool = False) -> Workload:
+    """Say which cluster is about to be loaded, and check that it answers. With `may_switch_protocol`, the
+    result uses etcd's calls if the servers know no others. Raises NoServer."""
+    user = f" as {workload.user}" if workload.user else ""
+    security = "with TLS" if workload.tls else "in plaintext"
+    click.echo(f"Loading {', '.join(workload.endpoints)} {security}{user}, below {workload.prefix}", err=True)
+    try:
+        troubles = await check_endpoints(workload)
+    except IsEtcd:
+        if not may_switch_protocol:
+            raise
+        workload = replace(workload, protocol="etcd")
+        troubles = await check_endpoints(workload)
+    for trouble in troubles:
+        click.echo(f"Warning: {trouble}", err=True)
+    return workload
+
+
+def how_to_delete(prefix: str) -> str:
+    return f"clientctl del --prefix {shlex.quote(prefix)}"
+
+
+@asynccontextmanager
+async def removed_afterwards(workload: Workload) -> AsyncIterator[None]:
+    """Delete the workload's prefix when the block ends, however it does. Raises NoServer, before the block,
+    if the user may not."""
+    async with workload.credentials.client(workload.endpoints, config.CLEANUP_S) as client:
+        try:
+            await client.delete(workload.key_prefix, prefix=True)
+        except InvalidRequest as error:
+            raise NoServer(f"cannot write below {workload.prefix}: {error}; give another --prefix") from None
+        except KeyValueError as error:
+            raise NoServer(f"the cluster takes no writes: {error}") from None
+        try:
+            yield
+        finally:
+            reason = "it keeps getting keys"
+            with trio.move_on_after(config.CLEANUP_S, shield=True):
+                while reason:
+                    # A write that was cut off may still arrive.
+                    await trio.sleep(config.CLEANUP_PAUSE_S)
+                    try:
+                        if not (await client.delete(workload.key_prefix, prefix=True)).deleted:
+                            reason = ""
+                    except KeyValueError as error:
+                        reason = str(error)
+            if reason:
+                text = (
+                    f"Warning: keys are left ({reason}); delete them with: {how_to_delete(workload.prefix)}"
+                )
+                click.echo(text, err=True)
+
+
+async def in_workspace(workload: Workload, run: Callable[[], Awaitable[None]]) -> None:
+    """Await `run` until it ends or a signal arrives, and then delete the workload's prefix."""
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(cancel_at_signal, running := trio.CancelScope())
+        async with removed_afterwards(workload):
+            with running:
+                await run()
+        nursery.cancel_scope.cancel()

@@ -1,0 +1,56 @@
+"""Runs on a machine, as root, for `bench`: fails a node and brings it back, or runs the load.
+
+`ssh.connection` sends this module to the system's Python, so it must run on Python 3.9, and import only what
+is sent too. Functions may raise Refused or OSError.
+"""
+
+import subprocess
+import tempfile
+from contextlib import suppress
+from typing import Final
+
+from clientctl.tools.machines.host import Refused, run
+from clientctl.tools.machines.ssh.session import at_hangup, progress
+
+HEAL_AFTER_S: Final = 20
+"""Longer than a trial, and shorter than the unit's watchdog, which would kill a frozen node."""
+_TIMER: Final = "raftd-bench-heal"
+_HEAL: Final = "systemctl kill --signal=CONT {unit}; systemctl start {unit}"
+_FAULTS: Final = {"kill": ("kill", "--signal=KILL"), "term": ("stop",), "pause": ("kill", "--signal=STOP")}
+
+
+def harm(unit: str, fault: str) -> None:
+    """Fail a service. A timer undoes that even if `heal` is never called."""
+    _stop_timer()
+    timer = (
+        f"--unit={_TIMER}",
+        f"--on-active={HEAL_AFTER_S}",
+        "--timer-property=AccuracySec=1s",
+        "--collect",
+    )
+    run("systemd-run", "--quiet", *timer, "/bin/sh", "-c", _HEAL.format(unit=unit))
+    run("systemctl", *_FAULTS[fault], unit)
+
+
+def heal(unit: str) -> None:
+    run("/bin/sh", "-c", _HEAL.format(unit=unit))
+    _stop_timer()
+
+
+def run_load(argv: list[str]) -> str:
+    """Run `bench`, pass on its messages, and return its output. When the connection ends, it is told to clean
+    up and stop."""
+    with tempfile.TemporaryFile("w+") as output:
+        with subprocess.Popen(
+            argv, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.PIPE, text=True, errors="replace"
+        ) as process:
+            at_hangup(process.terminate)
+            for line in process.stderr or ():
+                progress(line.rstrip("\n"), is_activity=False)
+        output.seek(0)
+        return output.read()
+
+
+def _stop_timer() -> None:
+    with suppress(Refused):  # there is none
+        run("systemctl", "stop", f"{_TIMER}.timer")

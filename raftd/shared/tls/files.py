@@ -1,0 +1,67 @@
+"""Reads the files of certificates and keys, and refuses a key that others can read.
+
+The fast start of `clientctl` imports this module, so it must not import `cryptography`; `loader` does.
+"""
+
+import os
+from pathlib import Path
+
+from raftd.shared.settings.configuration_files import ConfigurationError
+from raftd.shared.settings.secret_files import how_to_read, is_in_private_directory, mode_if_exposed
+from raftd.shared.tls.pem import PRIVATE_KEY, pem_blocks
+
+
+class CertificateRefused(ConfigurationError):
+    """These files cannot be used."""
+
+
+def read_file(path: Path) -> bytes:
+    try:
+        return path.read_bytes()
+    except OSError as error:
+        raise CertificateRefused(f"cannot read {path}: {error.strerror}") from None
+
+
+def read_pem(path: Path, kind: bytes) -> bytes:
+    return b"".join(blocks_of(path, read_file(path), kind))
+
+
+def blocks_of(path: Path, content: bytes, kind: bytes) -> list[bytes]:
+    try:
+        return pem_blocks(content, kind)
+    except ValueError as error:
+        raise CertificateRefused(f"{path} is damaged: {error}; copy it again") from None
+
+
+def read_key(path: Path, *, trusts_directory: bool = False) -> bytes:
+    return b"".join(blocks_of(path, read_private(path, trusts_directory=trusts_directory), PRIVATE_KEY))
+
+
+def read_private(path: Path, *, trusts_directory: bool) -> bytes:
+    """Read a private key, refusing one that anyone but its owner and its group can read. With
+    `trusts_directory`, a private directory is enough, as many installations of etcd have. If we cannot read
+    the key at all, systemd may have provided a copy."""
+    try:
+        with path.open("rb") as file:
+            mode = mode_if_exposed(file.fileno(), trusts_group=True)
+            if mode and not (trusts_directory and is_in_private_directory(path)):
+                raise CertificateRefused(
+                    f"key file {path} is accessible to others (mode {mode}); chmod 600 it, or take a "
+                    "new key if others had access"
+                )
+            return file.read()
+    except PermissionError:
+        copy = _systemd_copy(path)
+        if copy is None:
+            raise CertificateRefused(f"cannot read {path}: permission denied; {how_to_read(path)}") from None
+        return copy
+    except OSError as error:
+        raise CertificateRefused(f"cannot read {path}: {error.strerror}") from None
+
+
+def _systemd_copy(path: Path) -> bytes | None:
+    """Return the copy that systemd made at startup through LoadCredential=tls:/etc/raftd/tls in our units.
+    Its name joins the credential's name and the file's."""
+    directory = os.environ.get("CREDENTIALS_DIRECTORY")
+    copy = Path(directory or "/nonexistent") / f"{path.parent.name}_{path.name}"
+    return copy.read_bytes() if copy.is_file() else None

@@ -1,0 +1,103 @@
+"""The fast start with TLS and users: it loads little, and accepts nothing that the full client refuses."""
+
+import sys
+from dataclasses import replace
+
+import pytest
+import trio
+
+from clientctl.cli.fast_start import call
+from clientctl.cli.fast_start.get import get
+from clientctl.main import run
+from clientctl.tools.certificates.issuing import CertificateDirectory, Holder
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.tls.identity import Role
+from tests.support.nodes.serving import serving
+from tests.support.nodes.users import with_users
+from tests.support.waiting import BOUND_S
+
+PROGRAM = f"""
+import sys
+from clientctl.cli.fast_start import limits
+limits.FAST_START_CALL_S = {BOUND_S}
+from clientctl.main import run
+status = run(["--timeout={BOUND_S}", "--dial-timeout={BOUND_S}", *sys.argv[1:]])
+print(status, *sorted({{"click", "trio", "cryptography", "google.protobuf"}} & sys.modules.keys()))
+"""
+
+
+async def fast(*arguments):
+    """Return the output, whose last line has the exit status and the slow modules that were loaded."""
+    done = await trio.run_process(
+        [sys.executable, "-c", PROGRAM, *arguments], capture_stdout=True, capture_stderr=True
+    )
+    return done.stdout.decode()
+
+
+@pytest.mark.slow
+async def test_a_user_with_a_password(tmp_path):
+    async with with_users(tmp_path, "proxy") as (call, channel, tokens):
+        flags = (f"--endpoints={channel.address}", "--user=ann:of ann")
+        assert await fast(*flags, "put", "a/k", "v") == "OK\n0\n"
+        assert (await call("root", rpc_pb2.RangeRequest(key=b"a/k"))).kvs[0].version == 1
+        assert await fast(*flags, "get", "a/k") == "a/k\nv\n0\n"
+        assert await fast(*flags, "del", "a/k") == "1\n0\n"
+        assert (await fast(*flags, "endpoint", "health")).endswith("s\n0\n")
+        assert (await fast(*flags, "put", "b", "v")).startswith("3 click")
+        alarm = rpc_pb2.AlarmRequest(action="ACTIVATE", alarm="NOSPACE")
+        await channel.unary(
+            "/etcdserverpb.Maintenance/Alarm", alarm.SerializeToString(), metadata={"token": tokens["root"]}
+        )
+        assert (
+            await fast(f"--endpoints={channel.members.all[0].address}", flags[1], "endpoint", "health")
+        ).startswith("3 click")
+
+
+@pytest.mark.slow
+async def test_certificates(tmp_path, monkeypatch):
+    monkeypatch.setattr(call, "FAST_START_CALL_S", BOUND_S)
+    holders = [Holder("n1", Role.NODE, ("127.0.0.1",)), Holder("app", Role.CLIENT)]
+    for name in ("certs", "other"):
+        CertificateDirectory(tmp_path / name).init("raftd-cluster", holders, 1)
+    n1, app = tmp_path / "certs/n1", tmp_path / "certs/app"
+    files = {
+        "cert_file": n1 / "server.crt",
+        "key_file": n1 / "server.key",
+        "trusted_ca_file": n1 / "client-ca.crt",
+    }
+    async with serving(tmp_path, 1, started=0, **files) as members:
+        (member,) = members.all
+        member.configuration = replace(
+            member.configuration, listen_client_urls=(f"https://{member.address}",)
+        )
+        members.start(member)
+        await member.process.is_ready.wait()
+        settings = tmp_path / "clientctl.toml"
+        settings.write_text(
+            f'endpoints = "https://{member.address}"\ncacert = "{app}/server-ca.crt"\n'
+            f'cert = "{app}/client.crt"\nkey = "{app}/client.key"\n'
+        )
+        flag = f"--config-file={settings}"
+        assert await fast(flag, "put", "k", "v") == "OK\n0\n"
+        assert await fast(flag, "get", "k") == "k\nv\n0\n"
+        assert (await fast(flag, "endpoint", "health")).endswith("s\n0\n")
+
+        async def status(*flags):
+            return await trio.to_thread.run_sync(
+                get, [flag, f"--dial-timeout={BOUND_S}", *flags, "get", "k"], {}
+            )
+
+        assert await status() == 0
+        assert await status(f"--endpoints=localhost:{member.address.rpartition(':')[2]}") is None
+        assert await status(f"--endpoints=http://{member.address}") is None
+        assert await status(f"--cacert={tmp_path}/other/app/server-ca.crt") is None
+        (app / "client.key").chmod(0o644)
+        assert await status() is None
+        member.process.shutdown_requested.set()
+
+
+def test_an_empty_input_is_warned_of(monkeypatch, capsys):
+    monkeypatch.setattr("clientctl.cli.keys.kv.read_input", lambda _: b"")
+    monkeypatch.setattr("clientctl.cli.keys.kv.execute_write", lambda *_: rpc_pb2.PutResponse())
+    assert run(["put", "k"]) == 0
+    assert "standard input was empty" in capsys.readouterr().err
