@@ -1,9 +1,9 @@
-"""`bench disk`: measures a directory's disk latency for the operations that a write waits for.
+"""`bench disk`: measures a directory's disk latency for the syncs of a node.
 
 There are two figures. One is an append with fdatasync, as in etcd's log and roughly as in raftd's. The other
 is the fully synced commit of a small LMDB transaction (data, fdatasync, and one more synchronous write for
-the meta page), which raftd's reads and watches may wait for. Both are printed with every benchmark result,
-because they help explain it.
+the meta page), as in a flush of raftd's tables, which no write waits for. Both are printed with every
+benchmark result, because they help explain it.
 """
 
 import json

@@ -494,7 +494,7 @@ class Client(Administration, Keys):
     async def compact(
         self, revision: int, *, physical: bool = False, timeout: Duration | None = None
     ) -> CompactionResponse:
-        """Compact the history before `revision`. `physical` waits until it is deleted from the disk."""
+        """Compact the history before `revision`. `physical` has an etcd wait for its disk too."""
         request = CompactionRequest(revision=revision, physical=physical)
         return await self._write(Kind.COMPACT, request, CompactionResponse(), timeout)
 

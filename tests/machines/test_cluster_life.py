@@ -230,7 +230,7 @@ def test_a_machine_that_cannot_be_reached_is_a_failure(site):
     done = site.laptop.attempt(f"{SETUP} --remove bob && {DELIVER}")
     assert done.returncode == 3
     assert re.findall(r"^(\S+): FAILED: ssh: .*Connection refused", done.stdout, re.MULTILINE) == ["p2"]
-    assert re.search("^p1: FAILED: .*could not deliver /etc/raftd/renewal/p2", done.stdout, re.MULTILINE)
+    assert re.search("^p1: .*FAILED: .*could not deliver /etc/raftd/renewal/p2", done.stdout, re.MULTILINE)
 
     def outdated():
         return re.findall(

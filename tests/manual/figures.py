@@ -177,8 +177,12 @@ def distances(*documents):
     return table(["median latency in ms", "etcd", "through a proxy"], rows)
 
 
+def mebibytes(run):
+    return run["anonymous_bytes"] / 2**20
+
+
 def summary(production, plaintext):
-    """Return the README's table of speed. What was measured under both conditions is shown under both."""
+    """Return the main figures. What was measured under both conditions is shown under both."""
 
     def pair(values, form, is_rate=False):
         return bold_if_behind(values, [format(value, form) for value in values], is_rate)
@@ -190,9 +194,6 @@ def summary(production, plaintext):
             values = [found.median(figure) for found in cells if found]
             texts += pair(values, form, is_rate=figure is rate_of) if values else ("", "")
         return texts
-
-    def mebibytes(run):
-        return run["anonymous_bytes"] / 2**20
 
     def idle(document):
         return pair([document["idle_cpu_share"][path] for path in ("etcd", "proxy")], ".0%")
@@ -213,8 +214,32 @@ def summary(production, plaintext):
     return table(["", "etcd, TLS", "raftd, TLS", "etcd, plaintext", "raftd, plaintext"], rows)
 
 
+def headline(production, plaintext):
+    """Return the README's table, with the better figure of each row in bold."""
+
+    def row(title, values, form, better=min):
+        return [title, *(f"**{it:{form}}**" if it == better(values) else f"{it:{form}}" for it in values)]
+
+    def medians(task, figure):
+        return [cell(production["runs"], task, path).median(figure) for path in COMPARED]
+
+    def outages(fault):
+        return [plaintext["failover"][fault][path]["summary_ms"]["unavailable"]["p50"] for path in COMPARED]
+
+    rows = [
+        row("puts per second, 64 clients", medians(BUSY_PUTS, rate_of), ",.0f", max),
+        row("linearizable gets per second, 64 clients", medians(BUSY_GETS, rate_of), ",.0f", max),
+        row("ms without a write when the leader crashes", outages("kill"), ",.0f"),
+        row("ms without a write when its machine vanishes", outages("pause"), ",.0f"),
+        row("ms for a put at a light load", medians(STEADY_PUTS, p50_of), ".1f"),
+        row("locks per second, 1 client", medians(LOCKS, rate_of), ",.0f", max),
+        row("MiB of all servers, while 64 clients put", medians(BUSY_PUTS, mebibytes), ",.0f"),
+    ]
+    return table(["the better figure is bold", "etcd", "raftd"], rows)
+
+
 def plain_python(document):
-    """Return the README's sentence about programs that are not compiled."""
+    """Return the sentence about programs that are not compiled."""
     runs = document["runs"]
     puts, gets, latency = (
         ratio(cell(runs, task, "stock"), cell(runs, task, "etcd"), figure).median
@@ -227,10 +252,8 @@ def plain_python(document):
 
 
 BLOCKS = {
-    (README, "failovers"): (failovers, "plaintext"),
-    (README, "summary"): (summary, "production", "plaintext"),
-    (README, "machine"): (machine, "production"),
-    (README, "plain"): (plain_python, "uncompiled"),
+    (README, "headline"): (headline, "production", "plaintext"),
+    (PAGE, "summary"): (summary, "production", "plaintext"),
     (PAGE, "machine"): (machine, "production"),
     (PAGE, "production"): (production_tables, "production"),
     (PAGE, "plain"): (plain_python, "uncompiled"),

@@ -58,7 +58,7 @@ def test_every_fenced_block_is_shown_as_a_block(site, page):
 
 def test_the_home_page_starts_like_the_readme(site):
     home = (site / "index.html").read_text()
-    assert home.index("greeting") < home.index("returned an error") < home.index('id="guides"')
+    assert home.index("greeting") < home.index('id="beside-etcd"') < home.index('id="guides"')
 
 
 def test_the_site_has_the_changelog_and_the_readmes_advice(site):

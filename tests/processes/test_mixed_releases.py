@@ -143,8 +143,11 @@ def test_a_rolling_upgrade(mixture: Mixture) -> None:
 @pytest.mark.parametrize(
     "mixture",
     [
-        *(pytest.param(release, marks=pytest.mark.on_demand) for release in ("490e3d1", "7c876be1")),
-        "c13b7514",
+        *(
+            pytest.param(release, marks=pytest.mark.on_demand)
+            for release in ("490e3d1", "7c876be1", "c13b7514")
+        ),
+        "bd962956",
     ],
     indirect=True,
 )
@@ -165,9 +168,9 @@ def test_a_rolling_upgrade_with_authentication(mixture: Mixture) -> None:
         assert mixture.command(mixture.earlier, "p1", "--user=root:secret", "get", "key") == f"key\n{name}"
 
 
-@pytest.mark.parametrize("mixture", ["7c876be1", "c13b7514"], indirect=True)
+@pytest.mark.parametrize("mixture", ["7c876be1", "c13b7514", "bd962956"], indirect=True)
 @pytest.mark.on_demand
-def test_a_member_can_go_back_to_the_last_release(mixture):
+def test_a_member_can_go_back_to_an_earlier_release(mixture):
     """It ignores the format level in the membership."""
     for name in mixture.addresses:
         mixture.start(mixture.present, name)
@@ -204,7 +207,7 @@ def test_clients_outlive_the_restore_of_a_mixed_cluster(mixture, tmp_path):
 
 @pytest.mark.parametrize("mixture", ["7c876be1"], indirect=True)
 @pytest.mark.on_demand
-def test_the_last_release_refuses_a_directory_until_its_automatic_bump_is_done(mixture, tmp_path):
+def test_an_earlier_release_refuses_a_directory_until_its_automatic_bump_is_done(mixture, tmp_path):
     """It would skip the bump, and so differ from the other members."""
     nodes, snapshot = ("n1", "n2", "n3"), str(tmp_path / "backup.db")
     for name in nodes:

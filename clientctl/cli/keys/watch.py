@@ -50,7 +50,9 @@ def add_commands(group: click.Group) -> None:
     """Add `watch` and `compaction` to the root command."""
     interactive = click.option("-i", "--interactive", is_flag=True, help="Read watches from standard input.")
     subcommand(group, "watch", cls=_WithCommand)(interactive(_WATCH(_watch)))
-    physical = click.option("--physical", is_flag=True, help="Wait until the disk is compacted too.")
+    physical = click.option(
+        "--physical", is_flag=True, help="Have an etcd wait for its disk too; no effect on raftd."
+    )
     subcommand(group, "compaction")(click.argument("revision", type=INT64)(physical(_compaction)))
 
 

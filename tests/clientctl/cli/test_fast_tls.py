@@ -67,14 +67,13 @@ async def test_certificates(tmp_path, monkeypatch):
     }
     async with serving(tmp_path, 1, started=0, **files) as members:
         (member,) = members.all
-        member.configuration = replace(
-            member.configuration, listen_client_urls=(f"https://{member.address}",)
-        )
+        address = member.address
+        member.configuration = replace(member.configuration, listen_client_urls=(f"https://{address}",))
         members.start(member)
         await member.process.is_ready.wait()
         settings = tmp_path / "clientctl.toml"
         settings.write_text(
-            f'endpoints = "https://{member.address}"\ncacert = "{app}/server-ca.crt"\n'
+            f'endpoints = "https://{address}"\ncacert = "{app}/server-ca.crt"\n'
             f'cert = "{app}/client.crt"\nkey = "{app}/client.key"\n'
         )
         flag = f"--config-file={settings}"
@@ -88,8 +87,8 @@ async def test_certificates(tmp_path, monkeypatch):
             )
 
         assert await status() == 0
-        assert await status(f"--endpoints=localhost:{member.address.rpartition(':')[2]}") is None
-        assert await status(f"--endpoints=http://{member.address}") is None
+        assert await status(f"--endpoints=localhost:{address.rpartition(':')[2]}") is None
+        assert await status(f"--endpoints=http://{address}") is None
         assert await status(f"--cacert={tmp_path}/other/app/server-ca.crt") is None
         (app / "client.key").chmod(0o644)
         assert await status() is None

@@ -133,7 +133,7 @@ def test_a_key_deleted_and_created_at_one_revision(replica: Replica) -> None:
 
 
 def test_an_entry_says_which_revisions_it_made() -> None:
-    """The writer's thread reads the events of an entry from the rows that it has just written."""
+    """The events of an entry are read from the rows of those revisions."""
     replica = Replica()
     put(replica, b"k")
     requests = [
