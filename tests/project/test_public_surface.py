@@ -31,6 +31,8 @@ SURFACES = {
 }
 # Their classes are generated: only the names count, and messages take any field as a keyword.
 GENERATED = "proto."
+# A private function of grpcio, which some versions of protoc import into their stubs.
+NOT_OURS = ".first_version_is_lower"
 DAEMONS: dict[str, type[Configuration]] = {"raftd": NodeConfiguration, "proxyd": ProxyConfiguration}
 COMMANDS = {"clientctl": clientctl, "bench": bench}
 RETIRED = {"raftd": {"--client-stream-port", "--peer-stream-port"}, "proxyd": {"--stream-port"}}
@@ -63,6 +65,8 @@ def broken_calls(name: str, before: list[str], function: Callable[..., object]) 
 
 def broken_names(names: dict[str, list[str] | None]) -> Iterator[str]:
     for name, parameters in names.items():
+        if name.endswith(NOT_OURS):
+            continue
         try:
             thing = find(name)
         except AttributeError:
