@@ -6,8 +6,8 @@ thread:
 """
 
 import random
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
 
 import trio
 
@@ -21,6 +21,8 @@ from raftd.shared import errors
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import TxnRequest
+
+_Value = TypeVar("_Value")
 
 
 class Update:
@@ -38,8 +40,8 @@ class Update:
 
     async def read(self) -> bytes | None:
         """Return the key's value, or None if there is no such key."""
-        with self._blaming_the_timeout():
-            reply = await self._client.execute_range(range_request(self._key), timeout=self._remaining_s())
+        request = range_request(self._key)
+        reply = await self._call(lambda: self._client.execute_range(request, timeout=self._remaining_s()))
         self._found = reply.kvs[0] if reply.kvs else KeyValue()
         return self._found.value if reply.kvs else None
 
@@ -51,28 +53,25 @@ class Update:
         self.value = to_bytes(value)
         unchanged = compare(self._key, "mod", "=", self._found.mod_revision)
         put = put_request(self._key, self.value, ignore_lease=bool(self._found.lease))
-        with self._blaming_the_timeout():
-            if await self._transact(txn_request([unchanged], [put])):
-                return True
+        if await self._call(lambda: self._transact(txn_request([unchanged], [put]))):
+            return True
         await self._back_off()
         return False
 
-    @contextmanager
-    def _blaming_the_timeout(self) -> Iterator[None]:
-        """Raise `WaitTimeout` if the function and the conflicts have left a call no time, or so little that
-        its failure says nothing about the server."""
+    async def _call(self, execute: Callable[[], Awaitable[_Value]]) -> _Value:
+        """Make one call to a server. Raises `WaitTimeout` if the function and the conflicts have left it no
+        time, or so little that its failure says nothing about the server."""
         remaining_s, timeout_s = self._remaining_s(), self._timeout_s
         if remaining_s is None or not timeout_s or remaining_s > timeout_s * UPDATE_FAIR_SHARE:
-            yield
-            return
+            return await execute()
+        if not remaining_s:
+            raise self._timed_out()
         try:
-            if remaining_s:
-                yield
-                return
+            return await execute()
         except NotDone as error:
-            if not is_outage(error):
-                raise
-        raise self._timed_out()
+            if is_outage(error):
+                raise self._timed_out() from None
+            raise
 
     def _timed_out(self) -> WaitTimeout:
         causes = f"its function and {self._conflicts} conflicts" if self._conflicts else "its function"
