@@ -481,29 +481,29 @@ class Mutex(OpenMutex, AsyncContextDecorator):
         """Wait for the lock, and return True; or False if it is still taken after `timeout`, which defaults
         to that of `Client.lock`. `blocking=False` does not wait. A loss cancels nothing: check `lost`."""
 
-        async def acquire(caller: Caller) -> bool:
+        async def acquire(caller: Caller | None) -> bool:
             entered = self._attempt(self._wait_s(blocking, timeout))
             with suppress(WaitTimeout), self._noting_outcome(caller):
                 self._note(entered, await _enter(entered))
                 return True
             return False
 
-        return acquire(Caller.of_method(_current_task()))
+        return acquire(self._caller(_current_task()))
 
     def release(self) -> Coroutine[Any, Any, None]:
         """Release the lock. Raises `LeaseLost` if it was lost meanwhile, and RuntimeError if it is not
         acquired."""
 
-        async def release(caller: Caller) -> None:
+        async def release(caller: Caller | None) -> None:
             self._check_release(caller)
             await _result(self._to_release().leave())
 
-        return release(Caller.of_method(_current_task()))
+        return release(self._caller(_current_task()))
 
 
 class Semaphore(BaseSemaphore[Lease, Mutex], AsyncContextDecorator):
-    """Returned by `Client.semaphore`. Use it in `async with`, or call `acquire` and `release`. Tasks may
-    share it: each takes a permit of its own, which `lost`, `held` and the other attributes then describe."""
+    """Returned by `Client.semaphore`. Use it in `async with`, or call `acquire` and `release`. Tasks that
+    share it should each call `new_permit`; otherwise it infers from the call stack whose permit is meant."""
 
     async def __aenter__(self) -> Lock:
         with self._taking(Caller.of_method(self._runner()), has_block=True) as permit:
@@ -540,9 +540,15 @@ class Queue(OpenQueue):
 
     @documented_as(job_queue.Queue.put)
     async def put(
-        self, value: Data, *, delay: Duration = 0, id: str | None = None, timeout: Duration | None = None
+        self,
+        value: Data,
+        *,
+        delay: Duration = 0,
+        id: str | None = None,
+        unique_for: Duration = 0,
+        timeout: Duration | None = None,
     ) -> str:
-        put = partial(self._queue.put, value, delay=delay, id=id, timeout=timeout)
+        put = partial(self._queue.put, value, delay=delay, id=id, unique_for=unique_for, timeout=timeout)
         return await _wait(self._client.thread, put)
 
     @documented_as(job_queue.Queue.length)

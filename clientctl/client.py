@@ -5,6 +5,7 @@ protobuf messages (`raftd.shared.pb.rpc_pb2`: PutResponse, RangeResponse, …), 
 """
 
 import math
+import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from datetime import UTC, tzinfo
@@ -44,11 +45,12 @@ from clientctl.connection.pipeline_driver import PipelineDriver
 from clientctl.connection.shared_link import SharedLink
 from clientctl.connection.watch_stream import WatchStreams
 from clientctl.election import Election, Leadership
-from clientctl.errors import NotDone
+from clientctl.errors import NotDone, OutcomeUnknown
 from clientctl.job_queue import Queue
 from clientctl.keys import Keys
 from clientctl.leases import Lease, LeaseKeeper, renew_once
 from clientctl.recipes.job_dispatcher import JobDispatchers
+from clientctl.recipes.job_markers import MarkerLeases
 from clientctl.recipes.leading import Term
 from clientctl.recipes.outages import Outages
 from clientctl.recipes.revocations import Revocations
@@ -185,6 +187,7 @@ class Client(Administration, Keys):
         self._lifetime = Lifetime()
         self.queue_entries = QueueEntries(self._open_nursery)
         self.job_dispatchers = JobDispatchers(self, self._open_nursery)
+        self.marker_leases = MarkerLeases(self)
         self.outages = Outages(self._is_worth_waiting, self._lease_limits)
         self.revocations = Revocations(self.lease_revoke, self._open_nursery, self._lease_limits)
 
@@ -554,6 +557,34 @@ class Client(Administration, Keys):
             raise NotDone(*errors.TIMEOUT)
         requested_at = trio.current_time()
         grant = await self.lease_grant(ttl_of(ttl), lease_id=lease_id)
+        async with self._own(grant, requested_at) as lease:
+            yield lease
+
+    @asynccontextmanager
+    async def lease_with_txn(
+        self, ttl: Duration, txn_for: Callable[[int], TxnRequest]
+    ) -> AsyncIterator[tuple[Lease, TxnResponse | None]]:
+        """Like `lease`, but try to send an idempotent transaction for the lease's id along with the grant. If
+        its reply is None, the caller must send it again.
+
+        :meta private:
+        """
+        request = LeaseGrantRequest(TTL=ttl_of(ttl), ID=1 + secrets.randbelow(2**63 - 1))
+        requested_at, txn, reply = trio.current_time(), txn_for(request.ID), None
+        if self._operations.can_send_with_a_grant(txn) and not self._watches.starting:
+            try:
+                grant, reply = await self._operations.grant_with_txn(request, txn, self._deadline(None))
+            except (OutcomeUnknown, trio.Cancelled):
+                await self.revocations.give_up(request.ID)  # the transaction may have attached a key
+                raise
+        else:
+            grant = await self.lease_grant(ttl)
+        async with self._own(grant, requested_at) as lease:
+            yield lease, reply
+
+    @asynccontextmanager
+    async def _own(self, grant: LeaseGrantResponse, requested_at: float) -> AsyncIterator[Lease]:
+        """Keep a new lease alive while the block runs, and revoke it afterwards."""
         try:
             # The TTL counts from the request, so a grant that has waited out an outage would be lost at once.
             answered_at = trio.current_time()
@@ -620,7 +651,8 @@ class Client(Administration, Keys):
         retry_delay: Duration = JOB_RETRY_DELAY_S,
         max_retry_delay: Duration = JOB_RETRY_DELAY_MAX_S,
     ) -> Queue:
-        """Return the durable job queue `name`, whose keys are below `name/`. The oldest jobs are taken first.
+        """Return the durable job queue `name`, whose keys are below `name/`. Jobs are taken in the order in
+        which they became ready.
 
         If a worker crashes, its job returns to the queue after `ttl`. A job that fails waits for
         `retry_delay`, which doubles with each further attempt, up to `max_retry_delay`.

@@ -219,11 +219,20 @@ JOB_RETRY_DELAY_MAX_S: Final = 600
 JOB_DELAY_MAX_S: Final = 100 * 366 * 24 * 3600
 """The longest delay of a job."""
 
+JOB_ISOLATION_MAX_S: Final = 30.0
+"""A job that runs alone, because its workers have died, waits this long at most for the client's other jobs
+to end, and holds up the next ones for as long."""
+
+JOBS_FIRST_PAGE: Final = 8
 JOBS_PER_PAGE: Final = 512
-"""A client reads the keys of this many jobs at once."""
+"""The number of jobs whose keys a client reads at once doubles with each read, between these two."""
+
+JOBS_LOOKAHEAD_S: Final = 20
+"""A client knows the first jobs that are due within this time. It must exceed `JOBS_LINGER_S`, after which an
+idle client checks that."""
 
 JOBS_KNOWN_MAX: Final = 4096
-"""A client that knows this many free jobs ignores newer ones until it needs them."""
+"""A client that knows more unclaimed jobs than this forgets the newer ones until it needs them."""
 
 JOBS_SPREAD_MAX: Final = 512
 """A client that meets conflicts may pass over this many of the oldest free jobs."""

@@ -1,18 +1,21 @@
-"""A durable queue of jobs, oldest first. A worker claims a job under a lease, and removes it when the job is
-done."""
+"""A durable queue of jobs, served in the order in which they became ready. A worker claims a job under a
+lease, and removes it when the job is done."""
 
 import math
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
 import trio
 
 from clientctl.arguments.durations import Duration, seconds_of, timeout_of
 from clientctl.config import JOB_DELAY_MAX_S, JOB_RETRY_DELAY_MAX_S, JOB_RETRY_DELAY_S, LeaseLimits
+from clientctl.errors import KeyValueError
 from clientctl.leases import Lease, lease_lost
 from clientctl.recipes.job_dispatcher import WorkerClient, now_ms
-from clientctl.recipes.job_keys import Attempts, JobKeys, is_held, new_position
+from clientctl.recipes.job_keys import Attempts, JobKeys, is_held
+from clientctl.recipes.job_positions import delayed_position, ready_position
+from clientctl.recipes.outages import is_loss
 from clientctl.requests import Data, Operation, range_request, to_bytes, txn_request
 from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.kv_pb2 import KeyValue
@@ -32,7 +35,7 @@ class Job:
     """A job that this worker has claimed. It is the value of a `with queue.take()` block.
 
     `value` is what was put, and `id` is what `Queue.put` returned. `attempts` counts how often the job has
-    been taken, so it is 1 the first time.
+    been taken, so it is 1 the first time. An attempt whose worker has died counts too.
     """
 
     def __init__(self, job_id: str, job: KeyValue, claim: KeyValue, lease: Lease, recorded: int = 0) -> None:
@@ -108,34 +111,66 @@ class Queue:
         return f"<Queue {quoted(self.name)}>"
 
     async def put(
-        self, value: Data, *, delay: Duration = 0, id: str | None = None, timeout: Duration | None = None
+        self,
+        value: Data,
+        *,
+        delay: Duration = 0,
+        id: str | None = None,
+        unique_for: Duration = 0,
+        timeout: Duration | None = None,
     ) -> str:
         """Add a job to the end of the queue, and return its id. No worker gets it before `delay` has passed.
 
-        If you choose an `id`, nothing is added while the queue has a job with that id, so the call is safe to
-        repeat. It may raise `OutcomeUnknown`, like any write.
+        If you choose an `id`, nothing is added while the queue has an unfinished job with that id. With
+        `unique_for`, such calls add the job only once within that time, even if it is finished meanwhile.
+        Only then is it safe to repeat a call that has raised `OutcomeUnknown`.
         """
-        keys, value, delay_s = self._keys, to_bytes(value), _delay_of(delay, "delay")
+        value, delay_s = to_bytes(value), _delay_of(delay, "delay")
         if id is not None and not (isinstance(id, str) and id):
             raise (ValueError if id == "" else TypeError)("id must be a string that is not empty")
+        if (unique_s := _delay_of(unique_for, "unique_for")) and id is None:
+            raise ValueError("unique_for must be given together with an id")
         name, deadline = (id or "").encode(), trio.current_time() + timeout_of(timeout)
 
         def remaining_s() -> float | None:
             return None if timeout is None else max(0.0, deadline - trio.current_time())
 
         while True:
-            named = await self._client.execute_range(range_request(keys.names + name), timeout=remaining_s())
-            if id and named.kvs:  # the name outlives a job that was deleted by other means
-                job = range_request(keys.jobs + named.kvs[0].value, count_only=True)
-                if (await self._client.execute_range(job, timeout=remaining_s())).count:
-                    return id
-            due_ms = now_ms(named.header.cluster_id) + math.ceil(delay_s * 1000) if delay_s else 0
-            position, name_revision = new_position(named.header.revision), 0
-            if named.kvs:
-                name_revision = named.kvs[0].mod_revision
-            request = keys.put(position, value, Attempts(0, due_ms, name), name_revision)
-            if (await self._client.execute_txn(request, timeout=remaining_s())).succeeded:
-                return id or position.decode()
+            try:
+                if position := await self._try_put(value, delay_s, name, unique_s, remaining_s):
+                    return id or position.decode()
+            except KeyValueError as error:
+                if not is_loss(error):
+                    raise
+                self._client.marker_leases.forget(self.name, unique_s)
+
+    async def _try_put(
+        self,
+        value: bytes,
+        delay_s: float,
+        name: bytes,
+        unique_s: float,
+        remaining_s: Callable[[], float | None],
+    ) -> bytes | None:
+        """Return a position if the job is added or is a duplicate, and None after a conflict."""
+        client, keys = self._client, self._keys
+        named = await client.execute_range(range_request(keys.names + name), timeout=remaining_s())
+        if name and named.kvs:  # the name outlives a job that was deleted by other means
+            job = range_request(keys.jobs + named.kvs[0].value, count_only=True)
+            if (await client.execute_range(job, timeout=remaining_s())).count:
+                return named.kvs[0].value
+        revision, put_at_ms = named.header.revision, now_ms(named.header.cluster_id)
+        due_ms = put_at_ms + math.ceil(delay_s * 1000) if delay_s else 0
+        position = delayed_position(revision, due_ms) if due_ms else ready_position(revision, put_at_ms)
+        lease = await client.marker_leases.get(self.name, unique_s, remaining_s()) if unique_s else 0
+        name_revision = named.kvs[0].mod_revision if named.kvs else 0
+        request = keys.put(position, value, Attempts(0, due_ms, name), name_revision, lease)
+        reply = await client.execute_txn(request, timeout=remaining_s())
+        if reply.succeeded or (
+            lease and any(marker.lease for marker in reply.responses[0].response_range.kvs)
+        ):
+            return position
+        return None
 
     async def length(self, *, timeout: Duration | None = None) -> int:
         """Return the number of unfinished jobs, including those that are delayed or being worked on."""
@@ -147,8 +182,8 @@ class Queue:
         """Wait for a free job, and claim it while the block runs. Raises `WaitTimeout` if there is none after
         `timeout`.
 
-        If the block ends without an exception, the job is removed. If it raises, the job returns to its place
-        in the queue after the retry delay; if the worker dies, after the `ttl`. If the claim is lost, an
+        If the block ends without an exception, the job is removed. If it raises, the job returns to the end
+        of the queue after the retry delay; if the worker dies, after the `ttl`. If the claim is lost, an
         asynchronous block is cancelled, and leaving the block raises `LeaseLost`. Leaving it raises
         `OutcomeUnknown` if no server confirms the removal; the job is then either removed, with its writes,
         or it returns.

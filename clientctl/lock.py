@@ -107,6 +107,8 @@ class BaseMutex(ABC, Generic[_Lease_co]):
     def __init__(self, timeout: Duration | None, name: bytes = b"") -> None:
         self.name = name
         self._timeout_s = timeout_of(timeout)
+        self._has_one_user = False
+        """True for a permit of a semaphore."""
         self._acquirer: object = None
         self._turned_away: deque[Caller] = deque(maxlen=LOCK_FAILURES_KEPT)
 
@@ -153,23 +155,27 @@ class BaseMutex(ABC, Generic[_Lease_co]):
             raise RuntimeError(NOT_ACQUIRED)
         return lock
 
+    def _caller(self, runner: object) -> Caller | None:
+        """Describe the caller of the method that calls this, if there can be several."""
+        return None if self._has_one_user else Caller.of_method(runner, helpers=1)
+
     @contextmanager
-    def _noting_outcome(self, caller: Caller) -> Iterator[None]:
+    def _noting_outcome(self, caller: Caller | None) -> Iterator[None]:
         """Run a block that acquires the lock or raises."""
         try:
             yield
         except BaseException:
-            if self.locked() and caller.runner != self._acquirer:
+            if caller and self.locked() and caller.runner != self._acquirer:
                 self._turned_away.append(caller.to_keep())
             raise
         else:
-            self._acquirer = caller.runner
+            self._acquirer = caller and caller.runner
             self._turned_away.clear()
 
-    def _check_release(self, caller: Caller) -> None:
+    def _check_release(self, caller: Caller | None) -> None:
         """As with `threading.Lock`, anybody may release the lock for its holder, but not a caller who has
         just failed to acquire it, and releases it in a `finally` block."""
-        if any(map(caller.likeness, self._turned_away.copy())):
+        if caller and any(map(caller.likeness, self._turned_away.copy())):
             raise RuntimeError(NOT_THE_CALLERS)
 
     def _wait_s(self, blocking: bool, timeout: Duration | None) -> float:
@@ -237,7 +243,7 @@ class Mutex(BaseMutex[Lease], AsyncContextDecorator):
     async def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> bool:
         """Wait for the lock, and return True; or False if it is still taken after `timeout`, which defaults
         to that of `Client.lock`. `blocking=False` does not wait. A loss cancels nothing: check `lost`."""
-        with suppress(WaitTimeout), self._noting_outcome(Caller.of_method(trio.lowlevel.current_task())):
+        with suppress(WaitTimeout), self._noting_outcome(self._caller(trio.lowlevel.current_task())):
             keeper = _Keeper(await self._take_turn(self._wait_s(blocking, timeout)))
             try:
                 self._lock = await self._client.queue_entries.nursery().start(keeper.run)
@@ -251,7 +257,7 @@ class Mutex(BaseMutex[Lease], AsyncContextDecorator):
     async def release(self) -> None:
         """Release what `acquire` has taken, even if the caller is being cancelled. Raises `LeaseLost` if the
         lock was lost meanwhile, and RuntimeError if it is not acquired."""
-        self._check_release(Caller.of_method(trio.lowlevel.current_task()))
+        self._check_release(self._caller(trio.lowlevel.current_task()))
         keeper, self._keeper = self._keeper, None
         if keeper is None:
             raise RuntimeError(NOT_ACQUIRED if self._block is None else "only its block releases this lock")

@@ -42,7 +42,7 @@ class BaseSemaphore(BaseMutex[_Lease_co], Generic[_Lease_co, _Permit]):
     ) -> None:
         super().__init__(None, name)
         self.limit = checked_limit(limit)
-        self.new_permit = new_permit
+        self._new_lock = new_permit
         self._runner = caller
         self._holders: dict[_Permit, _Holder] = {}
         self._acquiring: dict[_Permit, Caller] = {}
@@ -52,6 +52,13 @@ class BaseSemaphore(BaseMutex[_Lease_co], Generic[_Lease_co, _Permit]):
 
     def __repr__(self) -> str:
         return f"<Semaphore {quoted(self.name)}, {len(self._holders)} of {self.limit} held by this object>"
+
+    def new_permit(self) -> _Permit:
+        """Return a permit for one user, which is not acquired yet. It has the methods of a lock, and any task
+        or thread may release it."""
+        permit = self._new_lock()
+        permit._has_one_user = True
+        return permit
 
     def _current(self) -> Held[_Lease_co] | None:
         permits = self._permits(Caller.of_method(self._runner()))
@@ -94,8 +101,8 @@ def _current_task() -> object:
 
 
 class Semaphore(BaseSemaphore[Lease, Mutex], AsyncContextDecorator):
-    """Returned by `Client.semaphore`. Use it in `async with`, or call `acquire` and `release`. Tasks may
-    share it: each takes a permit of its own, which `lost`, `held` and the other attributes then describe."""
+    """Returned by `Client.semaphore`. Use it in `async with`, or call `acquire` and `release`. Tasks that
+    share it should each call `new_permit`; otherwise it infers from the call stack whose permit is meant."""
 
     def __init__(self, name: bytes, limit: int, new_permit: Callable[[], Mutex]) -> None:
         super().__init__(name, limit, new_permit, _current_task)

@@ -417,7 +417,7 @@ class Mutex(OpenMutex, ContextDecorator):
         to that of `Client.lock`. `blocking=False` does not wait."""
         entered = self._attempt(self._wait_s(blocking, timeout))
         try:
-            with self._noting_outcome(Caller.of_method(threading.get_ident())):
+            with self._noting_outcome(self._caller(threading.get_ident())):
                 self._note(entered, entered.enter().result())
             return True
         except WaitTimeout:
@@ -429,13 +429,13 @@ class Mutex(OpenMutex, ContextDecorator):
     def release(self) -> None:
         """Release the lock. Raises `LeaseLost` if it was lost meanwhile, and RuntimeError if it is not
         acquired."""
-        self._check_release(Caller.of_method(None))  # a pool's thread may have worked for somebody else
+        self._check_release(self._caller(None))  # a pool's thread may have worked for somebody else
         _leave(self._to_release())
 
 
 class Semaphore(BaseSemaphore[Lease, Mutex], ContextDecorator):
-    """Returned by `Client.semaphore`. Use it in `with`, or call `acquire` and `release`. Threads may share
-    it: each takes a permit of its own, which `lost`, `held` and the other attributes then describe."""
+    """Returned by `Client.semaphore`. Use it in `with`, or call `acquire` and `release`. Threads that share
+    it should each call `new_permit`; otherwise it has to infer from the call stack whose permit is meant."""
 
     def __enter__(self) -> Lock:
         with self._taking(Caller.of_method(self._runner()), has_block=True) as permit:
@@ -460,9 +460,15 @@ class Queue(OpenQueue):
 
     @documented_as(job_queue.Queue.put)
     def put(
-        self, value: Data, *, delay: Duration = 0, id: str | None = None, timeout: Duration | None = None
+        self,
+        value: Data,
+        *,
+        delay: Duration = 0,
+        id: str | None = None,
+        unique_for: Duration = 0,
+        timeout: Duration | None = None,
     ) -> str:
-        put = partial(self._queue.put, value, delay=delay, id=id, timeout=timeout)
+        put = partial(self._queue.put, value, delay=delay, id=id, unique_for=unique_for, timeout=timeout)
         return self._client.thread.wait(put)
 
     @documented_as(job_queue.Queue.length)

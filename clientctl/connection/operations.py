@@ -18,11 +18,18 @@ from clientctl.errors import KeyValueError, error_of_read, error_of_result
 from raftd.shared import errors
 from raftd.shared.etcd.transactions import is_serializable
 from raftd.shared.limits import REQUEST_BYTES_MAX
-from raftd.shared.pb.rpc_pb2 import RangeRequest, TxnRequest
+from raftd.shared.pb.rpc_pb2 import (
+    LeaseGrantRequest,
+    LeaseGrantResponse,
+    RangeRequest,
+    TxnRequest,
+    TxnResponse,
+)
 from raftd.shared.session.messages import Kind, Outcome, ReadResult, Result
 from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.session.reads import WaitingRead
 from raftd.shared.session.session import Session, how_many_fit
+from raftd.shared.tasks.future import Future
 
 Callback = Callable[[bytes | KeyValueError], None]
 """A callback that receives an operation's serialized reply, or its exception."""
@@ -75,6 +82,36 @@ class Operations:
                 self._session.cluster_id = self._session.cluster_id or self._seen.cluster_id
                 return reply
         return await self._call(request, reply, deadline, is_read=False)
+
+    def can_send_with_a_grant(self, txn: TxnRequest) -> bool:
+        """True if `grant_with_txn` would send this transaction at once, in a session."""
+        has_session = bool(self._session.id) and not self._driver.lacks_sessions
+        return has_session and self._pipeline.is_connected and txn.ByteSize() <= REQUEST_BYTES_MAX
+
+    async def grant_with_txn(
+        self, grant: LeaseGrantRequest, txn: TxnRequest, deadline: float
+    ) -> tuple[LeaseGrantResponse, TxnResponse | None]:
+        """Send a grant and a transaction that uses its lease together, so that they share one log write.
+        Raises the grant's error. If the transaction fails, its reply is None, and its outcome unknown."""
+        self._driver.wake()
+        answers = Future[Result](), Future[Result]()
+        withdrawals = self._session.begin_together(
+            [
+                (Kind.LEASE_GRANT, grant.SerializeToString(), deadline, answers[0].set),
+                (Kind.TXN, txn.SerializeToString(), deadline, answers[1].set),
+            ]
+        )
+        try:
+            granted, done = [cast(Result, await answer.wait()) for answer in answers]
+        finally:
+            for answer, withdraw in zip(answers, withdrawals, strict=True):
+                if answer.value is None:
+                    withdraw()
+        is_signed_out = granted.outcome == Outcome.DEFINITE and errors.INVALID_AUTH_TOKEN.matches(granted)
+        if is_signed_out or granted.code == errors.UNIMPLEMENTED:
+            return await self.write(Kind.LEASE_GRANT, grant, LeaseGrantResponse(), deadline), None
+        lease = self._parse_reply(LeaseGrantResponse(), granted.body, error_of_result(granted))
+        return lease, None if error_of_result(done) else self._parse_reply(TxnResponse(), done.body, None)
 
     async def read(
         self, request: RangeRequest | TxnRequest, reply: _Reply, deadline: float, min_revision: int

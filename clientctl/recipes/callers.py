@@ -1,7 +1,8 @@
-"""Tells the users of a shared lock or semaphore apart, although `release` has no argument.
+"""Guesses which user of a shared lock or semaphore is calling, because `release` has no argument. It exists
+only for programs that share these objects; a permit from `Semaphore.new_permit` needs no guess.
 
-The task or thread is not enough for that. A generator, such as a dependency of FastAPI, may be resumed by
-another thread, which has meanwhile worked for another user.
+The task or thread is not enough for the guess. A generator, such as a dependency of FastAPI, may be
+resumed by another thread, which has meanwhile worked for another user.
 """
 
 import inspect
@@ -16,12 +17,12 @@ class Caller(NamedTuple):
     frames: list[FrameType]
 
     @classmethod
-    def of_method(cls, runner: object) -> "Caller":
-        """Describe the caller of the method that calls this."""
+    def of_method(cls, runner: object, helpers: int = 0) -> "Caller":
+        """Describe the caller of the method that calls this, through a number of `helpers`."""
         frames, frame = [], inspect.currentframe()
         while frame := frame and frame.f_back:
             frames.append(frame)
-        return cls(runner, frames[1:])
+        return cls(runner, frames[1 + helpers :])
 
     def to_keep(self) -> "Caller":
         """Return it without the outer calls, which may be shared with other users."""

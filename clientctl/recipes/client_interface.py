@@ -15,6 +15,7 @@ from raftd.shared.pb.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,
     DeleteRangeResponse,
+    LeaseGrantResponse,
     LeaseTimeToLiveResponse,
     RangeRequest,
     RangeResponse,
@@ -47,6 +48,8 @@ class RecipeClient(Protocol):
     def watch(self, key: bytes, *, prefix: bool = ..., start_revision: int) -> Watch: ...
 
     def lease(self, ttl: int) -> AbstractAsyncContextManager[Lease]: ...
+
+    async def lease_grant(self, ttl: int, *, timeout: Duration | None = ...) -> LeaseGrantResponse: ...
 
     async def lease_time_to_live(self, lease_id: int) -> LeaseTimeToLiveResponse: ...
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 import trio
 
 from clientctl.config import LeaseLimits
-from clientctl.errors import KeyValueError, LeaseLost, NoSpace, OutcomeUnknown
+from clientctl.errors import InvalidRequest, KeyValueError, LeaseLost, NoSpace, OutcomeUnknown
 from clientctl.leases import Lease
 from clientctl.recipes.client_interface import RecipeClient
 from clientctl.recipes.job_keys import Attempts, Claim, FreeJob, JobKeys
@@ -110,11 +110,20 @@ class JobClaims:
                 await trio.sleep(self._limits.renewal_pause_min_s)
         raise OutcomeUnknown(errors.UNAVAILABLE, f"no server has confirmed the removal of job {job_id}")
 
-    async def release(self, claim: Claim, lease: Lease, attempts: Attempts) -> None:
-        """Return a job to the queue with a new record. If the lease is lost, its end does that."""
+    async def release(self, claim: Claim, lease: Lease, due_ms: int | None) -> None:
+        """Return a job to the queue, to be retried at `due_ms`; or with None, as if it had not been claimed.
+        If the lease is lost, its end frees the job."""
+        if due_ms is None:
+            attempts = claim.attempts._replace(begun=max(0, claim.attempts.begun - 1))
+        else:
+            attempts = claim.attempts._replace(due_ms=due_ms)
 
         async def attempt() -> None:
             try:
+                # A job that only just fitted into its put is too large to move, and waits in its place.
+                with suppress(InvalidRequest):
+                    if due_ms and (await self._client.execute_txn(self._keys.move(claim, due_ms))).succeeded:
+                        return
                 await self._client.execute_txn(self._keys.release(claim, attempts))
             except NoSpace:  # deletions are still allowed, so only the delay is lost
                 await self._client.execute_txn(self._keys.release(claim, None))

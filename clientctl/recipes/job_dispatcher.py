@@ -4,7 +4,7 @@ Workers wait here, not in the cluster, so a worker that stops or dies holds up n
 the queue with a watch, and starts a claim for each waiting worker. All claims share one lease.
 
 Clients do not coordinate. Two that try the same job waste one transaction, so a client that has met conflicts
-prefers its own share of the oldest free jobs (`JobIndex.take`), and looks further the more conflicts it
+prefers its own share of the oldest free jobs (`JobIndex.choose`), and looks further the more conflicts it
 meets.
 
 Invariant: once a claim has been started, a task of the client sees it through, whatever happens to the worker
@@ -29,13 +29,14 @@ from clientctl.config import LeaseLimits
 from clientctl.connection.lifetime import CLOSED
 from clientctl.errors import Compacted, KeyValueError, NotDone, WaitTimeout
 from clientctl.leases import Lease
-from clientctl.recipes import skipped_time
+from clientctl.recipes import job_reads, skipped_time
 from clientctl.recipes.client_interface import RecipeClient
 from clientctl.recipes.job_claims import JobClaims
 from clientctl.recipes.job_index import JobIndex
-from clientctl.recipes.job_keys import Attempts, Claim, FreeJob, JobKeys, first_position
+from clientctl.recipes.job_isolation import Isolation
+from clientctl.recipes.job_keys import Claim, FreeJob, JobKeys
+from clientctl.recipes.job_markers import MarkerLeases
 from clientctl.recipes.outages import is_loss, timeout_error
-from clientctl.requests import prefix_end, range_request
 from clientctl.watch import Watch
 from raftd.shared import errors
 from raftd.shared.etcd.lock_recipe import quoted
@@ -81,8 +82,7 @@ class JobDispatcher:
         self._index = JobIndex(keys, self._in_hand)
         self._has_advanced = trio.Event()
         """It is set and replaced whenever the index has followed events."""
-        self._page_end: bytes | None = None
-        """Where the next read of jobs ends. This never affects which jobs are found."""
+        self._isolation = Isolation()
         self._claims_in_flight = self._loads = 0
         self._is_running = False
         self._used_at = -math.inf
@@ -122,13 +122,15 @@ class JobDispatcher:
 
     def on_finished(self, position: bytes) -> None:
         self._in_hand.discard(position)
+        self._isolation.on_ended(position)
         self._used_at = trio.current_time()
+        if self._is_holding_back:
+            self._sleeping.cancel()
 
     async def release(self, claim: Claim, lease: Lease, delay_s: float) -> None:
         """Return a job to the queue, even if the caller is being cancelled. If no server answers in time,
         return and continue in the background."""
-        attempts = claim.attempts._replace(due_ms=now_ms(self.cluster_id) + math.ceil(delay_s * 1000))
-        is_released = self._start_release(claim, lease, attempts)
+        is_released = self._start_release(claim, lease, now_ms(self.cluster_id) + math.ceil(delay_s * 1000))
         with trio.move_on_after(self._limits.release_timeout_s, shield=True):
             await is_released.wait()
 
@@ -151,7 +153,8 @@ class JobDispatcher:
         except KeyValueError as error:
             if isinstance(error, Compacted) or errors.COMPACTED.matches(error):
                 return  # the revision of the watch or of a load is gone, so the queue is loaded again
-            if not is_loss(error):
+            # A read is at a future revision if the cluster has been restored, which has ended the lease too.
+            if not (is_loss(error) or errors.FUTURE_REVISION.matches(error)):
                 self._fail_all(error)
             elif trio.current_time() < started_at + self._limits.renewal_pause_min_s:
                 await trio.sleep(self._limits.renewal_pause_min_s)  # every lease may be refused at once
@@ -183,8 +186,10 @@ class JobDispatcher:
                 index = self._index
                 for position, attempts in index.update(now_ms(self.cluster_id)):
                     self._nursery.start_soon(self.claims.clean_up, position, attempts)
-                if index.frontier is not None and len(index.free) <= len(self._waiters) + self._spread:
-                    await self._outlast(self._read_more_jobs)
+                needed = len(self._waiters) + int(self._spread)
+                index.trim(needed)
+                if read := index.next_read(needed):
+                    await self._outlast(partial(job_reads.read_page, self._client, self._keys, index, *read))
                     continue
                 checked_at = trio.current_time()
                 self._start_claims(lease)
@@ -199,7 +204,9 @@ class JobDispatcher:
         `checked_at` have been handled; a later one may be due already."""
         started_at = trio.current_time()
         timers = [waiter.arrived_at + waiter.timeout_s for waiter in self._waiters]
-        timers = [at for at in (*timers, self._turn_at or 0) if at > checked_at]
+        timers = [
+            at for at in (*timers, self._turn_at or 0, self._isolation.blocked_until) if at > checked_at
+        ]
         if (due_ms := self._index.next_due_ms) is not None:
             timers.append(started_at + (due_ms - now_ms(self.cluster_id)) / 1000)
         wake_at = min([*timers, started_at + config.JOBS_LINGER_S])
@@ -224,51 +231,22 @@ class JobDispatcher:
                 await self._has_advanced.wait()
         return self._index.is_undisputed(claim)
 
-    # Reading the queue.
-
     async def _load(self, lease: Lease) -> None:
-        """Replace the index by the records, the claims and the line of one revision."""
-        index, keys = JobIndex(self._keys, self._in_hand), self._keys
-        for first, last in ((keys.attempts, keys.claims), (keys.workers, keys.workers)):
-            request = range_request(first, prefix_end(last), revision=index.revision)
-            async for page in self._client.execute_range_pages(request):
-                lease.confirm(page.header)
-                index.revision = index.revision or page.header.revision
-                index.add_all(page.kvs)
-                self.cluster_id = page.header.cluster_id
-        self._index, self._page_end = index, None
+        """Replace the index by a current one."""
+        index = JobIndex(self._keys, self._in_hand)
+        self.cluster_id = await job_reads.load(self._client, self._keys, index, lease)
+        self._index = index
         self._note_changes([])
-
-    async def _read_more_jobs(self) -> None:
-        """Move the frontier by one page. No events are followed meanwhile, so the page is at least as new as
-        the index, and the events between the two change nothing when they arrive."""
-        index, jobs, end = self._index, self._keys.jobs, self._page_end
-        assert index.frontier is not None, "all jobs are known"
-        request = range_request(
-            jobs + index.frontier,
-            prefix_end(jobs) if end is None else jobs + end,
-            limit=config.JOBS_PER_PAGE,
-            keys_only=True,
-        )
-        reply = await self._client.execute_range(request)
-        index.frontier, self._page_end = end, None
-        if reply.more:
-            first, last = reply.kvs[0], reply.kvs[-1]
-            index.frontier = last.key.removeprefix(jobs) + b"\0"
-            # etcd counts all keys of a range even if it returns few, so end the next one soon after its page.
-            end = first_position(last.create_revision + 4 * (last.create_revision - first.create_revision))
-            self._page_end = end if end > index.frontier else None
-        index.add_all(reply.kvs)
 
     # Claims.
 
     def _start_claims(self, lease: Lease) -> None:
-        free = self._index.free
-        wanted = min(len(self._waiters) - self._claims_in_flight, len(free))
+        index, free_count = self._index, self._index.free_count
+        wanted = min(len(self._waiters) - self._claims_in_flight, free_count)
         if wanted <= 0:
             self._turn_at = None
             return
-        if self._spread > len(free):
+        if self._spread > free_count:
             # The rivals cannot be avoided by the choice of a job, so let the one with the fewest conflicts go
             # first. The others then mostly see its claim before they try.
             pause_s = random.uniform(0, config.JOBS_PAUSE_MAX_S * self._spread / config.JOBS_SPREAD_MAX)
@@ -276,9 +254,15 @@ class JobDispatcher:
             if trio.current_time() < self._turn_at:
                 return
         self._turn_at = None
-        for job in self._index.take(wanted, int(self._spread), lease.id):
+        chosen = [index.describe(position) for position in index.choose(wanted, int(self._spread), lease.id)]
+        for job in self._isolation.admit(chosen, trio.current_time()):
+            index.take(job)
             self._claims_in_flight += 1
             self._nursery.start_soon(self._claim, job, lease)
+
+    @property
+    def _is_holding_back(self) -> bool:
+        return trio.current_time() < self._isolation.blocked_until
 
     async def _claim(self, job: FreeJob, lease: Lease) -> None:
         claim, is_conflict = None, False
@@ -299,8 +283,9 @@ class JobDispatcher:
             self._hand_out(claim, lease)
         else:
             self._in_hand.discard(job.position)
+            self._isolation.on_ended(job.position)
             # After a conflict, the index is behind, and the events that it lacks bring the job back.
-            if not is_conflict or self._index.has_changed(job):
+            if not is_conflict or self._index.describe(job.position) != job:
                 self._index.reconsider(job.position)
 
     def _adapt_spread(self, *, is_conflict: bool) -> None:
@@ -308,19 +293,19 @@ class JobDispatcher:
             self._spread = min(2 * self._spread + 1, config.JOBS_SPREAD_MAX)
         else:
             # Among many jobs a wide choice costs nothing. Among few, it makes this client pause.
-            self._spread *= 0.99 if self._spread <= len(self._index.free) else 0.9
+            self._spread *= 0.99 if self._spread <= self._index.free_count else 0.9
 
     def _hand_out(self, claim: Claim, lease: Lease) -> None:
         """Give a claim to the worker that has waited longest, or return it as if it had not been made."""
         if self._waiters:
             self._answer(next(iter(self._waiters)), (claim, lease))
         else:
-            self._start_release(claim, lease, claim.attempts._replace(begun=max(0, claim.attempts.begun - 1)))
+            self._start_release(claim, lease, None)
 
-    def _start_release(self, claim: Claim, lease: Lease, attempts: Attempts) -> trio.Event:
+    def _start_release(self, claim: Claim, lease: Lease, due_ms: int | None) -> trio.Event:
         async def release() -> None:
             try:
-                await self.claims.release(claim, lease, attempts)
+                await self.claims.release(claim, lease, due_ms)
             finally:
                 self.on_finished(claim.position)
                 self._index.reconsider(claim.position)
@@ -340,10 +325,10 @@ class JobDispatcher:
         """End the waits for which there is no job in time. Return False if the queue must be loaded again to
         know that: a short wait must find a job that was put before it, which the watch may not show yet."""
         index, now = self._index, trio.current_time()
-        if index.free or index.frontier is not None:
+        if index.free_count and not self._is_holding_back:
             return True
         for waiter in list(self._waiters)[self._claims_in_flight :]:
-            if index.strangers:
+            if index.strangers and not index.free_count:
                 self._answer(waiter, self._keys.refusal_of(min(index.strangers)))
             elif now >= waiter.arrived_at + waiter.timeout_s:
                 if waiter.loads == self._loads and waiter.timeout_s < config.JOBS_WATCH_LAG_S:
@@ -398,3 +383,4 @@ class WorkerClient(RecipeClient, Protocol):
     """What a queue needs of its client."""
 
     job_dispatchers: JobDispatchers
+    marker_leases: MarkerLeases

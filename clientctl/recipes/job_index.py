@@ -1,39 +1,53 @@
-"""A client's copy of the front of a job queue, without values: which jobs are free, and which are due later.
+"""A client's copy of the front of a job queue, without values: which jobs are free, and which are due soon.
 
 It does no I/O and has no clock. It lags behind the cluster, which costs a failed claim now and then, but is
 never unsafe: a claim succeeds only if the job is still as it is here.
 """
 
+import heapq
 import random
 from collections import deque
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
 from sortedcontainers import SortedList
 
-from clientctl.config import JOBS_KNOWN_MAX, JOBS_SPREAD_MAX
+from clientctl.config import JOBS_FIRST_PAGE, JOBS_KNOWN_MAX, JOBS_LOOKAHEAD_S, JOBS_SPREAD_MAX
 from clientctl.recipes.job_keys import Attempts, Claim, FreeJob, JobKeys
+from clientctl.recipes.job_positions import DELAYED_END, DELAYED_START, first_due_at, ready_at_ms
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 
 _NO_ATTEMPTS: Final = Attempts()
 
 
+@dataclass(eq=False, slots=True)
+class Lane:
+    """The known part of a range of positions, which is the part below `frontier`."""
+
+    frontier: bytes
+    end: bytes
+    unclaimed: SortedList = field(default_factory=SortedList)
+    """The positions of the jobs that nobody holds, including those that are not due yet."""
+    page_size: int = JOBS_FIRST_PAGE
+    page_end: bytes | None = None
+    """Where the next read ends at the latest. This never affects which jobs are found."""
+
+
 class JobIndex:
-    """Has all claims and records, and the jobs whose positions are below `frontier`."""
+    """Has all claims, and the jobs and the records at the front of both lanes (`job_positions`)."""
 
     def __init__(self, keys: JobKeys, in_hand: set[bytes]) -> None:
         """`in_hand` has the positions that this client holds or is claiming. They are never free."""
         self.revision = 0
-        """The claims, the records and the line are as they were at this revision."""
-        self.frontier: bytes | None = b""
-        """None if all jobs are known."""
-        self.free = SortedList()
-        """The positions of the jobs that can be claimed now."""
+        """Everything here is as it was at this revision."""
+        self.ready, self.delayed = Lane(b"", DELAYED_START), Lane(DELAYED_START, DELAYED_END)
         self.strangers: set[bytes] = set()
         """The keys among the jobs that are none."""
         self._keys = keys
         self._in_hand = in_hand
+        self._now_ms = 0
         self._jobs: dict[bytes, int] = {}
         self._claims: dict[bytes, KeyValue] = {}
         self._recent_leases: deque[int] = deque(maxlen=JOBS_SPREAD_MAX)
@@ -41,13 +55,13 @@ class JobIndex:
         self._records: dict[bytes, KeyValue] = {}
         self._in_line: set[bytes] = set()
         """The keys of waiting workers of the development versions."""
-        self._delayed = SortedList()
-        """The due time and the position of each job that waits for nothing else."""
-        self._listed: dict[bytes, int] = {}
-        """The due time of each job in `_delayed`, and 0 for each one in `free`."""
+        self._postponed = SortedList()
+        """The due time and the position of each unclaimed job that is delayed only by its record, as earlier
+        releases do it. These jobs are in no lane's `unclaimed`."""
+        self._postponed_until: dict[bytes, int] = {}
         self._changed: set[bytes] = set()
-        self._last = b""
-        """The highest position that has been known."""
+
+    # Input.
 
     def add_all(self, found: Iterable[KeyValue]) -> None:
         """Add keys that were read from the cluster."""
@@ -55,8 +69,6 @@ class JobIndex:
             self._note(pair)
 
     def follow(self, events: Sequence[Event]) -> None:
-        if self.frontier is None and len(self.free) >= JOBS_KNOWN_MAX:
-            self.frontier = self._last + b"\0"  # the producers are ahead, so read the rest when it is needed
         for event in events:
             self._note(event.kv)
         if events:
@@ -67,63 +79,119 @@ class JobIndex:
         self._changed.add(position)
 
     def update(self, now_ms: int) -> list[tuple[bytes, Attempts]]:
-        """Bring `free` up to date. Return the changed records whose jobs do not exist."""
-        while self._delayed and self._delayed[0][0] <= now_ms:
-            position = self._delayed.pop(0)[1]
-            del self._listed[position]
-            self._changed.add(position)
-        orphans = []
+        """Decide which jobs are free. Return the changed records whose jobs do not exist."""
+        orphans, self._now_ms = [], now_ms
         changed, self._changed = self._changed, set()
         for position in changed:
-            if (due_ms := self._listed.pop(position, None)) == 0:
-                self.free.remove(position)
-            elif due_ms:
-                self._delayed.remove((due_ms, position))
+            self._unlist(position)
             if position not in self._jobs:
-                if position in self._records and self._is_known(position):
+                if position in self._records:
                     orphans.append((position, self._attempts_of(position)))
             elif position not in self._in_hand and not self._is_claimed(position):
-                if (due_ms := self._attempts_of(position).due_ms) > now_ms:
-                    self._delayed.add((due_ms, position))
-                else:
-                    self.free.add(position)
-                self._listed[position] = due_ms if due_ms > now_ms else 0
+                self._list(position)
         return orphans
+
+    def trim(self, needed: int) -> None:
+        """Forget the newer jobs of a lane whose producers are far ahead. They are read again when needed."""
+        kept = needed + JOBS_KNOWN_MAX // 2
+        for lane in (self.ready, self.delayed):
+            if len(lane.unclaimed) > needed + JOBS_KNOWN_MAX:
+                lane.frontier, lane.page_end = lane.unclaimed[kept + 1], None
+                for position in [at for at in self._jobs if not self._is_known(at)]:
+                    self._unlist(position)
+                    del self._jobs[position]
+                    self._records.pop(position, None)
+
+    def next_read(self, needed: int) -> tuple[Lane, bytes] | None:
+        """Return a lane of which too little is known to choose `needed` jobs, and how far to read it."""
+        ready, delayed, lookahead_ms = self.ready, self.delayed, JOBS_LOOKAHEAD_S * 1000
+        if len(ready.unclaimed) <= needed and ready.frontier < ready.end:
+            return ready, ready.page_end or ready.end
+        if len(delayed.unclaimed) <= needed and delayed.frontier < first_due_at(self._now_ms + lookahead_ms):
+            return delayed, first_due_at(self._now_ms + 2 * lookahead_ms)
+        return None
+
+    # The free jobs.
+
+    @property
+    def free_count(self) -> int:
+        """The number of known jobs that can be claimed now."""
+        return len(self.ready.unclaimed) + sum(self._due_counts())
 
     @property
     def next_due_ms(self) -> int | None:
-        return self._delayed[0][0] if self._delayed else None
+        delayed, postponed = self._due_counts()
+        times = [ready_at_ms(position) for position in self.delayed.unclaimed[delayed : delayed + 1]]
+        times += [due_ms for due_ms, _ in self._postponed[postponed : postponed + 1]]
+        return min(times, default=None)
 
-    def take(self, count: int, spread: int, lease: int) -> list[FreeJob]:
-        """Move `count` of the oldest free jobs to those in hand, with `spread` more to choose from.
+    def oldest(self, count: int) -> list[bytes]:
+        """Return the positions of up to `count` free jobs, in the order in which they became ready."""
+        delayed, postponed = self._due_counts()
+        if not (delayed or postponed):
+            return list(self.ready.unclaimed[:count])
+        merged = heapq.merge(
+            ((self._put_at_ms(position), position) for position in self.ready.unclaimed),
+            ((ready_at_ms(position), position) for position in islice(self.delayed.unclaimed, delayed)),
+            islice(self._postponed, postponed),
+        )
+        return [position for _, position in islice(merged, count)]
+
+    def choose(self, count: int, spread: int, lease: int) -> list[bytes]:
+        """Return `count` of the oldest free jobs, with `spread` more to choose from.
 
         The leases of the latest claims show which clients are at work, so each can tell its own share of the
         positions without asking the others. Only if that share is too small does it pick at random.
         """
-        chosen: list[bytes] = self.free[: count + spread]
+        chosen = self.oldest(count + spread)
         if len(chosen) > count:
             oldest, leases = chosen, sorted({lease, *self._recent_leases})
             shares, own = len(leases), leases.index(lease)
             chosen = list(islice((at for at in oldest if int(at[-4:], 16) % shares == own), count))
             if len(chosen) < count:
                 chosen += random.sample(sorted(set(oldest).difference(chosen)), count - len(chosen))
-        for position in chosen:
-            self.free.remove(position)
-            del self._listed[position]
-        self._in_hand.update(chosen)
-        return list(map(self._describe, chosen))
+        return chosen
 
-    def has_changed(self, job: FreeJob) -> bool:
-        return self._describe(job.position) != job
+    def take(self, job: FreeJob) -> None:
+        """Move a free job to those in hand."""
+        self._unlist(job.position)
+        self._in_hand.add(job.position)
+
+    def describe(self, position: bytes) -> FreeJob:
+        claim, attempts = self._claims.get(position), self._attempts_of(position)
+        return FreeJob(position, self._jobs.get(position, 0), claim.mod_revision if claim else 0, attempts)
 
     def is_undisputed(self, claim: Claim) -> bool:
         """True if a claim has lasted until `revision`, and no worker was in line then."""
         found = self._claims.get(claim.position)
         return not self._in_line and found is not None and found.mod_revision == claim.pair.mod_revision
 
-    def _describe(self, position: bytes) -> FreeJob:
-        claim, attempts = self._claims.get(position), self._attempts_of(position)
-        return FreeJob(position, self._jobs.get(position, 0), claim.mod_revision if claim else 0, attempts)
+    def _due_counts(self) -> tuple[int, int]:
+        """Return how many of the delayed jobs and of the postponed ones are due."""
+        later_ms = self._now_ms + 1
+        delayed = self.delayed.unclaimed.bisect_left(first_due_at(later_ms))
+        return delayed, self._postponed.bisect_left((later_ms,))
+
+    def _put_at_ms(self, position: bytes) -> int:
+        # A time in the future is from an earlier release or a fast clock. Retries must not overtake it.
+        put_at_ms = ready_at_ms(position)
+        return put_at_ms if put_at_ms <= self._now_ms else 0
+
+    def _list(self, position: bytes) -> None:
+        lane, due_ms = self._lane_of(position), self._attempts_of(position).due_ms
+        if due_ms > (ready_at_ms(position) if lane is self.delayed else 0):
+            self._postponed.add((due_ms, position))
+            self._postponed_until[position] = due_ms
+        else:
+            lane.unclaimed.add(position)
+
+    def _unlist(self, position: bytes) -> None:
+        if (due_ms := self._postponed_until.pop(position, None)) is not None:
+            self._postponed.remove((due_ms, position))
+        else:
+            self._lane_of(position).unclaimed.discard(position)
+
+    # The keys.
 
     def _attempts_of(self, position: bytes) -> Attempts:
         return Attempts.of(self._records[position]) if position in self._records else _NO_ATTEMPTS
@@ -132,8 +200,11 @@ class JobIndex:
         # A claim without a lease is a copy, such as make-mirror leaves. Nobody would ever release it.
         return position in self._claims and self._claims[position].lease != 0
 
+    def _lane_of(self, position: bytes) -> Lane:
+        return self.ready if position < DELAYED_START else self.delayed
+
     def _is_known(self, position: bytes) -> bool:
-        return self.frontier is None or position < self.frontier
+        return position < self._lane_of(position).frontier
 
     def _note(self, pair: KeyValue) -> None:
         """Record a key, or its deletion, which has version 0."""
@@ -145,6 +216,8 @@ class JobIndex:
                 (self._in_line.add if pair.lease else self._in_line.discard)(key)
             return
         kind, position = parts.groups()
+        if pair.version and kind != b"claims" and not self._is_known(position):
+            return
         self._changed.add(position)
         if kind != b"jobs":
             pairs = self._claims if kind == b"claims" else self._records
@@ -154,8 +227,7 @@ class JobIndex:
             pairs[position] = pair
             if pair.lease:
                 self._recent_leases.append(pair.lease)
-        elif not pair.version:
-            self._jobs.pop(position, None)
-        elif self._is_known(position):
+        elif pair.version:
             self._jobs[position] = pair.mod_revision
-            self._last = max(self._last, position)
+        else:
+            self._jobs.pop(position, None)

@@ -1,19 +1,19 @@
 """The keys of a job queue, and the requests on them. clientctl/FORMATS.md describes the layout.
 
-A job's key is written once, and stays in place until the job is finished. A claim is a second key under a
-lease, so the job of a dead worker is free again without anybody's help. A third, small key counts the
-attempts, and says when the next one is due.
+A job's key stays in place until the job is finished or has failed. A claim is a second key under a lease, so
+the job of a dead worker is free again without anybody's help. A third, small key counts the attempts, and
+says when the next one is due.
 
 The writes for each job name only single keys, because a leader can evaluate such a transaction by itself.
 One condition on a range would almost triple what a job costs the cluster.
 """
 
 import re
-import secrets
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from clientctl.errors import InvalidRequest
+from clientctl.recipes import job_positions
 from clientctl.requests import (
     Operation,
     compare,
@@ -29,14 +29,12 @@ from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import Compare, TxnRequest, WatchCreateRequest
 
-_POSITION: Final = rb"\d{20}-[0-9a-f]{16}"
-"""The end of a job's key, by which jobs are ordered."""
 _RECORD: Final = re.compile(rb"(\d{1,19}) (\d{1,19}) (.*)", re.DOTALL)
 
 
 class Attempts(NamedTuple):
-    """A job's record. `due_ms` is the time since 1970 before which it is not taken, and `name` is the id that
-    its producer has chosen, if any. `revision` is that of the record's key, or 0 if there is none."""
+    """A job's record. `due_ms` is the time since 1970 before which it is not taken, and `name` is its id,
+    unless that is its position. `revision` is that of the record's key, or 0 if there is none."""
 
     begun: int = 0
     due_ms: int = 0
@@ -51,6 +49,10 @@ class Attempts(NamedTuple):
 
     def encoded(self) -> bytes:
         return b"%d %d %b" % (self.begun, self.due_ms, self.name)
+
+    def running(self, begun: int) -> bytes:
+        """Return the record for the time of a claim. It has no due time, so it shows if its worker dies."""
+        return Attempts(begun, 0, self.name).encoded()
 
 
 class FreeJob(NamedTuple):
@@ -89,11 +91,14 @@ class JobKeys:
         self.attempts, self.claims, self.jobs, self.names, self.workers = (
             name + part for part in (b"/attempts/", b"/claims/", b"/jobs/", b"/names/", b"/workers/")
         )
-        self.pattern = re.compile(rb"%b/(attempts|claims|jobs)/(%b)" % (re.escape(name), _POSITION))
+        self.added = name + b"/added/"
+        self.pattern = re.compile(
+            rb"%b/(attempts|claims|jobs)/(%b)" % (re.escape(name), job_positions.PATTERN)
+        )
         """Splits a key of a job into its kind and its position."""
 
     def changes(self, start_revision: int) -> WatchCreateRequest:
-        """Return a watch on all keys of the queue."""
+        """Return a watch on the keys that workers need."""
         return watch_request(self.attempts, prefix_end(self.workers), start_revision=start_revision)
 
     def refusal_of(self, key: bytes) -> InvalidRequest:
@@ -103,16 +108,32 @@ class JobKeys:
 
     # Producers.
 
-    def put(self, position: bytes, value: bytes, attempts: Attempts, name_revision: int) -> TxnRequest:
+    def put(
+        self, position: bytes, value: bytes, attempts: Attempts, name_revision: int, marker_lease: int
+    ) -> TxnRequest:
         """Return a transaction that adds a job. If the job has a name, the key of that name must be unchanged
-        since `name_revision`."""
-        writes = [put_request(self.jobs + position, value)]
+        since `name_revision`. With a `marker_lease`, it also writes the name's marker; if there is one
+        already, it reads that instead."""
+        conditions, writes, reads = (
+            [self._is_vacant(position)],
+            [put_request(self.jobs + position, value)],
+            [],
+        )
         if attempts != Attempts():
             writes.append(put_request(self.attempts + position, attempts.encoded()))
-        if not attempts.name:
-            return txn_request([], writes)
-        name = self.names + attempts.name
-        return txn_request([compare(name, "mod", "=", name_revision)], [*writes, put_request(name, position)])
+        if attempts.name:
+            conditions.append(compare(self.names + attempts.name, "mod", "=", name_revision))
+            writes.append(put_request(self.names + attempts.name, position))
+        if marker_lease:
+            marker = self.added + attempts.name
+            # A marker without a lease is a mirror's copy, which would never expire.
+            conditions.append(compare(marker, "lease", "=", 0))
+            writes.append(put_request(marker, lease=marker_lease))
+            reads.append(range_request(marker))
+        return txn_request(conditions, writes, reads)
+
+    def _is_vacant(self, position: bytes) -> Compare:
+        return compare(self.jobs + position, "create", "=", 0)
 
     # Workers.
 
@@ -120,14 +141,15 @@ class JobKeys:
         """Return a transaction that claims and reads a job, unless anything about it has changed. It changes
         the record itself, so neither a rival's transaction nor a late copy can succeed after it."""
         key, claim, record = (prefix + job.position for prefix in (self.jobs, self.claims, self.attempts))
-        counted = job.attempts._replace(begun=job.attempts.begun + 1)
         # Built in place, as in `finish`: `txn_request` copies each part twice, and takes three times as long.
         request = TxnRequest()
         request.compare.add(key=key, target=Compare.MOD, mod_revision=job.revision)
         request.compare.add(key=claim, target=Compare.MOD, mod_revision=job.claim_revision)
         request.compare.add(key=record, target=Compare.MOD, mod_revision=job.attempts.revision)
         request.success.add(request_put={"key": claim, "lease": lease})
-        request.success.add(request_put={"key": record, "value": counted.encoded()})
+        request.success.add(
+            request_put={"key": record, "value": job.attempts.running(job.attempts.begun + 1)}
+        )
         request.success.add(request_range={"key": key})
         return request
 
@@ -142,21 +164,36 @@ class JobKeys:
         """Return a transaction that gives a claimed job a new version, once. Workers of the development
         versions notice a rival's claim only by that. Versions count as attempts, so the record has one less.
         """
-        job, counted = claim.job, claim.attempts._replace(begun=claim.attempts.begun - 1)
+        job, counted = claim.job, claim.attempts.running(claim.attempts.begun - 1)
         return txn_request(
             [claim.held, compare(job.key, "mod", "=", job.mod_revision)],
             [
                 put_request(job.key, ignore_value=True),
-                put_request(self.attempts + claim.position, counted.encoded()),
+                put_request(self.attempts + claim.position, counted),
             ],
         )
 
     def release(self, claim: Claim, attempts: Attempts | None) -> TxnRequest:
-        """Return a transaction that returns a job to the queue, with a new record if one is given."""
+        """Return a transaction that frees a job in its place, with a new record if one is given."""
         writes: list[Operation] = [delete_request(self.claims + claim.position)]
         if attempts is not None:
             writes.append(put_request(self.attempts + claim.position, attempts.encoded()))
         return txn_request([claim.held], writes)
+
+    def move(self, claim: Claim, due_ms: int) -> TxnRequest:
+        """Return a transaction that frees a job, and moves it to a position for `due_ms`, with its id."""
+        job, name = claim.job, claim.attempts.name or claim.position
+        position = job_positions.delayed_position(claim.pair.mod_revision, due_ms)
+        attempts = Attempts(claim.attempts.begun + job.version - 1, due_ms, name)
+        return txn_request(
+            [claim.held, compare(job.key, "mod", "=", job.mod_revision), self._is_vacant(position)],
+            [
+                *(delete_request(keys + claim.position) for keys in (self.attempts, self.claims, self.jobs)),
+                put_request(self.jobs + position, job.value),
+                put_request(self.attempts + position, attempts.encoded()),
+                put_request(self.names + name, position),
+            ],
+        )
 
     def finish(self, claim: Claim, operations: Sequence[Operation]) -> TxnRequest:
         """Return a transaction that removes a job and runs `operations` if the claim is held, and otherwise
@@ -179,14 +216,4 @@ class JobKeys:
         if attempts.name:
             name = self.names + attempts.name
             writes.append(txn_request([compare(name, "value", "=", position)], [delete_request(name)]))
-        return txn_request([compare(self.jobs + position, "create", "=", 0)], writes)
-
-
-def new_position(revision: int) -> bytes:
-    """Return a position that sorts after those of all jobs that were put up to `revision`."""
-    return first_position(revision) + b"-" + secrets.token_hex(8).encode()
-
-
-def first_position(revision: int) -> bytes:
-    """Return the lower bound of the positions that `new_position` returns for `revision`."""
-    return b"%020d" % revision
+        return txn_request([self._is_vacant(position)], writes)

@@ -6,7 +6,7 @@ Every step is idempotent, so it is retried when its outcome is unknown, until th
 
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from typing import Final, Protocol
 
@@ -41,6 +41,10 @@ class QueueClient(RecipeClient, Protocol):
     """A client that also tracks its entries in wait queues."""
 
     queue_entries: "QueueEntries"
+
+    def lease_with_txn(
+        self, ttl: int, txn_for: Callable[[int], TxnRequest]
+    ) -> AbstractAsyncContextManager[tuple[Lease, TxnResponse | None]]: ...
 
 
 class QueueEntry:
@@ -158,11 +162,9 @@ class KeyQueue:
         self, value: bytes, ttl: int, lease: Lease | None, deadline: float, timeout_s: float
     ) -> AsyncIterator[QueueEntry]:
         async with AsyncExitStack() as stack:
-            owns_lease = lease is None
+            owns_lease, reply = lease is None, None
             if lease is None:
-                lease = await self._client.outages.outlast(
-                    lambda: stack.enter_async_context(self._client.lease(ttl)), deadline
-                )
+                lease, reply = await self._grant(stack, value, ttl, deadline)
             else:
                 stack.enter_context(lease.guard())
             # The deadline only limits the wait for other holders, so a timeout of 0 still takes a free lock.
@@ -170,7 +172,7 @@ class KeyQueue:
                 entry = await self._entry_of(lease)
                 entry.users += 1
                 stack.push_async_callback(self._stop_using, entry, owns_lease)
-                if not await self._enter(entry, value, deadline):
+                if not await self._enter(entry, value, deadline, reply):
                     await self._wait_for_turn(entry, deadline, waiting)
             if waiting.cancelled_caught:
                 raise WaitTimeout.of(lock_recipe.quoted(self._name), timeout_s)
@@ -178,6 +180,22 @@ class KeyQueue:
                 raise LeaseLost(errors.NOT_FOUND, ENDED_WHILE_WAITING)
             yield entry
             await self._check_held(entry)
+
+    async def _grant(
+        self, stack: AsyncExitStack, value: bytes, ttl: int, deadline: float
+    ) -> tuple[Lease, TxnResponse | None]:
+        """Enter the block of a new lease. If it has also joined the queue, return the reply to that too."""
+        is_first_attempt = True
+
+        async def attempt() -> tuple[Lease, TxnResponse | None]:
+            nonlocal is_first_attempt
+            if not is_first_attempt:  # in an outage, each joint attempt would leave another lease to revoke
+                return await stack.enter_async_context(self._client.lease(ttl)), None
+            is_first_attempt = False
+            joining = partial(lock_recipe.entry, self._name, value=value)
+            return await stack.enter_async_context(self._client.lease_with_txn(ttl, joining))
+
+        return await self._client.outages.outlast(attempt, deadline)
 
     async def _check_held(self, entry: QueueEntry) -> None:
         """Raise `LeaseLost` if the key has been deleted, which no keepalive may have noticed yet. If no
@@ -212,10 +230,13 @@ class KeyQueue:
     async def _transact(self, request: TxnRequest, deadline: float) -> TxnResponse:
         return await self._client.outages.outlast(lambda: self._client.execute_txn(request), deadline)
 
-    async def _enter(self, entry: QueueEntry, value: bytes, deadline: float) -> bool:
+    async def _enter(
+        self, entry: QueueEntry, value: bytes, deadline: float, reply: TxnResponse | None
+    ) -> bool:
         """Create the entry's key, or update its value if it exists. Return whether the key is known to be
-        first in the queue."""
-        reply = await self._transact(lock_recipe.entry(self._name, entry.lease.id, value), deadline)
+        first in the queue. `reply` is that to an earlier request for the same, if any."""
+        if reply is None:
+            reply = await self._transact(lock_recipe.entry(self._name, entry.lease.id, value), deadline)
         entry.lease.confirm(reply.header)
         if reply.succeeded:
             entry.revision = reply.header.revision

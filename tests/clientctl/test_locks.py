@@ -310,7 +310,7 @@ async def test_a_cancelled_acquire_takes_nothing(cluster, rival):
             if lock.locked():
                 break
             assert is_free(rival)
-        assert steps > 5
+        assert steps > 2
         await lock.release()
 
 
@@ -401,3 +401,30 @@ def test_the_block_of_an_etcd3_lock_never_runs_without_it(cluster, monkeypatch):
         monkeypatch.setattr(client, "watch_once", wait)
         with client.lock("name") as second:
             assert second.is_acquired()
+
+
+@takes
+async def test_a_free_lock_and_its_release_are_two_log_entries(take):
+    with Cluster() as cluster:
+        async with Client(cluster.endpoints, timeout=BOUND_S) as client:
+            await client.put("registers the session")
+            before = (await client.status(cluster.endpoint)).raftIndex
+            for _ in range(10):
+                async with take(client):
+                    pass
+            assert (await client.status(cluster.endpoint)).raftIndex - before < 25
+
+
+@takes
+async def test_a_request_that_is_cancelled_with_its_grant_in_flight_leaves_nothing(cluster, rival, take):
+    async with Client(cluster.endpoints, timeout=BOUND_S) as client:
+        leases = {lease.ID for lease in rival.leases().leases}
+        await client.delete("registers the session")
+        begin = client._session.begin_together
+        with trio.CancelScope() as scope:
+            client._session.begin_together = lambda commands: (begin(commands), scope.cancel())[0]
+            async with take(client):
+                pass
+        assert scope.cancelled_caught
+        assert rival.get_dict("") == {}
+        assert {lease.ID for lease in rival.leases().leases} <= leases

@@ -170,7 +170,8 @@ def test_what_is_given_up_during_an_outage_is_deleted_afterwards(monkeypatch):
         with pytest.raises(ZeroDivisionError):
             fail_in_all_blocks()
         outage.__exit__(None, None, None)
-        block_until(lambda: [key[:10] for key in client.get_dict("")] == [b"queue/atte", b"queue/jobs"])
+        left = [b"queue/atte", b"queue/jobs", b"queue/name"]
+        block_until(lambda: [key[:10] for key in client.get_dict("")] == left)
 
 
 @pytest.mark.slow

@@ -23,7 +23,17 @@ from tests.support.waiting import BOUND_S
 ONLY_ON_TRIO = {
     # For this project's own programs: they take callbacks, or times on Trio's clock.
     *("begin_reads", "begin_writes", "continue_session", "keep_lease", "report_backup_age", "watch_request"),
-    *("has_sessions", "first", "holding", "claim", "receive_all", "start", "created", "end"),
+    *(
+        "has_sessions",
+        "lease_with_txn",
+        "first",
+        "holding",
+        "claim",
+        "receive_all",
+        "start",
+        "created",
+        "end",
+    ),
 }
 ONLY_WITH_A_THREAD = {"thread", "on_trio"}
 MINUTE = timedelta(minutes=1)

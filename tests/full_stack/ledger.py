@@ -55,6 +55,14 @@ class Ledger:
         taken = Counter[bytes]()
         for revision, changes in revisions.changes.items():
             before = revisions.keys[revision - 1]
+            of_jobs = [event for event in changes if event.kv.key.startswith(JOBS)]
+            if len(of_jobs) == 2:  # a retry moves a job, with its attempts
+                old, new = sorted((event.kv for event in of_jobs), key=lambda pair: pair.version)
+                if old.version or new.value != before[old.key].value:
+                    yield f"a retry changes its job: revision {revision}"
+                for counts in (claims, taken):
+                    counts[new.key.removeprefix(JOBS)] = counts[old.key.removeprefix(JOBS)]
+                changes = [event for event in changes if event not in of_jobs]
             for pair in (event.kv for event in changes):
                 if pair.key == LIST:
                     *earlier, last = pair.value.split()

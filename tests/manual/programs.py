@@ -16,5 +16,5 @@ def programs():
 
 
 PROGRAMS = dict(programs())
-SERVICE = "recipes_11"
-"""The FastAPI service, which has a test of its own."""
+WORKER, SERVICE = "recipes_11", "recipes_12"
+"""The worker that handles SIGTERM and the FastAPI service, which have tests of their own."""

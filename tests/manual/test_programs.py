@@ -11,10 +11,10 @@ import pytest
 import trio
 
 from raftd.testing import Cluster
-from tests.manual.programs import PROGRAMS, ROOT, SERVICE
+from tests.manual.programs import PROGRAMS, ROOT, SERVICE, WORKER
 from tests.support.tls.client_ports import MASTERS, serving
 from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
-from tests.support.waiting import BOUND_S
+from tests.support.waiting import BOUND_S, block_until
 
 TLS_ENDPOINT = "https://10.0.1.10:5379"
 
@@ -42,7 +42,7 @@ WITH_TLS = "python_3"
 
 
 def test_every_program_is_run():
-    assert {*PRINTS, WITH_TLS, SERVICE} == set(PROGRAMS)
+    assert {*PRINTS, WITH_TLS, WORKER, SERVICE} == set(PROGRAMS)
 
 
 @pytest.mark.parametrize("name", PRINTS)
@@ -58,6 +58,32 @@ def test_a_program_runs_twice(name, capsys, monkeypatch, tmp_path):
                 with Cluster(3 if "etcd_cluster" in test.__annotations__ else 1) as its_own:
                     test(its_own)
             assert re.fullmatch(expected, capsys.readouterr().out, re.DOTALL)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_busy", [True, False])
+def test_the_worker_finishes_its_job_on_sigterm(tmp_path, is_busy):
+    # Its work lasts until it reads a line.
+    program = PROGRAMS[WORKER].replace("time.sleep(1)  # the real work", "input()")
+    with Cluster() as cluster:
+        (tmp_path / "clientctl.toml").write_text(f'endpoints = "{cluster.endpoint}"\n')
+        settings = os.environ | {"CLIENTCTL_CONFIG_FILE": str(tmp_path / "clientctl.toml")}
+        client = cluster.client(timeout=BOUND_S)
+        queue = client.queue("queues/mail")
+        ids = [queue.put(value) for value in ("first", "second")[: 1 + is_busy]]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
+        with subprocess.Popen([sys.executable, "-c", program], env=settings, **pipes) as worker:
+            try:
+                assert worker.stdout.readline() == b"sending b'first'\n"
+                if not is_busy:
+                    worker.stdin.write(b"\n")
+                    block_until(lambda: not queue.length())
+                worker.terminate()
+                assert worker.communicate(b"\n", timeout=BOUND_S)[0] == b""
+            finally:
+                worker.kill()
+        assert (worker.returncode, queue.length()) == (0, is_busy)
+        assert list(client.get_dict("sent/")) == [f"sent/{ids[0]}".encode()]
 
 
 async def test_the_program_with_tls_runs_twice(monkeypatch, tmp_path):

@@ -209,6 +209,12 @@ class Session(CommandQueue):
         self._enqueue([_Command(self, *command) for command in commands[:count]])
         return count
 
+    def begin_together(self, commands: Sequence[NewCommand]) -> list[Callable[[], None]]:
+        """Like `begin` for each of a few small commands, but the first is not sent ahead of the others."""
+        added = [_Command(self, *command) for command in commands]
+        self._enqueue(added)
+        return [command.withdraw for command in added]
+
     async def close(self, deadline: float) -> None:
         """Close the session on the server, so that it can be dropped right away.
 

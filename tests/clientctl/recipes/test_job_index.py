@@ -5,7 +5,8 @@ import random
 import pytest
 
 from clientctl.recipes.job_index import JobIndex
-from clientctl.recipes.job_keys import JobKeys, first_position
+from clientctl.recipes.job_keys import JobKeys
+from clientctl.recipes.job_positions import first_position
 from raftd.shared.pb.kv_pb2 import KeyValue
 
 KEYS = JobKeys(b"q")
@@ -15,7 +16,7 @@ POSITIONS = [b"%b-%016x" % (first_position(at), random.Random(at).getrandbits(64
 def index_with_claims_of(leases):
     """Return an index in which each of these leases holds one of the oldest jobs."""
     index = JobIndex(KEYS, set())
-    index.frontier = None
+    index.ready.frontier = index.ready.end
     index.add_all(KeyValue(key=KEYS.jobs + position, version=1) for position in POSITIONS)
     claims = zip(POSITIONS, leases, strict=False)
     index.add_all(KeyValue(key=KEYS.claims + position, version=1, lease=lease) for position, lease in claims)
@@ -24,7 +25,10 @@ def index_with_claims_of(leases):
 
 
 def taken(index, count, spread, lease):
-    return [job.position for job in index.take(count, spread, lease)]
+    chosen = index.choose(count, spread, lease)
+    for position in chosen:
+        index.take(index.describe(position))
+    return chosen
 
 
 @pytest.mark.parametrize("clients", [2, 3, 8])
@@ -40,8 +44,8 @@ def test_without_conflicts_the_oldest_jobs_are_taken_whoever_else_is_at_work():
 
 def test_the_share_of_a_client_that_has_stopped_is_not_left_behind():
     index, spread = index_with_claims_of([1, 2]), 20
-    while index.free:
-        oldest = index.free[: 1 + spread]
+    while index.free_count:
+        oldest = index.oldest(1 + spread)
         (position,) = taken(index, 1, spread, 1)
         assert position in oldest
-        assert position not in index.free
+        assert position not in index.oldest(1 + spread)

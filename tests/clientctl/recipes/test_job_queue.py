@@ -2,8 +2,7 @@
 
 import asyncio
 from contextlib import AsyncExitStack, suppress
-from datetime import UTC, datetime, timedelta
-from types import SimpleNamespace
+from datetime import timedelta
 
 import pytest
 import trio
@@ -12,32 +11,9 @@ from clientctl import Client, aio, config
 from clientctl.errors import InvalidRequest, LeaseLost, OutcomeUnknown, WaitTimeout
 from clientctl.recipes import job_dispatcher, job_index
 from clientctl.requests import compare, delete_request, is_read_only, put_request
+from tests.clientctl.recipes.workers import drain, fail
 from tests.clientctl.three_clients import block, done, each_client, together
 from tests.support.waiting import BOUND_S, until
-
-
-@pytest.fixture
-def clock(monkeypatch):
-    """The time by which jobs are due. It stands still."""
-    clock = SimpleNamespace(now=datetime(2030, 1, 1, tzinfo=UTC))
-    monkeypatch.setattr(job_dispatcher, "now", lambda: clock.now)
-    return clock
-
-
-async def fail(queue):
-    with suppress(ZeroDivisionError):
-        async with block(queue.take(timeout=0)):
-            raise ZeroDivisionError
-
-
-async def drain(queue):
-    """Finish all free jobs, and return the value and the attempts of each."""
-    taken = []
-    with suppress(WaitTimeout):
-        while True:
-            async with block(queue.take(timeout=0)) as job:
-                taken.append((job.value, job.attempts))
-    return taken
 
 
 @each_client
@@ -220,14 +196,13 @@ async def test_no_leftover_key_hides_a_job(on_trio, key, has_lease):
 
 async def test_a_failed_job_waits_longer_each_time_while_the_others_go_on(on_trio, clock):
     queue = on_trio.queue("q", retry_delay=10, max_retry_delay=timedelta(seconds=30))
-    key = "q/jobs/" + await queue.put("bad")
+    await queue.put("bad")
     for delay_s in (10, 20, 30, 30):
         await fail(queue)
         await queue.put("good")
         clock.now += timedelta(seconds=delay_s - 1)
         assert await drain(queue) == [(b"good", 1)]
         clock.now += timedelta(seconds=1)
-    assert (await on_trio.get(key)).kvs[0].version == 1
     assert await drain(queue) == [(b"bad", 5)]
 
 
@@ -271,7 +246,26 @@ async def test_a_repeated_put_with_an_id_adds_nothing(client, cluster):
     assert await drain(queue) == [(b"first", 1)]
 
 
-@pytest.mark.parametrize("options", [{"id": ""}, {"id": 1}, {"delay": -1}, {"delay": float("inf")}], ids=str)
+@each_client
+async def test_a_unique_job_is_added_once_even_if_it_is_finished(client, cluster):
+    queue = client.queue("q")
+
+    async def put_and_drain():
+        for job_id in "ab":
+            assert await done(queue.put(job_id, id=job_id, unique_for=timedelta(hours=1))) == job_id
+        return await drain(queue)
+
+    assert [await put_and_drain(), await put_and_drain()] == [[(b"a", 1), (b"b", 1)], []]
+    (lease,) = {marker.lease for marker in cluster.other.get("q/", prefix=True).kvs}
+    assert cluster.other.lease_time_to_live(lease).grantedTTL >= 3600
+    cluster.other.lease_revoke(lease)
+    cluster.other.put("q/added/a")  # as a mirror copies it
+    assert await put_and_drain() == [(b"a", 1), (b"b", 1)]
+
+
+@pytest.mark.parametrize(
+    "options", [{"id": ""}, {"id": 1}, {"delay": -1}, {"delay": float("inf")}, {"unique_for": 1}], ids=str
+)
 async def test_a_bad_option_of_put_is_named(on_trio, options):
     with pytest.raises((TypeError, ValueError), match=f"^{next(iter(options))} must"):
         await on_trio.queue("q").put("job", **options)

@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from clientctl.errors import InvalidRequest, LeaseLost, WaitTimeout
+from clientctl.recipes.callers import Caller
 from tests.clientctl.three_clients import block, done, each_client, together, with_clients
 from tests.support.waiting import until
 
@@ -149,3 +150,21 @@ def test_a_block_that_changes_threads_releases_its_own_permit(cluster):
         other.submit(next, first, None).result()
         assert [permit.lost for permit in permits] == [True, False]
         one.submit(next, second, None).result()
+
+
+@pytest.mark.parametrize("limit", [1, 2])
+@each_client
+async def test_a_permit_of_ones_own_needs_no_guess(client, cluster, monkeypatch, limit):
+    monkeypatch.delattr(Caller, "of_method")
+    semaphore = client.semaphore("pool", limit)
+    *permits, late = (semaphore.new_permit() for _ in range(limit + 1))
+    for permit in permits:
+        assert await done(permit.acquire())
+    assert not await done(late.acquire(blocking=False))
+    with pytest.raises(RuntimeError, match="not acquired"):
+        await done(late.release())
+    await done(permits.pop(0).release())
+    async with block(late):
+        assert set(cluster.other.get_dict("pool/")) == {permit.key for permit in (*permits, late)}
+    for permit in permits:
+        await done(permit.release())

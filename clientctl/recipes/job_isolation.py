@@ -1,0 +1,44 @@
+"""Runs a job alone if it may be what kills its workers.
+
+The jobs of a dead process return together. If they always ran together, all would use up their attempts with
+the one that is to blame. Most deaths have other causes, so a job's first attempt does not make it a suspect.
+"""
+
+import math
+
+from clientctl import config
+from clientctl.recipes.job_keys import FreeJob
+
+
+def is_suspect(job: FreeJob) -> bool:
+    """True if the last of several attempts ended without a release, which would have set a due time."""
+    return job.attempts.begun > 1 and not job.attempts.due_ms
+
+
+class Isolation:
+    """Decides which jobs a client may start beside those that it holds. No job holds up another one for
+    longer than `JOB_ISOLATION_MAX_S`. Times are on Trio's clock."""
+
+    def __init__(self) -> None:
+        self.blocked_until = -math.inf
+        """Until when the last `admit` holds jobs back, unless a job ends earlier."""
+        self._started_at: dict[bytes, float] = {}
+        self._last_suspect = b""
+
+    def admit(self, jobs: list[FreeJob], now: float) -> list[FreeJob]:
+        """Return those of the next jobs that may start now, and note that they do."""
+        suspect = next(filter(is_suspect, jobs), None)
+        if suspect is None:
+            started_at = self._started_at.get(self._last_suspect, -math.inf)
+        else:
+            started_at = max(self._started_at.values(), default=-math.inf)
+        self.blocked_until = started_at + config.JOB_ISOLATION_MAX_S
+        if now < self.blocked_until:
+            return []
+        if suspect is not None:
+            jobs, self._last_suspect = [suspect], suspect.position
+        self._started_at.update((job.position, now) for job in jobs)
+        return jobs
+
+    def on_ended(self, position: bytes) -> None:
+        self._started_at.pop(position, None)
