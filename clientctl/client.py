@@ -291,6 +291,9 @@ class Client(Administration, Keys):
         `ignore_value` writes a new version of an existing key with its current value. The key is deleted when
         `lease` ends; `ttl` attaches it to a new lease of that many seconds instead. `ignore_lease` keeps the
         current lease.
+
+        A key never expires before its `ttl`. A change of leader, or a restart of all members, delays the
+        expiry by at most about a minute, plus the time without a leader. A restore starts the `ttl` over.
         """
         request = put_request(
             key, value, prev_kv=prev_kv, ignore_value=ignore_value, ignore_lease=ignore_lease, lease=lease

@@ -24,6 +24,12 @@ _NAMES_IN_CERTIFICATES = "the names in the certificates decide who may connect; 
 
 _COMPARED = "the members are compared every --corrupt-check-time"
 
+_LEASE_CHECKPOINTS: Final = (
+    "experimental-enable-lease-checkpoint",
+    "experimental-enable-lease-checkpoint-persist",
+)
+_TRUE: Final = "(true|t|1)"
+
 _ONCE_EXPERIMENTAL: Final = {
     "bootstrap-defrag-threshold-megabytes": _OWN_STORE,
     "compaction-batch-limit": _OWN_STORE,
@@ -99,8 +105,7 @@ ETCD: Final = Foreign(
         "backend-bbolt-freelist-type": _OWN_STORE,
         "experimental-backend-bbolt-freelist-type": _OWN_STORE,
         "experimental-txn-mode-write-with-shared-buffer": _OWN_STORE,
-        "experimental-enable-lease-checkpoint": "a new leader gives each lease its full time",
-        "experimental-enable-lease-checkpoint-persist": "a new leader gives each lease its full time",
+        **dict.fromkeys(_LEASE_CHECKPOINTS, _ALWAYS),
         "grpc-keepalive-min-time": _OWN_TRANSPORT,
         "grpc-keepalive-interval": _OWN_TRANSPORT,
         "grpc-keepalive-timeout": _OWN_TRANSPORT,
@@ -145,6 +150,10 @@ ETCD: Final = Foreign(
         "proxy-write-timeout": _RUN_PROXYD,
         "proxy-read-timeout": _RUN_PROXYD,
         "self-signed-cert-validity": _CERTIFICATES,
+    },
+    fulfilled={
+        **dict.fromkeys(_LEASE_CHECKPOINTS, _TRUE),
+        "feature-gates": rf"( *LeaseCheckpoint(Persist)? *= *{_TRUE} *(,|$))+",
     },
     refused={
         "discovery": _NO_DISCOVERY,

@@ -1,7 +1,7 @@
 """Revokes the leases that their holders have given up, even if the cluster is down at that moment.
 
-A new leader gives every lease its full TTL again. If such a lease were left to expire, its lock would stay
-taken for that long after the outage.
+Leases do not count down without a leader, and a new one prolongs them. If such a lease were left to expire,
+its lock would stay taken for up to its TTL after the outage.
 """
 
 from collections.abc import Awaitable, Callable

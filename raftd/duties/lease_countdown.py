@@ -8,16 +8,23 @@ reached. So a hundred thousand idle leases cost nothing, and a renewal costs one
 
 import heapq
 from collections.abc import Iterable, Sequence
+from typing import Final
 
-from raftd.kv.schema.lease_rows import Lease, LeaseChange
+from raftd.kv.schema.lease_rows import SHORT_TTL_MAX_S, Lease, LeaseChange
+
+RENEWAL_WINDOW_MS: Final = 30_000
+"""A new leader assumes that a long lease was renewed this long after its last recorded renewal. So the
+renewals within that window need not be recorded."""
 
 
 class _Countdown:
-    __slots__ = ("deadline_ms", "is_expired", "lease")
+    __slots__ = ("deadline_ms", "is_expired", "lease", "recorded_ms")
 
     def __init__(self, lease: Lease, deadline_ms: int) -> None:
         self.lease = lease
         self.deadline_ms = deadline_ms
+        self.recorded_ms = lease.renewed_ms
+        """The log is known to have a renewal at this time or a later one."""
         self.is_expired = False
         """True once its revocation has been proposed, after which it cannot be renewed."""
 
@@ -26,20 +33,33 @@ class LeaseCountdown:
     """The deadlines of all leases. Invariant: every unexpired lease is in the heap exactly once, with its
     deadline or an earlier time."""
 
-    def __init__(self, leases: Iterable[Lease], now_ms: int, grace_ms: int) -> None:
-        """Give each lease its full TTL plus `grace_ms`."""
-        self._countdowns = {lease.id: _Countdown(lease, now_ms + _ms(lease) + grace_ms) for lease in leases}
-        self._build_heap()
-
-    def _build_heap(self) -> None:
-        self._heap = [
-            (countdown.deadline_ms, lease_id, countdown.lease.grant)
-            for lease_id, countdown in self._countdowns.items()
-        ]
+    def __init__(
+        self, leases: Iterable[Lease], now_ms: int, grace_ms: int, first_checkpoint_ms: int | None = None
+    ) -> None:
+        """Count each lease from the latest time at which an earlier leader may have renewed it, and add
+        `grace_ms`. For a short lease, and for all before the first checkpoint, that time is now."""
+        self._countdowns: dict[int, _Countdown] = {}
+        self._heap: list[tuple[int, int, int]] = []
+        self._long_leases = 0
+        for lease in leases:  # all renewals wait for this loop, so it avoids calls
+            lease_id, ttl_s, grant, recorded_ms = lease
+            renewed_ms = now_ms
+            if ttl_s > SHORT_TTL_MAX_S:
+                self._long_leases += 1
+                recorded_ms = first_checkpoint_ms if recorded_ms is None else recorded_ms
+                if recorded_ms is not None and recorded_ms + RENEWAL_WINDOW_MS < now_ms:
+                    renewed_ms = recorded_ms + RENEWAL_WINDOW_MS
+            deadline_ms = renewed_ms + ttl_s * 1000 + grace_ms
+            self._countdowns[lease_id] = _Countdown(lease, deadline_ms)
+            self._heap.append((deadline_ms, lease_id, grant))
         heapq.heapify(self._heap)
 
     def __len__(self) -> int:
         return len(self._countdowns)
+
+    @property
+    def has_long_leases(self) -> bool:
+        return self._long_leases > 0
 
     def inherit(self, earlier: "LeaseCountdown") -> None:
         """Take over the deadlines from an earlier countdown of the same term, however inconsistent it is
@@ -48,7 +68,11 @@ class LeaseCountdown:
             known = earlier._countdowns.get(lease_id)
             if known is not None and known.lease.grant == countdown.lease.grant:
                 countdown.deadline_ms, countdown.is_expired = known.deadline_ms, known.is_expired
-        self._build_heap()
+        self._heap = [
+            (countdown.deadline_ms, lease_id, countdown.lease.grant)
+            for lease_id, countdown in self._countdowns.items()
+        ]
+        heapq.heapify(self._heap)
 
     def postpone(self, by_ms: int) -> None:
         """Extend all deadlines by `by_ms`."""
@@ -62,7 +86,9 @@ class LeaseCountdown:
         if not change.granted:
             if known is not None and known.lease.grant == lease.grant:
                 del self._countdowns[lease.id]
+                self._long_leases -= lease.is_long
         elif known is None or known.lease.grant < lease.grant:
+            self._long_leases += lease.is_long - (known is not None and known.lease.is_long)
             deadline_ms = now_ms + _ms(lease)
             self._countdowns[lease.id] = _Countdown(lease, deadline_ms)
             heapq.heappush(self._heap, (deadline_ms, lease.id, lease.grant))
@@ -74,6 +100,23 @@ class LeaseCountdown:
             return 0
         countdown.deadline_ms = max(countdown.deadline_ms, now_ms + _ms(countdown.lease))
         return countdown.lease.ttl_s
+
+    def unrecorded(self, lease_ids: Iterable[int], now_ms: int) -> list[int]:
+        """Return those of the leases for which a new leader would not allow for a renewal at `now_ms`."""
+        return [
+            lease_id
+            for lease_id in dict.fromkeys(lease_ids)
+            if (countdown := self._countdowns.get(lease_id)) is not None
+            and countdown.lease.is_long
+            and not countdown.is_expired
+            and (countdown.recorded_ms is None or now_ms > countdown.recorded_ms + RENEWAL_WINDOW_MS)
+        ]
+
+    def on_recorded(self, lease_ids: Iterable[int], renewed_ms: int) -> None:
+        """Note that a checkpoint with these leases, proposed at `renewed_ms` or later, has been applied."""
+        for lease_id in lease_ids:
+            if (countdown := self._countdowns.get(lease_id)) is not None:
+                countdown.recorded_ms = renewed_ms
 
     def remaining_s(self, lease_id: int, now_ms: int) -> int:
         """Return the whole seconds that a lease has left, or -1 if there is no such lease."""

@@ -1,13 +1,19 @@
 """Lease expiry on the leader: counts down TTLs, renews leases, and revokes the expired ones.
 
-A new leader loads all leases once its no-op is applied. It gives each its full TTL plus an election timeout,
-because it cannot know which ones its predecessor renewed. A renewal is acknowledged only after a heartbeat
-round that started after it arrived, since otherwise another node might be leading and counting down without
-it. Leases are revoked by a log command that names this term and is void in any other. So a lease may expire
-late, but never early.
+A new leader loads all leases once its no-op is applied. It gives each short one its full TTL plus an election
+timeout, because it cannot know which ones its predecessor renewed. A renewal is acknowledged only after a
+heartbeat round that started after it arrived, since otherwise another node might be leading and counting down
+without it. Leases are revoked by a log command that names this term and is void in any other. So a lease may
+expire late, but never early.
+
+A long lease keeps its age, because the log has the cluster time of its last renewal, to within
+`RENEWAL_WINDOW_MS`: a later renewal is acknowledged only after a *checkpoint* has recorded it. While there
+are long leases and nothing else is written, empty checkpoints keep the log's cluster time current. So a new
+leader prolongs a long lease by at most that window, `CHECKPOINT_INTERVAL_MAX_MS` and an election timeout.
 """
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -15,14 +21,14 @@ import trio
 from raftd.core.messages import Entry, EntryKind
 from raftd.duties.lease_countdown import LeaseCountdown
 from raftd.kv.applied import Applied
-from raftd.kv.schema.lease_rows import Lease, LeaseChange
+from raftd.kv.schema.lease_rows import Lease, LeaseChange, lease_key
 from raftd.kv.schema.log_entry import Kind, single
 from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, execute
 from raftd.node.read import Budget, Cost, Read, read_nothing, run_read
-from raftd.shared.errors import Status
-from raftd.shared.limits import RETRY_S
+from raftd.shared.errors import OK, Status
+from raftd.shared.limits import ATTEMPT_S, RETRY_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import session_pb2
 
@@ -30,6 +36,10 @@ log = get_logger()
 
 MAX_EXPIRED_LEASES: Final = 256
 """Leases revoked by one command, and heap entries examined between two yields."""
+CHECKPOINT_INTERVAL_MIN_MS: Final = 1000
+CHECKPOINT_INTERVAL_MAX_MS: Final = 15_000
+"""How far the log's cluster time may fall behind. The interval doubles from the minimum in each term, so that
+leases also age if no leader lasts for the maximum."""
 
 
 class Leases:
@@ -48,6 +58,12 @@ class Leases:
         self._loads = 0
         """Counts the requests for loading, so that a load which began before the last one is not used."""
         self._buffered: list[LeaseChange] = []
+        self._term_began_ms = self._logged_ms = 0
+        """The log's cluster time at the no-op of `_term`, and at the last applied entry."""
+        self._has_checkpoint = False
+        """True if a checkpoint is known to be applied."""
+        self._may_have_checkpoint = False
+        """True if one is applied, or has been proposed by this node."""
         self._changed = trio.Event()
         node.follow(self._on_applied, self._rebuild)
 
@@ -57,6 +73,7 @@ class Leases:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._load_when_leading)
             nursery.start_soon(self._expire_when_leading)
+            nursery.start_soon(self._checkpoint_when_leading)
             nursery.start_soon(self._watch_leadership)
 
     # For this node's services, and for calls forwarded by other nodes.
@@ -74,8 +91,15 @@ class Leases:
         if clock is not self._clock_of(term):
             return None
         now_ms = self._node.cluster_time_ms()
-        ask = clock.renew if renew else clock.remaining_s
-        return [ask(lease_id, now_ms) for lease_id in ids]
+        if not renew:
+            return [clock.remaining_s(lease_id, now_ms) for lease_id in ids]
+        ttls = [clock.renew(lease_id, now_ms) for lease_id in ids]
+        if clock.has_long_leases and self._uses_checkpoints and (renewed := clock.unrecorded(ids, now_ms)):
+            # The countdown of a later term may have been loaded before the checkpoint was applied.
+            if not await self._checkpoint(renewed, deadline) or clock is not self._clock_of(term):
+                return None
+            clock.on_recorded(renewed, now_ms)
+        return ttls
 
     async def _clock_when_loaded(self, term: int, deadline: float) -> LeaseCountdown | None:
         node = self._node
@@ -94,6 +118,7 @@ class Leases:
 
     def _on_applied(self, entry: Entry, applied: Applied) -> None:
         node = self._node
+        self._logged_ms = applied.cluster_time_ms
         if self._is_own_noop(entry):
             self._begin_term(entry.term)
         elif applied.lease_changes and self._term == node.term and node.is_leader:
@@ -112,7 +137,7 @@ class Leases:
         return entry.kind is EntryKind.NOOP and self._node.is_leader and entry.term == self._node.term
 
     def _begin_term(self, term: int) -> None:
-        self._term = term
+        self._term, self._term_began_ms = term, self._logged_ms
         self._clock = self._discarded = None
         self._load_again()
 
@@ -124,11 +149,11 @@ class Leases:
         self._notify()
 
     def _apply_changes(self, clock: LeaseCountdown, changes: Sequence[LeaseChange]) -> None:
-        due_ms = clock.due_at_ms()
+        before = clock.due_at_ms(), clock.has_long_leases
         now_ms = self._node.cluster_time_ms()
         for change in changes:
             clock.follow(change, now_ms)
-        if clock.due_at_ms() != due_ms:
+        if (clock.due_at_ms(), clock.has_long_leases) != before:
             self._notify()
 
     def _notify(self) -> None:
@@ -151,14 +176,16 @@ class Leases:
     async def _load(self) -> LeaseCountdown | None:
         """Load all leases into a countdown, from a state that includes this term's no-op. Return None on
         failure."""
-        loaded: list[LeaseCountdown] = []
+        loaded: list[tuple[LeaseCountdown, bool]] = []
+        machine = self._node.state_machine
         now_ms, discarded = self._node.cluster_time_ms(), self._discarded
 
         def load(reader: Reader, budget: Budget) -> bytes:
-            clock = LeaseCountdown(self._node.state_machine.leases(reader), now_ms, self._grace_ms)
+            first_checkpoint_ms = machine.first_checkpoint_ms(reader)
+            clock = LeaseCountdown(machine.leases(reader), now_ms, self._grace_ms, first_checkpoint_ms)
             if discarded is not None:
                 clock.inherit(discarded)
-            loaded.append(clock)
+            loaded.append((clock, first_checkpoint_ms is not None))
             return b""
 
         try:
@@ -167,15 +194,61 @@ class Leases:
             log.warning("the leases could not be read yet", reason=str(refused))
             await trio.sleep(RETRY_S)
             return None
+        clock, has_checkpoint = loaded[0]
+        if has_checkpoint:
+            self._has_checkpoint = self._may_have_checkpoint = True
         # No lease could be renewed while loading, so add that time. Cluster time may go back in a new term.
-        loaded[0].postpone(max(0, self._node.cluster_time_ms() - now_ms))
-        return loaded[0]
+        clock.postpone(max(0, self._node.cluster_time_ms() - now_ms))
+        return clock
 
     async def _watch_leadership(self) -> None:
         while True:
             changed = self._node.soft_state_changed
             self._notify()
             await changed.wait()
+
+    # Checkpoints.
+
+    @property
+    def _uses_checkpoints(self) -> bool:
+        """After the first checkpoint every leader relies on the recorded renewals, so there is no way back,
+        even if a member of an earlier release turns up."""
+        return self._may_have_checkpoint or self._node.formats.knows_checkpoints
+
+    async def _checkpoint(self, renewed: Sequence[int], deadline: float) -> bool:
+        """Record the cluster time and these renewals, and return True if that is done. Raises Status at the
+        deadline."""
+        self._may_have_checkpoint = True
+        command = single(Kind.LEASE_CHECKPOINT, b"".join(map(lease_key, renewed)))
+        result = await execute(self._node, command, deadline=deadline)
+        if isinstance(result, Refusal) or result.code != OK:
+            return False
+        self._has_checkpoint = True
+        return True
+
+    async def _checkpoint_when_leading(self) -> None:
+        while True:
+            changed = self._changed
+            clock = self._clock_of(self._term)
+            if clock is None or not clock.has_long_leases:
+                await changed.wait()
+            elif (wait_ms := self._next_checkpoint_in_ms()) > 0:
+                with trio.move_on_after(wait_ms / 1000):
+                    await changed.wait()
+            else:
+                with suppress(Status):  # if it is still due, it is tried again
+                    await self._checkpoint((), trio.current_time() + ATTEMPT_S)
+                await trio.sleep(RETRY_S)
+
+    def _next_checkpoint_in_ms(self) -> int:
+        """Return the time until an empty checkpoint may be due."""
+        if not self._uses_checkpoints:
+            return CHECKPOINT_INTERVAL_MIN_MS
+        if not self._has_checkpoint:
+            return 0
+        led_ms = self._logged_ms - self._term_began_ms
+        interval_ms = min(max(led_ms, CHECKPOINT_INTERVAL_MIN_MS), CHECKPOINT_INTERVAL_MAX_MS)
+        return self._logged_ms + interval_ms - self._node.cluster_time_ms()
 
     # Expiry.
 

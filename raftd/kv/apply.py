@@ -288,6 +288,10 @@ class EntryApplier:
         self._lessor.expire(session_pb2.LeaseExpiry.FromString(data), self._entry.term)
         return header_only(self._store.revision)
 
+    def _lease_checkpoint(self, data: bytes) -> bytes:
+        self._lessor.checkpoint(data)
+        return header_only(self._store.revision)
+
     def _change_policy(self, data: bytes) -> bytes:
         after = apply_change(self.policy, data)
         if after is not self.policy:
@@ -354,6 +358,7 @@ _EXECUTORS: Final[dict[int, Callable[[EntryApplier, bytes], bytes]]] = {
     Kind.LEASE_GRANT: EntryApplier._lease_grant,
     Kind.LEASE_REVOKE: EntryApplier._lease_revoke,
     Kind.LEASE_EXPIRE: EntryApplier._lease_expire,
+    Kind.LEASE_CHECKPOINT: EntryApplier._lease_checkpoint,
     Kind.COMPACT_STEP: EntryApplier._compact_step,
     Kind.AUTH: EntryApplier._change_policy,
     Kind.RENEW_TOKENS: EntryApplier._renew_tokens,

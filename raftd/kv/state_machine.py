@@ -227,6 +227,11 @@ class StateMachine:
         """Yield all leases, for a new leader's countdown. Later changes are in `Applied.lease_changes`."""
         return all_leases(reader)
 
+    def first_checkpoint_ms(self, reader: Reader) -> int | None:
+        """Return the cluster time of the first lease checkpoint; None if there has been none."""
+        state = State.load(reader)
+        return state.first_checkpoint_ms if state.has_checkpoints else None
+
     def hash_kv(self, reader: Reader, request: rpc_pb2.HashKVRequest) -> rpc_pb2.HashKVResponse:
         """Return etcd's HashKV, with `header.revision`. It reads the whole history. Raises Status."""
         found = hash_kv(reader, request.revision)

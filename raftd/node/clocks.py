@@ -7,8 +7,6 @@ from contextlib import contextmanager
 import trio
 
 from raftd.core.config import RaftConfig
-from raftd.core.messages import Entry
-from raftd.kv.schema.log_entry import decode_payload
 from raftd.shared.limits import LEADERLESS_TIMEOUTS
 from raftd.shared.tasks.awake_clock import AwakeClock
 
@@ -69,44 +67,47 @@ class TurnClock:
 class ClusterClock:
     """Cluster time: the clock of leases and sessions, which all nodes share through the log.
 
-    It never goes backwards, and stops while there is no leader or the leader is paused. Each entry with
-    commands carries its leader's time; a new leader continues from the last value, using its own clock.
+    It stops while there is no leader or the leader is paused. Each entry with commands carries its leader's
+    time; a new leader continues from the highest value in the log, using its own clock. It never continues
+    from a time that it reached in an earlier term, which the leaders in between did not know. So no more
+    cluster time than real time has passed since any committed entry was proposed, which long leases rely on.
     """
 
-    def __init__(self, reached_ms: int) -> None:
-        self._reached_ms = reached_ms
-        self._leading_since = 0.0
-        self._last_commands: Entry | None = None
+    def __init__(self, logged_ms: int) -> None:
+        self._logged_ms = self._reached_ms = logged_ms
+        self._leading_since: float | None = None
+        """None unless this node leads."""
 
     def start(self) -> None:
         self._awake = AwakeClock.get()
-        self._leading_since = self._awake.now()
 
     def advance(self, by_ms: int) -> None:
         """Jump ahead, for tests."""
+        self._logged_ms += by_ms
         self._reached_ms += by_ms
 
     def now_ms(self) -> int:
-        """Return the cluster time. Valid only on a leader that has applied the no-op of its term."""
+        """Return the cluster time. It lags, except on a leader that has applied the no-op of its term."""
+        if self._leading_since is None:  # a node may propose in the turn that elects it, before `on_elected`
+            return self._logged_ms
         return self._reached_ms + int((self._awake.now() - self._leading_since) * 1000)
 
-    def on_applied(self, entry: Entry) -> None:
-        """Record an applied entry with commands. Its payload is decoded only if this node becomes leader."""
-        self._last_commands = entry
+    def on_applied(self, logged_ms: int) -> None:
+        """Record the cluster time that the applied entries have reached."""
+        self._logged_ms = max(self._logged_ms, logged_ms)
 
     def on_elected(self) -> None:
-        """Continue from the latest time that this node knows."""
-        self._continue_from(self._reached_ms)
+        """Continue from the time of the entries that are applied so far."""
+        self._continue_from(self._logged_ms)
+
+    def on_step_down(self) -> None:
+        self._leading_since = None
 
     def on_term_began(self) -> None:
-        """Continue from the log's last time, now that this term's no-op and all earlier entries are
-        applied."""
-        self._continue_from(self.now_ms())
+        """Catch up with the log's time, now that this term's no-op and all earlier entries are applied."""
+        self._continue_from(max(self.now_ms(), self._logged_ms))
 
     def _continue_from(self, reached_ms: int) -> None:
-        if self._last_commands is not None:
-            logged_ms = decode_payload(self._last_commands.payload).cluster_time_ms
-            reached_ms = max(reached_ms, logged_ms)
         self._reached_ms = reached_ms
         self._leading_since = self._awake.now()
 

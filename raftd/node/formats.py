@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from raftd.kv.auth.policy import POLICY_VERSION, Policy
-from raftd.kv.schema.log_entry import PAYLOAD_FORMAT, RENEWALS_FORMAT, USERS_FORMAT
+from raftd.kv.schema.log_entry import CHECKPOINTS_FORMAT, RENEWALS_FORMAT, TOKEN_KEYS_FORMAT, USERS_FORMAT
 
 
 class Formats:
@@ -28,4 +28,9 @@ class Formats:
     @property
     def knows_token_keys(self) -> bool:
         """True if all members can read users that name a token key."""
-        return self._policy().version >= POLICY_VERSION and self._payload_format() >= PAYLOAD_FORMAT
+        return self._policy().version >= POLICY_VERSION and self._payload_format() >= TOKEN_KEYS_FORMAT
+
+    @property
+    def knows_checkpoints(self) -> bool:
+        """True if all members can read commands of kind LEASE_CHECKPOINT."""
+        return self._payload_format() >= CHECKPOINTS_FORMAT

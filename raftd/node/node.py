@@ -602,7 +602,7 @@ class Node:
             self.policy = applied.policy
             self.tables.request_flush(entry.index)  # see `PolicyReplay`
         if entry.kind is EntryKind.COMMANDS:
-            self._cluster_clock.on_applied(entry)
+            self._cluster_clock.on_applied(applied.cluster_time_ms)
         elif entry.kind is EntryKind.NOOP:
             self._settled_term = entry.term
             if self.is_leader:
@@ -639,8 +639,9 @@ class Node:
         previous, self.soft_state = self.soft_state, soft_state
         if (soft_state.role, soft_state.term) != (previous.role, previous.term):
             self._evaluator.on_step_down()
-        if soft_state.role is Role.LEADER and previous.role is not Role.LEADER:
-            self._cluster_clock.on_elected()
+            self._cluster_clock.on_step_down()
+            if soft_state.role is Role.LEADER:
+                self._cluster_clock.on_elected()
         self.quorum.note(has_leader=self.has_leader)
         self.leader_changes += soft_state.leader not in (None, previous.leader)
         self.announce()

@@ -139,8 +139,10 @@ class Proposals:
         assert count == 1 or (
             count <= COMMANDS_AT_ONCE and submission.size_bytes <= config.MAX_ENTRY_BYTES
         ), f"{count} commands of {submission.size_bytes} bytes do not fit into an entry"
-        # Leases must expire on time however many writes wait. The leader proposes one expiry at a time.
-        is_urgent = submission.group.kinds[0] == Kind.LEASE_EXPIRE
+        # Leases must be renewed and expire on time however many writes wait. The leader proposes one expiry
+        # at a time, and one checkpoint for itself and for each member's batch of keepalives.
+        kind = submission.group.kinds[0]
+        is_urgent = kind == Kind.LEASE_EXPIRE or kind == Kind.LEASE_CHECKPOINT
         if not is_urgent and (
             self._commands + count > config.MAX_PENDING_COMMANDS
             or self._bytes + submission.size_bytes > config.MAX_PENDING_BYTES

@@ -87,11 +87,21 @@ BUGS = {
     "follower-reads-without-asking": Bug(
         "raftd.services", "linearizable=not is_serializable,", "linearizable=False,"
     ),
-    "lease-gets-no-time-from-a-new-leader": Bug("raftd.duties", "now_ms + _ms(lease) + grace_ms", "now_ms"),
+    "lease-gets-no-time-from-a-new-leader": Bug(
+        "raftd.duties", "renewed_ms + ttl_s * 1000 + grace_ms", "now_ms"
+    ),
     "lease-is-not-prolonged-by-a-renewal": Bug(
         "raftd.duties", "max(countdown.deadline_ms, now_ms + _ms(countdown.lease))", "countdown.deadline_ms"
     ),
-    "lease-is-forgotten-by-a-new-leader": Bug("raftd.duties", "heapq.heapify(self._heap)", "self._heap = []"),
+    "lease-is-forgotten-by-a-new-leader": Bug(
+        "raftd.duties", "self._heap.append((deadline_ms, lease_id, grant))", "pass"
+    ),
+    "renewal-of-a-long-lease-is-forgotten": Bug(
+        "raftd.kv", "save_lease(self._transaction, self._renewed(lease))", "pass"
+    ),
+    "long-lease-starts-over-with-each-leader": Bug(
+        "raftd.duties", "renewed_ms = recorded_ms + RENEWAL_WINDOW_MS", "pass"
+    ),
     "lease-leaves-its-keys": Bug("raftd.kv", "self._store.delete_attached(lease.id,", "(lease.id,"),
     "watch-of-a-client-resumes-at-the-present": Bug(
         "clientctl", "request.start_revision = self.next_revision", "pass"

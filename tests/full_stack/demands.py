@@ -6,7 +6,7 @@ import trio
 
 from raftd.shared import errors
 from raftd.shared.pb import rpc_pb2 as rpc
-from tests.full_stack.coordination import CoordinatingClient
+from tests.full_stack.long_leases import LongLeaseClient
 from tests.full_stack.vocabulary import SCRIPTED, means
 
 PAUSE_S = 0.3
@@ -22,7 +22,7 @@ LARGE_KIB = 3
 SHORT_TTL_S, LONG_TTL_S = 2, 20
 
 
-class DemandingClient(CoordinatingClient):
+class DemandingClient(LongLeaseClient):
     @means("demands service for {seconds} s", feature=SCRIPTED)
     async def demand_service(self, seconds: float) -> None:
         """The trouble must begin within two seconds, and last to the end."""
@@ -51,7 +51,7 @@ class DemandingClient(CoordinatingClient):
         end, longest_s, took_s = self.story.now + seconds - natural_s, 0.0, 0.0
         while self.story.now < end:
             began = self.story.now
-            # A new leader gives each lease its full TTL again.
+            # A new leader gives each short lease its full TTL again.
             with trio.move_on_after(OUTAGE_S + 2 * natural_s) as waiting:
                 while not await call():
                     await trio.sleep(PAUSE_S)

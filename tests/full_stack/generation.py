@@ -14,6 +14,7 @@ from tests.full_stack.addresses import (
 )
 from tests.full_stack.faults import Faults
 from tests.full_stack.ledger import CONTENTION
+from tests.full_stack.long_leases import AGE_S, AGEING
 from tests.full_stack.plots import PLOTS, SCALING_ONTO_A_HUNG_DISK
 from tests.full_stack.script import Script, Setting, Step
 from tests.full_stack.stage import SUBJECTS, TIME
@@ -39,6 +40,7 @@ FEATURES = {
     "recoveries": 0.25,
     "declared members": 0.15,
     "coordination": 0.25,
+    "long leases": 0.05,
 }
 """The share of the seeds that draws each, independently of the others."""
 EVENTS = {
@@ -136,6 +138,8 @@ def script_of(seed: int) -> Script:
     steps = _compatible(steps)
     if scale == 1:
         steps = [step._replace(words=LONG_DURATION.sub("for 0.7 s", step.words)) for step in steps]
+    if "long leases" in features:
+        steps = [*Script.parse(AGEING).steps, *_later(steps, AGE_S - 0.1)]
     switches = tuple(Setting(name, 1) for name in ("users", "priorities") if name in features)
     if "recoveries" in features:
         switches += (Setting("recoveries", random.choice(RECOVERIES)),)

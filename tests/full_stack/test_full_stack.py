@@ -177,6 +177,25 @@ def test_two_holders_of_a_lock_are_noticed(bug: str) -> None:
 
 
 @pytest.mark.slow
+def test_long_leases_keep_their_age_under_faults() -> None:
+    story = simulate("--replay", STORIES / "long_leases.txt")
+    (late_s,) = re.findall(r"has expired (\d+) s late", story)
+    assert int(late_s) <= 60
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("bug", "failure"),
+    [
+        ("renewal-of-a-long-lease-is-forgotten", "a long lease is cut short"),
+        ("long-lease-starts-over-with-each-leader", "a long lease starts over"),
+    ],
+)
+def test_a_long_lease_beyond_its_bounds_is_noticed(bug: str, failure: str) -> None:
+    assert f"FAILED: {failure}" in simulate("--replay", STORIES / "long_leases.txt", "--bug", bug, status=1)
+
+
+@pytest.mark.slow
 def test_the_recipes_outlast_a_failover_and_a_partition() -> None:
     story = simulate("--replay", STORIES / "coordination.txt")
     assert [story.count(f"among the {kind}") for kind in ("updates", "jobs finished")] == [10, 5]

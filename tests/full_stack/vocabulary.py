@@ -30,6 +30,7 @@ BLANKS = {
     "lease": (1, 2, 3),
     "ttl": (2, 3),
     "seconds": (0.05, 0.2, 0.4, 0.7, 1.0, 1.5, 2.5, 4.0),
+    "period": (10.0,),
     "ms": (5, 20, 60, 150, 400),
     "node": NODES,
     "others": ("all", "all", "nodes", "nodes", "nodes", "proxies", "clients", "leader", "follower"),

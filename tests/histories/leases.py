@@ -1,5 +1,5 @@
 """A lease lasts as long as promised unless it is revoked, and its keys are deleted with it. An overdue lease
-may still be renewed, because a new leader restarts every lease at its full TTL."""
+may still be renewed, because a new leader prolongs it."""
 
 import math
 from collections import defaultdict

@@ -1,5 +1,6 @@
 """Nodes, proxies and clients of an earlier release and of this one in one cluster, as during an upgrade."""
 
+import re
 import shutil
 import subprocess
 import sys
@@ -166,6 +167,29 @@ def test_a_rolling_upgrade_with_authentication(mixture: Mixture) -> None:
         mixture.start(mixture.present, name)
         mixture.command(mixture.present, "p2", "--user=root:secret", "put", "key", name)
         assert mixture.command(mixture.earlier, "p1", "--user=root:secret", "get", "key") == f"key\n{name}"
+
+
+@pytest.mark.parametrize("mixture", ["bd962956"], indirect=True)
+def test_a_long_lease_prevents_a_rollback_only_after_the_whole_upgrade(mixture):
+    nodes = ("n1", "n2", "n3")
+    for name in nodes:
+        mixture.start(mixture.earlier, name)
+    with Client([mixture.addresses[name] for name in nodes], timeout=BOUND_S) as client:
+        lease = client.lease_grant(3600).ID
+        present, earlier = mixture.present, mixture.earlier
+        for name, release in ("n1", present), ("n2", present), ("n1", earlier), ("n3", present):
+            mixture.stop(name)
+            mixture.start(release, name)
+            mixture.command(release, name, "put", "key", name)
+            assert client.lease_keep_alive(lease).TTL == 3600
+        mixture.stop("n1")
+        mixture.start(present, "n1")
+        mixture.command(present, "n1", "put", "key", "upgraded")
+        assert client.lease_keep_alive(lease).TTL == 3600
+    mixture.command(present, "n1", "get", "key")
+    mixture.stop("n1")
+    mixture.start(earlier, "n1")
+    assert re.search("row of format 12|entry of format 9", mixture.refusal("n1"))
 
 
 @pytest.mark.parametrize("mixture", ["7c876be1", "c13b7514", "bd962956"], indirect=True)

@@ -131,7 +131,7 @@ EDITS = (
         38,
         "a new leader gives leases no time of their own",
         "raftd/duties/lease_countdown.py",
-        "now_ms + _ms(lease) + grace_ms",
+        "renewed_ms + ttl_s * 1000 + grace_ms",
         "now_ms + grace_ms",
         "tests/node/duties/test_lease_countdown.py",
     ),

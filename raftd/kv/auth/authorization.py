@@ -12,7 +12,16 @@ from raftd.shared.bulk import give_way
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
 
-_FREE: Final = frozenset({Kind.REGISTER, Kind.CLOSE, Kind.LEASE_EXPIRE, Kind.COMPACT_STEP, Kind.RENEW_TOKENS})
+_FREE: Final = frozenset(
+    {
+        Kind.REGISTER,
+        Kind.CLOSE,
+        Kind.LEASE_EXPIRE,
+        Kind.LEASE_CHECKPOINT,
+        Kind.COMPACT_STEP,
+        Kind.RENEW_TOKENS,
+    }
+)
 """Commands that touch no keys of the caller's choice, and so need no permission."""
 
 

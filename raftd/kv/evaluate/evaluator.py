@@ -32,7 +32,15 @@ from raftd.kv.sessions import are_new
 from raftd.shared.errors import Status
 
 _KEEP_KEYS: Final = frozenset(
-    {Kind.LEASE_GRANT, Kind.COMPACT, Kind.COMPACT_STEP, Kind.REGISTER, Kind.CLOSE, Kind.RENEW_TOKENS}
+    {
+        Kind.LEASE_GRANT,
+        Kind.LEASE_CHECKPOINT,
+        Kind.COMPACT,
+        Kind.COMPACT_STEP,
+        Kind.REGISTER,
+        Kind.CLOSE,
+        Kind.RENEW_TOKENS,
+    }
 )
 
 

@@ -1,14 +1,16 @@
 """Grants, revokes and looks up leases, by etcd's rules.
 
 The countdown is not replicated. The leader keeps it, answers keepalives, and proposes LEASE_EXPIRE when a
-lease runs out. So a keepalive costs no log entry, and a new leader restarts every lease at its full TTL.
+lease runs out. For its successors it also proposes LEASE_CHECKPOINT, whose request is the ids of the long
+leases that it has renewed, 8 bytes each (`raftd.duties.leases`). Until the first checkpoint, the rows stay as
+earlier releases write them.
 """
 
 from operator import attrgetter
 
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc.store import MvccStore, View
-from raftd.kv.schema.lease_rows import Lease, LeaseChange, add_lease, find_lease, remove_lease
+from raftd.kv.schema.lease_rows import Lease, LeaseChange, find_lease, lease_ids_in, remove_lease, save_lease
 from raftd.kv.schema.metadata import State
 from raftd.kv.schema.tables import ROWS_IN_COLUMNS, Transaction
 from raftd.shared.bulk import in_batches, merge_sorted
@@ -38,7 +40,9 @@ class Lessor:
         if self._state.lease_count >= self._limits.max_leases:
             raise TOO_MANY_REQUESTS.status()
         lease = Lease(request.ID, max(request.TTL, self._limits.min_lease_ttl_s), grant)
-        add_lease(self._transaction, lease)
+        if lease.is_long and self._state.has_checkpoints:
+            lease = self._renewed(lease)
+        save_lease(self._transaction, lease)
         self._state.lease_count += 1
         self.changes.append(LeaseChange(lease, granted=True))
         response = rpc_pb2.LeaseGrantResponse(ID=lease.id, TTL=lease.ttl_s)
@@ -62,6 +66,18 @@ class Lessor:
             if lease is not None and lease.grant == expired.grant:
                 self._remove(lease)
                 self._store.end()
+
+    def checkpoint(self, request: bytes) -> None:
+        """Record the current cluster time as the last renewal of those leases that still exist."""
+        if not self._state.has_checkpoints:
+            self._state.first_checkpoint_ms = self._state.cluster_time_ms
+        for lease_id in lease_ids_in(request):
+            lease = find_lease(self._transaction, lease_id)
+            if lease is not None and lease.is_long:
+                save_lease(self._transaction, self._renewed(lease))
+
+    def _renewed(self, lease: Lease) -> Lease:
+        return Lease(lease.id, lease.ttl_s, lease.grant, self._state.cluster_time_ms)
 
     def _remove(self, lease: Lease) -> None:
         self._store.delete_attached(lease.id, self._limits.eager_delete_keys_max)

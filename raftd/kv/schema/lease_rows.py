@@ -1,6 +1,6 @@
 """The tables of leases. A lease's remaining time is not stored; the leader counts it down.
 
-    leases      id (8 bytes)                 -> (ttl in seconds, grant)
+    leases      id (8 bytes)                 -> (ttl in seconds, grant), and `renewed_ms` if the lease has one
     lease_keys  id (8 bytes) + physical key  -> (): a live key that is attached to the lease
 
 A lease id is any int64 but 0, and may be reused after the lease is revoked. `grant`, the position of the
@@ -18,6 +18,9 @@ from raftd.kv.schema.tables import Reader, Transaction
 
 LEASES: Final = "leases"
 LEASE_KEYS: Final = "lease_keys"
+SHORT_TTL_MAX_S: Final = 60
+"""A lease with a higher TTL is *long*: its renewals are recorded, so that it keeps its age under a new
+leader."""
 _ID_BYTES: Final = 8
 
 
@@ -27,6 +30,13 @@ class Lease(NamedTuple):
     """As granted, in seconds."""
     grant: int
     """(index of the entry that granted it) << 16 | position in the entry."""
+    renewed_ms: int | None = None
+    """The cluster time of a long lease's grant or last recorded renewal. None for a short lease, and for one
+    that has been neither granted nor renewed since the first checkpoint."""
+
+    @property
+    def is_long(self) -> bool:
+        return self.ttl_s > SHORT_TTL_MAX_S
 
 
 class LeaseChange(NamedTuple):
@@ -37,6 +47,12 @@ class LeaseChange(NamedTuple):
 
 def lease_key(lease_id: int) -> bytes:
     return lease_id.to_bytes(_ID_BYTES, "big", signed=True)
+
+
+def lease_ids_in(keys: bytes) -> list[int]:
+    """Decode a concatenation of results of `lease_key`."""
+    starts = range(0, len(keys), _ID_BYTES)
+    return [int.from_bytes(keys[start : start + _ID_BYTES], "big", signed=True) for start in starts]
 
 
 def lease_of(row: bytes) -> bytes:
@@ -59,8 +75,9 @@ def all_leases(reader: Reader) -> Iterator[Lease]:
         yield Lease(int.from_bytes(key, "big", signed=True), *row)
 
 
-def add_lease(transaction: Transaction, lease: Lease) -> None:
-    transaction.put(LEASES, lease_key(lease.id), (lease.ttl_s, lease.grant))
+def save_lease(transaction: Transaction, lease: Lease) -> None:
+    renewal = () if lease.renewed_ms is None else (lease.renewed_ms,)
+    transaction.put(LEASES, lease_key(lease.id), (lease.ttl_s, lease.grant, *renewal))
 
 
 def remove_lease(transaction: Transaction, lease_id: int) -> None:

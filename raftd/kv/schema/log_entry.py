@@ -42,8 +42,12 @@ USERS_FORMAT: Final = 6
 """The format of entries with users."""
 RENEWALS_FORMAT: Final = 7
 """The shape of format 6, with commands of kind RENEW_TOKENS."""
-PAYLOAD_FORMAT: Final = 8
-"""The newest format: the same shape, with users that name the key which signed their token."""
+TOKEN_KEYS_FORMAT: Final = 8
+"""The same shape, with users that name the key which signed their token."""
+CHECKPOINTS_FORMAT: Final = 9
+"""The same shape, with commands of kind LEASE_CHECKPOINT."""
+PAYLOAD_FORMAT: Final = CHECKPOINTS_FORMAT
+"""The newest format."""
 FINGERPRINT_DIGITS: Final = 16
 """After a NUL, a user may have the fingerprint of a password, and then that of a token key."""
 _FORMAT_AT: Final = 1
@@ -60,7 +64,8 @@ _COMPACTING: Final = tuple(
         (WRITE_SETS_FORMAT, (0, (), 0, ())),
         (USERS_FORMAT, (0, (), 0, (), ())),
         (RENEWALS_FORMAT, (0, (), 0, (), ())),
-        (PAYLOAD_FORMAT, (0, (), 0, (), ())),
+        (TOKEN_KEYS_FORMAT, (0, (), 0, (), ())),
+        (CHECKPOINTS_FORMAT, (0, (), 0, (), ())),
     )
 )
 """The possible first bytes of a payload that contains a COMPACT command."""
@@ -122,7 +127,8 @@ _DECODERS: Final[Mapping[int, msgspec.msgpack.Decoder[tuple[Any, ...]]]] = {
     WRITE_SETS_FORMAT: _with_write_sets,
     USERS_FORMAT: _payload,
     RENEWALS_FORMAT: _payload,
-    PAYLOAD_FORMAT: _payload,
+    TOKEN_KEYS_FORMAT: _payload,
+    CHECKPOINTS_FORMAT: _payload,
 }
 
 
@@ -153,8 +159,10 @@ def encode_payload(
     assert cluster_time_ms >= 0, cluster_time_ms
     fields = (Kind.COMPACT in kinds, cluster_time_ms, groups, revision, write_sets, users)
     # Use the oldest format that suffices, which members of earlier releases can read.
+    if Kind.LEASE_CHECKPOINT in kinds:
+        return pack((CHECKPOINTS_FORMAT, *fields))
     if any(map(_names_token_key, users)):
-        return pack((PAYLOAD_FORMAT, *fields))
+        return pack((TOKEN_KEYS_FORMAT, *fields))
     if Kind.RENEW_TOKENS in kinds:
         return pack((RENEWALS_FORMAT, *fields))
     if any(users) or Kind.AUTH in kinds:

@@ -29,7 +29,10 @@ _FORMAT_WITH_POLICY: Final = 10
 _FORMAT_BEFORE_BUMP: Final = 11
 """The format of restored tables until `--bump-revision auto` is carried out. Earlier releases would skip the
 bump, and diverge."""
-_KNOWN_FORMATS: Final = range(_FORMAT, _FORMAT_BEFORE_BUMP + 1)
+_FORMAT_WITH_CHECKPOINTS: Final = 12
+"""The format from the first lease checkpoint on. Earlier releases cannot read the rows of long leases, and
+would acknowledge renewals without recording them."""
+_KNOWN_FORMATS: Final = range(_FORMAT, _FORMAT_WITH_CHECKPOINTS + 1)
 
 
 @dataclass(slots=True)
@@ -56,6 +59,12 @@ class State:
     may differ in this field."""
     policy_changes: int = 0
     """How often users, roles and permissions have changed; 0 if there have never been any."""
+    first_checkpoint_ms: int = -1
+    """The cluster time of the first LEASE_CHECKPOINT; -1 if there has been none."""
+
+    @property
+    def has_checkpoints(self) -> bool:
+        return self.first_checkpoint_ms >= 0
 
     @property
     def has_links(self) -> bool:
@@ -77,16 +86,18 @@ class State:
 
     def row(self) -> tuple[Any, ...]:
         fields = self.fields()
+        if self.has_checkpoints:
+            return (_FORMAT_WITH_CHECKPOINTS, *fields)
         if self.policy_changes:
-            return (_FORMAT_WITH_POLICY, *fields)
+            return (_FORMAT_WITH_POLICY, *fields[:-1])
         if not self.deletions:
-            return (_FORMAT, *fields[:-2])
+            return (_FORMAT, *fields[:-3])
         of_leases = any(len(deletion) > FIELDS_OF_RANGE for deletion in self.deletions)
-        return (_FORMAT_ENDING_LEASE if of_leases else _FORMAT_DELETING, *fields[:-1])
+        return (_FORMAT_ENDING_LEASE if of_leases else _FORMAT_DELETING, *fields[:-2])
 
     def row_before_bump(self) -> tuple[Any, ...]:
         """Return a row that earlier releases refuse. The bump's `save` replaces it with an ordinary one."""
-        return (_FORMAT_BEFORE_BUMP, *self.fields())
+        return (_FORMAT_BEFORE_BUMP, *self.fields()[:-1])
 
     def fields(self) -> tuple[Any, ...]:
         """Return the values of all fields, in order."""

@@ -26,3 +26,6 @@ class Kind(IntEnum):
     RENEW_TOKENS = 13
     """Proposed only by members. Extends the lifetime of tokens that are in use
     (`raftd.kv.auth.token_renewals`)."""
+    LEASE_CHECKPOINT = 14
+    """Proposed only by the leader. Records the cluster time, and that the long leases in the request were
+    renewed (`raftd.kv.requests.lessor`)."""

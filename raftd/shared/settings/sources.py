@@ -44,6 +44,9 @@ class Foreign:
     restrictions: frozenset[str] = frozenset()
     """The flags that limit who may connect. It ignores unknown keys in its file, and so do we, except for a
     misspelling of one of these."""
+    fulfilled: Mapping[str, str] = field(default_factory=dict)
+    """For options in `without_effect`: a pattern of the values that only ask for what we always do. These are
+    accepted without a warning."""
 
     def __contains__(self, flag: str) -> bool:
         return flag in self.renamed or flag in self.without_effect or flag in self.refused
@@ -193,6 +196,8 @@ class Sources:
             if option is None:
                 del self.given[flag]
                 if setting.value.lower() in SWITCHED_OFF:
+                    continue
+                if flag in foreign.fulfilled and re.fullmatch(foreign.fulfilled[flag], setting.value, re.I):
                     continue
                 if flag in foreign.refused:
                     self.problems.append(f"{setting.where} is not available: {foreign.refused[flag]}")

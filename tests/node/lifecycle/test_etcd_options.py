@@ -124,6 +124,19 @@ def test_a_configuration_file_counts_alone(tmp_path: Path) -> None:
     assert configured(**left_over).name == "left-over"
 
 
+@pytest.mark.parametrize(
+    ("flag", "is_silent"),
+    [
+        ("--experimental-enable-lease-checkpoint", True),
+        ("--experimental-enable-lease-checkpoint-persist=true", True),
+        ("--feature-gates=LeaseCheckpoint=true,LeaseCheckpointPersist=true", True),
+        ("--feature-gates=LeaseCheckpoint=true,InitialCorruptCheck=true", False),
+    ],
+)
+def test_asking_for_lease_checkpoints_gets_no_warning(flag, is_silent):
+    assert (not configured(flag).ignored) == is_silent
+
+
 def test_what_etcd_takes_for_no_bound_or_by_an_older_name() -> None:
     it = configured("--quota-backend-bytes=-1", "--log-output", "stderr")
     assert it.quota_bytes == configured().quota_bytes
