@@ -63,7 +63,7 @@ def test_bench_runs(containers):
 def test_the_log_doctor_and_the_status_page_say_that_it_is_on(containers):
     assert all("plaintext is allowed" in containers.log(name) for name in (*MEMBERS, PROXY))
     said = clientctl(containers, "doctor", "--plaintext-networks", NETWORKS).stdout
-    assert "Plaintext is allowed on 10.77.0.0/30, 10.77.0.4/31, by " in said
+    assert "Plaintext is allowed on 10.77.0.0/30, 10.77.0.4/31, by the server" in said
     status = json.loads(containers.python(INSIDE, "-c", FETCH, f"http://{PROXY}:2379/status.json").stdout)
     assert status["plaintext_networks"] == NETWORKS.split(",")
 

@@ -97,7 +97,9 @@ def _plaintext(survey: Survey) -> str:
         name: report.plaintext_networks for name, report in survey.servers() if report.plaintext_networks
     }
     networks = dict.fromkeys(network for listed in allowed.values() for network in listed)
-    return f" Plaintext is allowed on {', '.join(networks)}, by {', '.join(allowed)}." if allowed else ""
+    # Without the noun, a member with the default name would read "by default".
+    servers = f"the server{'s' * (len(allowed) > 1)} {', '.join(allowed)}"
+    return f" Plaintext is allowed on {', '.join(networks)}, by {servers}." if allowed else ""
 
 
 def _takes_part(survey: Survey, member_id: int) -> bool:
