@@ -170,10 +170,11 @@ campaign: $(READY)
 
 STATES ?= 10000
 torture: $(READY)
-	@echo 'make torture: real clusters under faults for MINUTES=$(MINUTES), then STATES=$(STATES) power losses of the store'
+	@echo 'make torture: real clusters under faults for MINUTES=$(MINUTES), STATES=$(STATES) power losses of the store, and power cuts on ext4 and XFS'
 	@$(INSTALL_PROGRAMS)
 	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(BIN)/python -m tests.torture --minutes $(MINUTES) $(ARGS)
 	@$(BIN)/python -m tests.torture.crashes --states $(STATES)
+	@RAFTD_NO_SKIPS=1 $(PYTEST) tests/torture/test_power_cuts.py
 
 lint: $(READY)
 	@$(BIN)/ruff check .

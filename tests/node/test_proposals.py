@@ -73,7 +73,7 @@ class Client:
         return submission
 
     def propose(self) -> None:
-        self.proposals.propose(cast(Raft, self.log), 7, logs_write_sets=False)
+        self.proposals.propose(cast(Raft, self.log), 7, logs_write_sets=True)
 
     def apply(self, entry: Entry) -> None:
         groups = decode_payload(entry.payload).groups if entry.kind is EntryKind.COMMANDS else []
@@ -177,10 +177,12 @@ class PutClient(Client):
     def __init__(self) -> None:
         super().__init__()
         self.decisions.on_elected()
+        self.submitted = 0
 
     def submit(self, name: str, *commands: bytes) -> Submission:
         submission = super().submit(name, *commands)
-        first = 1 + sum(map(len, self.log.commands))
+        first = self.submitted + 1
+        self.submitted += len(commands)
         puts = [Command(Kind.PUT, number, value, b"key") for number, value in enumerate(commands, first)]
         submission.group = Group.of(9, first, puts)
         return submission

@@ -9,5 +9,6 @@
 `users`      their passwords and roles, which change meanwhile.
 `report`     what a run leaves behind; `picture` draws it.
 `crashes`    the store alone, with power losses in each of its syncs.
+`file_system` a real one, whose power `test_power_cuts` cuts under a cluster.
 `bugs`       known bugs, put back, which these checks must catch.
 """
