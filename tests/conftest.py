@@ -149,6 +149,14 @@ def order_of_tasks(request: pytest.FixtureRequest) -> None:
         trio._core._run._r.seed(request.node.nodeid)
 
 
+@pytest.fixture(scope="session", autouse=True)
+def warm_page_cache() -> Iterator[None]:
+    """Keep the test process's own page faults from deciding which thread of a node reads."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("raftd.node.page_cache.major_faults", lambda: 0)
+        yield
+
+
 @pytest.fixture(scope="module", autouse=True)
 def installed_programs(request: pytest.FixtureRequest) -> Iterator[None]:
     """Let tests of processes start the programs of the installation that RAFTD_INSTALLED names, which

@@ -171,16 +171,16 @@ class StateMachine:
     def view(self, reader: Reader) -> View:
         return View(reader, State.load(reader))
 
-    def get_all(self, reader: Reader, keys: Sequence[bytes], user: str | None = None) -> list[bytes]:
-        """Return the serialized reply to a get of each key; b"" for a key that the user may not read."""
+    def get_all(self, reader: Reader, keys: Sequence[bytes], user: str | None = None) -> list[bytes | None]:
+        """Return the serialized reply to a get of each key; None for a key that the user may not read."""
         forbidden: set[bytes] = set()
         view = self._view_for(
             reader, user, lambda authorizer: forbidden.update(authorizer.forbidden(Access.READ, keys))
         )
         replies = execute_gets(view, keys)
         if not forbidden:
-            return replies
-        return [b"" if key in forbidden else reply for key, reply in zip(keys, replies, strict=True)]
+            return list(replies)
+        return [None if key in forbidden else reply for key, reply in zip(keys, replies, strict=True)]
 
     def read_txn(
         self,

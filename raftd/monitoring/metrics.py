@@ -214,6 +214,8 @@ class NodeMetrics:
         reads = self._node.reads
         yield counter("raftd_reads_total", "Reads answered.", reads.served)
         yield gauge("raftd_reads_pending", "Reads not answered yet.", len(reads))
+        about = "Whether reads have lately waited for the disk. If this lasts, the node lacks memory."
+        yield gauge("raftd_page_cache_cold", about, not self._node.applier.is_in_memory)
         synced, lagging = self._hub.counts
         yield gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", synced + lagging)
         yield gauge("etcd_debugging_mvcc_slow_watcher_total", "Watchers that lag.", lagging)

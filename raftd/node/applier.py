@@ -6,8 +6,8 @@ event loop owns the applied state, and applies entries in slices between its oth
 It cannot know beforehand what an entry costs: one short command may delete a million keys. So it *attempts*
 each entry within a budget of rows. If that runs out, the attempt is undone, and the state is *lent* to a
 worker thread, which applies the entry while the loop keeps up its heartbeats. The same goes for all other
-work that may block: compactions, lazy deletions, freeing large memtables, and every entry of a database that
-exceeds the memory.
+work that may block: compactions, lazy deletions, freeing large memtables, and every entry while the page
+cache is cold.
 
 Invariants:
 - While the state is lent, the loop does not touch it. Reads wait, and the leader defers what it would have
@@ -33,10 +33,11 @@ from raftd.kv.applied import Applied
 from raftd.kv.entry_cost import is_slow_to_apply
 from raftd.kv.schema.log_entry import compacts
 from raftd.kv.schema.tables import Reader
+from raftd.node.page_cache import PageCache
 from raftd.node.slow_work import SlowWork
 from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
-from raftd.store import AppliedState, AppliedView, FlushJob, OverBudget, Store, WriteTransaction
+from raftd.store import AppliedState, AppliedView, FlushJob, NeedsWorker, Store, WriteTransaction
 
 log = get_logger()
 
@@ -79,8 +80,8 @@ class Applier:
         self.tables = self._state.tables
         """The current state, for the event loop to read unless it `is_lent`."""
         self.is_lent = False
-        self.is_in_memory = store.data.is_in_memory
-        """True if the tables fit in the page cache, so that the event loop can read them without blocking."""
+        self.page_cache = PageCache(store.data.path, store.data.size_bytes)
+        self.tables.is_cached = self.page_cache.check
         self.before_compaction: list[Callable[[WriteTransaction, Entry], None]] = []
         """Called on the worker, before it applies an entry that begins a compaction. They must not write."""
         self.after_apply: list[Callable[[WriteTransaction, Applied], None]] = []
@@ -115,7 +116,11 @@ class Applier:
 
     def on_flushed(self) -> None:
         self._has_flush_ended = True
-        self.is_in_memory = self._store.data.is_in_memory
+
+    @property
+    def is_in_memory(self) -> bool:
+        """True if the pages in use are cached, so that the event loop can read them without blocking."""
+        return self.page_cache.is_warm
 
     @property
     def is_stalled(self) -> bool:
@@ -130,11 +135,12 @@ class Applier:
     @property
     def is_readable(self) -> bool:
         """True if the event loop can read `tables` now without blocking."""
-        return self.is_in_memory and not self.is_lent
+        return not self.is_lent and self.page_cache.check()
 
     def begin_slice(self) -> None:
         """Note that the loop has served its other work, so that a new slice of entries may follow."""
         self._slice_rows = 0
+        self.page_cache.check()
         self._is_due = len(self._entries) >= DELAYED_ENTRIES_MAX or trio.current_time() >= self._apply_at
 
     def next_due_at(self) -> float:
@@ -198,7 +204,7 @@ class Applier:
     async def read(self, work: Callable[[Reader], _T], limiter: trio.CapacityLimiter) -> _T:
         """Run one of the node's own reads on the current state: at once if it is small, else on a worker."""
         if self.is_readable:
-            with suppress(OverBudget), self._store.storage_errors:
+            with suppress(NeedsWorker), self._store.storage_errors:
                 return self.tables.attempt(SLICE_ROWS, partial(work, self.tables))
         with closing(await self.view()) as view:
             return await trio.to_thread.run_sync(self._read_view, work, view, limiter=limiter)
@@ -212,7 +218,7 @@ class Applier:
                 return False
             try:
                 entry, applied = self._apply_next(self._apply_within_budget)
-            except OverBudget:
+            except NeedsWorker:
                 return False
             self._slice_rows += self.tables.rows_touched
             self._report(entry, applied)
@@ -223,11 +229,11 @@ class Applier:
 
     def _attempt(self, entry: Entry) -> Applied:
         if is_slow_to_apply(entry):
-            raise OverBudget
+            raise NeedsWorker
         applied = self._state_machine.apply(self.tables, entry)
         # A divergence raises an alarm, which is synced to disk before anything can read the entry's effects.
         if applied.divergence is not None:
-            raise OverBudget
+            raise NeedsWorker
         return applied
 
     def _report(self, entry: Entry, applied: Applied) -> None:
@@ -278,7 +284,7 @@ class Applier:
                 self._state.note_applied(entry)
                 for follow in self.after_apply:
                     follow(tables, applied)
-        except OverBudget:
+        except NeedsWorker:
             raise
         except BaseException:
             self._has_failed = True

@@ -13,7 +13,9 @@ from raftd.shared import errors
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.tasks.future import Future
 
-R = TypeVar("R", bytes, list[bytes], Serialized)
+Replies = list[bytes | None]
+"""The replies to a batch of gets; None for a key that the user may not read."""
+R = TypeVar("R", bytes, Replies, Serialized)
 
 
 class Cost(Enum):
@@ -50,6 +52,9 @@ class Read(Generic[R]):
     """Fail with REPLY_TOO_LARGE if the event loop cannot answer, so that the caller sends a separate call."""
     min_revision: int = 0
     """The read waits until this revision is applied, so that a client sees its own writes."""
+    named_revision: int = 0
+    """The highest revision that the request asks for. A serializable read that is ahead of this member takes
+    part in a ReadIndex round, since another member may have acknowledged that revision."""
     min_applied_index: int = 0
     """Like `min_revision`, but also covers writes that create no revision."""
     deadline: float = math.inf

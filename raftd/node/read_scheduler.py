@@ -82,6 +82,8 @@ class ReadScheduler:
         self._tables = tables
         self._wake = wake
         self._arrived: list[Read[Any]] = []
+        self._may_have_serializable = False
+        """False if all reads in `_arrived` are linearizable."""
         self._rounds: dict[int, list[Read[Any]]] = {}
         self._waiting: list[Read[Any]] = []
         self._held: list[Read[Any]] = []
@@ -102,7 +104,7 @@ class ReadScheduler:
 
     def add(self, reads: Sequence[Read[Any]]) -> None:
         """Accept reads, or refuse them at once if too many are pending or this node's data are wrong."""
-        linearizable, local, refused = [], [], []
+        for_round, local, refused = [], [], []
         for read in reads:
             if self.has_wrong_data and not read.internal:
                 read.done(errors.WRONG_DATA.status())
@@ -111,10 +113,13 @@ class ReadScheduler:
             else:
                 self.pending += read.count
                 if read.linearizable:
-                    linearizable.append(read)
+                    for_round.append(read)
+                elif read.named_revision > self._tables.applied_revision:
+                    for_round.append(read)
+                    self._may_have_serializable = True
                 else:
                     local.append(read)
-        self._park(self._arrived, linearizable)
+        self._park(self._arrived, for_round)
         self._start(local)
         for read in refused:
             read.done(errors.TOO_MANY_REQUESTS.status())
@@ -125,7 +130,8 @@ class ReadScheduler:
         return bool(self._waiting) or (bool(self._arrived) and len(self._rounds) < self._rounds_max)
 
     def begin_round(self, raft: Raft) -> None:
-        """Start one ReadIndex round for all reads that have arrived, if a leader is known.
+        """Start one ReadIndex round for all reads that have arrived, if a leader is known. Without one,
+        the serializable reads among them are answered from the state that this member has.
 
         A read never joins a round that has begun. The leader may have chosen that round's index before a
         write that was acknowledged before the read arrived, and the read would miss it.
@@ -133,6 +139,10 @@ class ReadScheduler:
         A round costs the cluster more than several small reads, so as in etcd, the reads that arrive during
         one share the next. Only over a slow network do rounds overlap.
         """
+        if raft.leader is None and self._may_have_serializable:
+            self._may_have_serializable = False
+            arrived, self._arrived = self._arrived, [read for read in self._arrived if read.linearizable]
+            self._start([read for read in arrived if not read.linearizable])
         may_begin = bool(self._arrived) and len(self._rounds) < self._rounds_max
         if may_begin and raft.leader is not None and trio.current_time() >= self._retry_at:
             self._last_token += 1
@@ -145,6 +155,7 @@ class ReadScheduler:
         self._rounds_max = 1 + int(self.network_s() / NETWORK_S_PER_ROUND)
         if state.index is None:
             self._arrived = reads + self._arrived
+            self._may_have_serializable = True
             self._retry_at = trio.current_time() + config.READ_RETRY_S
             return
         for read in reads:
@@ -257,6 +268,8 @@ class ReadScheduler:
                 self._finish(read, errors.TIMEOUT.status())
             elif not read.has_capacity():
                 self._hold([read])
+            elif not self._applier.is_in_memory:
+                self._leave_to_worker(read)
             elif (answer := self._attempt(read)) is not None:
                 self._answer(read, answer)
             elif self._applier.tables.has_sorted_keys and read.retries < INLINE_RETRIES_MAX:

@@ -11,12 +11,12 @@ import trio
 from raftd import config
 from raftd.kv.schema.tables import Reader
 from raftd.node.applier import Applier
-from raftd.node.read import Budget, Read
+from raftd.node.read import Budget, Read, Replies
 from raftd.shared import errors
 from raftd.shared.http2.chunks import Chunks, Serialized
-from raftd.store import FATAL_STORE_ERRORS, AppliedView, CorruptRecord, OverBudget, Store
+from raftd.store import FATAL_STORE_ERRORS, AppliedView, CorruptRecord, NeedsWorker, Store
 
-ReadAnswer = Serialized | list[bytes] | Exception
+ReadAnswer = Serialized | Replies | Exception
 
 
 def run_one(read: Read[Any], reader: Reader, budget: Budget) -> ReadAnswer | None:
@@ -24,7 +24,7 @@ def run_one(read: Read[Any], reader: Reader, budget: Budget) -> ReadAnswer | Non
     began = time.monotonic()
     try:
         answer: ReadAnswer | None = read.run(reader, budget)
-    except OverBudget:
+    except NeedsWorker:
         return None
     except FATAL_STORE_ERRORS:
         raise
@@ -37,7 +37,7 @@ def run_one(read: Read[Any], reader: Reader, budget: Budget) -> ReadAnswer | Non
 
 def reply_bytes(answer: ReadAnswer | None) -> int:
     if isinstance(answer, list):
-        return sum(map(len, answer))
+        return sum(map(len, filter(None, answer)))
     return len(answer) if isinstance(answer, bytes | Chunks) else 0
 
 

@@ -9,6 +9,7 @@ import trio
 
 from raftd import config
 from raftd.kv.requests.lessor import UNKNOWN_LEASE_TTL_S
+from raftd.kv.requests.validation import check_plain_get
 from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
 from raftd.node.read import Budget, Cost, Read
@@ -67,6 +68,7 @@ class NodeBackend(Backend):
 
     def get(self, request: bytes, key: bytes, serializable: bool, call: Call) -> None:
         self._unary.check_leader_wanted(call)
+        check_plain_get(key)
         if not serializable:
             self._gets.add(key, call, False)
         elif MIN_REVISION in call.metadata:

@@ -45,7 +45,7 @@ def range_read(
         def get(reader: Reader, budget: Budget) -> Serialized:
             return b"".join(state_machine.range(reader, request, user=user))
 
-        return Read(get, linearizable=linearizable)
+        return Read(get, linearizable=linearizable, named_revision=request.revision)
 
     def execute(reader: Reader, budget: Budget, expected_bytes_max: float) -> list[bytes]:
         if parts > 1 and budget is Budget.UNLIMITED:
@@ -57,6 +57,7 @@ def range_read(
     read = _read_of_unknown_size(execute, linearizable, large_bytes, refuses_large)
     if 0 < request.limit <= config.PAGE_KEYS and request.revision <= 0 and is_by_key(request):
         read.cost = Cost.SMALL
+    read.named_revision = request.revision
     read.is_inline_only = refuses_large and _may_take_long(request)
     return read
 
@@ -82,6 +83,8 @@ def txn_read(
     )
     if request.ByteSize() > CHECKED_INLINE_BYTES_MAX:
         read.cost = Cost.SCAN  # its operations take long even before they touch a row
+    if not read.linearizable:  # then all its operations are ranges
+        read.named_revision = max([it.request_range.revision for it in (*request.success, *request.failure)])
     read.is_inline_only = refuses_large
     return read
 

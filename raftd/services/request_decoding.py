@@ -11,6 +11,7 @@ from raftd.kv.limits import ADMITTED, Limits
 from raftd.kv.requests.validation import (
     check_delete_request,
     check_lease_grant,
+    check_plain_get,
     check_plain_put,
     check_put_request,
     check_single_key_write,
@@ -78,12 +79,21 @@ def plain_gets(
     others = []
     for request in requests:
         read_id, serialized, txn, min_revision, remaining_ms, client = request
-        if txn or (get := plain_get(serialized)) is None:
+        if txn or (get := plain_get(serialized)) is None or not _is_valid_get(get[0]):
             others.append(request)
         else:
             key, is_serializable = get
             gets.setdefault((is_serializable, min_revision, client), []).append((read_id, key, remaining_ms))
     return gets, others
+
+
+def _is_valid_get(key: bytes) -> bool:
+    """An invalid get is left to the path of all other reads, which reports why."""
+    try:
+        check_plain_get(key)
+    except Status:
+        return False
+    return True
 
 
 def check_batch(batch: Batch, limits: Limits = ADMITTED) -> tuple[Group, Sequence[Result]]:

@@ -23,7 +23,7 @@ from raftd.kv.schema.write_set import ResultFields
 from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, Submission, in_entries
-from raftd.node.read import Budget, Read
+from raftd.node.read import Budget, Read, Replies
 from raftd.services.reads import range_read, txn_read
 from raftd.services.request_decoding import (
     Get,
@@ -295,7 +295,7 @@ class SessionStream(SessionFrontend):
         self._pending_reads += sum([read.count for read in reads])
         self._node.read(*reads)
 
-    def _batch_gets(self, gets: Mapping[ReadGroup, Sequence[Get]]) -> Iterator[Read[list[bytes]]]:
+    def _batch_gets(self, gets: Mapping[ReadGroup, Sequence[Get]]) -> Iterator[Read[Replies]]:
         """Batch gets into few `Read`s, so that each get costs little more than its key and reply. A batch
         uses its latest deadline; each caller enforces its own."""
         for (is_serializable, min_revision, client), group in gets.items():
@@ -313,7 +313,7 @@ class SessionStream(SessionFrontend):
                 read.done = partial(self._on_reads, ids, read)
                 yield read
 
-    def _get_all(self, keys: Sequence[bytes], reader: Reader, budget: Budget) -> list[bytes]:
+    def _get_all(self, keys: Sequence[bytes], reader: Reader, budget: Budget) -> Replies:
         return self._service.state_machine.get_all(reader, keys, self._user)
 
     def _deadline(self, remaining_ms: int) -> float:
@@ -390,9 +390,8 @@ class SessionStream(SessionFrontend):
         self._on_reads((read_id,), read, answer if isinstance(answer, Exception) else [bytes(answer)])
 
     @ends_its_call
-    def _on_reads(self, ids: Sequence[int], read: Read[Any], answer: list[bytes] | Exception) -> None:
-        """Queue the results of the requests that one `Read` has answered. An empty body stands for a key that
-        the user may not read."""
+    def _on_reads(self, ids: Sequence[int], read: Read[Any], answer: Replies | Exception) -> None:
+        """Queue the results of the requests that one `Read` has answered."""
         self._reads.remove(read)
         self._pending_reads -= read.count
         if isinstance(answer, Exception):
@@ -402,7 +401,7 @@ class SessionStream(SessionFrontend):
             prefix = self._service.headers.prefix
             code, text = PERMISSION_DENIED_ERROR
             rows = [
-                (read_id, OK, "", prefix + body) if body else (read_id, code, text, b"")
+                (read_id, code, text, b"") if body is None else (read_id, OK, "", prefix + body)
                 for read_id, body in zip(ids, answer, strict=True)
             ]
             results = named(ReadResult, rows)

@@ -7,7 +7,7 @@ from functools import partial
 from raftd import config
 from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
-from raftd.node.read import Budget, Read
+from raftd.node.read import Budget, Read, Replies
 from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
 from raftd.shared.errors import PERMISSION_DENIED_ERROR
@@ -75,9 +75,7 @@ class UnaryGets(ReadBatches):
     def _execute(self, batch: Sequence[BatchedRead], now: float, on_answered: Callable[[], None]) -> None:
         self._node.read(*self._reads(batch, _FirstAnswer(on_answered)))
 
-    def _reads(
-        self, batch: Sequence[BatchedRead], first_answer: _FirstAnswer | None
-    ) -> list[Read[list[bytes]]]:
+    def _reads(self, batch: Sequence[BatchedRead], first_answer: _FirstAnswer | None) -> list[Read[Replies]]:
         by_user: dict[str, list[BatchedRead]] = {}
         for get in batch:
             by_user.setdefault(get[0].user, []).append(get)
@@ -87,9 +85,7 @@ class UnaryGets(ReadBatches):
             for first in range(0, len(gets), config.GETS_PER_BATCH)
         ]
 
-    def _read(
-        self, user: str, gets: list[BatchedRead], first_answer: _FirstAnswer | None
-    ) -> Read[list[bytes]]:
+    def _read(self, user: str, gets: list[BatchedRead], first_answer: _FirstAnswer | None) -> Read[Replies]:
         """Return one read for several gets. It uses the latest deadline; each client enforces its own."""
         calls = [call for call, _, _ in gets]
         return Read(
@@ -100,11 +96,11 @@ class UnaryGets(ReadBatches):
             client=user,
         )
 
-    def _get_all(self, keys: Sequence[bytes], user: str, reader: Reader, budget: Budget) -> list[bytes]:
+    def _get_all(self, keys: Sequence[bytes], user: str, reader: Reader, budget: Budget) -> Replies:
         return self._node.state_machine.get_all(reader, keys, user)
 
     def _finish(
-        self, calls: list[Call], first_answer: _FirstAnswer | None, answer: list[bytes] | Exception
+        self, calls: list[Call], first_answer: _FirstAnswer | None, answer: Replies | Exception
     ) -> None:
         try:
             self._answer(calls, answer)
@@ -115,10 +111,10 @@ class UnaryGets(ReadBatches):
             self._poller.call_soon(first_answer.on_answered)
             first_answer.on_answered = None
 
-    def _answer(self, calls: list[Call], answer: list[bytes] | Exception) -> None:
+    def _answer(self, calls: list[Call], answer: Replies | Exception) -> None:
         if isinstance(answer, Exception):
             end_all(calls, answer)
             return
         prefix = self._headers.prefix
         for call, body in zip(calls, answer, strict=True):
-            call.finish(prefix + body if body else PERMISSION_DENIED_ERROR.status())
+            call.finish(PERMISSION_DENIED_ERROR.status() if body is None else prefix + body)

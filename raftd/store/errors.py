@@ -1,8 +1,12 @@
 """The store's errors. The fatal ones have a one-line message for the operator and an exit status."""
 
 
-class OverBudget(Exception):
-    """An attempt on the event loop turned out too large for it, and has changed nothing."""
+class NeedsWorker(Exception):
+    """An attempt on the event loop would block it, and has changed nothing."""
+
+
+class OverBudget(NeedsWorker):
+    """The attempt touches too many rows."""
 
 
 class StoreRefused(Exception):

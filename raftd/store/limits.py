@@ -94,6 +94,9 @@ SORTED_KEYS_PER_ROW: Final = 4
 """The budget of an attempt is in rows, of about a microsecond each. A separate lookup counts as this many,
 this many bytes of a value as one more, and so does sorting this many keys."""
 
+ROWS_PER_CACHE_CHECK: Final = 512
+"""An attempt looks for page faults after this much work: 64 lookups, and so about as many reads from disk."""
+
 LARGE_ROWS_AT_ONCE: Final = 16
 """Rows that may be large are read this many at a time, so that a budget is exceeded by 24 MiB at most."""
 
@@ -160,5 +163,5 @@ MAX_PROBLEMS: Final = 100
 """The maximum number of corrupt records that one scrub reports."""
 
 DATABASES_PER_MEMORY: Final = 4
-"""A database larger than the process's memory limit divided by this may have to be read from disk, which must
-not happen on the Trio thread. Three members may share a machine."""
+"""A database larger than the process's memory limit divided by this is not read into the page cache ahead of
+its use. Three members may share a machine."""

@@ -135,6 +135,11 @@ class Faults:
         self._cluster.disks.full.add(server.host)
         self._cure_after(seconds, partial(self._cluster.disks.full.discard, server.host))
 
+    @means("has a cold page cache for {seconds} s", feature=SCRIPTED)
+    def chill_cache(self, server: Server, seconds: float) -> None:
+        self._cluster.disks.cold.add(server.host)
+        self._cure_after(seconds, partial(self._cluster.disks.cold.discard, server.host))
+
     @means("has duties that fail for {seconds} s", feature=SCRIPTED)
     def break_duties(self, server: Server, seconds: float) -> None:
         """It neither publishes events nor expires leases."""

@@ -1,14 +1,16 @@
 """The one current state: what the event loop does itself, what it lends the state for, and that nothing that
 a client asks for waits for a flush."""
 
+import math
 from functools import partial
+from itertools import count
 
 import pytest
 import trio
 
 from raftd.kv.limits import ADMITTED
 from raftd.kv.schema.log_entry import Kind
-from raftd.node import applier
+from raftd.node import applier, page_cache
 from raftd.node.read import run_read
 from raftd.node.read_scheduler import INLINE_ROWS_MAX
 from raftd.services.reads import range_read, txn_read
@@ -178,8 +180,9 @@ def test_a_proxys_stream_does_not_wait_for_a_worker_that_may_take_long(fields, i
     assert not range_read(None, request, "").is_inline_only
 
 
-async def test_a_database_that_exceeds_the_memory_is_not_touched_by_the_loop(tmp_path, monkeypatch):
-    monkeypatch.setattr("raftd.store.files.environment.DATABASES_PER_MEMORY", 1 << 60)
+async def test_a_database_that_is_read_from_the_disk_is_not_touched_by_the_loop(tmp_path, monkeypatch):
+    monkeypatch.setattr(page_cache, "major_faults", count(step=1000).__next__)
+    monkeypatch.setattr(page_cache, "COLD_S_MAX", math.inf)
     async with running_nodes(tmp_path, 1, threads=True) as nodes:
         node = await nodes.leader()
         monkeypatch.setattr(type(node.applier.tables), "attempt", None)

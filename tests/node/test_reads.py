@@ -187,3 +187,23 @@ async def test_rounds_overlap_only_over_a_slow_network(mock_clock, network_s, ro
             test.end_round(token, 0)
         test.confirm(0)
         await test.all_answered("first", *range(5))
+
+
+@pytest.mark.parametrize("leader", ["answers", "is unknown", "is lost"])
+async def test_a_serializable_read_ahead_of_the_member_asks_the_leader(mock_clock, leader):
+    async with harness() as test:
+        test.applier.is_in_memory = True
+        test.ask("current", linearizable=False, named_revision=1)
+        test.ask("ahead", linearizable=False, named_revision=2)
+        test.ask("linearizable", min_applied_index=9)
+        assert set(test.answers) == {"current"}
+        if leader == "answers":
+            test.confirm(5)
+            assert "ahead" not in test.answers
+            test.advance(5, 0, applied_revision=2)
+        else:
+            if leader == "is lost":
+                test.end_round(test.begin_round(), None)
+            test.raft.leader = None
+            assert test.begin_round() is None
+        assert set(test.answers) == {"current", "ahead"}

@@ -17,6 +17,8 @@ from raftd.kv.schema.write_set import Change
 TURN_READ_BYTES_MAX: Final = 16 * 1024 * 1024
 """Bytes of applied values that the leader looks up in one turn: about 5 ms. After half of them, further
 groups wait for the next turn. If one group uses up the other half too, the rest of it is deferred."""
+LOOKUPS_PER_VIEW: Final = 64
+"""After this many, the view is asked for again, because the lookups may have met a cold page cache."""
 
 _ABSENT: Final = Version()
 _revision_of: Final[Callable[[Change], int]] = attrgetter("revision")
@@ -34,7 +36,7 @@ class ProposedState:
         self._indexed: deque[Change] = deque()
         self._unindexed: list[Change] = []
         """The changes since the last lookup. Plain puts need none, so they are never indexed."""
-        self._read_bytes = 0
+        self._read_bytes = self._view_lookups = 0
 
     def begin_turn(self) -> None:
         """Renew the budget for lookups."""
@@ -66,8 +68,9 @@ class ProposedState:
         """Return True if `version` and `has_lease` may be called now. `end_lookups` must follow."""
         if self._read_bytes > TURN_READ_BYTES_MAX:
             return False
-        if self._view is None:
-            self._view = self._applied_view()
+        if self._view is None or self._view_lookups >= LOOKUPS_PER_VIEW:
+            self._view, self._view_lookups = self._applied_view(), 0
+        self._view_lookups += 1
         return self._view is not None
 
     def end_lookups(self) -> None:

@@ -4,15 +4,16 @@ Services validate before they propose or read, so that a bad request costs no lo
 validated again at apply time, which must not trust the node that encoded the entry. Every function raises
 Status with etcd's code and text.
 
-Requests are decoded in three ways: by protobuf, by the parser of single-key writes, and as plain puts. The
-decoders have no rules of their own. A rule about an operation belongs in `check_put`, `check_delete_range` or
-`check_compare`, which all three reach, whether the operation stands alone or is part of a transaction.
+Requests are decoded in three ways: by protobuf, by the parser of single-key writes, and as plain puts and
+gets. The decoders have no rules of their own. A rule about an operation belongs in `check_range`,
+`check_put`, `check_delete_range` or `check_compare`, which all three reach, whether the operation stands
+alone or is part of a transaction.
 """
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 
-from raftd.kv.evaluate.operations import DELETE, PUT, Compare, Operation, Txn
+from raftd.kv.evaluate.operations import DELETE, PUT, RANGE, Compare, Operation, Txn
 from raftd.kv.limits import ADMITTED, Limits
 from raftd.shared.bulk import give_way
 from raftd.shared.errors import (
@@ -33,9 +34,12 @@ _SORT_ORDERS = frozenset(rpc_pb2.RangeRequest.SortOrder.values())
 _SORT_TARGETS = frozenset(rpc_pb2.RangeRequest.SortTarget.values())
 
 
-def check_range(request: rpc_pb2.RangeRequest) -> None:
-    """Validate a Range. As in etcd, a negative limit or revision counts as 0."""
+def check_range(request: rpc_pb2.RangeRequest | Operation) -> None:
+    """The rules for every read; an `Operation` is a get without options. As in etcd, a negative limit or
+    revision counts as 0."""
     _check_key(request.key)
+    if isinstance(request, Operation):
+        return
     if request.sort_order not in _SORT_ORDERS or request.sort_target not in _SORT_TARGETS:
         raise INVALID_SORT_OPTION.status()
 
@@ -71,6 +75,11 @@ def check_plain_put(key: bytes, value: bytes, limits: Limits) -> None:
     check_put(put, limits)
 
 
+def check_plain_get(key: bytes) -> None:
+    """Validate a get of one key's latest version."""
+    check_range(Operation(RANGE, key))
+
+
 def check_single_key_write(write: Txn, limits: Limits) -> None:
     """Validate a result of `parse_single_key_write`, except for its size. It changes no key twice."""
     _check_length(write.size, limits.max_txn_operations)
@@ -82,7 +91,7 @@ def check_single_key_write(write: Txn, limits: Limits) -> None:
         elif operation.kind == DELETE:
             check_delete_range(operation, limits)
         else:
-            _check_key(operation.key)
+            check_range(operation)
 
 
 def check_put_request(request: rpc_pb2.PutRequest, limits: Limits = ADMITTED) -> None:

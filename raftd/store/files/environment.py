@@ -22,7 +22,6 @@ from typing import TYPE_CHECKING
 import lmdb
 
 from raftd.kv.schema.tables import COUNTED
-from raftd.shared import budgets as memory
 from raftd.shared.limits import HOUSEKEEPING_S
 from raftd.shared.process.histogram import Histogram
 from raftd.store.errors import Damaged, StoreRefused
@@ -30,7 +29,7 @@ from raftd.store.files.address_space import map_size_within
 from raftd.store.files.directory import READERS_SUFFIX, refused_on_error, sync_data
 from raftd.store.files.disk_usage import NO_SPACE, code_of, disk_full
 from raftd.store.files.file_size import FileSize
-from raftd.store.limits import DATABASES_PER_MEMORY, MAX_READERS, MAX_SPARE_READ_TRANSACTIONS, MAX_TABLES
+from raftd.store.limits import MAX_READERS, MAX_SPARE_READ_TRANSACTIONS, MAX_TABLES
 from raftd.store.tables.block_cache import BlockCache
 
 if TYPE_CHECKING:
@@ -201,11 +200,6 @@ class Environment:
     def size_bytes(self) -> int:
         """Return how much of its file the database has ever used."""
         return (self.lmdb.info()["last_pgno"] + 1) * self.lmdb.stat()["psize"]
-
-    @property
-    def is_in_memory(self) -> bool:
-        """True if the database is small enough to stay in the page cache."""
-        return self.size_bytes() * DATABASES_PER_MEMORY < memory.limit_bytes()
 
     def used_bytes(self) -> int:
         """Return the size of the pages in use as of the last commit. It decreases when rows are deleted."""

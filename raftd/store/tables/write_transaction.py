@@ -10,13 +10,14 @@ from typing import Any, Final, TypeVar
 
 from raftd.kv.schema.tables import COUNTED, MAX_KEY_BYTES
 from raftd.shared.bulk import give_way
-from raftd.store.errors import OverBudget
+from raftd.store.errors import NeedsWorker, OverBudget
 from raftd.store.files.environment import Environment
 from raftd.store.limits import (
     BYTES_PER_ROW,
     LARGE_ROWS_AT_ONCE,
     MAX_CACHED_RECORD_BYTES,
     ROWS_PER_BATCH,
+    ROWS_PER_CACHE_CHECK,
     ROWS_PER_LOOKUP,
     ROWS_PER_PART,
     SORTED_KEYS_PER_ROW,
@@ -34,6 +35,7 @@ _Write = tuple[str, Sequence[bytes], Sequence[Any] | None]
 _Columns = tuple[Sequence[bytes], Sequence[Any]]
 _NO_ROWS: Final[_Columns] = ((), ())
 _NO_BUDGET: Final = 1 << 60
+_LOOKUPS_PER_CHECK: Final = ROWS_PER_CACHE_CHECK // ROWS_PER_LOOKUP
 
 
 class WriteTransaction(FlushedTables):
@@ -47,10 +49,12 @@ class WriteTransaction(FlushedTables):
     __slots__ = (
         "_handed_over",
         "_rows_max",
+        "_unchecked_rows",
         "_undo_log",
         "changes",
         "hand_over",
         "has_sorted_keys",
+        "is_cached",
         "memtables",
         "rows_touched",
         "tombstones_skipped",
@@ -69,7 +73,11 @@ class WriteTransaction(FlushedTables):
         """The work of the latest `attempt`, in rows."""
         self.has_sorted_keys = False
         """True if the latest `attempt` has spent budget on sorting unflushed keys, which stay sorted."""
+        self.is_cached: Callable[[], bool] = lambda: True
+        """Returns False if reading LMDB has lately had to wait for the disk."""
         self._rows_max = _NO_BUDGET
+        self._unchecked_rows = 0
+        """The work since `is_cached` was last due."""
         self._undo_log: list[_Write] | None = None
         """The writes of the attempt that is running."""
         self.tombstones_skipped = 0
@@ -78,8 +86,8 @@ class WriteTransaction(FlushedTables):
     # Work with a budget.
 
     def attempt(self, rows_max: int, work: Callable[[], _T]) -> _T:
-        """Return `work()`, unless that touches more than `rows_max` rows of this transaction. Then undo its
-        writes, and raise `OverBudget`.
+        """Return `work()`, unless that touches more than `rows_max` rows of this transaction, waits for the
+        disk, or raises `NeedsWorker`. Then undo its writes, and raise `NeedsWorker`.
 
         This is how the event loop can take on any read or entry without knowing its size: nobody can tell
         from a request how many keys its range or lease has. Large rows count as several.
@@ -89,7 +97,7 @@ class WriteTransaction(FlushedTables):
         self.rows_touched, self._rows_max, self.has_sorted_keys = 0, rows_max, False
         try:
             return work()
-        except OverBudget:
+        except NeedsWorker:
             self._undo_log, self._rows_max = None, _NO_BUDGET
             for table, keys, values in reversed(undo_log):
                 self._restore(table, keys, values)
@@ -101,6 +109,15 @@ class WriteTransaction(FlushedTables):
         self.rows_touched += rows
         if self.rows_touched > self._rows_max:
             raise OverBudget
+        self._unchecked_rows += rows
+        if self._unchecked_rows >= ROWS_PER_CACHE_CHECK:
+            self._check_cache()
+
+    def _check_cache(self) -> None:
+        self._unchecked_rows = 0
+        is_attempt = self._undo_log is not None
+        if is_attempt and not self.is_cached():
+            raise NeedsWorker
 
     def _begin_write(self, table: str, keys: Sequence[bytes], values: Sequence[Any] | None) -> None:
         """Charge for a write, and record the values that it is about to replace."""
@@ -170,7 +187,14 @@ class WriteTransaction(FlushedTables):
                 # New keys often arrive in order, and keys beyond the last row need no lookup.
                 if not cursor.last() or bytes(cursor.key()) < min(keys):
                     return (), ()
-        records = list(map(self._get, keys, repeat(None), repeat(handle)))
+        records: list[Any] = []
+        for first in range(0, len(keys), _LOOKUPS_PER_CHECK):
+            some = keys[first : first + _LOOKUPS_PER_CHECK]
+            records += map(self._get, some, repeat(None), repeat(handle))
+            # The budget charges these keys less than lone lookups, but each may be on a page of its own.
+            self._unchecked_rows += ROWS_PER_LOOKUP * len(some)
+            if self._unchecked_rows >= ROWS_PER_CACHE_CHECK:
+                self._check_cache()
         return list(compress(keys, records)), list(filter(None, records))
 
     # Ranges.

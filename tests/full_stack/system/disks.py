@@ -16,6 +16,7 @@ from tests.full_stack.system import threads
 from tests.full_stack.system.world import World
 
 SYNC_S = (0.000_2, 0.003)
+FAULT_CHANCE = 0.1
 BLOCK_BYTES, BLOCKS, NAME_BYTES = 4096, 1 << 24, 255
 SPACE = os.statvfs_result((BLOCK_BYTES, BLOCK_BYTES, *[BLOCKS] * 6, 0, NAME_BYTES))
 """Every disk is large and empty, whatever the real one is, unless it is among `Disks.full`."""
@@ -37,6 +38,9 @@ class Disks:
         """By machine, when its disk last began to hang."""
         self.full: set[str] = set()
         """The machines on which no database can commit. The journal has its blocks already."""
+        self.cold: set[str] = set()
+        """The machines on which reading the tables causes page faults."""
+        self._faults: defaultdict[str, int] = defaultdict(int)
         self._world = world
         self._unsynced: defaultdict[int, list[_Overwritten]] = defaultdict(list)
         """By inode."""
@@ -45,6 +49,13 @@ class Disks:
         """Return for how long the machine's disk has certainly completed no new sync."""
         since_s = self._world.now - self.hung_at.get(host, self._world.now)
         return since_s if since_s < self.delays_s.get(host, 0.0) else 0.0
+
+    def major_faults(self) -> int:
+        """Return the running process's count. It rises seldom, so that warm and cold phases alternate."""
+        process = self._world.running
+        if process.host in self.cold and process.random.random() < FAULT_CHANCE:
+            self._faults[process.host] += 1
+        return self._faults[process.host]
 
     def space(self, _path: object) -> os.statvfs_result:
         """`os.statvfs`."""

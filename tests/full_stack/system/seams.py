@@ -24,6 +24,7 @@ import lmdb
 import outcome
 import trio
 
+from raftd.node.page_cache import major_faults
 from raftd.shared.process.allocator import release_memory
 from raftd.shared.transport.server.listener import listen
 from raftd.shared.transport.sockets import detach_socket
@@ -129,6 +130,7 @@ def _install_disks(disks: Disks) -> None:
     Environment.commit = commit_slowly
     lmdb.open = Database
     _replace(sync_data, disks.sync)
+    _replace(major_faults, disks.major_faults)
     os.fsync, os.pipe = disks.sync, pipe
     os.statvfs = disks.space
     journal.os = ModuleType("os")

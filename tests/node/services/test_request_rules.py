@@ -10,6 +10,7 @@ from google.protobuf.json_format import MessageToJson
 from clientctl.errors import InvalidRequest
 from clientctl.requests import compare, delete_request, put_request, range_request, txn_request
 from raftd.kv.requests import validation
+from raftd.services import reads
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.testing import Cluster
@@ -17,6 +18,7 @@ from tests.support.waiting import BOUND_S
 
 KEY, REFUSAL = b"forbidden", "that key is forbidden"
 METHODS = {
+    "RangeRequest": ("Range", "range", "execute_range"),
     "PutRequest": ("Put", "put", "execute_put"),
     "DeleteRangeRequest": ("DeleteRange", "deleterange", "execute_delete"),
     "TxnRequest": ("Txn", "txn", "execute_txn"),
@@ -35,6 +37,13 @@ def in_transactions(operation):
 
 IS_NEW = compare(KEY, "version", "=", 0)
 REQUESTS = {
+    "check_range": [
+        range_request(KEY),
+        range_request(KEY, consistency="serializable"),
+        range_request(KEY, "z"),
+        txn_request([], [range_request(KEY), put_request("other")]),
+        *in_transactions(range_request(KEY)),
+    ],
     "check_put": [
         put_request(KEY, "plain"),
         put_request(KEY, "with an option", prev_kv=True),
@@ -61,11 +70,13 @@ def cluster():
 
 @pytest.mark.parametrize("rule", REQUESTS)
 def test_a_new_rule_reaches_every_request(cluster, monkeypatch, rule):
-    def refuse(operation, limits):
+    def refuse(operation, limits=None):
         if operation.key == KEY:
             raise Status(errors.INVALID_ARGUMENT, REFUSAL)
 
     monkeypatch.setattr(validation, rule, refuse)
+    if hasattr(reads, rule):
+        monkeypatch.setattr(reads, rule, refuse)
     client, opener = (
         cluster.client(timeout=BOUND_S),
         urllib.request.build_opener(urllib.request.ProxyHandler({})),

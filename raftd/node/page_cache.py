@@ -1,0 +1,99 @@
+"""Tells whether the pages in use are in the page cache, so that the event loop can read the tables.
+
+LMDB is read through a memory map, where a page that is not cached blocks its thread until the disk delivers.
+The size of the database does not predict that: a small one is cold after a reboot, and a large one may be
+used only in part. So this goes by the major page faults of the process. Each one leaves the tables to the
+workers for a while, and if they meet more, it stays so.
+"""
+
+import math
+import resource
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from raftd.shared import budgets
+from raftd.shared.limits import MIB
+from raftd.shared.log import get_logger
+from raftd.store.limits import DATABASES_PER_MEMORY
+
+log = get_logger()
+
+COLD_S_PER_FAULT: Final = 0.02
+"""A cloud's volume serves a fault in about 1 ms, so the event loop waits for at most 5 % of its time."""
+COLD_S_MAX: Final = 2.0
+WARM_UP_CHUNK_BYTES: Final = MIB
+WARM_UP_BYTES_PER_S: Final = 32 * MIB
+"""A quarter of what the cheapest volumes deliver, which leaves room for the log."""
+REMEDY_INTERVAL_S: Final = 600.0
+"""The shortest time between two warm-ups, or two warnings."""
+
+
+def major_faults() -> int:
+    """Return how often a thread of this process has waited for the disk on a memory access."""
+    return resource.getrusage(resource.RUSAGE_SELF).ru_majflt
+
+
+class PageCache:
+    """For the Trio thread."""
+
+    def __init__(self, path: Path, size_bytes: Callable[[], int]) -> None:
+        """`path` is the database's file, and `size_bytes` returns how much of it is used."""
+        self.is_warm = True
+        """As of the last `check`."""
+        self._path = path
+        self._size_bytes = size_bytes
+        self._faults = major_faults()
+        self._cold_until = self._remedy_at = -math.inf
+        # After a reboot, loading the program has caused faults already.
+        self._is_warm_up_due = self._faults > 0
+        self._is_thrashing = False
+
+    def check(self) -> bool:
+        """Look for new page faults, which takes about 2 µs, and return `is_warm`."""
+        faults = major_faults()
+        if faults == self._faults and self.is_warm:
+            return True
+        now = trio.current_time()
+        cold_s = max(0.0, self._cold_until - now) + (faults - self._faults) * COLD_S_PER_FAULT
+        self._faults, self._cold_until = faults, now + min(cold_s, COLD_S_MAX)
+        self._is_thrashing = cold_s >= COLD_S_MAX
+        self.is_warm = not cold_s
+        return self.is_warm
+
+    def remedy(self, nursery: trio.Nursery) -> None:
+        """After many faults, read the database into the cache in the background, or warn that it does not
+        fit."""
+        if not (self._is_thrashing or self._is_warm_up_due) or trio.current_time() < self._remedy_at:
+            return
+        size_bytes, memory_bytes = self._size_bytes(), budgets.limit_bytes()
+        fits = size_bytes * DATABASES_PER_MEMORY < memory_bytes
+        if self._is_thrashing:
+            self._remedy_at = trio.current_time() + REMEDY_INTERVAL_S
+            if not fits:
+                log.warning(
+                    "the database is being read from the disk, which slows requests down",
+                    size_mib=size_bytes // MIB,
+                    memory_mib=memory_bytes // MIB,
+                    remedy="if this lasts, add memory, or compact and defragment",
+                )
+        self._is_thrashing = self._is_warm_up_due = False
+        if fits and size_bytes > WARM_UP_CHUNK_BYTES:
+            nursery.start_soon(self._warm_up, size_bytes)
+
+    async def _warm_up(self, size_bytes: int) -> None:
+        self._remedy_at = math.inf
+        limiter = trio.CapacityLimiter(1)
+        with suppress(OSError):  # whoever needs that page will report it
+            for offset in range(0, size_bytes, WARM_UP_CHUNK_BYTES):
+                await trio.to_thread.run_sync(self._read, offset, limiter=limiter, abandon_on_cancel=True)
+                await trio.sleep(WARM_UP_CHUNK_BYTES / WARM_UP_BYTES_PER_S)
+        self._remedy_at = trio.current_time() + REMEDY_INTERVAL_S
+
+    def _read(self, offset: int) -> None:
+        with self._path.open("rb", buffering=0) as file:
+            file.seek(offset)
+            file.read(WARM_UP_CHUNK_BYTES)
