@@ -11,7 +11,7 @@ from raftd.node.health import Ailment
 from raftd.peers import links
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.metadata import RELAY_COMMANDS
+from raftd.shared.metadata import MIN_REVISION, RELAY_COMMANDS
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.driver import SESSION_STREAM
 from raftd.shared.session.messages import Kind
@@ -20,6 +20,7 @@ from raftd.shared.session.session import Session
 from raftd.shared.tasks.future import result_of
 from raftd.shared.transport.client import path_probe
 from tests.support.http import get
+from tests.support.methods import KV
 from tests.support.nodes.serving import serving
 from tests.support.waiting import BOUND_S
 
@@ -79,4 +80,7 @@ async def test_a_follower_relays_a_session_with_its_own_header(tmp_path):
             nursery.cancel_scope.cancel()
         header = rpc_pb2.PutResponse.FromString(result.body).header
         assert (result.code, header.member_id, header.revision) == (errors.OK, follower.node.node_id, 3)
-        assert await follower.get(b"k", serializable=True) == b"v"
+        # The client of a session names the revision that it has seen, which may not be applied yet.
+        read = rpc_pb2.RangeRequest(key=b"k", serializable=True)
+        reply = await follower.channel.unary(KV["Range"], read, timeout=BOUND_S, metadata={MIN_REVISION: "3"})
+        assert reply.kvs[0].value == b"v"
