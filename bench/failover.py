@@ -150,6 +150,8 @@ def _of_running_cluster(flags: dict[str, Any]) -> tuple[dict[str, Any], str | No
     """Return the document, and why the run has ended early, if it has failed."""
     if directory := flags["setup_directory"]:
         refuse("does not go with --dir, which takes the client machine's settings", *SERVER_PARAMETERS)
+        if flags["observe"]:
+            refuse("does not go with --observe, which harms nothing; give one of them", "wanted")
         faults = faults_over_ssh(flags["wanted"] if given("wanted") else None)
         passed = passed_on(flags, "protocol", "rate", "timeout_s", *([] if faults else ["trials"]))
         trials = flags["trials"] or config.OVER_SSH_TRIALS

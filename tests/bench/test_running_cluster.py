@@ -51,6 +51,7 @@ def test_the_cluster_is_found_as_clientctl_finds_it(tmp_path, monkeypatch):
     ("line", "words"),
     [
         ("failover --observe --fault kill", "--fault needs --dir"),
+        ("failover --observe --dir . --fault kill --yes", "--fault does not go with --observe"),
         ("failover --endpoints 127.0.0.1:1 --nodes 5", "--nodes is for a cluster that bench starts"),
         ("failover --dir . --fault partition", "only works on a cluster of its own"),
         ("failover --dir . --fault kill", "cluster.toml does not exist"),
