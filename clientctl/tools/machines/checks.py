@@ -105,6 +105,14 @@ def unfitness(machine: Machine, facts: Facts, *, needs_python: bool) -> Iterator
         yield Problem(name, problem, "delete files, or enlarge the volume")
 
 
+def shared_destinations(machines: Sequence[Machine]) -> Iterator[Problem]:
+    """Yield a problem for each machine whose SSH destination is another's too: one would get both folders."""
+    for machine in (machine for machine in machines if machine.ssh):
+        if others := [it.name for it in machines if it.ssh == machine.ssh and it != machine]:
+            problem = f"it shares the SSH address {machine.ssh} with {', '.join(others)}"
+            yield Problem(machine.name, problem, "give each its own with `clientctl setup --ssh NAME=HOST`")
+
+
 def _skew_s(asked_at: float, theirs: float, answered_at: float) -> float:
     """Return how far a machine's clock is certainly ahead of ours; negative if it is behind."""
     return max(0.0, theirs - answered_at) + min(0.0, theirs - asked_at)

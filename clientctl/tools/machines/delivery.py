@@ -14,7 +14,7 @@ from clientctl.connection.administration import Administration
 from clientctl.tools.certificates.authority import CertificatesRefused
 from clientctl.tools.certificates.issuing import OPERATOR
 from clientctl.tools.machines import installer, remote, renewal
-from clientctl.tools.machines.checks import Inspection, inspect
+from clientctl.tools.machines.checks import Inspection, inspect, shared_destinations
 from clientctl.tools.machines.configuration import peer_url, proxy_url
 from clientctl.tools.machines.description import Machine
 from clientctl.tools.machines.host import Refused, read_text
@@ -139,6 +139,7 @@ class Delivery:
         )
         for name, reason in found.unreachable.items():
             self._outcomes[name].error = reason
+        self._record(shared_destinations(self._description.machines), found)
         self._record(found.problems, found)
         self._record(installation.problems(), Inspection())
         retiring = {machine.name for machine in self._folders.retiring()}

@@ -44,6 +44,17 @@ def restore(copy, directory):
     copy.rename(directory)
 
 
+@pytest.mark.parametrize("name", ["app", "p1", "n2"])
+@pytest.mark.slow
+def test_two_machines_with_one_ssh_address_change_nothing(made, tmp_path, deliver, name):
+    assert run(["setup", f"--dir={made}", f"--ssh={name}=root@10.0.0.1"]) == 0
+    status, said = deliver()
+    assert not list(tmp_path.glob("root@*"))
+    assert status == 3
+    assert f"FAILED: it shares the SSH address root@10.0.0.1 with {name}" in said["n1"]
+    assert "FAILED: it shares the SSH address root@10.0.0.1 with n1" in said[name]
+
+
 @pytest.mark.parametrize("later", [[], ["dave"]])
 @pytest.mark.slow
 def test_an_older_directory_recovers_the_servers_revocations(made, tmp_path, deliver, later):
