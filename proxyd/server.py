@@ -118,19 +118,7 @@ async def _serve(
             host, _, _ = configuration.listen_addr.rpartition(":")
             log.info("serving", clients=f"{host}:{port}", endpoints=",".join(configuration.endpoints))
             if configuration.listen_http_addr:
-                http_port = await serving.start(
-                    partial(
-                        serve_http,
-                        admission=proxy.admission,
-                        admits=security.plaintext_clients.admits_address,
-                    ),
-                    gateway,
-                    configuration.listen_http_addr,
-                    process.shutdown_requested.wait,
-                    SHUTDOWN_STREAMS_S,
-                )
-                host, _, _ = configuration.listen_http_addr.rpartition(":")
-                log.info("serving JSON", clients=f"http://{host}:{http_port}")
+                await _serve_json(serving, configuration.listen_http_addr, gateway, proxy, security, process)
             if urls := configuration.listen_metrics_urls:
                 log.info("serving metrics", on=await nursery.start(monitoring.serve, urls, security.clients))
             nursery.start_soon(monitoring.watch_lag)
@@ -149,6 +137,21 @@ async def _serve(
             await users.close()
         nursery.cancel_scope.cancel()
     return int(port), proxy.endpoints.successor
+
+
+async def _serve_json(
+    serving: trio.Nursery,
+    address: str,
+    gateway: Gateway,
+    proxy: Proxy,
+    security: Security,
+    process: daemon.Daemon,
+) -> None:
+    """Start to serve the JSON API on a port of its own."""
+    bind = partial(serve_http, admission=proxy.admission, admits=security.plaintext_clients.admits_address)
+    port = await serving.start(bind, gateway, address, process.shutdown_requested.wait, SHUTDOWN_STREAMS_S)
+    host, _, _ = address.rpartition(":")
+    structlog.get_logger().info("serving JSON", clients=f"http://{host}:{port}")
 
 
 async def _end_streams(users: UserProxies, successor: Successor | None) -> None:

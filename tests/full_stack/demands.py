@@ -67,7 +67,7 @@ class DemandingClient(LongLeaseClient):
 
     @means("puts {key}, and reads it while the other nodes are frozen for {seconds} s", feature=SCRIPTED)
     async def outlast_quorum(self, key: str, seconds: float) -> None:
-        """Only the node in the client's name goes on. A proxy has none, so n1 does."""
+        """Only the node in the client's name keeps running. A proxy has none, so n1 does."""
         first = self.name.partition("-at-")[2]
         survivor = first if first in self.cluster.nodes else "n1"
         written = await self.put(key)
