@@ -85,7 +85,10 @@ class _Run:
         if not output.startswith("{"):
             raise Refused(f"bench has failed on {client.name}; if it is older than this one, upgrade it")
         if order.faults:
-            self._until_spare_member()
+            try:
+                self._until_spare_member()
+            except Blocked as blocked:  # the report matters all the more
+                _say(f"After the last fault, {blocked}; run `clientctl doctor`.")
         document: dict[str, Any] = json.loads(output)
         return document
 

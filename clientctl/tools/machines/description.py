@@ -47,6 +47,7 @@ _TEMPLATE: Final = """\
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
 _HOST_NAME: Final = re.compile(r"(?![\d.]+$)[A-Za-z0-9][A-Za-z0-9.-]{0,252}")
+_PORT_MAX: Final = 65535
 _WITH_PORT: Final = re.compile(r"([^:]+|.*\[.+\]):\d+")
 _RESERVED: Final = re.compile(r"clientctl|proxyd(-.*)?")
 """Names that would collide with another file in /etc/raftd."""
@@ -292,6 +293,12 @@ def _checked(description: Description) -> Description:
             raise CertificatesRefused(f"{host!r} is neither an IP address nor a host name (without port)")
         if not re.fullmatch(r"[!-~]*", machine.ssh):
             raise CertificatesRefused(f"{machine.ssh!r} is no SSH destination; write USER@HOST")
+        if _WITH_PORT.fullmatch(machine.ssh.removeprefix("ssh://")):
+            port = machine.ssh.rpartition(":")[2]
+            if not 0 < int(port) <= _PORT_MAX:
+                raise CertificatesRefused(
+                    f"{machine.ssh!r} has no valid port; give one from 1 to {_PORT_MAX}"
+                )
         # Each would overwrite the other's certificates in /etc/raftd/tls.
         if (other := seen.setdefault(canonical(host), machine.name)) != machine.name:
             raise CertificatesRefused(

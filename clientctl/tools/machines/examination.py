@@ -62,6 +62,12 @@ def examine_this_machine() -> Iterator[Problem]:
 def _of_machines(
     description: Description, certificates: CertificateDirectory, found: Inspection
 ) -> Iterator[Problem]:
+    servers = {it.name for it in description.machines if it.ssh and it.role is not Role.CLIENT}
+    if servers and servers <= found.unreachable.keys():
+        problem = (
+            "has no server that SSH reaches; if its ports are closed to this computer, it only seems down"
+        )
+        yield Problem("cluster", problem, "correct SSH before you act on any other line")
     for name, reason in sorted(found.unreachable.items()):
         yield Problem(name, f"cannot be checked by SSH ({reason})", "correct that, or deliveries fail too")
     yield from found.problems

@@ -346,7 +346,9 @@ def test_the_ssh_destination_is_recorded(made, flags, destination):
         assert (made / "n1/ssh-destination").read_text() == f"{destination}\n"
 
 
-@pytest.mark.parametrize("flag", ["--ssh=n9=host", "--renew-on=n9", "--ssh-user=two words"])
+@pytest.mark.parametrize(
+    "flag", ["--ssh=n9=host", "--ssh=n1=host:99999", "--renew-on=n9", "--ssh-user=two words"]
+)
 def test_a_wrong_ssh_setting_changes_nothing(made, flag):
     before = (made / "cluster.toml").read_text()
     assert run(["setup", f"--dir={made}", flag]) == 3
