@@ -103,6 +103,8 @@ class Generator:
         """Dispatch a free client whenever an operation falls due. Clients that are running late continue on
         their own."""
         while self._measured < self._limit and (due := self._due(self._slot)) < self.end:
+            if self.space_limit_reached:  # even the puts that are overdue stay unsent
+                return
             if due > trio.current_time():
                 await trio.sleep_until(due)
             elif self._free and self._may_send():

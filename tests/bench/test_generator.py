@@ -245,3 +245,13 @@ async def test_a_client_that_finishes_while_others_start_continues(
             await generator.run(trio.Event())
         nursery.cancel_scope.cancel()
     assert len(generator.recorder.recording.ended) > 700
+
+
+@pytest.mark.parametrize("rate", [None, 1000.0])
+@pytest.mark.parametrize("late_s", [0.0, 1.0])
+@pytest.mark.parametrize("clients", [1, 200])
+async def test_no_put_follows_the_last_for_which_there_is_space(autojump_clock, rate, late_s, clients):
+    server = SlowServer(0.01)
+    await trio.sleep(late_s)
+    await measure(server, clients=clients, rate=rate, seconds=10.0, warmup_s=0.0, writes_max=40)
+    assert len(server.keys) == 40
