@@ -189,7 +189,10 @@ async def test_a_server_that_is_not_for_clients_is_not_taken_for_an_etcd(protoco
         status, _, complaint = await bench("put", "--endpoints", endpoint, "--protocol", protocol)
         nursery.cancel_scope.cancel()
     assert status == 1
-    assert complaint == f"Error: {endpoint} does not serve clients (a peer address?)\n"
+    assert complaint.splitlines() == [
+        f"Loading {endpoint} in plaintext, below bench/",
+        f"Error: {endpoint} does not serve clients (a peer address?)",
+    ]
 
 
 @pytest.mark.processes
@@ -209,7 +212,7 @@ async def test_an_endpoint_that_does_not_serve_is_named_and_the_run_done_without
 async def test_a_missing_server_is_reported_in_one_line(protocol: str) -> None:
     status, output, complaint = await bench("put", "--endpoints", "127.0.0.1:1", "--protocol", protocol)
     assert (status, output) == (1, "")
-    assert len(complaint.splitlines()) == 1
+    assert [line.split()[0] for line in complaint.splitlines()] == ["Loading", "Error:"]
     assert "no raftd, proxyd or etcd server at 127.0.0.1:1" in complaint
 
 
