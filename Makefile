@@ -103,8 +103,9 @@ test-processes: $(READY)
 	@$(INSTALL_PROGRAMS)
 	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(PYTEST) --numprocesses auto -m '$(PROCESS_TESTS)' $(ARGS)
 
+# The tests on machines take longest and mostly wait, so they start first, and `make -j2` runs the others beside them.
 test-all:
-	@$(MAKE) --no-print-directory --keep-going test test-slow test-oldest test-pythons test-processes ON_DEMAND=yes MYPYC_OPT_LEVEL=
+	@$(MAKE) --no-print-directory --keep-going test-processes test test-slow test-oldest test-pythons ON_DEMAND=yes MYPYC_OPT_LEVEL=
 
 test-machines: $(READY)
 	@echo 'make test-machines: the guides, the package and the EC2 stack on machines with a real systemd'

@@ -91,7 +91,9 @@ def check_advice(site, diagnosis):
     assert printed[-1].returncode
     assert "All is well" not in printed[-1].stdout
     runbook = (DOCS / "runbook.md").read_text().replace(" --no-pager", "")
-    for command in re.findall(r"`(.+?)`", printed[-1].stdout):
+    # `doctor` also quotes the last line of a node that has exited, whose commands have placeholders.
+    advice = re.sub(r" has failed: .*\. Remedy: ", ". Remedy: ", printed[-1].stdout)
+    for command in re.findall(r"`(.+?)`", advice):
         assert re.sub(r"'?raftd@(n\d|\*)'?", "raftd@$NODE", command) in runbook.replace(
             "raftd@n1", "raftd@$NODE"
         )
