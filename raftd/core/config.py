@@ -28,8 +28,11 @@ class RaftConfig:
     """Each wait is randomized in [T, 2T). T is also the time after which a leader without a majority steps
     down (CheckQuorum), a sync is overdue, and a leadership transfer is aborted."""
     hung_sync_timeouts: int = 4
-    """A leader's sync counts as hung after this many election timeouts, if a majority has got ahead
-    meanwhile."""
+    """A sync counts as hung after this many election timeouts. A leader then steps down, if a majority has
+    got ahead of it. Until then it has that majority commit its entries, so waiting costs clients nothing."""
+    slow_quorum_factor: int = 3
+    """While the majority itself is slow to commit, a sync counts as hung only after this many times as
+    long."""
     fast_election_ticks: tuple[int, int] = (1, 8)
     """The range of the wait before a PreVote after the leader's stream broke, and before the first retry of a
     split vote."""

@@ -472,7 +472,7 @@ class Leader:
         """Return the reason why this node must step down now, or None."""
         if not self.has_quorum_contact():
             return "no contact with a majority"
-        if self._replica.is_sync_overdue() and self._is_overtaken():
+        if self._is_overtaken():
             return "the own disk is behind a majority"
         if self.transfer is not None and self._replica.now >= self.transfer.deadline:
             self.transfer = None
@@ -496,17 +496,12 @@ class Leader:
         return self._replica.now - progress.last_contact < self._replica.config.election_timeout_ticks
 
     def _is_overtaken(self) -> bool:
-        """True if a majority without this node is making progress on disk while this node's sync is overdue.
-
-        Acknowledged entries beyond the current sync prove it: the others started writing them later and have
-        finished. Entries within the current sync prove less, because the others may have started earlier and
-        all disks may be slow, so they count only once the sync is hung.
-        """
-        replica, config = self._replica, self._replica.config
-        hung_ticks = config.hung_sync_timeouts * config.election_timeout_ticks
-        is_hung = replica.sync_age_ticks() >= hung_ticks
-        reached = replica.log.durable_index if is_hung else replica.syncing_index
-        ahead = sum(progress.match_index > reached for progress in self._voters)
+        """True if this node's sync is hung, while a majority of the others has entries that it lacks on
+        disk."""
+        replica = self._replica
+        if replica.sync_age_ticks() < replica.hung_sync_ticks():
+            return False
+        ahead = sum(progress.match_index > replica.log.durable_index for progress in self._voters)
         return ahead >= majority(len(replica.voters))
 
     def _commit_notice_tick(self, progress: Progress) -> int:

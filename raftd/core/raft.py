@@ -192,9 +192,17 @@ class Raft:
         had their chance. It cannot abstain, because it may have the only log that can win."""
         self._is_sick = is_sick
 
-    def is_sync_overdue(self) -> bool:
-        """True if the log's sync in progress has lasted an election timeout."""
-        return self._replica.is_sync_overdue()
+    def set_quorum_slow(self, is_slow: bool) -> None:
+        """Declare whether the majority has lately been slow to commit. If so, this node's disk gets more
+        time."""
+        self._replica.is_quorum_slow = is_slow
+
+    def is_sync_slow(self) -> bool:
+        """True if the log's sync in progress has lasted an election timeout, or longer while the majority is
+        slow too."""
+        replica, config = self._replica, self._replica.config
+        timeouts = config.hung_sync_timeouts if replica.is_quorum_slow else 1
+        return replica.sync_age_ticks() >= timeouts * config.election_timeout_ticks
 
     def is_awaiting_own_disk(self) -> bool:
         """True if the completion of this node's own write could have an immediate effect."""

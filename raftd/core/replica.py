@@ -55,6 +55,7 @@ class Replica:
         "hard_state",
         "ignored",
         "is_awaited",
+        "is_quorum_slow",
         "known_logs",
         "last_sync_ticks",
         "log",
@@ -66,7 +67,6 @@ class Replica:
         "random",
         "reads",
         "snapshot_from",
-        "syncing_index",
         "writing_hard_state",
     )
 
@@ -91,8 +91,8 @@ class Replica:
         self._sync_started_tick = 0
         self.last_sync_ticks = 0
         """How long the last completed sync took."""
-        self.syncing_index = 0
-        """The last entry of the sync in progress, if there is one."""
+        self.is_quorum_slow = False
+        """True if the majority has lately been slow to commit, so that a long sync is no sign of a fault."""
         self._messages: list[Envelope] = []
         self._messages_after_write: list[Envelope] = []
         self.reads: list[ReadState] = []
@@ -226,7 +226,6 @@ class Replica:
     def _begin_sync(self) -> None:
         """Start timing the next sync, which covers all writes requested so far (group commit)."""
         self._sync_started_tick = self.now
-        self.syncing_index = self.log.writing_index
 
     def sync_age_ticks(self) -> int:
         """Return how long the sync in progress has lasted; 0 if there is none."""
@@ -235,3 +234,9 @@ class Replica:
     def is_sync_overdue(self) -> bool:
         """True if the sync in progress has lasted an election timeout, so the disk may be hung."""
         return self.sync_age_ticks() >= self.config.election_timeout_ticks
+
+    def hung_sync_ticks(self) -> int:
+        """Return the age at which a sync counts as hung."""
+        config = self.config
+        factor = config.slow_quorum_factor if self.is_quorum_slow else 1
+        return factor * config.hung_sync_timeouts * config.election_timeout_ticks

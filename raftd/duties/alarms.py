@@ -156,6 +156,7 @@ class Alarms:
             self._others_corrupt = {member: until for member in reply.corrupt if member != own_id}
             self._others_cluster_wide = {}
             self._node.health.note_leaders_view(reply.healthy, dict(reply.ailments))
+            self._node.health.note_slow_quorum(config.ALARM_TTL_S if reply.is_quorum_slow else 0.0)
 
     def _own_alarms(self) -> peer_pb2.AlarmRequest:
         return peer_pb2.AlarmRequest(
@@ -203,6 +204,7 @@ class Alarms:
             corrupt=self.corrupt(),
             healthy=health.healthy_voters(),
             ailments=health.ailments(),
+            is_quorum_slow=health.is_quorum_slow,
         )
 
     async def judge(self, member: int, verdict: peer_pb2.Verdict.ValueType, deadline: float) -> None:

@@ -23,11 +23,17 @@ from raftd.store import FlushJob
 log = get_logger()
 
 SYNC_SAMPLES: Final = 12
-OVERDUE_SAMPLES: Final = 4
-"""The disk is slow once this many of the last `SYNC_SAMPLES` have found a sync of the log that had lasted an
-election timeout, and until none has."""
+SLOW_SAMPLES: Final = 4
+"""The disk is slow once this many of the last `SYNC_SAMPLES` have found a slow sync of the log, and until
+none has."""
+SLOW_QUORUM_S: Final = 5.0
+"""The majority counts as slow for this long after an entry has stayed uncommitted from one sample to the
+next. Disks that are all at their limit stall in turns, so one that stalls meanwhile is no worse than the
+others."""
 STUCK_FLUSH_SAMPLES: Final = 12
-"""A flush that somebody waits for is stuck once it has made no progress for this many samples."""
+"""A flush that somebody waits for is stuck once it has made no progress for this many samples, or for
+`SLOW_QUORUM_FLUSH_SAMPLES` while the majority is slow."""
+SLOW_QUORUM_FLUSH_SAMPLES: Final = 40
 GRACE_S: Final = 2 * CHECK_S
 """A sick member waits this long before it stands aside, to learn whether the others share its ailment."""
 GRACE_CHECKS: Final = 20
@@ -39,8 +45,11 @@ class HealthCheck:
         self._paths = paths
         self._alarms = alarms
         self._priority = priority
-        self._overdue_syncs: deque[bool] = deque(maxlen=SYNC_SAMPLES)
+        self._slow_syncs: deque[bool] = deque(maxlen=SYNC_SAMPLES)
         self._is_disk_slow = False
+        self._is_quorum_slow = False
+        self._proposed = (0, 0)
+        """On the leader: its term and its last index at the last sample."""
         self._flush_progress: tuple[FlushJob, int] | None = None
         self._stuck_samples = 0
 
@@ -54,15 +63,28 @@ class HealthCheck:
         node = self._node
         while True:
             await trio.sleep(SAMPLE_S)
+            self._sample_quorum()
             node.health.note(Ailment.WRONG_DATA, node.has_wrong_data)
             node.health.note(Ailment.SLOW_DISK, self._sample_disk())
             node.health.note(Ailment.STUCK_FLUSH, self._sample_flush())
             node.health.note(Ailment.FAILING_DUTY, has_broken_task())
 
+    def _sample_quorum(self) -> None:
+        node = self._node
+        if node.is_leader:
+            status, (term, index) = node.raft_status(), self._proposed
+            if status.term == term and status.commit_index < index:
+                node.health.note_slow_quorum(SLOW_QUORUM_S)
+            self._proposed = status.term, status.last_index
+        if node.health.is_quorum_slow and not self._is_quorum_slow:
+            self._slow_syncs.clear()  # the others have been slow meanwhile, too
+        self._is_quorum_slow = node.health.is_quorum_slow
+        node.raft.set_quorum_slow(self._is_quorum_slow)
+
     def _sample_disk(self) -> bool:
         """Return True if the disk is slow."""
-        self._overdue_syncs.append(self._node.is_sync_overdue())
-        self._is_disk_slow = sum(self._overdue_syncs) >= (1 if self._is_disk_slow else OVERDUE_SAMPLES)
+        self._slow_syncs.append(self._node.raft.is_sync_slow())
+        self._is_disk_slow = sum(self._slow_syncs) >= (1 if self._is_disk_slow else SLOW_SAMPLES)
         return self._is_disk_slow
 
     def _sample_flush(self) -> bool:
@@ -71,7 +93,9 @@ class HealthCheck:
         self._flush_progress = (flush, flush.steps) if flush is not None and flush.is_urgent else None
         is_unchanged = before is not None and before == self._flush_progress
         self._stuck_samples = self._stuck_samples + 1 if is_unchanged else 0
-        return self._stuck_samples >= STUCK_FLUSH_SAMPLES
+        return self._stuck_samples >= (
+            SLOW_QUORUM_FLUSH_SAMPLES if self._is_quorum_slow else STUCK_FLUSH_SAMPLES
+        )
 
     async def _stand_aside_when_sick(self) -> None:
         node, health = self._node, self._node.health

@@ -44,6 +44,7 @@ class Health:
         self._healthy = list(raft.voters)
         self._healthy_until = -math.inf
         """The healthy voters as a leader last saw them, and until when that counts."""
+        self._slow_quorum_until = -math.inf
 
     def start(self) -> None:
         """Presume the others healthy until a leader has answered. Otherwise a member that keeps restarting on
@@ -76,6 +77,15 @@ class Health:
         until = awake_time() + config.ALARM_TTL_S
         self._healthy, self._healthy_until = list(healthy), until
         self._others = {member: (ailment, until) for member, ailment in ailments.items()}
+
+    def note_slow_quorum(self, duration_s: float) -> None:
+        """Take the majority to be slow to commit for this long from now. The leader observes that, and
+        followers learn it from the leader."""
+        self._slow_quorum_until = awake_time() + duration_s
+
+    @property
+    def is_quorum_slow(self) -> bool:
+        return awake_time() < self._slow_quorum_until
 
     def ailments(self) -> dict[int, str]:
         """Return the ailment of each member that is known to be sick."""

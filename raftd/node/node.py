@@ -403,10 +403,6 @@ class Node:
         """The kinds of message so far which prove that some member is wrong, but not which."""
         return self.raft.contradictions
 
-    def is_sync_overdue(self) -> bool:
-        """True if the log's sync in progress has lasted an election timeout."""
-        return self.raft.is_sync_overdue()
-
     def raft_status(self) -> RaftStatus:
         """Return a snapshot of Raft's state, with each follower's progress if this node leads."""
         return self.raft.status()

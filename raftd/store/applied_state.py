@@ -11,7 +11,7 @@ sync. As in an LSM tree, the two are decoupled:
 No client waits for a flush. A majority already has the entries in its logs, so a put waits for one sync, not
 two. (The core ensures that a single node does not commit before its own log is synced.) Under heavy load,
 flushing rarely means that a page touched by many puts is copied and written once. Under light load, small
-flushes keep the tail latency low.
+flushes keep the tail latency low, and so they do on a slow disk (`raftd.store.files.pacing`).
 
 This module has no thread and no clock. `raftd.node.applier` drives it, from one thread at a time.
 """
@@ -45,6 +45,7 @@ class AppliedState:
     memtables fill up meanwhile, the caller applies nothing until it has ended (`is_stalled`)."""
 
     def __init__(self, store: Store) -> None:
+        self._store = store
         self.tables = store.begin_write()
         self.tables.hand_over = self._add_frozen
         self.flush: FlushJob | None = None
@@ -100,7 +101,8 @@ class AppliedState:
         if self._flush_at == math.inf:
             self._dirty_since = now
             self._flush_at = now + FLUSH_DELAY_MS / 1000 * random.uniform(FLUSH_MIN_DELAY_FRACTION, 1)
-        if is_urgent or now >= self._flush_at or self._is_light_flush_due(now) or self._are_reads_slowed():
+        is_due = now >= self._flush_at or self._entry_bytes >= self._store.paced_flush_bytes
+        if is_urgent or is_due or self._is_light_flush_due(now) or self._are_reads_slowed():
             self.flush = self._freeze(is_urgent=is_urgent)
         return self.flush
 
@@ -142,7 +144,7 @@ class AppliedState:
     def _freeze(self, *, is_urgent: bool) -> FlushJob:
         self._add_frozen(self.tables.freeze())
         self.tables.begin_entry()
-        job = FlushJob(self._frozen, self._applied_index, is_urgent)
+        job = FlushJob(self._frozen, self._applied_index, is_urgent, self._entry_bytes)
         self.flushing_rows, self._frozen = self._frozen_rows, []
         self._frozen_rows = self._entry_bytes = self._background_rows = 0
         self._is_dirty, self._flush_at = False, math.inf

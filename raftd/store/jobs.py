@@ -24,6 +24,8 @@ class FlushJob:
     applied_index: int
     is_urgent: bool = False
     """True once somebody waits for this flush. Until then it yields to the event loop."""
+    entry_bytes: int = 0
+    """The size of the entries that have made these changes."""
     blocks_applying: threading.Event = field(default_factory=threading.Event)
     """Set once no further entry can be applied without this flush."""
     steps: int = 0

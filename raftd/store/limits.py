@@ -30,6 +30,15 @@ MAX_JOURNAL_BYTES: Final = 8 << 20
 """At this journal size, the write itself waits for that commit. The core keeps more of the log in memory than
 this, so it never asks the database for entries that are only in the journal."""
 
+UNJOURNALED_BYTES: Final = 256 << 10
+"""A write of this many bytes of entries is committed to LMDB at once. That takes a second sync, but the
+journal would have the disk write all of it twice."""
+
+COMMIT_TARGET_S: Final = 0.1
+MIN_PACED_BYTES: Final = 512 << 10
+"""After a commit of the log or a flush that took longer than this target, a third of the default election
+timeout, the next ones are smaller, down to this minimum."""
+
 JOURNAL_COMMIT_DELAY_S: Final = 5.0
 """The log's LMDB transaction is committed after this time at the latest, and on a full disk tried again as
 often. Until then, or until the next start, a corrupt last record could be mistaken for a torn write."""

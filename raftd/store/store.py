@@ -9,7 +9,7 @@ Every call blocks, so use a worker thread.
 
 import os
 import secrets
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -35,6 +35,7 @@ from raftd.store.files.directory import (
 from raftd.store.files.disk_usage import Space
 from raftd.store.files.environment import LOG, META, Environment
 from raftd.store.files.fence import FenceMark, runtime_directory
+from raftd.store.files.pacing import Pacing
 from raftd.store.files.pinned_directory import PinnedDirectory
 from raftd.store.files.storage_errors import StorageErrors
 from raftd.store.limits import (
@@ -44,6 +45,7 @@ from raftd.store.limits import (
     MAP_SIZE_BYTES,
     MAP_USED_SHARE,
     MAX_UNFLUSHED_BYTES,
+    UNJOURNALED_BYTES,
 )
 from raftd.store.log.entries import (
     POSITION_KEY,
@@ -135,6 +137,7 @@ class Store:
         self.state = empty_state(0, data.tables)
         self.trimming = Trimming(kept_entries)
         self.max_unflushed_bytes = min(max_unflushed_bytes, MAX_UNFLUSHED_BYTES)
+        self._flush_pacing = Pacing(self.max_unflushed_bytes)
         self._blocks: dict[str, Blocks] = {}
         """The row counts of the counted tables; owned by the flush thread."""
         self._lock = lock
@@ -359,10 +362,13 @@ class Store:
             disk_bytes = found.f_blocks * found.f_frsize
             return Space(self.data.used_bytes(), self.data.size_bytes(), self.free_bytes(), disk_bytes)
 
-    def write_log(self, writes: Iterable[tuple[HardState | None, Sequence[Entry]]]) -> None:
+    def write_log(self, writes: Sequence[tuple[HardState | None, Sequence[Entry]]]) -> None:
         """Make terms, votes and entries durable, in order and atomically. Entries replace the log from their
         first index on, but never entries that have been flushed (§5.3)."""
-        with self.storage_errors, self._log_writes.write() as changes:
+        log = self._log_writes
+        size_bytes = sum([len(entry.payload) for _, entries in writes for entry in entries])
+        skips_journal = size_bytes >= UNJOURNALED_BYTES and not log.is_commit_postponed
+        with self.storage_errors, log.write_later() if skips_journal else log.write() as changes:
             for hard_state, entries in writes:
                 if hard_state is not None:
                     changes.put(META, HARD_STATE_KEY, sealed_hard_state(hard_state))
@@ -370,6 +376,8 @@ class Store:
                     assert entries[0].index > self.state.applied_index, (entries[0].index, self.state)
                     append_entries(changes, self.position, entries)
             changes.put(META, POSITION_KEY, self.position.sealed())
+        if skips_journal and not self._commit_or_postpone(log.commit):
+            self.write_log(())  # the journal has its space already, and takes the changes along
 
     @property
     def log_commit_due(self) -> float | None:
@@ -382,14 +390,20 @@ class Store:
         with self.storage_errors:
             if self.log_commit_due is not None:
                 self._trim_log()
+        self._commit_or_postpone(self._log_writes.tidy)
+
+    def _commit_or_postpone(self, commit: Callable[[], None]) -> bool:
+        """Return False if the disk is full, so that the log's changes stay in its open transaction."""
         try:
             with self.storage_errors:
-                self._log_writes.tidy()
+                commit()
         except DiskFull as full:
             if not self._log_writes.is_commit_postponed:
                 get_logger().warning("the disk is full: the log stays in its journal", reason=full.text)
             with self.storage_errors:
                 self._log_writes.postpone_commit()
+            return False
+        return True
 
     def _trim_log(self) -> None:
         last = self.trimming.due(self.position, lambda: self.log.table_bytes(LOG))
@@ -424,9 +438,15 @@ class Store:
             with transaction.cursor(self.data.handles[table]) as cursor:
                 rows.write(cursor, self.state.checksums[table], self._blocks.get(table), pause)
 
-    def flush(self, applied_index: int) -> None:
+    @property
+    def paced_flush_bytes(self) -> float:
+        """The bytes of entries after which a flush should begin, so that it does not hold up the log for
+        long. The log commits more often, and so is the first to find that the disk is slow."""
+        return min(self._flush_pacing.limit_bytes, self._log_writes.pacing.limit_bytes)
+
+    def flush(self, applied_index: int, entry_bytes: int = 0) -> None:
         """Make the written changes durable, together with the applied index. The log must already have all
-        entries up to that index on disk."""
+        entries up to that index on disk. `entry_bytes` is the size of those since the last flush."""
         assert applied_index <= self.position.last_index, (applied_index, self.position)
         self.state.applied_index = applied_index
         transaction = self.data.write_transaction()
@@ -434,7 +454,7 @@ class Store:
             with self._cursors(transaction, table) as (rows, counts):
                 blocks.write(rows, counts)
         self.data.put_meta(transaction, STATE_KEY, self.state.sealed())
-        self.data.commit()
+        self._flush_pacing.note(entry_bytes, self.data.commit())
         self.trimming.flushed_index = applied_index
 
     @contextmanager

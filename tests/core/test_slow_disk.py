@@ -12,37 +12,28 @@ def hung(cluster: Cluster, *node_ids: int) -> None:
         cluster.nodes[node_id].disk.is_held = True
 
 
-def test_a_leader_with_a_hung_disk_steps_down() -> None:
-    """Hazard 18: it kept up its heartbeats, and the cluster stood still for ever. It steps down when a
-    majority has acknowledged entries that came after its sync began, and that sync is as old as the
-    election timeout."""
+@pytest.mark.parametrize("entries", [1, 3])
+@pytest.mark.parametrize(("is_quorum_slow", "timeouts"), [(False, 4), (True, 12)])
+def test_a_leader_with_a_hung_disk_steps_down(entries, is_quorum_slow, timeouts) -> None:
+    """Hazard 18: it kept up its heartbeats, and the cluster stood still for ever. Until it steps down, the
+    others commit its entries."""
     cluster = Cluster(3)
     cluster.elect(1)
+    cluster[1].set_quorum_slow(is_quorum_slow)
     hung(cluster, 1)
-    cluster.put(1, b"a")
-    cluster.tick(ELECTION_TIMEOUT_TICKS - 1)
-    cluster.put(1, b"b")
-    cluster.stabilize()
+    for _ in range(entries):
+        cluster.put(1, b"a")
+        cluster.stabilize()
+    cluster.tick(timeouts * ELECTION_TIMEOUT_TICKS - 1)
     assert cluster.leaders() == [1]
+    assert cluster[1].commit_index == cluster[1].last_index
     cluster.tick(1)
     assert cluster.role(1) is Role.FOLLOWER
     leader = cluster.elect_any()
     assert leader != 1
-    cluster.put(leader, b"c")
+    cluster.put(leader, b"b")
     cluster.stabilize()
-    assert cluster.nodes[leader].committed_payloads() == [b"a", b"b", b"c"]
-
-
-def test_a_leader_whose_lone_entry_hangs_steps_down_later() -> None:
-    """The others hold what its sync is to bring: they may just have begun before it. It gets more time."""
-    cluster = Cluster(3)
-    cluster.elect(1)
-    hung(cluster, 1)
-    cluster.put(1)
-    for _ in range(4):
-        assert cluster.leaders() == [1]
-        cluster.tick(ELECTION_TIMEOUT_TICKS)
-    assert cluster.role(1) is Role.FOLLOWER
+    assert cluster.nodes[leader].committed_payloads() == [b"a"] * entries + [b"b"]
 
 
 def test_it_does_not_come_back_before_its_disk_does() -> None:

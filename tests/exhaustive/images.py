@@ -28,7 +28,7 @@ LEFT_OUT = CONSTANT | TOLD | READS | TWICE
 WAITS = {"deadline", "_lost_elections", "last_sync_ticks"}
 """How long a node that does not lead waits. A search lets any time pass before any step, so this matters only
 to the age of a write in flight."""
-SYNC = {"_sync_started_tick", "syncing_index"}
+SYNC = {"_sync_started_tick"}
 """Without a meaning unless a write is in flight."""
 TICKS = {
     *("deadline", "last_contact", "last_progress_tick", "due_tick"),

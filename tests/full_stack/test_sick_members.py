@@ -36,3 +36,18 @@ def test_all_calls_go_on(tmp_path, ailment, leader):
     (tmp_path / "story").write_text(STORY.format(leader=leader, ailment=AILMENTS[ailment]))
     story = simulate("--replay", tmp_path / "story")
     assert story.count("the longest wait") == 16
+
+
+@pytest.mark.slow
+def test_disks_that_are_all_at_their_limit_make_nobody_sick(tmp_path):
+    """Each in turn stalls for longer than the others, as when it flushes."""
+    steps = ["set proxies 1", "0.0 administrator lets n1 lead", "0.5 plain-at-p1 demands service for 22 s"]
+    for turn in range(6):
+        delays_ms = {node: 600 if node == 1 + turn % 3 else 300 for node in (1, 2, 3)}
+        steps += [f"{1 + 3 * turn} n{it} takes {ms} ms for a sync for 2.99 s" for it, ms in delays_ms.items()]
+    (tmp_path / "story").write_text("\n".join([*steps, "23.0 plain-at-p1 reads a"]))
+    story = simulate("--replay", tmp_path / "story", "--log")
+    during = story.partition("demands service")[2].partition("plain-at-p1 reads a")[0]
+    assert during.count("the longest wait") == 8
+    assert "role changed" not in during
+    assert "is sick" not in during

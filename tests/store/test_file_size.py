@@ -65,7 +65,9 @@ def test_an_older_copy_that_is_shorter_is_refused(tmp_path: Path, directory: Pat
     copy = tmp_path / "copy"
     shutil.copy(directory / file, copy)
     with open_member(directory) as store:
-        write(store, *(entry(index, b"key%d=" % index + b"x" * 3000) for index in range(100, 300)))
+        entries = [entry(index, b"key%d=" % index + b"x" * 3000) for index in range(100, 300)]
+        for first in range(0, len(entries), 50):  # a larger write would skip the journal
+            write(store, *entries[first : first + 50])
     shutil.copy(copy, directory / file)
     with pytest.raises(
         StoreRefused, match=r"it was cut short or replaced|put the whole directory back as it was"

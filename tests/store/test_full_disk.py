@@ -13,6 +13,7 @@ from raftd.shared.errors import RESOURCE_EXHAUSTED, Status
 from raftd.snapshots import compact_copy
 from raftd.store import DiskFull, Fenced, Flushed, Logged, Store, flusher, verify
 from raftd.store.files.directory import SNAPSHOT_PART_FILE
+from raftd.store.limits import UNJOURNALED_BYTES
 from raftd.store.log import journaled_database
 from raftd.store.snapshot import stage_snapshot
 from tests.store.injection import needs_strace, run_injected
@@ -115,6 +116,18 @@ def test_space_runs_out_at_every_point(volume, monkeypatch, step: str, resource:
         assert "no space in data directory" in refusal.text
         assert isinstance(refusal, DiskFull) or refusal.code == RESOURCE_EXHAUSTED
     assert left or (resource, step) in {("inodes", "write"), ("inodes", "recover")}
+
+
+def test_a_large_write_that_finds_no_space_in_the_database_goes_into_the_journal(volume) -> None:
+    directory, entries = volume.path / "data", [put(2), put(3, UNJOURNALED_BYTES), put(4, UNJOURNALED_BYTES)]
+    with open_member(directory) as store:
+        store.maintain_log()
+        volume.leave("blocks", 0)
+        for each in entries:
+            store.write_log([(None, [each])])
+        store.abort_log()
+    volume.free()
+    check(directory, entries)
 
 
 @pytest.fixture

@@ -585,8 +585,11 @@ class AlarmReply(_message.Message):
     CORRUPT_FIELD_NUMBER: _builtins.int
     HEALTHY_FIELD_NUMBER: _builtins.int
     AILMENTS_FIELD_NUMBER: _builtins.int
+    IS_QUORUM_SLOW_FIELD_NUMBER: _builtins.int
     not_leader: _builtins.bool
     """The request had no effect."""
+    is_quorum_slow: _builtins.bool
+    """The majority has lately been slow to commit, so a member's slow disk is no worse than the others'."""
     @_builtins.property
     def raised(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The members whose alarms are raised, as far as the responding node knows."""
@@ -611,10 +614,11 @@ class AlarmReply(_message.Message):
         corrupt: _abc.Iterable[_builtins.int] | None = ...,
         healthy: _abc.Iterable[_builtins.int] | None = ...,
         ailments: _abc.Mapping[_builtins.int, _builtins.str] | None = ...,
+        is_quorum_slow: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ailments", b"ailments", "corrupt", b"corrupt", "healthy", b"healthy", "not_leader", b"not_leader", "raised", b"raised"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ailments", b"ailments", "corrupt", b"corrupt", "healthy", b"healthy", "is_quorum_slow", b"is_quorum_slow", "not_leader", b"not_leader", "raised", b"raised"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -225,16 +225,18 @@ class Environment:
         assert threading.get_ident() == self._writing_thread, "a write transaction left its thread"
         return self._writing
 
-    def commit(self) -> None:
-        """Commit the open write transaction, on the thread that began it."""
-        transaction = self.write_transaction()
+    def commit(self) -> float:
+        """Commit the open write transaction, on the thread that began it. Return how many seconds it took."""
+        transaction, began_s = self.write_transaction(), time.monotonic()
         with self.timed:
             transaction.commit()
+        duration_s = time.monotonic() - began_s
         self._writing = None
         self._file_size.record_length()
         if time.monotonic() >= self._readers_check_due:
             self._readers_check_due = time.monotonic() + HOUSEKEEPING_S
             self.lmdb.reader_check()
+        return duration_s
 
     def check_durable(self) -> None:
         """After an error, check that the page cache shows only what the disk has. Raises OSError if a sync of

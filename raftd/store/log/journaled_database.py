@@ -14,6 +14,7 @@ import msgpack
 from raftd.shared.encoding.msgpack_packer import pack
 from raftd.store.errors import CorruptRecord
 from raftd.store.files.environment import LOG, META, Environment
+from raftd.store.files.pacing import Pacing
 from raftd.store.limits import JOURNAL_BYTES, JOURNAL_COMMIT_DELAY_S, MAX_JOURNAL_BYTES
 from raftd.store.log.journal import Journal
 from raftd.store.meta.records import seal, unseal
@@ -34,6 +35,8 @@ class Changes:
     def __init__(self, environment: Environment, transaction: "lmdb.Transaction[bytes]") -> None:
         self.made: list[tuple[str, bytes, bytes | None]] = []
         """Table, key, and the record or None for a deletion."""
+        self.size_bytes = 0
+        """The size of those records."""
         self._handles = environment.handles
         self._transaction = transaction
 
@@ -44,6 +47,7 @@ class Changes:
         """Store a record. Keys of the table `log` must be put in ascending order."""
         self._transaction.put(key, record, append=table == LOG, db=self._handles[table])
         self.made.append((table, key, record))
+        self.size_bytes += len(record)
 
     def delete(self, table: str, key: bytes) -> bool:
         """Delete a record. Return False if it did not exist."""
@@ -94,8 +98,8 @@ class Writing(Changes):
 
 class JournaledEnvironment:
     """An LMDB environment with a journal. Its transaction belongs to the thread that began it. After an
-    error, only `abort` (on that thread) and `close` may be called, or `postpone_commit` if `tidy` found no
-    space."""
+    error, only `abort` (on that thread) and `close` may be called, or `postpone_commit` if `tidy` or `commit`
+    found no space."""
 
     def __init__(self, environment: Environment, journal: Journal) -> None:
         self._environment = environment
@@ -103,10 +107,12 @@ class JournaledEnvironment:
         self._generation = 0
         self._postponed: list[tuple[str, bytes, bytes | None]] = []
         """Changes that are in the transaction already, and will be journaled with the next record."""
+        self._uncommitted_bytes = 0
         self.commit_due: float | None = None
         """When the next LMDB commit is due (monotonic clock); None if there is nothing to commit."""
         self.is_commit_postponed = False
         """True from a commit that found no space until one succeeds."""
+        self.pacing = Pacing(JOURNAL_BYTES)
 
     def recover(self) -> None:
         """Replay the journal records that the database lacks. Raises `CorruptRecord`."""
@@ -137,8 +143,8 @@ class JournaledEnvironment:
         return Writing(self._environment, self._write_transaction(), self._append, self.abort)
 
     def write_later(self) -> Writing:
-        """Like `write`, but the changes become durable only with the next write; a crash before that undoes
-        them."""
+        """Like `write`, but the changes become durable only with the next write or commit; a crash before
+        that undoes them."""
         return Writing(self._environment, self._write_transaction(), self._postpone, self.abort)
 
     def write_and_commit(self) -> Writing:
@@ -148,9 +154,11 @@ class JournaledEnvironment:
 
     def _postpone(self, changes: Changes) -> None:
         self._postponed += changes.made
+        self._uncommitted_bytes += changes.size_bytes
 
     def _append(self, changes: Changes) -> None:
         made, self._postponed = self._postponed + changes.made, []
+        self._uncommitted_bytes += changes.size_bytes
         with self._environment.timed:
             self._journal.append(pack(made))
         if self._journal.used_bytes >= MAX_JOURNAL_BYTES:
@@ -159,9 +167,9 @@ class JournaledEnvironment:
     def tidy(self) -> None:
         """Commit to LMDB if the journal is large or old enough, and preallocate space for the next
         records."""
+        is_large = self._journal.used_bytes >= min(self.pacing.limit_bytes, JOURNAL_BYTES)
         if self.commit_due is not None and (
-            (self._journal.used_bytes >= JOURNAL_BYTES and not self.is_commit_postponed)
-            or time.monotonic() >= self.commit_due
+            (is_large and not self.is_commit_postponed) or time.monotonic() >= self.commit_due
         ):
             self.commit()
         if self._journal.needs_preallocation():
@@ -207,7 +215,7 @@ class JournaledEnvironment:
         self._journal.begin(self._generation)
 
     def _end(self) -> None:
-        self._environment.commit()
-        self._postponed = []
+        self.pacing.note(self._uncommitted_bytes, self._environment.commit())
+        self._postponed, self._uncommitted_bytes = [], 0
         self.commit_due = None
         self.is_commit_postponed = False
