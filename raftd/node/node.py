@@ -46,7 +46,7 @@ from raftd.shared.limits import RETRY_S
 from raftd.shared.log import get_logger
 from raftd.shared.tasks import containment
 from raftd.shared.tasks.polling import Poller
-from raftd.store import Logged, Recovered, Store, Trimmed, WriteJob, is_fatal_store_error
+from raftd.store import Logged, NeedsWorker, Recovered, Store, Trimmed, WriteJob, is_fatal_store_error
 
 log = get_logger()
 
@@ -131,7 +131,9 @@ class Node:
         self.formats = Formats(lambda: self.policy, lambda: links.payload_format)
         self._contradictions = Contradictions(self.raft, self._log)
         self.policy_replay = PolicyReplay(recovered.entries)
-        self._evaluator = Evaluator(state_machine.limits, ProposedState(self._applied_view), self.policy)
+        self._evaluator = Evaluator(
+            state_machine.limits, ProposedState(self._applied_view, self._attempt_read), self.policy
+        )
         self._clock = TurnClock(raft_config)
         self.quorum = QuorumWatch(raft_config)
         self._writer = WriterLink(start_writer, self._turn_soon)
@@ -584,6 +586,13 @@ class Node:
         """Return the applied state, unless the event loop cannot read it now without blocking."""
         applier = self.applier
         return self.state_machine.view(applier.tables) if applier.is_readable else None
+
+    def _attempt_read(self, rows_max: int, work: Callable[[], None]) -> int | None:
+        try:
+            self.applier.tables.attempt(rows_max, work)
+        except NeedsWorker:
+            return None
+        return self.applier.tables.rows_touched
 
     def _on_applied(self, entry: Entry, applied: Applied) -> None:
         """Tell the rest of the node that an entry has been applied.

@@ -15,7 +15,7 @@ from raftd.core.ready import Role
 from raftd.kv import TABLES, StateMachine
 from raftd.kv.evaluate.evaluator import Evaluator
 from raftd.kv.evaluate.on_leader import COPIED_BYTES_MAX
-from raftd.kv.evaluate.proposed_state import TURN_READ_BYTES_MAX, ProposedState
+from raftd.kv.evaluate.proposed_state import SHORT_RANGE_KEYS_MAX, TURN_READ_BYTES_MAX, ProposedState
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc.store import View
 from raftd.kv.schema.log_entry import (
@@ -34,8 +34,16 @@ from raftd.kv.sessions import RESULTS, SESSIONS, results_in
 from raftd.node.proposals import Proposals, Refusal, Submission
 from raftd.services.request_decoding import check_command
 from raftd.shared.errors import Status
+from raftd.shared.etcd import lock_recipe
 from raftd.shared.pb import rpc_pb2
-from tests.kv.operations import LEASES, random_compaction, random_delete_range, random_put, random_txn
+from tests.kv.operations import (
+    LEASES,
+    random_compaction,
+    random_delete_range,
+    random_put,
+    random_range,
+    random_txn,
+)
 from tests.support.kv.invariants import check_tables
 from tests.support.kv.memory_transaction import MemoryTransaction
 from tests.support.kv.replica import Replica, one_by_one
@@ -129,7 +137,9 @@ class Leader:
             kind, message = Kind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=random.choice(LEASES), TTL=100)
         elif chosen < 0.57:
             kind, message = Kind.PUT, random_put(random)
-        elif random.random() < 0.05:  # what cannot be evaluated ahead
+        elif chosen < 0.75:
+            message = self._with_range(revision)
+        elif random.random() < 0.1:  # what cannot be evaluated ahead
             kind, message = random.choice(
                 (
                     (Kind.DELETE_RANGE, random_delete_range(random)),
@@ -159,6 +169,16 @@ class Leader:
             request.success.add().request_delete_range.CopyFrom(
                 rpc_pb2.DeleteRangeRequest(key=b"h", prev_kv=True)
             )
+        return request
+
+    def _with_range(self, revision: int) -> rpc_pb2.TxnRequest:
+        """As locks and elections write, but with any range, before or after the writes."""
+        request = self._update()
+        for branch in (request.success, request.failure):
+            asked = random_range(self.random, revision)
+            if self.random.random() < 0.9:
+                asked.revision = 0
+            branch.insert(self.random.randint(0, len(branch)), rpc_pb2.RequestOp(request_range=asked))
         return request
 
     def group(self) -> Group:
@@ -287,6 +307,7 @@ def test_evaluating_ahead_equals_executing_at_apply_time(seed: int, logs_write_s
         leader.time_ms += leader.random.choice((0, 0, 0, 0, 0, 0, 1, 1, 2, leader.random.randrange(20)))
         leader.random.choice(steps)()
     leader.check()
+    assert not leader.decisions.bugs
     assert leader.evaluated > 100
     assert leader.executed > 100
 
@@ -309,6 +330,44 @@ def test_nothing_is_looked_up_in_tables_that_may_be_on_disk() -> None:
         assert decisions.evaluate(single(Kind.TXN, txn(op_put(b"j"), operation).SerializeToString())) is None
     assert decisions.evaluate(single(Kind.TXN, txn(op_put(b"k")).SerializeToString())) is not None
     assert decisions.evaluate(Group.of(0, 0, [Command(Kind.PUT, 0, b"v", b"k")])) is not None
+
+
+def evaluator_of(replica, *attempt):
+    decisions = Evaluator(LIMITS, ProposedState(lambda: replica.machine.view(replica.transaction), *attempt))
+    decisions.on_elected()
+    decisions.revision = replica.machine.view(replica.transaction).revision
+    return decisions
+
+
+def lock_entry(number):
+    request = lock_recipe.entry(b"lock", 0, b"")
+    request.success[0].request_put.ignore_lease = False
+    request.compare[0].key = request.success[0].request_put.key = b"lock/%d" % -number
+    return request
+
+
+@pytest.mark.parametrize("applied", [0, 1, SHORT_RANGE_KEYS_MAX - 1])
+def test_the_leader_evaluates_the_queue_of_a_lock_while_it_is_short(applied):
+    replica = Replica()
+    for number in range(applied):
+        replica.call(lock_entry(number))
+    decisions = evaluator_of(replica)
+    for number in range(applied, SHORT_RANGE_KEYS_MAX):
+        decisions.begin_turn()
+        (reply,) = decisions.evaluate(single(Kind.TXN, lock_entry(number).SerializeToString())).replies
+        queue = rpc_pb2.TxnResponse.FromString(reply).responses[-1].response_range
+        assert ([it.key for it in queue.kvs], queue.count, queue.more) == (
+            [b"lock/0"],
+            number + 1,
+            number > 0,
+        )
+    assert decisions.evaluate(single(Kind.TXN, lock_entry(1000).SerializeToString())) is None
+
+
+def test_a_range_that_would_hold_up_the_event_loop_is_deferred():
+    decisions = evaluator_of(Replica(), lambda rows_max, work: None)
+    assert decisions.evaluate(single(Kind.TXN, lock_entry(0).SerializeToString())) is None
+    assert not decisions.bugs
 
 
 def test_the_log_does_not_carry_earlier_values_without_bound() -> None:

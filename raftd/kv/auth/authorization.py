@@ -1,7 +1,7 @@
 """Checks a user's permissions for every key that a request touches: in nested operations of both branches, in
 compares, in `prev_kv`, and through leases."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from raftd.kv.auth.policy import Access, Policy
@@ -10,6 +10,7 @@ from raftd.kv.schema.log_entry import Kind
 from raftd.shared import errors
 from raftd.shared.bulk import give_way
 from raftd.shared.errors import Status
+from raftd.shared.etcd.key_ranges import KeyRange
 from raftd.shared.pb import rpc_pb2
 
 _FREE: Final = frozenset(
@@ -28,14 +29,21 @@ _FREE: Final = frozenset(
 class Authorizer:
     """Authorizes one user's requests while authentication is enabled. The checks raise Status.
 
-    An empty user is an unauthenticated caller. `view` is needed to find the keys of a lease; without it, only
-    root may use leases.
+    An empty user is an unauthenticated caller. `view` is needed to find the keys of a lease; without it or
+    `is_lease_within`, which stands in for the view's method, only root may use leases.
     """
 
-    def __init__(self, policy: Policy, user: str, view: View | None) -> None:
+    def __init__(
+        self,
+        policy: Policy,
+        user: str,
+        view: View | None,
+        is_lease_within: Callable[[int, list[KeyRange]], bool] | None = None,
+    ) -> None:
         self._policy = policy
         self._user = user
         self._view = view
+        self._is_lease_within = is_lease_within
         self._is_root = policy.is_root(user)
         self._permitted_leases: set[tuple[int, int]] = set()
 
@@ -143,9 +151,8 @@ class Authorizer:
     def _check_lease(self, access: Access, lease: int) -> None:
         if self._is_root or (access, lease) in self._permitted_leases:
             return
-        if self._view is None or not self._view.is_lease_within(
-            lease, self._policy.permitted_ranges(self._user, access)
-        ):
+        is_within = self._is_lease_within if self._view is None else self._view.is_lease_within
+        if is_within is None or not is_within(lease, self._policy.permitted_ranges(self._user, access)):
             raise _denied()
         self._permitted_leases.add((access, lease))
 

@@ -4,10 +4,11 @@ Only the leader writes, so it knows the state after its last entry even before t
 evaluates new commands against that state and logs their *write set* instead of the commands, as CockroachDB's
 proposer-evaluated KV does. Replies go out as soon as a majority has the entry, and followers only write rows:
 
-    command -> evaluate -> write set -> log -> commit -> reply      single keys, if the command succeeds
+    command -> evaluate -> write set -> log -> commit -> reply      small commands that succeed
     command ---------------------------> log -> commit -> apply: evaluate -> reply      everything else
 
-Commands of the second kind (ranges, leases, compactions, refusals) are *deferred* to apply time.
+A small command writes single keys, and reads at most short ranges. The others (range deletions, leases,
+compactions) and all refusals are *deferred* to apply time.
 
 Invariants:
 - `revision` is None whenever the state after the last proposed entry is unknown: until the no-op of the term
@@ -208,12 +209,14 @@ class Evaluator:
 
     def _is_permitted(self, group: Group, user: str) -> bool:
         """Return True if the user is certainly authorized for the whole group."""
-        authorizer = Authorizer(self.policy, user, None)
+        authorizer = Authorizer(self.policy, user, None, self._keys.is_lease_within)
         try:
             for command in zip(group.kinds, group.keys, group.requests, strict=True):
                 authorizer.check_command(*command)
         except (Status, *BUGS):  # the error is produced at apply time
             return False
+        finally:
+            self._keys.end_lookups()
         return True
 
 

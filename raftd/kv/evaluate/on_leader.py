@@ -1,24 +1,29 @@
-"""Evaluates single-key commands against the leader's proposed state, before they are proposed."""
+"""Evaluates small commands against the leader's proposed state, before they are proposed."""
 
 import traceback
 from collections.abc import Iterable
 from typing import Final
 
 from raftd.kv.apply import BUGS
-from raftd.kv.evaluate.operations import PUT, Compare, Operation
+from raftd.kv.evaluate.operations import PUT, TXN, Compare, Operation, Txn, txn_of
 from raftd.kv.evaluate.parser import parse_single_key_write
 from raftd.kv.evaluate.proposed_state import ProposedState
 from raftd.kv.evaluate.rules import KeySpace, evaluate_txn, evaluate_write, holds
+from raftd.kv.requests.ranges import execute_short_range, is_short_range_request
 from raftd.kv.schema.log_entry import Group, Kind
 from raftd.kv.schema.version_rows import Version
 from raftd.kv.schema.write_set import Change, WriteSet
 from raftd.shared.errors import Status
+from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.fast_codec import found, header_only
 
 COPIED_BYTES_MAX: Final = 256 * 1024
 """Bytes of existing values that one group's write set and replies may copy into the log."""
 READ_BYTES_MAX: Final = 4 * 1024 * 1024
 """Bytes of values that one command may read here. Its budget at apply time is far larger."""
+PARSED_BYTES_MAX: Final = 4096
+"""A transaction that needs protobuf, for example because it has a range, is evaluated here up to this
+size."""
 
 _TXN: Final = int(Kind.TXN)
 
@@ -70,9 +75,7 @@ def _evaluate(kind: int, key: bytes, request: bytes, keys: KeySpace) -> bytes:
     if key:  # only a plain put has its key in this column, and `request` is then just its value
         keys.write(key, request, 0)
         return b""
-    txn = parse_single_key_write(kind, request)
-    if txn is None:
-        raise _Deferred
+    txn = parse_single_key_write(kind, request) or _parse_small_txn(kind, request)
     if kind == _TXN:
         return b"".join(evaluate_txn(txn, keys))
     operation = txn.success[0]
@@ -80,8 +83,18 @@ def _evaluate(kind: int, key: bytes, request: bytes, keys: KeySpace) -> bytes:
     return header_only(keys.revision) + fields if fields or operation.kind != PUT else b""
 
 
+def _parse_small_txn(kind: int, request: bytes) -> Txn:
+    if kind != _TXN or len(request) > PARSED_BYTES_MAX:
+        raise _Deferred
+    txn = txn_of(rpc_pb2.TxnRequest.FromString(request))
+    # Only without nesting does validation guarantee that no key changes twice.
+    if any(operation.kind == TXN for operation in txn.success + txn.failure):
+        raise _Deferred
+    return txn
+
+
 class _LeaderKeySpace(KeySpace):
-    """Serves the commands of one group in turn. It knows single keys only, as does the parser."""
+    """Serves the commands of one group in turn. Compares and writes must be of single keys."""
 
     def __init__(self, state: ProposedState, revision: int) -> None:
         super().__init__(revision)
@@ -101,26 +114,54 @@ class _LeaderKeySpace(KeySpace):
         return self._state.begin_lookups() and self._state.has_lease(lease)
 
     def versions(self, key: bytes, range_end: bytes) -> Iterable[tuple[bytes, Version]]:
+        if range_end:
+            raise _Deferred
         version = self._get(key)
         if version is None:
             return ()
-        self._copied_bytes += len(version.value)
-        if self._copied_bytes > COPIED_BYTES_MAX:
-            raise _Deferred
+        self._copy(len(version.value))
         return [(key, version)]
 
     def holds(self, compare: Compare) -> bool:
+        if compare.range_end:
+            raise _Deferred
         return holds(compare, self._get(compare.key))
 
+    def delete_range(self, key: bytes, range_end: bytes) -> int:
+        raise _Deferred
+
     def read(self, operation: Operation) -> list[bytes]:
+        if operation.request is not None:
+            return self._read_range(operation.request)
         for key, version in self.versions(operation.key, b""):
             return [found(header_only(self.revision), version.key_value(key))]
         return [header_only(self.revision)]
 
-    def _get(self, key: bytes) -> Version | None:
-        if not self._state.begin_lookups() or any(key == change.key for change in self.changes):
+    def _read_range(self, request: rpc_pb2.RangeRequest) -> list[bytes]:
+        if not (is_short_range_request(request) and self._state.begin_lookups()):
             raise _Deferred
-        version = self._state.version(key)
+        lives = self._state.short_range(request.key, request.range_end, self.changes)
+        if lives is None:
+            raise _Deferred
+        reply = execute_short_range(request, self.revision, lives, self._key_value)
+        self._copy(sum([len(chunk) for chunk in reply]))
+        return reply
+
+    def _key_value(self, key: bytes) -> bytes:
+        version = self._get(key)
+        assert version is not None, "a range has a key that does not exist"
+        return version.key_value(key)
+
+    def _copy(self, size_bytes: int) -> None:
+        self._copied_bytes += size_bytes
+        if self._copied_bytes > COPIED_BYTES_MAX:
+            raise _Deferred
+
+    def _get(self, key: bytes) -> Version | None:
+        if not self._state.begin_lookups():
+            raise _Deferred
+        own = [change for change in self.changes if change.key == key]
+        version = self._state.version_after(own[0]) if own else self._state.version(key)
         self._read_bytes += len(version.value)
         if self._read_bytes > READ_BYTES_MAX:
             raise _Deferred

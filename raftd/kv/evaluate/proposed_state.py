@@ -7,29 +7,55 @@ may change keys is unapplied, so write sets are all that the applied state can l
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable
+from itertools import chain, islice
 from operator import attrgetter
-from typing import Final
+from typing import Final, TypeVar
 
 from raftd.kv.mvcc.store import View
-from raftd.kv.schema.version_rows import Version, version_of
+from raftd.kv.schema.version_rows import Live, Version, version_of
 from raftd.kv.schema.write_set import Change
+from raftd.shared.etcd.key_ranges import KeyRange, range_of, range_with
 
 TURN_READ_BYTES_MAX: Final = 16 * 1024 * 1024
 """Bytes of applied values that the leader looks up in one turn: about 5 ms. After half of them, further
 groups wait for the next turn. If one group uses up the other half too, the rest of it is deferred."""
 LOOKUPS_PER_VIEW: Final = 64
 """After this many, the view is asked for again, because the lookups may have met a cold page cache."""
+SHORT_RANGE_KEYS_MAX: Final = 128
+SCAN_ROWS_MAX: Final = 512
+"""A range with more keys, or a scan that touches more rows, such as tombstones, is left to apply time."""
+SCANNED_ROW_BYTES: Final = 3072
+"""What a scanned row counts towards the turn's budget; so do `CHANGES_PER_ROW` changes in flight."""
+CHANGES_PER_ROW: Final = 16
 
+Attempt = Callable[[int, Callable[[], None]], int | None]
+"""Runs a read of the applied state, and returns how many rows it has touched. Returns None if it was ended
+because it exceeded the given number of rows, or had to wait for the disk."""
+
+_T = TypeVar("_T")
 _ABSENT: Final = Version()
 _revision_of: Final[Callable[[Change], int]] = attrgetter("revision")
+
+
+def _unmetered(rows_max: int, work: Callable[[], None]) -> int | None:
+    work()
+    return 0
+
+
+def _short_range(view: View, key: bytes, range_end: bytes) -> dict[bytes, Live] | None:
+    rows = list(islice(view.live(key, range_end), SHORT_RANGE_KEYS_MAX + 1))
+    if len(rows) > SHORT_RANGE_KEYS_MAX:
+        return None
+    return {view.key_of(physical, live): live for physical, live in rows}
 
 
 class ProposedState:
     """Changes must be added in revision order. Raft's limit on unapplied entries bounds them."""
 
-    def __init__(self, applied_view: Callable[[], View | None]) -> None:
+    def __init__(self, applied_view: Callable[[], View | None], attempt: Attempt = _unmetered) -> None:
         """`applied_view` returns the applied state, or None if it cannot be read now."""
         self._applied_view = applied_view
+        self._attempt = attempt
         self._view: View | None = None
         self._versions: dict[bytes, Version] = {}
         """The latest versions of the keys in `_indexed`."""
@@ -65,7 +91,7 @@ class ProposedState:
         self._unindexed.clear()
 
     def begin_lookups(self) -> bool:
-        """Return True if `version` and `has_lease` may be called now. `end_lookups` must follow."""
+        """Return True if the lookups below may be called now. `end_lookups` must follow."""
         if self._read_bytes > TURN_READ_BYTES_MAX:
             return False
         if self._view is None or self._view_lookups >= LOOKUPS_PER_VIEW:
@@ -95,6 +121,50 @@ class ProposedState:
         """Return True if a lease certainly exists. False may be stale while its grant is in flight."""
         assert self._view is not None
         return self._view.lease_exists(lease)
+
+    def version_after(self, change: Change) -> Version:
+        """Return the version that a change would create if it were added now."""
+        assert self._view is not None
+        self._index(self._view)
+        return self._after(change, self._view)
+
+    def short_range(self, key: bytes, range_end: bytes, changes: list[Change]) -> dict[bytes, Live] | None:
+        """Return the keys that a range would have after `changes`, with their metadata; None if it is
+        long."""
+        assert self._view is not None
+        view, keys = self._view, range_of(key, range_end)
+        self._index(view)
+        lives = self._scan(lambda: _short_range(view, key, range_end))
+        if lives is None:
+            return None
+        newer = [(found, version) for found, version in self._versions.items() if keys.holds(found)]
+        newer += [(change.key, self._after(change, view)) for change in changes if keys.holds(change.key)]
+        for found, it in newer:
+            if it.version:
+                lives[found] = it.create_revision, it.mod_revision, 0, it.version, it.lease
+            else:
+                lives.pop(found, None)
+        return lives if len(lives) <= SHORT_RANGE_KEYS_MAX else None
+
+    def is_lease_within(self, lease: int, ranges: list[KeyRange]) -> bool:
+        """Return True if all keys of a lease certainly lie within these merged ranges. This counts keys that
+        are just leaving the lease. It begins its own lookups."""
+        if not self.begin_lookups():
+            return False
+        view = self._view
+        assert view is not None
+        attached = [change.key for change in chain(self._indexed, self._unindexed) if change.lease == lease]
+        return bool(self._scan(lambda: view.is_lease_within(lease, ranges))) and all(
+            range_with(ranges, key) is not None for key in attached
+        )
+
+    def _scan(self, work: Callable[[], _T]) -> _T | None:
+        """Return `work()`, or None if it would hold up the event loop."""
+        results: list[_T] = []
+        rows = self._attempt(SCAN_ROWS_MAX, lambda: results.append(work()))
+        in_flight_rows = (len(self._indexed) + len(self._unindexed)) // CHANGES_PER_ROW
+        self._read_bytes += SCANNED_ROW_BYTES * ((SCAN_ROWS_MAX if rows is None else rows) + in_flight_rows)
+        return None if rows is None else results[0]
 
     def _index(self, view: View) -> None:
         done = 0

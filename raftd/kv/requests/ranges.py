@@ -10,7 +10,7 @@ is concatenated from slices of stored rows, without a protobuf object per key.
 
 import math
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from heapq import nlargest, nsmallest
 from itertools import chain, islice
@@ -133,6 +133,36 @@ class _ReplyBuilder:
             raise LargeReplyExpected
 
 
+def is_short_range_request(request: rpc_pb2.RangeRequest) -> bool:
+    """Return True if `execute_short_range` can answer: it has neither history nor all values."""
+    return not request.revision and request.sort_target != _Request.VALUE
+
+
+def execute_short_range(
+    request: rpc_pb2.RangeRequest,
+    revision: int,
+    lives: Mapping[bytes, Live],
+    key_value: Callable[[bytes], bytes],
+) -> list[bytes]:
+    """Return what `execute_range` would if the range had these keys. `key_value` returns a key's serialized
+    KeyValue."""
+    reply = [header_only(revision)]
+    if not request.count_only:
+        limit = request.limit if request.limit > 0 else sys.maxsize
+        by_key = sorted(lives.items(), reverse=_is_backwards(request))
+        rows = list(_sorted_by_metadata(_selected(iter(by_key), request, limit), request, limit))
+        keys = [key for key, _ in rows[:limit]]
+        if request.keys_only:
+            reply += in_reply(without_values(keys, [lives[key] for key in keys]))
+        else:
+            reply += in_reply([key_value(key) for key in keys])
+        if len(rows) > limit:
+            reply.append(_MORE)
+    if lives:
+        reply.append(_COUNT + varint(len(lives)))
+    return reply
+
+
 def execute_gets(view: View, keys: Sequence[bytes]) -> list[bytes]:
     """Return the serialized reply to a get of each key, as `execute_range` would."""
     header = header_only(view.revision)
@@ -164,20 +194,36 @@ def values_read(request: rpc_pb2.RangeRequest) -> float:
 def _in_order(view: View, scan: RangeScan, request: rpc_pb2.RangeRequest, limit: int) -> Iterator[Columns]:
     """Yield the versions that pass the filters, in the reply's order. There may be more than `limit`."""
     target, order = request.sort_target, request.sort_order
-    rows = scan.rows(backwards=target == _Request.KEY and order == _Request.DESCEND)
-    if has_filter(request):
-        rows = filter(partial(_passes, request=request), rows)
-    elif order == _Request.NONE:
-        rows = islice(rows, min(limit, sys.maxsize - 1) + 1)
-    elif target == _Request.MOD and limit < HEAP_SORT_LIMIT:
+    if (
+        target == _Request.MOD
+        and order != _Request.NONE
+        and limit < HEAP_SORT_LIMIT
+        and not has_filter(request)
+    ):
         few = scan.by_revision(limit + 1, newest_first=order == _Request.DESCEND)
         if few is not None:
             return in_columns(iter(few))
+    rows = _selected(scan.rows(backwards=_is_backwards(request)), request, limit)
     if target == _Request.VALUE:
-        rows = map(_row_of, _sorted(_with_values(view, rows), _value_of, order, limit))
-    elif target != _Request.KEY:
-        rows = _sorted(rows, partial(_number, target), order, limit)
-    return in_columns(rows)
+        return in_columns(map(_row_of, _sorted(_with_values(view, rows), _value_of, order, limit)))
+    return in_columns(_sorted_by_metadata(rows, request, limit))
+
+
+def _is_backwards(request: rpc_pb2.RangeRequest) -> bool:
+    return request.sort_target == _Request.KEY and request.sort_order == _Request.DESCEND
+
+
+def _selected(rows: Iterator[Row], request: rpc_pb2.RangeRequest, limit: int) -> Iterator[Row]:
+    """Return the rows that go into the sort."""
+    if has_filter(request):
+        return filter(partial(_passes, request=request), rows)
+    return islice(rows, min(limit, sys.maxsize - 1) + 1) if request.sort_order == _Request.NONE else rows
+
+
+def _sorted_by_metadata(rows: Iterator[Row], request: rpc_pb2.RangeRequest, limit: int) -> Iterator[Row]:
+    if request.sort_target == _Request.KEY:
+        return rows
+    return _sorted(rows, partial(_number, request.sort_target), request.sort_order, limit)
 
 
 def _sorted(rows: Iterator[Any], by: Callable[[Any], Any], order: int, limit: int) -> Iterator[Any]:

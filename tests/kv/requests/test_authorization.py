@@ -14,7 +14,7 @@ from raftd.kv.limits import LIMITS
 from raftd.kv.schema.log_entry import Command, Group, Kind, Outcome, encode_payload, single
 from raftd.shared import errors
 from raftd.shared.pb import auth_pb2, rpc_pb2, session_pb2
-from tests.support.kv.replica import replay
+from tests.support.kv.replica import Replica, replay
 from tests.support.kv.users import Cluster, changes
 
 READ, WRITE, BOTH = Access
@@ -166,6 +166,24 @@ def test_a_leader_does_not_evaluate_forbidden_commands():
     assert decisions.evaluate(group, "ann") is None
     assert decisions.evaluate(group) is None
     assert decisions.revision == 5
+
+
+@pytest.mark.parametrize("is_applied", [True, False], ids=["applied", "in flight"])
+@pytest.mark.parametrize(("other_key", "is_evaluated"), [(b"a2", True), (b"z", False)])
+def test_a_leader_evaluates_a_put_with_a_lease_if_the_user_may_write_all_its_keys(
+    is_applied, other_key, is_evaluated
+):
+    replica, other = Replica(), rpc_pb2.PutRequest(key=other_key, lease=7)
+    replica.call(rpc_pb2.LeaseGrantRequest(ID=7, TTL=60))
+    if is_applied:
+        replica.call(other)
+    state = ProposedState(lambda: replica.machine.view(replica.transaction))
+    decisions = Evaluator(LIMITS, state, policy(Permission(WRITE, b"a", b"b")))
+    decisions.revision = 5
+    if not is_applied:
+        assert decisions.evaluate(single(Kind.PUT, other.SerializeToString()), "root")
+    own = single(Kind.PUT, rpc_pb2.PutRequest(key=b"a1", lease=7).SerializeToString())
+    assert (decisions.evaluate(own, "ann") is not None) is is_evaluated
 
 
 def test_a_password_is_checked_once_for_many_keys(monkeypatch):
