@@ -17,6 +17,7 @@ from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, b
 from bench.clusters.layout import open_layout, plan
 from bench.clusters.records import ClusterRecord
 from bench.clusters.sites import relay_ports, spread
+from bench.clusters.slow_syncs import delaying_prefixes
 from bench.clusters.users import enable_users, sign_in_flags
 from bench.disk import DiskRefused, measure
 from bench.failover import failover_run, own_directory
@@ -64,6 +65,13 @@ def _with_defaults(text: str, flag: str) -> str:
     is_flag=True,
     help="Use mutual TLS and users, with rows for steady rates, a busy machine and large values. "
     "Needs etcdload.",
+)
+@click.option(
+    "--sync-delay",
+    "sync_delay_ms",
+    type=click.IntRange(0, 1000),
+    metavar="MS",
+    help="With --production: add this to each sync of both systems, as on a network volume. Needs strace.",
 )
 @click.option(
     "--peer-load",
@@ -120,10 +128,7 @@ def compare(
 ) -> None:
     """Compare raftd with an etcd that this command starts: throughput, latency, cost, failover."""
     flags = (QUICK if quick else FULL) | {name: value for name, value in given.items() if value is not None}
-    if flags["peer_load_only"] and not peer_load_command:
-        raise click.UsageError("--peer-load-only needs --peer-load")
-    if flags["production"] and (not peer_load_command or flags.get("round_trip_ms")):
-        raise click.UsageError("--production needs --peer-load with etcdload, and has no --round-trip")
+    _check_combination(flags, has_peer_load=bool(peer_load_command))
     if flags["production"]:
         flags["trials"] = 0
     base = directory or Path(tempfile.gettempdir())
@@ -168,6 +173,15 @@ def compare(
         sys.exit(1)
 
 
+def _check_combination(flags: dict[str, Any], *, has_peer_load: bool) -> None:
+    if flags["peer_load_only"] and not has_peer_load:
+        raise click.UsageError("--peer-load-only needs --peer-load")
+    if flags["production"] and (not has_peer_load or flags.get("round_trip_ms")):
+        raise click.UsageError("--production needs --peer-load with etcdload, and has no --round-trip")
+    if flags.get("sync_delay_ms") and not flags["production"]:
+        raise click.UsageError("--sync-delay needs --production")
+
+
 def _planned(
     made: Path, binary: str, peer_flags: list[str], flags: dict[str, Any], guard: PortGuard
 ) -> tuple[ClusterRecord, ClusterRecord]:
@@ -195,11 +209,12 @@ async def _run(
     chosen = [it for it in rows if any(text in it.name for text in flags["wanted"] or [""])]
     if not chosen:
         raise LoadFailed("--task matches no row; try 'put' or '64 clients'")
+    delaying = partial(delaying_prefixes, delay_ms=flags.get("sync_delay_ms", 0))
     progress = StepProgress(_length_s(chosen, peer_load, flags))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(stop_at_signal, stop)
         try:
-            async with booted(ours) as raftd, booted(theirs) as peer:
+            async with booted(ours, delaying(ours)) as raftd, booted(theirs, delaying(theirs)) as peer:
                 comparison = Comparison(
                     raftd,
                     peer,

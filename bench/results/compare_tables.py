@@ -334,6 +334,8 @@ def notes(document: Mapping[str, Any]) -> list[str]:
         for mark, note in ((LIMITED_MARK, LIMITED_NOTE), (OURS_LIMITED_MARK, OURS_LIMITED_NOTE))
         if mark in marks
     ]
+    if delay_ms := document.get("flags", {}).get("sync_delay_ms"):
+        lines.append(f"Each sync of both systems was delayed by {delay_ms} ms.")
     lines += _open_loop_lines(runs, titles)
     if document["idle_cpu_share"]:
         ours, peer = document["idle_cpu_share"]["proxy"], document["idle_cpu_share"][PEER]

@@ -34,9 +34,6 @@ COMPARED = ("etcd", "stock")
 FAULTS = {"kill": "killed", "pause": "silent", "term": "stopped gracefully"}
 BUSY_PUTS, BUSY_GETS, STEADY_PUTS = "put, 64 clients", "linearizable get, 64 clients", "put, 200 per second"
 BUSY_LISTS, LOCKS = "list of ten keys, 64 clients", "take and release a free lock, 1 client"
-BUSY_LOCKS = "take and release a free lock, 64 clients"
-CONTENDED_LOCK = "hand over a contended lock, 64 clients"
-FASTER_PUTS = "put, 500 per second"
 FAILOVER_COLUMNS = {"etcd": "etcd", "stock-nodes": "raftd, at all nodes", "stock": "raftd, through a proxy"}
 FAILOVER_LABELS = {"proxy": "raftd, Python library", **dict(reversed(FAILOVER_COLUMNS.items()))}
 LINE_WIDTH = 130
@@ -73,7 +70,8 @@ def machine(document):
     sentences = (
         f"raftd {versions['raftd']} on Python {versions['python']} is compared with etcd {versions['etcd']}. "
         f"All servers and the client share {host['cores']} cores ({host['cpu']}) and one disk, whose "
-        f"fdatasync takes {document['disk']['fdatasync_p50_ms']:.1f} ms."
+        f"fdatasync takes {document['disk']['fdatasync_p50_ms']:.1f} ms. In the main set, strace adds "
+        f"{document['flags']['sync_delay_ms']} ms to each sync of both systems, as a network volume would."
     )
     return textwrap.fill(sentences, LINE_WIDTH)
 
@@ -181,37 +179,28 @@ def mebibytes(run):
     return run["anonymous_bytes"] / 2**20
 
 
-def summary(production, plaintext):
-    """Return the main figures. What was measured under both conditions is shown under both."""
-
-    def pair(values, form, is_rate=False):
-        return bold_if_behind(values, [format(value, form) for value in values], is_rate)
+def summary(document):
+    """Return the main figures, through a proxy."""
 
     def row(title, task, figure, form):
-        texts = [title]
-        for document in (production, plaintext):
-            cells = [cell(document["runs"], task, path) for path in COMPARED]
-            values = [found.median(figure) for found in cells if found]
-            texts += pair(values, form, is_rate=figure is rate_of) if values else ("", "")
-        return texts
+        values = [cell(document["runs"], task, path).median(figure) for path in COMPARED]
+        return [title, *bold_if_behind(values, [format(it, form) for it in values], figure is rate_of)]
 
-    def idle(document):
-        return pair([document["idle_cpu_share"][path] for path in ("etcd", "proxy")], ".0%")
-
+    idle = [document["idle_cpu_share"][path] for path in ("etcd", "proxy")]
     rows = [
         row("puts per second, 64 clients", BUSY_PUTS, rate_of, ",.0f"),
         row("linearizable gets per second, 64 clients", BUSY_GETS, rate_of, ",.0f"),
         row("lists of ten keys per second, 64 clients", BUSY_LISTS, rate_of, ",.0f"),
         row("free locks taken and released per second, 1 client", LOCKS, rate_of, ",.0f"),
-        row("free locks taken and released per second, 64 clients", BUSY_LOCKS, rate_of, ",.0f"),
-        row("handovers of one lock per second, 64 clients", CONTENDED_LOCK, rate_of, ",.0f"),
         row("ms for a put at 200 per second, median", STEADY_PUTS, p50_of, ".1f"),
         row("ms for a put at 200 per second, p99", STEADY_PUTS, p99_of, ".1f"),
-        row("ms for a put at 500 per second, median", FASTER_PUTS, p50_of, ".1f"),
         row("MiB allocated by all servers, while 64 clients put", BUSY_PUTS, mebibytes, ",.0f"),
-        ["share of a core that all servers use when idle", *idle(production), *idle(plaintext)],
+        [
+            "share of a core that all servers use when idle",
+            *bold_if_behind(idle, [f"{it:.0%}" for it in idle]),
+        ],
     ]
-    return table(["", "etcd, TLS", "raftd, TLS", "etcd, plaintext", "raftd, plaintext"], rows)
+    return table(["", "etcd", "raftd, through a proxy"], rows)
 
 
 def headline(production, plaintext):
@@ -246,14 +235,14 @@ def plain_python(document):
         for task, figure in ((BUSY_PUTS, rate_of), (BUSY_GETS, rate_of), (STEADY_PUTS, p50_of))
     )
     return (
-        f"With TLS, plain Python reaches {puts:.1f} times etcd's rate of puts and {gets:.1f} times its rate "
-        f"of gets, and its median put takes {latency:.1f} times as long."
+        f"In one round, plain Python reaches {puts:.1f} times etcd's rate of puts and {gets:.1f} times its "
+        f"rate of gets, and its median put takes {latency:.1f} times as long."
     )
 
 
 BLOCKS = {
     (README, "headline"): (headline, "production", "plaintext"),
-    (PAGE, "summary"): (summary, "production", "plaintext"),
+    (PAGE, "summary"): (summary, "production"),
     (PAGE, "machine"): (machine, "production"),
     (PAGE, "production"): (production_tables, "production"),
     (PAGE, "plain"): (plain_python, "uncompiled"),

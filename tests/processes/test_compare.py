@@ -3,14 +3,16 @@
 import json
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 
 from bench.clusters import programs
+from bench.clusters.slow_syncs import delaying_prefixes
 from tests.support.processes.commands import patient_environment
 from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.needs("etcd", "etcdctl"), pytest.mark.on_demand]
+pytestmark = [pytest.mark.processes, pytest.mark.needs("etcd", "etcdctl", "strace"), pytest.mark.on_demand]
 
 LOAD = """
 import json, subprocess, sys
@@ -33,17 +35,8 @@ print(json.dumps({"ops": endpoints, "ops_per_s": rate, "p50_ms": int(flags["-siz
 def test_both_clusters_serve_a_restricted_user_over_mutual_tls(tmp_path):
     load, results = tmp_path / "load.py", tmp_path / "results.json"
     load.write_text(LOAD)
-    flags = (
-        "--production",
-        "--rounds",
-        "1",
-        "--task",
-        "put, 200 per",
-        "--task",
-        "busy",
-        "--json",
-        str(results),
-    )
+    flags = ("--production", "--sync-delay", "2", "--rounds", "1", "--json", str(results))
+    flags += ("--task", "put, 200 per", "--task", "busy")
     command = programs.command("bench", "compare", "--peer-load", f"{sys.executable} {load}", *flags)
     done = subprocess.run(
         command, capture_output=True, text=True, check=False, timeout=BOUND_S, env=patient_environment()
@@ -57,3 +50,16 @@ def test_both_clusters_serve_a_restricted_user_over_mutual_tls(tmp_path):
         for task, rate in (("put, 200 per second", 200), ("put, 1 client, beside 6 busy loops", 1))
         for way, endpoints in (("stock", 1), ("stock-nodes", 3), ("etcd", 3))
     }
+
+
+def test_the_prefix_delays_each_sync_and_keeps_the_pid(tmp_path):
+    cluster = SimpleNamespace(nodes=[SimpleNamespace(name="n1")])
+    program = (
+        "import os, sys, time; file = open(sys.argv[1], 'w'); began = time.monotonic(); "
+        "os.fdatasync(file); os.fsync(file); print(os.getpid(), time.monotonic() - began)"
+    )
+    argv = [*delaying_prefixes(cluster, 100)["n1"], sys.executable, "-c", program, tmp_path / "file"]
+    with subprocess.Popen(argv, stdout=subprocess.PIPE, text=True) as child:
+        pid, took_s = child.stdout.readline().split()
+    assert int(pid) == child.pid
+    assert float(took_s) >= 0.2
