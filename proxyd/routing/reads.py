@@ -262,7 +262,7 @@ class Reads:
         large: set[int] = set()
         if self._tasks is not None:
             large = {
-                result.id for result in results if result.code and errors.REPLY_TOO_LARGE.matches(result)
+                result.id for result in results if result.code and errors.FETCH_SEPARATELY.matches(result)
             }
             for read in batch.reads:
                 if read.id in large and not batch.reader.fetch_separately(read):

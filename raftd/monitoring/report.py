@@ -16,6 +16,7 @@ from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.options import NodeConfiguration
 from raftd.peers.links import PeerLinks
+from raftd.shared import budgets
 from raftd.shared.limits import HOUSEKEEPING_S
 from raftd.shared.pb.table_pb2 import NodeReport
 from raftd.snapshots.compact_copy import missing_bytes
@@ -98,6 +99,7 @@ class Reporter:
             contradictions=self._contradictions(),
             declared=dict(cluster.declaration.members) if cluster.declaration else None,
             ailments=self._node.health.ailments(),
+            short_memory_bytes=budgets.limit_bytes() if self._node.applier.page_cache.lacks_memory else 0,
             absent=self._absent.clusters(),
             revision_times_s={revision: time_s for revision, time_s in times_s.items() if time_s},
         )

@@ -30,6 +30,8 @@ WARM_UP_BYTES_PER_S: Final = 32 * MIB
 """A quarter of what the cheapest volumes deliver, which leaves room for the log."""
 REMEDY_INTERVAL_S: Final = 600.0
 """The shortest time between two warm-ups, or two warnings."""
+SHORTAGE_S: Final = 30.0
+"""Memory is short once faults have kept coming for this long, and until they have paused for as long."""
 
 
 def major_faults() -> int:
@@ -51,6 +53,13 @@ class PageCache:
         # After a reboot, loading the program has caused faults already.
         self._is_warm_up_due = self._faults > 0
         self._is_thrashing = False
+        self._thrashing_since = self._thrashed_at = -math.inf
+
+    @property
+    def lacks_memory(self) -> bool:
+        """True if the pages in use do not stay in the cache."""
+        is_recent = trio.current_time() < self._thrashed_at + SHORTAGE_S
+        return is_recent and self._thrashed_at >= self._thrashing_since + SHORTAGE_S
 
     def check(self) -> bool:
         """Look for new page faults, which takes about 2 µs, and return `is_warm`."""
@@ -61,6 +70,10 @@ class PageCache:
         cold_s = max(0.0, self._cold_until - now) + (faults - self._faults) * COLD_S_PER_FAULT
         self._faults, self._cold_until = faults, now + min(cold_s, COLD_S_MAX)
         self._is_thrashing = cold_s >= COLD_S_MAX
+        if self._is_thrashing:
+            if now > self._thrashed_at + SHORTAGE_S:
+                self._thrashing_since = now
+            self._thrashed_at = now
         self.is_warm = not cold_s
         return self.is_warm
 

@@ -49,7 +49,8 @@ class Read(Generic[R]):
     needs_flush: bool = False
     """Wait until the state is in LMDB too, for those who read or measure its file."""
     is_inline_only: bool = False
-    """Fail with REPLY_TOO_LARGE if the event loop cannot answer, so that the caller sends a separate call."""
+    """Fail with FETCH_SEPARATELY if the event loop cannot answer, so that the caller sends a separate
+    call."""
     min_revision: int = 0
     """The read waits until this revision is applied, so that a client sees its own writes."""
     named_revision: int = 0

@@ -292,7 +292,7 @@ class ReadScheduler:
 
     def _leave_to_worker(self, read: Read[Any]) -> None:
         if read.is_inline_only:
-            self._finish(read, errors.REPLY_TOO_LARGE.status())
+            self._finish(read, errors.FETCH_SEPARATELY.status())
         elif read.cost is Cost.SMALL:
             self._for_small_worker.put(read)
         else:

@@ -34,7 +34,7 @@ def range_read(
 ) -> Read[Serialized]:
     """Return the read for a user's RangeRequest. Raises Status if the request is invalid.
 
-    `refuses_large` is for a stream that a proxy's clients share: the read fails with REPLY_TOO_LARGE if it
+    `refuses_large` is for a stream that a proxy's clients share: the read fails with FETCH_SEPARATELY if it
     would take long, or if its reply is above `large_bytes`. With several `parts`, such a reply is replaced by
     the range's split points, if there are any, so that a proxy can read the parts at different nodes.
     """
@@ -107,8 +107,10 @@ def _read_of_unknown_size(
         except LargeReplyExpected:
             if budget is not last_budget:
                 return None
+        if refuses_large:
+            raise errors.FETCH_SEPARATELY.status()
         code, text = errors.REPLY_TOO_LARGE
-        if is_unlimited and config.AFFORDABLE_REPLY_BYTES < REPLY_BYTES_MAX:
+        if config.AFFORDABLE_REPLY_BYTES < REPLY_BYTES_MAX:
             size = f"{config.AFFORDABLE_REPLY_BYTES / MIB:.0f} MiB, this node's limit for its memory"
             text = text.replace(f"{REPLY_BYTES_MAX // MIB} MiB", size)
         raise Status(code, text)

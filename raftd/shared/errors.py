@@ -170,6 +170,9 @@ REPLY_TOO_LARGE: Final = Error(
     RESOURCE_EXHAUSTED,
     "raftd: the reply would be larger than 512 MiB: ask for pages, each after the last key of the one before",
 )
+FETCH_SEPARATELY: Final = Error(*REPLY_TOO_LARGE)
+"""From a node to a proxy, which repeats the read as a call of its own: it would hold up a stream that many
+clients share. No client sees it. Earlier proxies know it only by this text."""
 DUPLICATE_KEY: Final = Error(INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request")
 INVALID_SORT_OPTION: Final = Error(INVALID_ARGUMENT, "etcdserver: invalid sort option")
 REQUEST_TOO_LARGE: Final = Error(INVALID_ARGUMENT, "etcdserver: request is too large")

@@ -58,7 +58,7 @@ async def test_a_read_over_its_budget_leaves_the_loop(mock_clock, is_inline_only
         test.ask("range", run, cost=Cost.RANGE, linearizable=False, is_inline_only=is_inline_only)
         await test.all_answered("range")
         answer = test.answers["range"]
-        assert (answer.code, answer.text) == errors.REPLY_TOO_LARGE if is_inline_only else answer == b"large"
+        assert (answer.code, answer.text) == errors.FETCH_SEPARATELY if is_inline_only else answer == b"large"
 
 
 async def test_many_reads_are_served_in_slices_and_clients_take_turns(mock_clock):

@@ -81,6 +81,16 @@ async def test_a_lack_of_memory_is_logged_once(tmp_path, autojump_clock, faults,
     assert not offsets
 
 
+async def test_memory_is_short_only_while_the_faults_last(tmp_path, autojump_clock, faults):
+    cache, found = PageCache(tmp_path, lambda: 1), []
+    for number in (1000, 1000, 1000, 0, 0, 1000):
+        faults.count += number
+        cache.check()
+        found.append(cache.lacks_memory)
+        await trio.sleep(0.6 * page_cache.SHORTAGE_S)
+    assert found == [False, False, True, True, False, False]
+
+
 @pytest.mark.parametrize("way", ["one by one", "in a batch", "scan"])
 async def test_an_attempt_ends_soon_after_its_first_page_fault(tmp_path, autojump_clock, monkeypatch, way):
     async with running_nodes(tmp_path, 1) as nodes:

@@ -25,7 +25,7 @@ WHOLE = RangeRequest(key=b"a", range_end=b"b")
 @pytest.fixture
 def setting(setting):
     for node in setting.cluster.nodes.values():
-        node.refusal_of_reads = errors.REPLY_TOO_LARGE
+        node.refusal_of_reads = errors.FETCH_SEPARATELY
     return setting
 
 

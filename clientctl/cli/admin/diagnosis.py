@@ -332,6 +332,10 @@ def _timing(name: str, report: ServerReport) -> Iterator[Problem]:
     if node.sync_us > SLOW_SYNC_US:
         problem = f"has a slow disk: syncs take up to {node.sync_us // 1000} ms"
         yield Problem(name, problem, "use a faster volume, or keep other programs off it")
+    if node.short_memory_bytes:
+        sizes = f"{node.used_bytes >> 20} MiB of data, {node.short_memory_bytes >> 20} MiB of memory"
+        problem = f"lacks memory, and keeps reading its database from the disk ({sizes})"
+        yield Problem(name, problem, "add memory, or compact and defragment")
     if node.advised_election_timeout_ms:
         yield Problem(
             name,

@@ -645,6 +645,7 @@ class NodeReport(_message.Message):
     ABSENT_FIELD_NUMBER: _builtins.int
     REVISION_TIMES_S_FIELD_NUMBER: _builtins.int
     AILMENTS_FIELD_NUMBER: _builtins.int
+    SHORT_MEMORY_BYTES_FIELD_NUMBER: _builtins.int
     round_trip_us: _builtins.int
     """To the farthest member."""
     sync_us: _builtins.int
@@ -666,6 +667,8 @@ class NodeReport(_message.Message):
     last_index: _builtins.int
     syncing_ms: _builtins.int
     """For how long the log's current sync has been running."""
+    short_memory_bytes: _builtins.int
+    """The node's memory, if it has kept reading its database from the disk lately; otherwise 0."""
     @_builtins.property
     def learners(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
@@ -731,10 +734,11 @@ class NodeReport(_message.Message):
         absent: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         revision_times_s: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
         ailments: _abc.Mapping[_builtins.int, _builtins.str] | None = ...,
+        short_memory_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent", b"absent", "advised_election_timeout_ms", b"advised_election_timeout_ms", "advised_heartbeat_ms", b"advised_heartbeat_ms", "ailments", b"ailments", "compacts_when_short", b"compacts_when_short", "contradictions", b"contradictions", "declared", b"declared", "disconnected", b"disconnected", "entries_behind", b"entries_behind", "growth_bytes_per_day", b"growth_bytes_per_day", "headroom_bytes", b"headroom_bytes", "joining", b"joining", "last_index", b"last_index", "last_term", b"last_term", "learners", b"learners", "missing_for_copy_bytes", b"missing_for_copy_bytes", "revision_times_s", b"revision_times_s", "round_trip_us", b"round_trip_us", "sync_us", b"sync_us", "syncing_ms", b"syncing_ms", "unlisted", b"unlisted", "used_bytes", b"used_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent", b"absent", "advised_election_timeout_ms", b"advised_election_timeout_ms", "advised_heartbeat_ms", b"advised_heartbeat_ms", "ailments", b"ailments", "compacts_when_short", b"compacts_when_short", "contradictions", b"contradictions", "declared", b"declared", "disconnected", b"disconnected", "entries_behind", b"entries_behind", "growth_bytes_per_day", b"growth_bytes_per_day", "headroom_bytes", b"headroom_bytes", "joining", b"joining", "last_index", b"last_index", "last_term", b"last_term", "learners", b"learners", "missing_for_copy_bytes", b"missing_for_copy_bytes", "revision_times_s", b"revision_times_s", "round_trip_us", b"round_trip_us", "short_memory_bytes", b"short_memory_bytes", "sync_us", b"sync_us", "syncing_ms", b"syncing_ms", "unlisted", b"unlisted", "used_bytes", b"used_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -175,6 +175,7 @@ CASES = {
     "n2: replicates, but": (lambda it: it.nodes.pop(2), 1),
     "n2: cannot reach n3": (report(disconnected=[3]), 1),
     "n2: has a slow disk": (report(sync_us=256_000), 1),
+    "n2: lacks memory": (report(short_memory_bytes=1024 * MIB), 1),
     "n2: its election timeout": (report(advised_election_timeout_ms=900), 1),
     "n2: has only 5 MiB": (report(headroom_bytes=5 * MIB), 1),
     "n2: lacks 4 MiB": (report(missing_for_copy_bytes=3 * MIB + 1), 1),
