@@ -3,6 +3,7 @@
 Building them takes minutes. Set RAFTD_MACHINES_CACHE to a directory to keep them between runs.
 """
 
+import fcntl
 import hashlib
 import json
 import os
@@ -169,11 +170,13 @@ class Images:
             return self._layers[name]
         digest = hashlib.sha256(b"".join(path.read_bytes() for path in inputs)).hexdigest()[:12]
         layer = self._cache / f"{name}-{digest}"
-        if not layer.exists():
-            for stale in self._cache.glob(f"{name}-*"):
-                shutil.rmtree(stale)
-            build(unfinished := self._cache / f"{name}-unfinished")
-            unfinished.rename(layer)
+        with (self._cache / f"{name}.lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)  # workers may share the cache
+            if not layer.exists():
+                for stale in self._cache.glob(f"{name}-*"):
+                    shutil.rmtree(stale)
+                build(unfinished := self._cache / f"{name}-unfinished")
+                unfinished.rename(layer)
         self._layers[name] = layer
         return layer
 

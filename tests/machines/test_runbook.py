@@ -103,10 +103,17 @@ def test_each_section_has_its_trouble():
     assert {heading for trouble in TROUBLES.values() for heading in trouble.headings} == RUNBOOK.keys()
 
 
+def marks_of(pace, name):
+    if pace is quickly:
+        return () if name in IN_CI else pytest.mark.on_demand
+    # These take as long as all other tests on machines together, so a second worker runs them.
+    return pytest.mark.on_demand, pytest.mark.xdist_group("slowly")
+
+
 @pytest.mark.parametrize(
     ("pace", "name"),
     [
-        pytest.param(pace, name, marks=() if pace is quickly and name in IN_CI else pytest.mark.on_demand)
+        pytest.param(pace, name, marks=marks_of(pace, name))
         for pace in (quickly, with_pauses, twice)
         for name in TROUBLES
     ],
