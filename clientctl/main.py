@@ -13,6 +13,7 @@ import os
 import sys
 from collections.abc import Sequence
 
+from clientctl.cli.fast_start.unanswered import Unanswered
 from clientctl.cli.output.streams import (
     DONE,
     ETCDCTL_ERROR,
@@ -33,7 +34,10 @@ def run(arguments: Sequence[str]) -> int:
     if as_etcdctl:
         arguments = _with_one_endpoints_flag(arguments[1:])
     try:
-        status, session = _start_fast(arguments)
+        try:
+            status, session = _start_fast(arguments), None
+        except Unanswered as unanswered:
+            status, session = None, unanswered.session
         if status is None:
             from clientctl.cli import application
 
@@ -70,11 +74,10 @@ def _with_one_endpoints_flag(arguments: Sequence[str]) -> list[str]:
     return [f"--endpoints={','.join(endpoints)}", *others] if endpoints else others
 
 
-def _start_fast(arguments: Sequence[str]) -> tuple[int | None, int]:
+def _start_fast(arguments: Sequence[str]) -> int | None:
     """Run the command through `clientctl.cli.fast_start` if it is eligible.
 
-    Returns the exit status, or None if the full application must run the command. The second value is the
-    session of a write that was sent but not answered, so that the retry can be deduplicated; otherwise 0.
+    Returns the exit status, or None if the full application must run the command. Raises `Unanswered`.
     """
     status = None
     if "get" in arguments:
@@ -86,15 +89,12 @@ def _start_fast(arguments: Sequence[str]) -> tuple[int | None, int]:
 
         status = health(arguments, os.environ)
     if status is None and ("put" in arguments or "del" in arguments):
-        from clientctl.cli.fast_start.write import Unanswered, delete, put
+        from clientctl.cli.fast_start.write import delete, put
 
-        try:
-            status = put(arguments, os.environ)
-            if status is None:
-                status = delete(arguments, os.environ)
-        except Unanswered as unanswered:
-            return None, unanswered.session
-    return status, 0
+        status = put(arguments, os.environ)
+        if status is None:
+            status = delete(arguments, os.environ)
+    return status
 
 
 def main() -> None:

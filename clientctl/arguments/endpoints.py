@@ -121,6 +121,8 @@ class EndpointSelector:
         """
         self._failures += 1
         self._position = (self._position + 1) % len(self._addresses)
+        if self._addresses[self._position] == self.current:  # a redirect had led there
+            self._position = (self._position + 1) % len(self._addresses)
         self.current = self._addresses[self._position]
         if self._failures % len(self._addresses):
             return 0.0

@@ -155,9 +155,9 @@ def root() -> None:
 kv.add_commands(root)
 
 
-def run(arguments: Sequence[str], session: int = 0, *, as_etcdctl: bool = False) -> int:
-    """Run one command, and return its exit status. `session` is the session of an unanswered fast-start
-    attempt at the same write, if any.
+def run(arguments: Sequence[str], session: int | None = None, *, as_etcdctl: bool = False) -> int:
+    """Run one command, and return its exit status. If the fast start has raised `Unanswered` for it,
+    `session` is the one in that exception.
 
     Raises `Interrupted`, `NotShown` and KeyboardInterrupt.
     """

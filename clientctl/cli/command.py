@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeVar
 
 import click
 
+from clientctl.cli.fast_start.unanswered import Unanswered
 from clientctl.cli.global_flags import global_options, settings_of
 from clientctl.cli.output.streams import COMMAND_NOT_RUN, DONE, Interrupted
 from clientctl.cli.parsing import Command, CommandGroup
@@ -84,16 +85,19 @@ def with_client(
     """Run `operate` with a client in a new Trio event loop, and return its result. If it `waits` for the
     cluster itself, it also runs when no server answers the sign-in; its calls then sign in.
 
-    If the application was given the session of an unanswered write, the client resumes it. Raises
-    `Interrupted`, or click's UsageError if the settings conflict.
+    If the fast start got no answer, the client resumes the session of its write, or else tries the silent
+    endpoint last. Raises `Interrupted`, or click's UsageError if the settings conflict.
     """
     import trio
 
     from clientctl.cli.connecting import CommandClient
     from clientctl.errors import InvalidRequest, NotDone
 
+    session = click.get_current_context().find_root().obj
+    if session == 0:
+        settings = settings._replace(endpoints=(*settings.endpoints[1:], settings.endpoints[0]))
     client = CommandClient(settings)
-    if session := click.get_current_context().find_root().obj:
+    if session:
         client.continue_session(session)
 
     async def run() -> _Value:
@@ -130,19 +134,24 @@ def execute_write(
     `operate` is the fallback: it performs the same write with a full client. Raises the same errors as
     `with_client`.
     """
-    from clientctl.cli.fast_start.write import Unanswered, execute
+    from clientctl.cli.fast_start.write import execute
 
+    body = try_fast_start(lambda: execute(settings, kind, request.SerializeToString()))
+    if body is None:
+        return with_client(settings, operate, writes=True)
+    reply.ParseFromString(body)
+    return reply
+
+
+def try_fast_start(attempt: Callable[[], bytes | None]) -> bytes | None:
+    """Return the serialized reply to `attempt`, or None if the caller must go on to `with_client`. Once an
+    attempt has got no answer, no other is made."""
     root = click.get_current_context().find_root()
-    if not root.obj:
-        try:
-            body = execute(settings, kind, request.SerializeToString())
-        except Unanswered as unanswered:
-            root.obj = unanswered.session
-        else:
-            if body is not None:
-                reply.ParseFromString(body)
-                return reply
-    return with_client(settings, operate, writes=True)
+    try:
+        return attempt() if root.obj is None else None
+    except Unanswered as unanswered:
+        root.obj = unanswered.session
+        return None
 
 
 async def until_signal(operate: "Callable[[], Awaitable[_Value]]") -> "_Value | None":

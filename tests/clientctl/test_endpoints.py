@@ -82,6 +82,14 @@ def test_a_named_leader_is_next_even_if_not_in_the_list() -> None:
     assert endpoints.current == "b:1"
 
 
+@pytest.mark.parametrize("leader", ["a:1", "b:1", "c:1"])
+def test_a_named_leader_that_fails_is_not_dialled_again_at_once(leader: str) -> None:
+    endpoints = choice("a:1", "b:1", "c:1")
+    endpoints.on_not_leader([leader])
+    endpoints.on_failure()
+    assert endpoints.current != leader
+
+
 def test_without_a_named_leader_it_is_a_failure() -> None:
     endpoints = choice("a:1")
     assert endpoints.on_not_leader([]) == pytest.approx(0.02)

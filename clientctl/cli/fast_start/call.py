@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from clientctl.arguments.endpoints import host_of, parse_endpoint, scheme_of
 from clientctl.cli.fast_start.limits import FAST_START_CALL_S, FAST_START_REPLY_BYTES_MAX
+from clientctl.cli.fast_start.unanswered import Unanswered
 from raftd.shared.encoding.protobuf_wire import encoded, fields_of
 from raftd.shared.http2.client import ClientConnection, Ended
 from raftd.shared.http2.events import Received
@@ -125,14 +126,22 @@ class BlockingConnection:
         return left_s
 
 
+def connect_to_first(settings: "Settings") -> BlockingConnection:
+    """Connect to the first endpoint. Raises `Unanswered` if it is silent, or else OSError or ValueError."""
+    try:
+        return BlockingConnection(settings, settings.endpoints[0])
+    except TimeoutError:
+        raise Unanswered from None
+
+
 def call(settings: "Settings", path: str, request: bytes) -> bytes | None:
     """Call a unary method on the first endpoint, and return the serialized reply.
 
     Returns None on any error or anything unusual. The caller then falls back to the full client, which can
-    fail over and report errors properly.
+    fail over and report errors properly. Raises `Unanswered`.
     """
     try:
-        with closing(BlockingConnection(settings, settings.endpoints[0])) as connection:
+        with closing(connect_to_first(settings)) as connection:
             return connection.unary(path, request)
     except (OSError, ValueError):
         return None

@@ -43,7 +43,7 @@ _FLAGS: Final = {**dict.fromkeys(_VALUES, True), **dict.fromkeys(_SWITCHES, Fals
 def get(arguments: Sequence[str], variables: Mapping[str, str]) -> int | None:
     """Run the command if it is a `get` that one call can answer, and return its exit status.
 
-    Otherwise return None without printing anything. Raises `NotShown`.
+    Otherwise return None without printing anything. Raises `Unanswered` and `NotShown`.
     """
     given = read_arguments(arguments, variables, "get", _FLAGS)
     request = None if given is None else range_request(given)

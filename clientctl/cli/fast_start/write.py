@@ -13,8 +13,9 @@ import msgpack
 
 from clientctl.arguments.key_ranges import key_range
 from clientctl.cli.fast_start.arguments import read_arguments
-from clientctl.cli.fast_start.call import BlockingConnection
+from clientctl.cli.fast_start.call import BlockingConnection, connect_to_first
 from clientctl.cli.fast_start.limits import FAST_START_CLOSE_S
+from clientctl.cli.fast_start.unanswered import Unanswered
 from clientctl.cli.output.streams import DONE, Interrupted, write
 from raftd.shared.encoding.protobuf_wire import encoded, fields_of
 from raftd.shared.limits import REQUEST_BYTES_MAX
@@ -26,14 +27,6 @@ if TYPE_CHECKING:
 
 _FIRST: Final = 1
 """The sequence number of a session's first command."""
-
-
-class Unanswered(Exception):
-    """The write may have been sent as the first command of `session`, but no result arrived."""
-
-    def __init__(self, session: int) -> None:
-        super().__init__(session)
-        self.session = session
 
 
 class _NotDone(Exception):
@@ -85,7 +78,7 @@ def execute(settings: "Settings", kind: Kind, request: bytes) -> bytes | None:
     # The full client will run into the same problem, and handle it properly.
     with suppress(OSError, ValueError):
         try:
-            with closing(BlockingConnection(settings, settings.endpoints[0])) as stream:
+            with closing(connect_to_first(settings)) as stream:
                 stream.begin("/raftd.session.Session/Stream")
                 stream.allow()
                 registered = _result(stream, 0, _FIRST, Kind.REGISTER, b"")

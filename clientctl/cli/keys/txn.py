@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.cli.command import execute_write, subcommand, with_client
+from clientctl.cli.command import execute_write, subcommand, try_fast_start, with_client
 from clientctl.cli.input_lines import InputLines
 from clientctl.cli.keys.kv import TXN_LINES
 from clientctl.cli.output.formats import refuse_formats, write_reply
@@ -96,7 +96,7 @@ def _execute(settings: Settings, request: "TxnRequest") -> "TxnResponse":
         return execute_write(
             settings, Kind.TXN, request, TxnResponse(), lambda client: client.execute_txn(request)
         )
-    reply = call(settings, "/etcdserverpb.KV/Txn", request.SerializeToString())
+    reply = try_fast_start(lambda: call(settings, "/etcdserverpb.KV/Txn", request.SerializeToString()))
     if reply is not None:
         return TxnResponse.FromString(reply)
     return with_client(settings, lambda client: client.execute_txn(request), writes=True)
