@@ -79,11 +79,11 @@ class HealthCheck:
         if node.health.is_quorum_slow and not self._is_quorum_slow:
             self._slow_syncs.clear()  # the others have been slow meanwhile, too
         self._is_quorum_slow = node.health.is_quorum_slow
-        node.raft.set_quorum_slow(self._is_quorum_slow)
+        node.set_quorum_slow(self._is_quorum_slow)
 
     def _sample_disk(self) -> bool:
         """Return True if the disk is slow."""
-        self._slow_syncs.append(self._node.raft.is_sync_slow())
+        self._slow_syncs.append(self._node.is_sync_slow())
         self._is_disk_slow = sum(self._slow_syncs) >= (1 if self._is_disk_slow else SLOW_SAMPLES)
         return self._is_disk_slow
 
