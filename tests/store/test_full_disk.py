@@ -119,12 +119,14 @@ def test_space_runs_out_at_every_point(volume, monkeypatch, step: str, resource:
 
 
 def test_a_large_write_that_finds_no_space_in_the_database_goes_into_the_journal(volume) -> None:
-    directory, entries = volume.path / "data", [put(2), put(3, UNJOURNALED_BYTES), put(4, UNJOURNALED_BYTES)]
+    """The journal has grown meanwhile, although it has not been used."""
+    directory, entries = volume.path / "data", [put(index, UNJOURNALED_BYTES) for index in range(2, 22)]
     with open_member(directory) as store:
-        store.maintain_log()
-        volume.leave("blocks", 0)
-        for each in entries:
+        for number, each in enumerate(entries):
+            if number == 12:
+                volume.leave("blocks", 0)
             store.write_log([(None, [each])])
+            store.maintain_log()
         store.abort_log()
     volume.free()
     check(directory, entries)

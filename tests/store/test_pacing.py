@@ -8,6 +8,7 @@ from raftd.store.files.directory import JOURNAL_FILE
 from raftd.store.files.environment import Environment
 from raftd.store.files.pacing import Pacing
 from raftd.store.limits import COMMIT_TARGET_S, JOURNAL_BYTES, MIN_PACED_BYTES, UNJOURNALED_BYTES
+from raftd.store.log.journal import BLOCK_BYTES
 from tests.support.kv.directories import entry, open_member, write, writing
 
 MAX_BYTES = 32 << 20
@@ -62,3 +63,15 @@ def test_a_large_write_is_durable_without_the_journal(tmp_path, size, is_journal
     assert (b"x" * 10_000 in (tmp_path / "data" / JOURNAL_FILE).read_bytes()) is is_journaled
     with open_member(tmp_path / "data") as store:
         assert store.recover().entries == entries
+
+
+def test_the_padding_of_small_records_does_not_count_towards_the_limit(tmp_path, monkeypatch):
+    """Commits would stay frequent for good, since they would be too small to show that the disk is fast."""
+    monkeypatch.setattr("raftd.store.log.journaled_database.JOURNAL_COMMIT_DELAY_S", 3600)
+    with open_member(tmp_path / "data") as store:
+        store._log_writes.pacing.limit_bytes = float(MIN_PACED_BYTES)
+        for index in range(2, 2 + 2 * MIN_PACED_BYTES // BLOCK_BYTES):
+            store.write_log([(None, [entry(index, b"small")])])
+            store.maintain_log()
+            assert store.log_commit_due is not None
+        store.commit_log()

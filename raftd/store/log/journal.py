@@ -64,13 +64,13 @@ class Journal:
         """Sync what an earlier process has written. Raises OSError."""
         sync_data(self._descriptor)
 
-    def needs_preallocation(self) -> bool:
-        """True if the next records might make the file longer."""
-        return self._file_size.needs_preallocation(self.used_bytes)
+    def needs_preallocation(self, wanted_bytes: int) -> bool:
+        """True if records after that many bytes might make the file longer."""
+        return self._file_size.needs_preallocation(wanted_bytes)
 
-    def preallocate(self) -> None:
-        """Extend the file, so that the next records need not make it longer. Raises OSError."""
-        self._file_size.preallocate(self.used_bytes)
+    def preallocate(self, wanted_bytes: int) -> None:
+        """Extend the file by one step, if it needs that. Raises OSError."""
+        self._file_size.preallocate(wanted_bytes)
 
     def read(self, generation: int) -> list[bytes]:
         """Return the bodies of this generation's records, in order. Raises `CorruptRecord`, also if the first

@@ -107,7 +107,7 @@ class JournaledEnvironment:
         self._generation = 0
         self._postponed: list[tuple[str, bytes, bytes | None]] = []
         """Changes that are in the transaction already, and will be journaled with the next record."""
-        self._uncommitted_bytes = 0
+        self._uncommitted_bytes = self._committed_bytes = 0
         self.commit_due: float | None = None
         """When the next LMDB commit is due (monotonic clock); None if there is nothing to commit."""
         self.is_commit_postponed = False
@@ -167,14 +167,18 @@ class JournaledEnvironment:
     def tidy(self) -> None:
         """Commit to LMDB if the journal is large or old enough, and preallocate space for the next
         records."""
-        is_large = self._journal.used_bytes >= min(self.pacing.limit_bytes, JOURNAL_BYTES)
+        is_large = (
+            self._journal.used_bytes >= JOURNAL_BYTES or self._uncommitted_bytes >= self.pacing.limit_bytes
+        )
         if self.commit_due is not None and (
             (is_large and not self.is_commit_postponed) or time.monotonic() >= self.commit_due
         ):
             self.commit()
-        if self._journal.needs_preallocation():
+        # The journal is the reserve for a full disk, so it grows even if early commits keep it from filling.
+        wanted_bytes = max(self._journal.used_bytes, min(self._committed_bytes, JOURNAL_BYTES))
+        if self._journal.needs_preallocation(wanted_bytes):
             with self._environment.timed:
-                self._journal.preallocate()
+                self._journal.preallocate(wanted_bytes)
 
     def postpone_commit(self) -> None:
         """Rebuild the transaction that a failed commit has discarded. The journal has kept its changes, and
@@ -216,6 +220,7 @@ class JournaledEnvironment:
 
     def _end(self) -> None:
         self.pacing.note(self._uncommitted_bytes, self._environment.commit())
+        self._committed_bytes += self._uncommitted_bytes
         self._postponed, self._uncommitted_bytes = [], 0
         self.commit_due = None
         self.is_commit_postponed = False
