@@ -67,20 +67,20 @@ def try_out(subject: Target, inputs: int, seed: int) -> Outcome:
 
 @contextmanager
 def _limited_time() -> Iterator[None]:
-    signal.setitimer(signal.ITIMER_REAL, SECONDS_MAX)
+    signal.setitimer(signal.ITIMER_PROF, SECONDS_MAX)
     try:
         yield
     finally:
-        signal.setitimer(signal.ITIMER_REAL, 0)
+        signal.setitimer(signal.ITIMER_PROF, 0)
 
 
 def limit_process() -> None:
     """Let this process get MEMORY_MAX_BYTES more, and an input that takes too long end in an error."""
 
     def out_of_time(_number: int, _frame: FrameType | None) -> None:
-        raise TimeoutError(f"more than {SECONDS_MAX} s")
+        raise TimeoutError(f"more than {SECONDS_MAX} s of CPU time")
 
-    signal.signal(signal.SIGALRM, out_of_time)
+    signal.signal(signal.SIGPROF, out_of_time)
     with open("/proc/self/status") as status:
         used_kib = next(int(line.split()[1]) for line in status if line.startswith("VmData:"))
     bytes_max = (used_kib << 10) + MEMORY_MAX_BYTES
