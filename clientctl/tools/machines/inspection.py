@@ -30,6 +30,8 @@ RENEWAL_UNIT: Final = "raftd-renewal"
 RENEWAL_RESULT: Final = Path("/var/lib/raftd-renewal/result")
 """The unit writes it, because systemd forgets its result at a reboot."""
 PROBE_TIMEOUT_S: Final = 4.0
+SETTLING_POLLS: Final = 100
+SETTLING_POLL_S: Final = 0.2
 PARALLEL_PROBES: Final = 64
 OPEN, REFUSED, DROPPED = "open", "connection refused", "no answer"
 """What a probe finds, unless it is another error, such as an unknown host name."""
@@ -109,7 +111,13 @@ def now() -> float:
 
 
 def state_of(unit: str) -> Unit:
+    """Return a unit's state, after a start or stop that is under way. One that an interrupted delivery has
+    left restarting would otherwise pass for stopped, and its ports for those of another program."""
     systemd = Systemd("")
+    for _ in range(SETTLING_POLLS):
+        if not systemd.show(unit, "SubState").startswith(("start", "stop", "final", "reload")):
+            break
+        time.sleep(SETTLING_POLL_S)
     state = systemd.show(unit, "ActiveState")
     has_failed = state != "active" and systemd.show(unit, "Result") not in ("", "success")
     return Unit(
