@@ -25,6 +25,7 @@ from raftd.core.quorum import majority
 from raftd.duties.space_alarm import SPACE_CHECK_S
 from raftd.node.health import Ailment
 from raftd.node.node import Node
+from raftd.node.transfers import PROGRESS_BYTES
 from raftd.peers.links import PeerLinks
 from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S, CHECK_S, INTERVAL_S
@@ -35,8 +36,6 @@ from raftd.shared.transport.client.path_probe import PATIENT_PROBE_S, probe_time
 SAMPLE_S: Final = CHECK_S / 2
 STALLED_SAMPLES_MIN: Final = 3
 """A path is broken after this many samples without progress, and no sooner than after an election timeout."""
-PROGRESS_BYTES: Final = 1500
-"""Fewer bytes are no progress: they may be the small messages with which each new connection begins."""
 RECOVERY_S: Final = 5 * INTERVAL_S
 """When a fault that all members shared has ended, the leader's connections get this long to recover."""
 REPORT_OVERDUE_S: Final = SPACE_CHECK_S + CHECK_S

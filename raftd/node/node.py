@@ -39,6 +39,7 @@ from raftd.node.proposals import Proposals, Submission
 from raftd.node.read import Read
 from raftd.node.read_scheduler import ReadScheduler
 from raftd.node.slow_work import SlowWork
+from raftd.node.transfers import Transfers
 from raftd.node.write_gates import WriteGates
 from raftd.node.writer_link import StartWriter, WriterLink
 from raftd.shared.admission.unsent import UnsentBytes
@@ -62,6 +63,10 @@ class Links(Protocol):
     @property
     def payload_format(self) -> int:
         """The newest format of log entries that all members can read."""
+
+    def data_bytes_from(self, member: int) -> int: ...
+
+    def data_bytes_to(self, member: int) -> int: ...
 
 
 class Node:
@@ -130,6 +135,7 @@ class Node:
         self.health = Health(self.raft, raft_config.election_timeout_ticks, self.announce)
         self.formats = Formats(lambda: self.policy, lambda: links.payload_format)
         self._contradictions = Contradictions(self.raft, self._log)
+        self._transfers = Transfers(self.raft, links.data_bytes_from, links.data_bytes_to)
         self.policy_replay = PolicyReplay(recovered.entries)
         self._evaluator = Evaluator(
             state_machine.limits, ProposedState(self._applied_view, self._attempt_read), self.policy
@@ -508,6 +514,7 @@ class Node:
             step()
         self._contradictions.heed()
         if ticks := self._clock.passed_ticks():
+            self._transfers.sample(ticks)
             self.raft.tick(ticks)
         if self.proposals.waiting and not (self.has_wrong_data and self.raft.role is Role.LEADER):
             logs_write_sets = self._links.payload_format >= WRITE_SETS_FORMAT

@@ -303,6 +303,12 @@ class PeerLinks:
         stream = (peer.dialled if Plane.DATA in peer.reversed_planes else peer.accepted).get(Plane.DATA)
         return stream.connection_bytes if isinstance(stream, StreamMessages) else 0
 
+    def data_bytes_to(self, member: int) -> int:
+        """Return a total that grows between two calls while a backlog of entries drains towards a peer."""
+        peer = self._peers.get(member)
+        stream = None if peer is None else peer.dialled.get(Plane.DATA)
+        return stream.drained_bytes() if isinstance(stream, DialedStream) else 0
+
     def running_twice(self) -> list[int]:
         """Return the peers as which two processes are running."""
         return [peer.node_id for peer in self._peers.values() if peer.runs_twice]

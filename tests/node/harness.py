@@ -84,6 +84,11 @@ class NodeLinks:
     def send(self, envelopes: Sequence[Envelope]) -> None:
         self._network.send_from(self._node_id, envelopes)
 
+    def data_bytes_from(self, member: int) -> int:
+        return 0
+
+    data_bytes_to = data_bytes_from
+
 
 class Nodes:
     """`count` nodes of one cluster, running."""

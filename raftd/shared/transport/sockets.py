@@ -30,8 +30,9 @@ REPLIES_READ_BYTES: Final = 1024 * 1024
 dozens of a busy proxy's rounds."""
 _RECORD_HEADER: Final = Struct(">3xH")
 """The header of a TLS record, which ends with the size of the rest."""
-_TCP_INFO: Final = Struct("120xQ16xI")
-"""Two fields of Linux's `tcp_info`: the bytes acknowledged so far, and those that have not been sent yet."""
+_TCP_INFO: Final = Struct("24xI92xQ16xI")
+"""Three fields of Linux's `tcp_info`: the packets in flight, the bytes acknowledged so far, and those that
+have not been sent yet."""
 
 
 class Socket:
@@ -63,6 +64,9 @@ class Socket:
         self._progress_at = -math.inf
         self._backlog_from = math.inf
         """The bytes that were acknowledged at the last call of `progress_at`, if others were waiting."""
+        self._in_flight_from: int | None = None
+        """The bytes that were acknowledged at the last call of `drained_bytes`, if others were in flight."""
+        self._drained_bytes = 0
         self.failure: OSError | None = None
         """The error that ended reception; None after an orderly close."""
 
@@ -176,15 +180,28 @@ class Socket:
         The kernel buffers megabytes, which a slow link takes minutes to drain, so this samples its counters.
         Output that has not had to wait does not count: the kernel of a hung process acknowledges that too.
         """
-        try:
-            info = self._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
-            acknowledged_bytes, unsent_bytes = _TCP_INFO.unpack(info)
-        except (AttributeError, OSError, StructError):
-            return self._progress_at  # not TCP, or not Linux
+        _, acknowledged_bytes, unsent_bytes = self._tcp_info()
         if acknowledged_bytes > self._backlog_from:
             self._progress_at = awake_time()
         self._backlog_from = acknowledged_bytes if unsent_bytes else math.inf
         return self._progress_at
+
+    def drained_bytes(self) -> int:
+        """Return a total that grows by what the peer has acknowledged since the last call, provided that
+        packets were in flight then. The kernel of a hung process acknowledges too, but it does so at once."""
+        in_flight, acknowledged_bytes, _ = self._tcp_info()
+        if self._in_flight_from is not None:
+            self._drained_bytes += max(0, acknowledged_bytes - self._in_flight_from)
+        self._in_flight_from = acknowledged_bytes if in_flight else None
+        return self._drained_bytes
+
+    def _tcp_info(self) -> tuple[int, int, int]:
+        try:
+            info = self._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+            in_flight, acknowledged_bytes, unsent_bytes = _TCP_INFO.unpack(info)
+        except (AttributeError, OSError, StructError):
+            return 0, 0, 0  # not TCP, or not Linux
+        return in_flight, acknowledged_bytes, unsent_bytes
 
     def _start_to_flush(self) -> None:
         if not self._is_flushing:

@@ -60,6 +60,10 @@ class DialedStream(StreamMessages):
         self._is_finished = False
         self._error: Status | None = None
 
+    def drained_bytes(self) -> int:
+        """Return `Socket.drained_bytes` of the stream's connection."""
+        return self._connection.drained_bytes()
+
     def close_sending(self) -> None:
         """Half-close the stream. Queued messages are still sent, and the server may keep replying."""
         self._connection.end_stream(self._stream)
@@ -116,6 +120,9 @@ class DialedConnection:
     @property
     def read_bytes(self) -> int:
         return self._socket.read_bytes
+
+    def drained_bytes(self) -> int:
+        return self._socket.drained_bytes()
 
     @property
     def unsent_bytes(self) -> int:

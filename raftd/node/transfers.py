@@ -1,0 +1,40 @@
+"""Counts a large transfer as contact between the leader and a follower.
+
+Heartbeats have connections of their own, but on a thin link they wait in the same queue as the entries, or
+are dropped from it. An election would only start the transfer over.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from raftd.core.raft import Raft
+from raftd.core.ready import Role
+
+PROGRESS_BYTES: Final = 1500
+"""Fewer bytes are no progress: they may be pings, or the small messages with which a connection begins."""
+
+
+class Transfers:
+    """`bytes_from` and `bytes_to` return totals that grow while data move from and to a peer."""
+
+    def __init__(self, raft: Raft, bytes_from: Callable[[int], int], bytes_to: Callable[[int], int]) -> None:
+        self._raft = raft
+        self._bytes_from = bytes_from
+        self._bytes_to = bytes_to
+        self._totals: dict[int, int] = {}
+        """For each peer that is quiet: its total when it became so."""
+
+    def sample(self, ticks: int) -> None:
+        """Call this before Raft is told that these ticks have passed."""
+        quiet = self._raft.quiet_peers(ticks)
+        if not quiet and not self._totals:
+            return
+        before, self._totals = self._totals, {}
+        for peer in quiet:
+            # A follower goes by what arrives. Its own uploads say little about the leader's process.
+            total = self._bytes_from(peer) + (self._bytes_to(peer) if self._raft.role is Role.LEADER else 0)
+            first = min(before.get(peer, total), total)  # a new connection counts from 0
+            if total >= first + PROGRESS_BYTES:
+                self._raft.on_transfer(peer)
+            else:
+                self._totals[peer] = first
