@@ -13,11 +13,11 @@ def delaying_prefixes(cluster: ClusterRecord, delay_ms: float) -> Mapping[str, S
     """Return the wrapper command of each node, for `booted`. Raises ClusterFailed."""
     if not delay_ms:
         return {}
-    if not shutil.which("strace"):
+    if not (program := shutil.which("strace")):
         raise ClusterFailed("--sync-delay needs strace: sudo apt-get install strace")
     # With -D the node keeps its pid, and with --seccomp-bpf its other system calls run at full speed.
     strace = (
-        *("strace", "-D", "-f", "-qq", "--seccomp-bpf", "-e", "signal=none", "-e", "status=none"),
+        *(program, "-D", "-f", "-qq", "--seccomp-bpf", "-e", "signal=none", "-e", "status=none"),
         *("-e", f"trace={_SYNCS}", "-e", f"inject={_SYNCS}:delay_enter={round(1000 * delay_ms)}"),
     )
     return {node.name: strace for node in cluster.nodes}
