@@ -37,7 +37,7 @@ help:
 	@echo 'make lint    ruff and mypy'
 	@echo 'make docs    the manual as a searchable site, in build/site'
 	@echo 'make reference   regenerates the reference pages from the code'
-	@echo 'make figures   measures the figures and plots of docs/design/benchmarks.md beside an etcd: some 35 minutes'
+	@echo 'make figures   measures the figures and plots of docs/design/benchmarks.md beside an etcd: some 30 minutes'
 	@echo 'make wheel   into dist: a portable wheel and, with a C compiler, a compiled one for this platform'
 	@echo 'make release   on Debian or Ubuntu, into build/release: source archive, wheels, Debian package, chart and checksums'
 	@echo 'make programs   raftd, proxyd, clientctl and bench in $(BIN), without the development tools'
