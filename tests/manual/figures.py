@@ -59,7 +59,7 @@ def bold_if_behind(values, texts, is_rate=False):
 def rounds_and_errors(document):
     """Return what stands below a table of ratios."""
     flags = document["flags"]
-    rounds = f"Each figure is the median of {flags['rounds']} rounds of {flags['seconds']:g} s."
+    rounds = f"Each figure is the median of {flags['rounds']} rounds."
     if not (errors := error_lines(document["runs"], document["ways"])):
         return f"{rounds} No operation failed."
     return f"{rounds} These operations failed:\n\n" + "\n".join(f"- {text(line)}" for line in errors)
@@ -222,7 +222,7 @@ def headline(production, plaintext):
         row("ms without a write when its machine vanishes", outages("pause"), ",.0f"),
         row("ms for a put at a light load", medians(STEADY_PUTS, p50_of), ".1f"),
         row("locks per second, 1 client", medians(LOCKS, rate_of), ",.0f", max),
-        row("MiB of all servers, while 64 clients put", medians(BUSY_PUTS, mebibytes), ",.0f"),
+        row("MiB allocated by all servers, while 64 clients put", medians(BUSY_PUTS, mebibytes), ",.0f"),
     ]
     return table(["the better figure is bold", "etcd", "raftd"], rows)
 
