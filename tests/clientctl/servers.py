@@ -265,6 +265,8 @@ class _Link:
         ours.close()
 
     def _connected(self) -> Node:
+        if self._nursery.cancel_scope.cancel_called:  # like a real channel that another task has closed
+            raise Status(errors.UNAVAILABLE, "the channel is closed", Outcome.NOT_DONE)
         if self._node is None or not self._node.up:
             text = f"failed to connect to all addresses; last error: {self._address} refused"
             raise Status(errors.UNAVAILABLE, text, Outcome.NOT_DONE)
