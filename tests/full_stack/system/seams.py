@@ -121,11 +121,13 @@ def _install_threads(world: World) -> None:
 def _install_disks(disks: Disks) -> None:
     commit = Environment.commit
 
-    def commit_slowly(environment: Environment) -> None:
+    def commit_slowly(environment: Environment) -> float:
+        began_s = time.monotonic()
         disks.wait()
         disks.check_space()
         commit(environment)
         threads.sleep(0)
+        return time.monotonic() - began_s
 
     Environment.commit = commit_slowly
     lmdb.open = Database

@@ -301,11 +301,11 @@ async def test_a_sync_that_hangs_stops_the_watchdog_pings(tmp_path: Path) -> Non
         store = member.node._store
         sync, is_hanging, proceed = store.data.commit, threading.Event(), threading.Event()
 
-        def hang() -> None:
+        def hang() -> float:
             with store.data.timed:
                 is_hanging.set()
                 proceed.wait(BOUND_S)
-            sync()
+            return sync()
 
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(store.data, "commit", hang)
