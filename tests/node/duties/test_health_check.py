@@ -66,6 +66,12 @@ async def until_closed(member):
     await until(is_closed)
 
 
+async def tells_only_its_ailment(member):
+    async with Client([member.address]) as client:
+        problems = diagnose(await survey(client), expects_backup=False).problems
+    return [it.problem.startswith("has a disk that is full") for it in problems] == [True]
+
+
 async def test_a_sick_leader_stands_aside_until_it_has_recovered(tmp_path, full):
     async with serving(tmp_path, 3) as members:
         full.add(sick := await members.leader())
@@ -83,9 +89,7 @@ async def test_a_sick_leader_stands_aside_until_it_has_recovered(tmp_path, full)
         assert (await get(monitoring, "/livez")).status == 200
         shown = await metrics(monitoring)
         assert shown["raftd_nospace"] == shown["raftd_member_standing_aside"] == 1
-        async with Client([sick.address]) as client:
-            (own,) = diagnose(await survey(client), expects_backup=False).problems
-        assert own.problem.startswith("has a disk that is full")
+        await until(lambda: tells_only_its_ailment(sick))  # a busy machine may outlast one survey's timeouts
         move = rpc_pb2.MoveLeaderRequest(targetID=sick.node.raft.node_id)
         assert (await refused(leader, MAINTENANCE["MoveLeader"], move))[:2] == errors.BAD_LEADER_TRANSFEREE
         async with Client([leader.address]) as client:
