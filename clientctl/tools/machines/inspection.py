@@ -111,13 +111,13 @@ def now() -> float:
 
 
 def state_of(unit: str) -> Unit:
-    """Return a unit's state, after a start or stop that is under way. One that an interrupted delivery has
-    left restarting would otherwise pass for stopped, and its ports for those of another program."""
+    """Return a unit's state, once systemd has finished starting or stopping it. After an interrupted
+    delivery, a restarting node would otherwise pass for stopped, and its ports for another program's."""
     systemd = Systemd("")
     for _ in range(SETTLING_POLLS):
         if not systemd.show(unit, "SubState").startswith(("start", "stop", "final", "reload")):
             break
-        time.sleep(SETTLING_POLL_S)
+        time.sleep(SETTLING_POLL_S)  # systemctl cannot wait for a job that another call has started
     state = systemd.show(unit, "ActiveState")
     has_failed = state != "active" and systemd.show(unit, "Result") not in ("", "success")
     return Unit(
