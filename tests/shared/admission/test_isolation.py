@@ -4,7 +4,7 @@ import base64
 import json
 import math
 import time
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from functools import partial
 from types import SimpleNamespace
 
@@ -55,6 +55,16 @@ def server(tmp_path, via, monkeypatch):
                 yield address, made[-1], good
 
     return serve
+
+
+@contextmanager
+def occupied(lane):
+    """Fill a lane's window. Otherwise a fast server executes each request before it reads the next."""
+    blocker = SimpleNamespace(cost=1 << 40, began_at=0.0, is_queued=False)
+    assert lane.try_enter(blocker)
+    yield
+    blocker.admitted_at = time.monotonic()
+    lane.leave(blocker, blocker.admitted_at)
 
 
 async def fill(channel):
@@ -212,15 +222,20 @@ async def test_a_lone_client_may_watch_any_number_of_keys_on_one_stream(server):
 async def test_a_put_overtakes_a_flood_of_large_ones(server, sender):
     async with server() as (address, admission, good), connect(address, isolated=True) as stock:
         async with Client([address], timeout=BOUND_S) as library, trio.open_nursery() as nursery:
-            for _ in range(40):
-                if sender == "stock":
-                    nursery.start_soon(stock.unary, KV["Put"], rpc.PutRequest(key=b"f", value=bytes(300_000)))
-                else:
-                    nursery.start_soon(library.put, "f", bytes(300_000))
-            await until(lambda: admission.lanes.delayed)
-            revision = (await good.unary(KV["Put"], rpc.PutRequest(key=b"k"))).header.revision
-        assert revision < 30
-        assert (await good.unary(KV["Range"], rpc.RangeRequest(key=b"f"))).kvs[0].version == 40
+            value = bytes(300_000)
+            send = {
+                "stock": partial(
+                    stock.unary, KV["Put"], rpc.PutRequest(key=b"f", value=value), timeout=BOUND_S
+                ),
+                "library": partial(library.put, "f", value),
+            }[sender]
+            with occupied(admission.lanes.large):
+                for _ in range(40):
+                    nursery.start_soon(send)
+                await until(lambda: admission.lanes.delayed)
+                revision = (await good.unary(KV["Put"], rpc.PutRequest(key=b"k"))).header.revision
+        (flooded,) = (await good.unary(KV["Range"], rpc.RangeRequest(key=b"f"))).kvs
+        assert (flooded.create_revision, flooded.version) == (revision + 1, 40)
         assert (admission.lanes.large.in_flight, admission.lanes.queued_bytes) == (0, 0)
 
 
@@ -228,9 +243,6 @@ async def test_a_flood_beyond_the_queue_is_refused_by_name_and_not_done(server, 
     monkeypatch.setattr(lanes, "BUFFER_BYTES", 1 << 20)
     refusals = []
     async with server() as (_, admission, good):
-        # Otherwise a fast server executes the puts as they arrive.
-        blocker = SimpleNamespace(cost=1 << 40, began_at=0.0, is_queued=False)
-        assert admission.lanes.large.try_enter(blocker)
 
         async def put():
             try:
@@ -241,11 +253,10 @@ async def test_a_flood_beyond_the_queue_is_refused_by_name_and_not_done(server, 
                 )
 
         async with trio.open_nursery() as nursery:
-            for _ in range(60):
-                nursery.start_soon(put)
-            await until(lambda: len(refusals) + admission.lanes.delayed == 60)
-            blocker.admitted_at = time.monotonic()
-            admission.lanes.large.leave(blocker, blocker.admitted_at)
+            with occupied(admission.lanes.large):
+                for _ in range(60):
+                    nursery.start_soon(put)
+                await until(lambda: len(refusals) + admission.lanes.delayed == 60)
         assert set(refusals) == {(errors.RESOURCE_EXHAUSTED, "1 MiB of queued requests", Outcome.NOT_DONE)}
         assert (await good.unary(KV["Range"], rpc.RangeRequest(key=b"f"))).kvs[0].version == 60 - len(
             refusals
