@@ -12,6 +12,7 @@ from clientctl.cli.command import subcommand
 from clientctl.cli.options import DAYS
 from clientctl.cli.output.streams import say, write_line
 from clientctl.cli.settings import Settings
+from raftd.shared.settings.units import format_duration
 
 if TYPE_CHECKING:
     from clientctl.tools.certificates.issuing import CertificateDirectory, Holder
@@ -128,7 +129,9 @@ def _cost_of_renewal(description: "Description", days: float) -> str:
     """Say how the certificates stay valid, and what that choice costs."""
     from clientctl.tools.certificates.issuing import AUTHORITY_DAYS
 
-    lasting = f"Certificates last {min(days, AUTHORITY_DAYS):g} days"
+    days = min(days, AUTHORITY_DAYS)
+    lifetime = f"{days:g} days" if days > 1 and days % 1 == 0 else format_duration(round(days * 86_400))
+    lasting = f"Certificates last {lifetime}"
     if name := description.renew_on:
         return (
             f"{lasting}, and {name} renews them daily. For that, `deliver` copies the authorities' keys to "

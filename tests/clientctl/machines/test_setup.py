@@ -40,6 +40,12 @@ def test_setup_states_the_lifetime_that_the_authorities_allow(tmp_path, capfd, d
     assert f"Certificates last {lifetime.days} days" in "".join(capfd.readouterr())
 
 
+@pytest.mark.parametrize("lifetime", ["1h", "90m", "1d", "36h"])
+def test_setup_states_a_short_lifetime_as_it_was_given(tmp_path, capfd, lifetime):
+    assert run(["setup", "--dir", str(tmp_path / "certs"), "--lifetime", lifetime, *NODES]) == 0
+    assert f"Certificates last {lifetime}:" in "".join(capfd.readouterr())
+
+
 def test_each_server_accepts_its_configuration(made: Path) -> None:
     for name in ("n1", "n2", "n3"):
         flags = ["--config-file", str(made / name / f"{name}.toml"), "--name", name]
