@@ -64,7 +64,7 @@ def test_the_home_page_starts_like_the_readme(site):
 def test_the_site_has_the_changelog_and_the_readmes_advice(site):
     assert "The first release" in (site / "changelog/index.html").read_text()
     overview = (site / "index.html").read_text()
-    for part in ("Choose raftd", "Choose etcd", "has not run on separate machines", 'href="guides/migrate/"'):
+    for part in ("Choose raftd", "Choose etcd", "has not run in production", 'href="guides/migrate/"'):
         assert part in overview
 
 
