@@ -1,6 +1,5 @@
 """Runs uploaders in a test, with a clock that the test moves, and restores what they stored."""
 
-import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
@@ -44,11 +43,16 @@ class Backup:
         self.said: list[str] = []
         self.health = Health(self.said.append)
         self._files = 0
-        self._began_s = time.monotonic()
+        self._began_s: float | None = None
 
     def clock(self) -> int:
+        # Trio's clock stops while a test waits for a core. If this one ran on, the uploader would take the
+        # difference for a step of the time of day, and ignore it.
+        now_s = trio.current_time()
+        if self._began_s is None:
+            self._began_s = now_s
         self.time_ms += 1
-        return self.time_ms + int(1000 * (time.monotonic() - self._began_s))
+        return self.time_ms + int(1000 * (now_s - self._began_s))
 
     def uploader(self, client: Client, new_timeline: bool = False, **policy) -> Uploader:
         self.health = Health(self.said.append)
