@@ -16,7 +16,9 @@ import pytest
 
 from clientctl import Client, sync
 from raftd.shared.pb import auth_pb2 as auth
+from raftd.shared.pb.rpc_pb2 import StatusRequest
 from raftd.testing import Cluster
+from tests.support.methods import MAINTENANCE
 from tests.support.processes.cluster import lasting_cluster
 from tests.support.waiting import BOUND_S
 
@@ -171,7 +173,7 @@ async def test_no_tick_is_claimed_twice_while_schedulers_and_leaders_are_killed(
         async with root, root.watch("schedule") as events:
             for _ in range(4):
                 claims += [(await anext(events)).kv for _ in range(random.randint(20, 40))]
-                leader = await leader_of(cluster, root)
+                leader = await leader_of(root)
                 for index in random.sample(range(5), 2):
                     assert workers[index].poll() is None
                     workers[index].kill()
@@ -191,6 +193,7 @@ async def test_no_tick_is_claimed_twice_while_schedulers_and_leaders_are_killed(
     assert len(stored) - len(ran) <= 4 * 2 + 5  # a worker may be killed between its claim and its job
 
 
-async def leader_of(cluster, client):
-    leader = (await client.status(client.endpoints[0])).leader
+async def leader_of(client):
+    # `client.status` makes only one attempt to connect, which can time out on a busy machine.
+    leader = (await client.call_once(MAINTENANCE["Status"], StatusRequest())).leader
     return next(it.name for it in (await client.member_list()).members if leader == it.ID)
