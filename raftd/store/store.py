@@ -45,6 +45,7 @@ from raftd.store.limits import (
     MAP_SIZE_BYTES,
     MAP_USED_SHARE,
     MAX_UNFLUSHED_BYTES,
+    TRIM_BATCH_ENTRIES,
     UNJOURNALED_BYTES,
 )
 from raftd.store.log.entries import (
@@ -376,7 +377,16 @@ class Store:
                     assert entries[0].index > self.state.applied_index, (entries[0].index, self.state)
                     append_entries(changes, self.position, entries)
             changes.put(META, POSITION_KEY, self.position.sealed())
-        if skips_journal and not self._commit_or_postpone(log.commit):
+        if skips_journal:
+            self._commit_unjournaled(sum([len(entries) for _, entries in writes]))
+
+    def _commit_unjournaled(self, entry_count: int) -> None:
+        """Commit a write that has skipped the journal. That leaves `maintain_log` no open transaction to trim
+        in, so trim here, enough to keep up with the write's entries."""
+        with self.storage_errors:
+            for _ in range(1 + entry_count // TRIM_BATCH_ENTRIES):
+                self._trim_log()
+        if not self._commit_or_postpone(self._log_writes.commit):
             self.write_log(())  # the journal has its space already, and takes the changes along
 
     @property

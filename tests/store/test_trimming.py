@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 
 from raftd.store import Store, Trimmed, verify
-from raftd.store.limits import TRIM_BATCH_ENTRIES
+from raftd.store.limits import TRIM_BATCH_ENTRIES, UNJOURNALED_BYTES
 from tests.support.kv.directories import WriterUnderTest, entry, open_member, writing
 
 
@@ -37,6 +37,17 @@ def test_the_newest_entries_stay(store: Store) -> None:
     assert 50 <= store.position.last_index - store.position.base_index < 50 + 2 * TRIM_BATCH_ENTRIES
     assert verify(store).problems == ()
     assert store.recover().applied_index == 400
+
+
+@pytest.mark.parametrize("per_write", [1, TRIM_BATCH_ENTRIES, 4 * TRIM_BATCH_ENTRIES])
+def test_trimming_keeps_up_with_writes_that_skip_the_journal(store, per_write):
+    store.trimming.kept_entries = 0
+    value = bytes(UNJOURNALED_BYTES // per_write)
+    for _ in range(max(8, 3 * TRIM_BATCH_ENTRIES // per_write)):
+        last = store.trimming.flushed_index = store.position.last_index
+        store.write_log([(None, [entry(last + 1 + it, value) for it in range(per_write)])])
+        store.maintain_log()
+    assert last - store.position.base_index < TRIM_BATCH_ENTRIES
 
 
 def test_what_the_tables_lack_on_disk_stays(store: Store) -> None:
