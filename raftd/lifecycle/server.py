@@ -77,7 +77,7 @@ class Server:
                     await self._hand_over("restarting from the snapshot")
                 else:
                     self.node.is_removed = True
-                    await trio.sleep(config.SHUTDOWN_SETTLE_S)  # let the removal's reply go out
+                    await self._answer_removal()
                 serving.cancel_scope.cancel()  # drains
             nursery.cancel_scope.cancel()
 
@@ -86,6 +86,13 @@ class Server:
         """True if this member was removed by a cluster that has all of its committed writes."""
         is_proof = not self.core.links.is_left_out and self.membership.cluster.payload_format >= FORKS_LEVEL
         return self.node.is_removed and is_proof
+
+    async def _answer_removal(self) -> None:
+        """Let the reply to this member's removal go out. Draining is too late for that, because a proxy
+        disconnects as soon as its streams end."""
+        with trio.move_on_after(SHUTDOWN_STEP_S):
+            await self.services.members.wait_for_removals()
+        await trio.sleep(config.SHUTDOWN_SETTLE_S)
 
     async def _announce_readiness(self) -> None:
         """Log etcd's line, for which tools wait, as soon as there is a leader."""

@@ -48,6 +48,8 @@ class Cluster:
         self._changes = changes
         self._writes = writes
         self._headers = headers
+        self._removals: set[trio.Event] = set()
+        """For each `MemberRemove` call in flight, the event that is set at its end."""
 
     def service(self) -> Service:
         return Service(
@@ -89,10 +91,21 @@ class Cluster:
     async def member_remove(
         self, request: rpc_pb2.MemberRemoveRequest, call: Call
     ) -> rpc_pb2.MemberRemoveResponse:
-        await self._change(_Change(action=_Change.REMOVE, id=request.ID, generation=request.generation), call)
+        change = _Change(action=_Change.REMOVE, id=request.ID, generation=request.generation)
+        self._removals.add(ended := trio.Event())
+        try:
+            await self._change(change, call)
+        finally:
+            self._removals.remove(ended)
+            ended.set()
         # A node learns of its own removal from its peers' refusals, not from the log.
         members = [member for member in self._members() if member.ID != request.ID]
         return rpc_pb2.MemberRemoveResponse(header=self._headers.header(), members=members)
+
+    async def wait_for_removals(self) -> None:
+        """Wait until the `MemberRemove` calls that are in flight now have ended."""
+        for ended in list(self._removals):
+            await ended.wait()
 
     async def member_update(
         self, request: rpc_pb2.MemberUpdateRequest, call: Call

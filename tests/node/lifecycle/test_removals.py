@@ -5,9 +5,12 @@ from dataclasses import replace
 import pytest
 import trio
 
+from clientctl import Client
+from raftd import config
 from raftd.core.messages import AppendEntriesReply
 from raftd.duties import member_changes
 from raftd.duties.member_rules import removal_refusal
+from raftd.services.admin.cluster import Cluster
 from raftd.shared import errors
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.rpc_pb2 import MemberRemoveRequest
@@ -17,8 +20,8 @@ from tests.node.lifecycle.member_changes import ALL, CLUSTER, member
 from tests.support.methods import CLUSTER as SERVICE
 from tests.support.nodes.calls import refused
 from tests.support.nodes.growing import add, growing
-from tests.support.nodes.serving import serving
-from tests.support.waiting import until
+from tests.support.nodes.serving import proxy_of, serving
+from tests.support.waiting import BOUND_S, until
 
 FIVE = ClusterIdentity(1, tuple(map(member, range(1, 6))))
 
@@ -102,3 +105,23 @@ async def test_a_removal_waits_for_a_promotion_that_is_about_to_happen(tmp_path,
         old.may_be_refused = True
         reply = await new.call(SERVICE["MemberRemove"], removal)
         assert [it.ID for it in reply.members] == [new_id]
+
+
+async def test_a_leader_answers_its_own_removal_before_it_ends_a_proxys_streams(tmp_path, monkeypatch):
+    change = Cluster._change
+
+    async def change_slowly(service, *arguments):
+        member_id = await change(service, *arguments)
+        await until(lambda: leader.node.is_removed)
+        await trio.sleep(5 * config.SHUTDOWN_SETTLE_S)  # a reply that is later than the node's fixed pause
+        return member_id
+
+    monkeypatch.setattr(Cluster, "_change", change_slowly)
+    monkeypatch.setattr("raftd.lifecycle.server.SHUTDOWN_STEP_S", BOUND_S)
+    async with serving(tmp_path, 3) as members, proxy_of(members) as proxy:
+        leader = await members.leader()
+        leader.may_be_refused = True
+        async with Client([proxy], timeout=BOUND_S) as client:
+            await client.put("key", "value")
+            reply = await client.member_remove(leader.node.node_id)
+        assert len(reply.members) == 2
