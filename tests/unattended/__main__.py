@@ -11,17 +11,15 @@ from tests.unattended.year import Year
 
 
 async def run(site: Site, rounds: int, disks: float) -> None:
-    started = []
     try:
         async with trio.open_nursery() as nursery, site.client("root") as operator:
             nursery.start_soon(site.renew)
-            for program in site.programs:
-                program.start()
-                started.append(program)
+            for server in site.servers.values():
+                server.start()
             await Year(site, operator).run(rounds, disks)
             nursery.cancel_scope.cancel()
     finally:
-        for program in started:
+        for program in site.programs:
             program.kill()
 
 

@@ -35,20 +35,22 @@ class Program:
         variables = environment_of(packages) if (packages := installed_packages()) else {}
         self._prefix = (*prefix, shutil.which("env"), *(f"{key}={value}" for key, value in variables.items()))
         self._argv = (sys.executable, "-m", "tests.unattended.shortened", *map(str, arguments))
-        self.child: subprocess.Popen[bytes]
+        self.child: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
         self.child = process.start(self._argv, self.log, prefix=self._prefix)
 
     def kill(self) -> None:
-        self.child.kill()
-        self.child.wait()
+        if self.child is not None:
+            self.child.kill()
+            self.child.wait()
 
     def count(self, event: str) -> int:
         return self.log.read_text().count(json.dumps(event)[1:-1])
 
     def usage(self) -> tuple[int, int]:
         """Return its memory without mapped files, in bytes, and the number of its descriptors."""
+        assert self.child.poll() is None, f"{self.name} has exited; see {self.log}"
         status = Path(f"/proc/{self.child.pid}/status").read_text()
         return int(re.search(r"RssAnon:\s+(\d+)", status)[1]) << 10, len(
             os.listdir(f"/proc/{self.child.pid}/fd")

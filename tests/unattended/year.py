@@ -68,6 +68,14 @@ class Year:
             await call(self._operator, "UserAdd", name=user, options={"no_password": True})
             await call(self._operator, "UserGrantRole", user=user, role=user)
         await call(self._operator, "AuthEnable")
+        # An uploader exits if it finds no cluster at its start, and there is no systemd here to restart it.
+        uploader = self._site.uploader
+        uploader.start()
+
+        async def is_backing_up() -> bool:
+            return uploader.count("backing up timeline") > 0
+
+        await self._until("the backup", is_backing_up)
 
     async def _write(self, name: str, proxies: tuple[str, ...], writers: int) -> None:
         async with self._site.client("app", *proxies) as client:
