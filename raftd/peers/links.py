@@ -25,7 +25,7 @@ from raftd.core.messages import BULK, REPLIES, Envelope, Message
 from raftd.kv.schema.log_entry import COMMANDS_FORMAT, PAYLOAD_FORMAT, WRITE_SETS_FORMAT
 from raftd.peers.codec import MalformedMessage, decode, encode
 from raftd.shared import errors
-from raftd.shared.errors import Status
+from raftd.shared.errors import NotConnected, Status
 from raftd.shared.limits import CHECK_S, POLL_S
 from raftd.shared.log import get_logger
 from raftd.shared.outcomes import Outcome
@@ -79,11 +79,6 @@ _RUNS_TWICE_EVENT = "two nodes seem to run as one member: stop the one with a co
 
 _PEER = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name
 COMMANDS = _PEER["Commands"]
-
-
-class NotConnected(Status):
-    """A call to a member was not sent, because there is no connection to it. Most such calls are for the
-    leader, so a client to which this is passed on reads that the leader has changed."""
 
 
 class Plane(StrEnum):

@@ -101,6 +101,16 @@ class Status(Exception):
         return f"{name}: {self.text}{outcome}"
 
 
+# Subclasses of `Status` belong here: in a compiled module, they would crash the garbage collector.
+class NotConnected(Status):
+    """A call to a member was not sent, because there is no connection to it. Most such calls are for the
+    leader, so a client to which this is passed on reads that the leader has changed."""
+
+
+class NotTaken(Status):
+    """The server has certainly not processed the call, so it may be retried on another connection."""
+
+
 def without_groups(error: Exception) -> Exception:
     """Unwrap a nursery's exception group if it holds a single exception."""
     while isinstance(error, ExceptionGroup) and len(error.exceptions) == 1:

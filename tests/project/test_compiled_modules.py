@@ -122,6 +122,20 @@ def test_no_constant_is_a_tuple_of_floats():
     assert not found
 
 
+def test_no_compiled_exception_inherits_from_an_interpreted_one():
+    """The compiler puts its `__dict__` where the base has its weak references, so the garbage collector
+    crashes the process once such an exception is part of a cycle."""
+    names = {".".join(path.relative_to(ROOT).with_suffix("").parts) for path in compiled_modules()}
+    exceptions = [
+        thing
+        for name in names
+        for thing in vars(importlib.import_module(name)).values()
+        if inspect.isclass(thing) and issubclass(thing, BaseException) and thing.__module__ == name
+    ]
+    assert len(exceptions) > 10
+    assert not [it for it in exceptions if {base.__module__ for base in it.__bases__} - {*names, "builtins"}]
+
+
 def named_tuples(thing):
     """Yield the NamedTuples that a module's variable is, holds or decodes."""
     if inspect.isclass(thing) and hasattr(thing, "_fields"):

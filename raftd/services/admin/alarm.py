@@ -2,10 +2,10 @@
 
 from raftd.duties.alarms import CLUSTER_WIDE, Alarms
 from raftd.node.membership import Membership
-from raftd.peers.links import NotConnected, PeerLinks
+from raftd.peers.links import PeerLinks
 from raftd.services.writes import Writes
 from raftd.shared import errors
-from raftd.shared.errors import Status
+from raftd.shared.errors import NotConnected, Status
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import peer_pb2, rpc_pb2
 from raftd.shared.tls.identity import ADMIN_ROLES

@@ -10,7 +10,7 @@ from typing import Any, Final, TypeVar
 import trio
 from google.protobuf.descriptor import MethodDescriptor
 
-from raftd.shared.errors import DEADLINE_EXCEEDED, UNAVAILABLE, Status
+from raftd.shared.errors import DEADLINE_EXCEEDED, UNAVAILABLE, NotTaken, Status
 from raftd.shared.limits import RETRY_S
 from raftd.shared.outcomes import Outcome
 from raftd.shared.settings.networks import OUTSIDE_TEXT, allows
@@ -23,7 +23,7 @@ from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.handshake_errors import FAILED, explained
 from raftd.shared.transport.call import DROPPED_TEXT, NOT_CONNECTED_TEXT
 from raftd.shared.transport.client.addresses import connect_to_any, resolve
-from raftd.shared.transport.client.connection import DialedConnection, DialedStream, NotTaken
+from raftd.shared.transport.client.connection import DialedConnection, DialedStream
 from raftd.shared.transport.http2_stream import decoded
 from raftd.shared.transport.method import Method
 from raftd.shared.transport.options import CLIENT_OPTIONS, CONNECT_S, CONNECT_S_MAX, ClientOptions

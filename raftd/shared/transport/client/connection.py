@@ -8,7 +8,7 @@ from typing import Final
 
 import trio
 
-from raftd.shared.errors import CANCELLED, INTERNAL, OUTCOMES_BY_TEXT, UNAVAILABLE, Status
+from raftd.shared.errors import CANCELLED, INTERNAL, OUTCOMES_BY_TEXT, UNAVAILABLE, NotTaken, Status
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.http2.client import ClientConnection, Ended, meaning_of_reset
 from raftd.shared.http2.events import Broken, GoingAway, Ponged, Received, Refused, Reset, Writable
@@ -31,10 +31,6 @@ from raftd.shared.transport.write_coalescing import Output
 
 NO_ANSWER_TEXT: Final = "the server does not answer"
 _LOST: Final = Status(UNAVAILABLE, "the connection was lost")
-
-
-class NotTaken(Status):
-    """The server has certainly not processed the call, so it may be retried on another connection."""
 
 
 class _Unary:
