@@ -43,12 +43,12 @@ Dial = Callable[[str], AbstractAsyncContextManager[Link]]
 
 
 def dial(address: str) -> AbstractAsyncContextManager[Link]:
-    """Open a dedicated plaintext connection."""
+    """Open a dedicated plaintext connection on loopback."""
     return connect(address, isolated=True)
 
 
 def dialling(tls: Tls | None, networks: Networks = ()) -> Dial:
-    """Return a dial function that uses `tls` if given, or else plaintext, which stays within any `networks`.
+    """Return a dial function that uses `tls` if given, or else plaintext, on loopback and `networks` only.
     Raises ValueError for invalid files."""
     if not tls and networks:
         return partial(connect, options=CLIENT_OPTIONS._replace(plaintext_networks=networks), isolated=True)

@@ -8,6 +8,9 @@ import sys
 
 import pytest
 
+from clientctl.client import Client
+from clientctl.errors import NotDone
+from raftd.shared.transport.client import channel
 from tests.deploy.stack import DEPLOY
 from tests.support.processes.containers import INSIDE, MEMBERS, NETWORKS, OUTSIDE, PROXY, composed
 from tests.support.waiting import BOUND_S
@@ -52,6 +55,29 @@ def test_a_client_does_not_dial_a_name_outside_its_networks(containers):
 with Client("{ENDPOINT}", plaintext_networks="10.77.0.4/31", dial_timeout=1) as client:
     client.put("leaked", "1")"""
     assert "10.77.0.1 is outside the networks" in containers.python(INSIDE, "-c", program).stderr
+
+
+@pytest.mark.parametrize("member", MEMBERS[:2], ids=["one", "another"])  # at least one is a follower
+def test_a_client_on_loopback_works_without_following_a_redirect_elsewhere(containers, member, monkeypatch):
+    dialed, connect = set(), channel.connect_to_any
+    monkeypatch.setattr(
+        channel, "connect_to_any", lambda hosts, port: dialed.update(hosts) or connect(hosts, port)
+    )
+
+    async def resolve(address, logs_slow_dns):
+        host = address.partition(":")[0]
+        return [containers.address(host) if host in MEMBERS else host]
+
+    async def work():
+        async with Client("127.0.0.1:2379", timeout=BOUND_S) as client:
+            await client.put(member, "secret")
+            assert await client.get_value(member) == b"secret"
+            with pytest.raises(NotDone, match="outside the networks"):
+                await client.status(f"{MEMBERS[2]}:2379", timeout=1)
+
+    monkeypatch.setattr(channel, "resolve", resolve)
+    containers.run(member, work)
+    assert dialed == {"127.0.0.1"}
 
 
 def test_bench_runs(containers):

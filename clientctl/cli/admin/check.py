@@ -133,17 +133,19 @@ def _datascale(settings: Settings, load: str, prefix: bytes, auto_compact: bool,
 
     async def check(client: "Client") -> bool:
         from clientctl.cli.admin.check_metrics import read_metric
+        from clientctl.tls import networks_of
 
+        networks = networks_of(settings.plaintext_networks)
         keys = _Keys(client, prefix, _DATASCALE_BYTES, auto_compact, auto_defrag)
         await keys.require_empty()
-        before = await read_metric(settings.endpoints[0], _MEMORY, settings.tls)
+        before = await read_metric(settings.endpoints[0], _MEMORY, settings.tls, networks)
         _show(
             f"Start data scale check for work load [{workload.keys} key-value pairs, {sum(_DATASCALE_BYTES)} "
             f"bytes per key-value, {workload.clients} concurrent clients]."
         )
         measured = await keys.write(workload)
         try:
-            after = await read_metric(settings.endpoints[0], _MEMORY, settings.tls)
+            after = await read_metric(settings.endpoints[0], _MEMORY, settings.tls, networks)
         finally:
             await keys.delete()
         used = f"PASS: Approximate system memory used : {(after - before) / (1 << 20):.2f} MB."

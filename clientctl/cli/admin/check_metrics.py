@@ -10,16 +10,17 @@ from clientctl.config import METRICS_BYTES_MAX, METRICS_TIMEOUT_S
 from clientctl.errors import NotDone
 from clientctl.tls import Credentials, Tls
 from raftd.shared import errors
+from raftd.shared.settings.networks import OUTSIDE_TEXT, Networks, allows
 from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.host_names import check_server_name, indicated_name
 
 
-async def read_metric(endpoint: str, name: str, tls: Tls) -> float:
+async def read_metric(endpoint: str, name: str, tls: Tls, networks: Networks = ()) -> float:
     """Return the value of a metric without labels. Raises `NotDone`."""
     context = client_context(await Credentials(tls).present(), "http/1.1") if tls else None
     try:
-        text = await trio.to_thread.run_sync(_read, endpoint, context, abandon_on_cancel=True)
+        text = await trio.to_thread.run_sync(_read, endpoint, context, networks, abandon_on_cancel=True)
     except (OSError, http.client.HTTPException) as error:
         reason = (error.strerror if isinstance(error, OSError) else None) or str(error)
         raise NotDone(errors.UNAVAILABLE, f"{endpoint}: cannot read the metrics: {reason}") from None
@@ -29,7 +30,7 @@ async def read_metric(endpoint: str, name: str, tls: Tls) -> float:
     raise NotDone(errors.NOT_FOUND, f"{endpoint} has no metric {name}")
 
 
-def _read(endpoint: str, context: ssl.SSLContext | None) -> str:
+def _read(endpoint: str, context: ssl.SSLContext | None, networks: Networks) -> str:
     address = parse_endpoint(endpoint)
     if socket_path(address):
         raise NotDone(
@@ -38,8 +39,10 @@ def _read(endpoint: str, context: ssl.SSLContext | None) -> str:
     host, port = host_of(endpoint), int(address.rpartition(":")[2])
     connection = http.client.HTTPConnection(host, port, timeout=METRICS_TIMEOUT_S)
     try:
+        connection.connect()
+        if context is None and not allows(networks, peer := connection.sock.getpeername()[0]):
+            raise ConnectionError(f"{peer} {OUTSIDE_TEXT}")
         if context is not None:
-            connection.connect()
             connection.sock = context.wrap_socket(connection.sock, server_hostname=indicated_name(host))
             check_server_name(connection.sock, host)
         connection.request("GET", "/metrics")

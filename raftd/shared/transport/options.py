@@ -59,7 +59,7 @@ class ClientOptions(NamedTuple):
     receive_bytes: int = CLIENT_RECEIVE_BYTES
     logs_slow_dns: bool = False
     plaintext_networks: Networks = ()
-    """If there are any, a connection without TLS goes only to them, or to loopback."""
+    """A connection without TLS goes only to these, or to loopback, however its address was learned."""
     tunnel: "Callable[[str, int], Awaitable[trio.SocketStream]] | None" = None
     """Connects to a host and port from another machine, which also resolves the name. It raises OSError."""
 

@@ -13,7 +13,7 @@ from google.protobuf.descriptor import MethodDescriptor
 from raftd.shared.errors import DEADLINE_EXCEEDED, UNAVAILABLE, NotTaken, Status
 from raftd.shared.limits import RETRY_S
 from raftd.shared.outcomes import Outcome
-from raftd.shared.settings.networks import OUTSIDE_TEXT, allows
+from raftd.shared.settings.networks import OUTSIDE_TEXT, Networks, allows
 from raftd.shared.settings.unix_urls import server_name, socket_path
 from raftd.shared.systems import refuse_on_windows, socket_error_text
 from raftd.shared.tasks.awake_clock import Timeout, awake_time
@@ -99,10 +99,8 @@ class Server:
         reason = DROPPED_TEXT
         is_resolved_here = not socket_path(self.address) and self._options.tunnel is None
         hosts = await resolve(self.address, self._options.logs_slow_dns) if is_resolved_here else []
-        if hosts and self._credentials is None and (networks := self._options.plaintext_networks):
-            resolved, hosts = hosts[0], [host for host in hosts if allows(networks, host)]
-            if not hosts:
-                raise _not_sent(f"; last error: {self.address}: {resolved} {OUTSIDE_TEXT}")
+        if hosts and self._credentials is None:
+            hosts = _plaintext_hosts(self.address, hosts, self._options.plaintext_networks)
         latest = awake_time() + CONNECT_S_MAX
         with Timeout(CONNECT_S) as waiting:
 
@@ -330,6 +328,13 @@ async def stream_alone(
     """Call a streaming method on a dedicated connection, which is closed with the call."""
     async with dialled as channel, channel.stream(method, request, metadata=metadata) as stream:
         yield stream
+
+
+def _plaintext_hosts(address: str, hosts: list[str], networks: Networks) -> list[str]:
+    """Return those of a server's IP addresses to which plaintext may go. Raises Status if there are none."""
+    if allowed := [host for host in hosts if allows(networks, host)]:
+        return allowed
+    raise _not_sent(f"; last error: {address}: {hosts[0]} {OUTSIDE_TEXT}; see --plaintext-networks")
 
 
 async def _expire(stream: DialedStream, deadline: float, timer: trio.CancelScope) -> None:
