@@ -27,7 +27,16 @@ from raftd.shared.settings.configuration import Answered, Configuration, load, w
 
 SURFACES = {
     release: json.loads(Path(__file__).with_name(f"surface-{release}.json").read_text())
-    for release in ("899ffae", "bb10b04", "490e3d1", "7c876be1", "c13b7514", "ec6bc2ec", "bd962956")
+    for release in (
+        "899ffae",
+        "bb10b04",
+        "490e3d1",
+        "7c876be1",
+        "c13b7514",
+        "ec6bc2ec",
+        "bd962956",
+        "129ee3a3",
+    )
 }
 # Their classes are generated: only the names count, and messages take any field as a keyword.
 GENERATED = "proto."
