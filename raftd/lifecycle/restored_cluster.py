@@ -2,17 +2,17 @@
 all.
 
 etcd's recovery guide names the members only to the restore, and kubeadm's manifests list only some. If the
-node's flags decided, each node would found a cluster of its own from the same data.
+node's flags decided, each node would found a cluster of its own from the same data. Once the cluster exists,
+the flags count again, because they are all that a node has after the loss of its volume.
 """
 
 from dataclasses import replace
 from pathlib import Path
 
-import trio
-
 from raftd.backup.restore import restored_from
 from raftd.lifecycle.first_start import is_former_member
 from raftd.options import NodeConfiguration
+from raftd.options.rules import may_lead_to
 from raftd.peers.bootstrap import Dial, clusters_at
 from raftd.shared.log import get_logger
 from raftd.shared.settings.configuration import member_urls
@@ -48,39 +48,45 @@ def awaits_founding(store: Store) -> bool:
     return store.identity.cluster_id is None and is_marked and bool(restored_from(store))
 
 
-async def as_restored(configuration: NodeConfiguration, store: Store, dial: Dial) -> NodeConfiguration:
-    """Return the configuration with the restore's members. Once their cluster exists, they only stand in for
-    flags that are not given. Raises StoreRefused."""
-    if not await trio.to_thread.run_sync(awaits_founding, store):
-        return await trio.to_thread.run_sync(with_restored_defaults, configuration, store.files)
+def for_founding(configuration: NodeConfiguration, store: Store) -> NodeConfiguration:
+    """Return the configuration with which the node enters its cluster: with the restore's members, if it is
+    still to be founded. Raises StoreRefused. Blocks."""
+    if not awaits_founding(store):
+        return configuration
     # Replacing the member of a running cluster would discard the restore.
     configuration = replace(configuration, auto_replace_after_s=0.0)
-    members = await trio.to_thread.run_sync(_read_members, store.files)
-    if not members:
-        return configuration
-    restored = _with_members(configuration, members, store.directory)
-    left_out = {name: url for name, url in configuration.members.items() if name not in restored.members}
-    found = await clusters_at(left_out, configuration.name, dial)
+    members = _read_members(store.files)
+    return _with_members(configuration, members, store.directory) if members else configuration
+
+
+async def check_founders(given: NodeConfiguration, founding: NodeConfiguration, dial: Dial) -> None:
+    """Raise StoreRefused if a cluster runs at members that the flags list and the restore has left out."""
+    if founding.members == given.members:
+        return
+    left_out = {name: url for name, url in given.members.items() if name not in founding.members}
+    found = await clusters_at(left_out, given.name, dial)
     if running := sorted(name for name, cluster_id in found.items() if cluster_id):
         raise StoreRefused(
-            f"data directory {store.directory} was restored without {', '.join(running)}, where a cluster "
+            f"data directory {given.directory} was restored without {', '.join(running)}, where a cluster "
             "still runs: stop it, or remove those members from --initial-cluster"
         )
-    if restored.members != configuration.members:
-        log.warning("founding the cluster with the members of the restore", members=dict(restored.members))
-    return restored
+    log.warning("founding the cluster with the members of the restore", members=dict(founding.members))
 
 
-def with_restored_defaults(configuration: NodeConfiguration, directory: Path) -> NodeConfiguration:
-    """Return the configuration with the restore's members and peer URLs, unless it has its own. Blocks."""
-    members = () if configuration.initial_cluster else _read_members(directory)
-    own = tuple(url for name, url in members if name == configuration.name)
-    if not own or len(dict(members)) == 1:
+def with_restored_address(configuration: NodeConfiguration, directory: Path) -> NodeConfiguration:
+    """If the flags advertise no peer URL, keep the one with which the member was founded, unless the node has
+    moved. Its listen URL, such as 0.0.0.0, may be of no use to the others. Blocks."""
+    if configuration.initial_cluster or configuration.initial_advertise_peer_urls:
         return configuration
-    advertised = configuration.initial_advertise_peer_urls or own
-    others = tuple(member for member in members if member[0] != configuration.name)
-    members = (*others, *((configuration.name, url) for url in advertised))
-    return replace(configuration, initial_cluster=members, initial_advertise_peer_urls=advertised)
+    members = _read_members(directory)
+    own = tuple(
+        url
+        for name, url in members
+        if name == configuration.name and any(may_lead_to(url, it) for it in configuration.listen_peer_urls)
+    )
+    return (
+        replace(configuration, initial_advertise_peer_urls=own) if len(dict(members)) > 1 else configuration
+    )
 
 
 def _with_members(

@@ -33,7 +33,12 @@ from raftd.lifecycle.founding import may_found
 from raftd.lifecycle.member_replacement import REJOINING, has_others, may_rejoin, replaced, started_over
 from raftd.lifecycle.preflight import load_security
 from raftd.lifecycle.repair import Damage, members_of, without_others
-from raftd.lifecycle.restored_cluster import as_restored, refuse_overlooked_restore, with_restored_defaults
+from raftd.lifecycle.restored_cluster import (
+    check_founders,
+    for_founding,
+    refuse_overlooked_restore,
+    with_restored_address,
+)
 from raftd.lifecycle.server import Server
 from raftd.monitoring.endpoints import NodeMonitoring
 from raftd.monitoring.liveness import why_not_alive
@@ -126,7 +131,6 @@ async def _run_in(
         await trio.to_thread.run_sync(directory.check)
         if ending is not _Ending.RESTART:
             return EXIT_OK if ending is _Ending.STOPPED else EXIT_FAILURE
-        configuration = await trio.to_thread.run_sync(with_restored_defaults, configuration, directory.files)
         if damage.is_removed:
             log.warning(REJOINING)
             configuration, damage = await started_over(configuration, directory.files), Damage()
@@ -196,16 +200,18 @@ def _without_closing(node: Node, *, restarts: bool) -> _Ending:
 
 async def _open(configuration: NodeConfiguration, security: Security) -> tuple[Store, NodeConfiguration]:
     """Open the store, force a new cluster if that is asked for, and check that the node may start. Also
-    return the configuration, with the name and the members that the directory determines."""
+    return the configuration, with the name and the address that the directory determines."""
     store = await trio.to_thread.run_sync(_open_store, configuration)
     configuration = configuration.with_name(store.identity.name or configuration.name)
     try:
-        configuration = await as_restored(configuration, store, security.dial)
+        configuration = await trio.to_thread.run_sync(with_restored_address, configuration, store.files)
+        founding = await trio.to_thread.run_sync(for_founding, configuration, store)
+        await check_founders(configuration, founding, security.dial)
         if await trio.to_thread.run_sync(is_force_requested, store):
             await force_on_request(configuration, store, security.dial)
         elif configuration.force_new_cluster and store.identity.cluster_id is not None:
             await ask_and_force(configuration, store, security.dial)
-        await trio.to_thread.run_sync(check_first_start, configuration, store)
+        await trio.to_thread.run_sync(check_first_start, founding, store)
     except Exception:
         await trio.to_thread.run_sync(store.abandon)
         raise
@@ -297,13 +303,9 @@ async def _serve_as_member(
     servers: list[Server],
 ) -> None:
     """Serve until asked to stop. The server is appended to `servers` as soon as it exists."""
-    me = Member(
-        store.identity.member_id,
-        configuration.name,
-        configuration.peer_urls,
-        configuration.client_urls,
-    )
-    introductions = await _introductions(configuration, security, store, me)
+    founding = await trio.to_thread.run_sync(for_founding, configuration, store)
+    me = Member(store.identity.member_id, founding.name, founding.peer_urls, founding.client_urls)
+    introductions = await _introductions(founding, security, store, me)
     peer_service = PeerService(introductions)
     monitoring = NodeMonitoring(store, configuration.allowed_hosts)
     async with trio.open_nursery() as nursery:
@@ -327,7 +329,7 @@ async def _serve_as_member(
         )
         await nursery.start(serve_members, addresses, [peer_service.service()])
         if damage.reason or not store.has_log:
-            await enter_cluster(configuration, store, me, introductions, security.dial, daemon)
+            await enter_cluster(founding, store, me, introductions, security.dial, daemon)
         if store.has_log and not damage.reason:
             recovered = await trio.to_thread.run_sync(_recover, store, configuration.bump_revision)
             server = Server(configuration, security, store, recovered, peer_service)

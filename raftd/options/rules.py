@@ -75,6 +75,12 @@ def _with_peer_urls(node: _C) -> _C:
     return node
 
 
+def may_lead_to(url: str, listen_url: str) -> bool:
+    """False if `url` is certainly another address than the listener's. Blocks."""
+    is_unknown = _host_of(listen_url) in _ANY_HOST or not _addresses_of(_host_of(url))
+    return is_secure(url) == is_secure(listen_url) and (is_unknown or _is_same(url, listen_url))
+
+
 def _is_served_by(url: str, listen_url: str) -> bool:
     """True if a listener takes the connections to `url`. A pod's name may not resolve before it is ready."""
     if _host_of(listen_url) not in _ANY_HOST or socket_path(url):

@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from raftd.lifecycle.restored_cluster import refuse_overlooked_restore
+from raftd.lifecycle.restored_cluster import refuse_overlooked_restore, with_restored_address
 from raftd.lifecycle.startup import _open_store
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import FormationRefused, Introductions
@@ -61,8 +61,26 @@ async def test_a_restore_keeps_its_members(tmp_path, snapshot, tool, flags):
         await until(lambda: all(member.process.is_ready.is_set() for member in members.all))
         await members.all[0].put(b"key", b"newer")
         assert await members.all[1].get(b"key") == b"newer"
+        first = members.all[0]
+        for restarts in (False, True):
+            if restarts:
+                await first.stop()
+                members.start(first)
+                await first.process.is_ready.wait()
+            # What `doctor` warns of: these flags would found a second cluster on an empty volume.
+            assert first.server.core.configuration.unlisted(["n1", "n2"]) == ["n2"]
+            assert first.server.core.configuration.auto_replace_after_s
         for member in members.all:
             await member.stop()
+
+
+@pytest.mark.parametrize(
+    ("listens", "advertises"), [("0.0.0.0:2380", "127.0.0.2:2380"), ("127.0.0.9:2380", "127.0.0.9:2380")]
+)
+def test_a_restored_member_keeps_its_address_until_it_moves(tmp_path, listens, advertises):
+    (tmp_path / "RESTORED-MEMBERS").write_text("n1=http://127.0.0.2:2380,n2=http://127.0.0.3:2380")
+    given = NodeConfiguration(name="n1", listen_peer_urls=(f"http://{listens}",))
+    assert with_restored_address(given, tmp_path).members == {"n1": f"http://{advertises}"}
 
 
 async def test_a_smaller_restore_does_not_start_beside_the_old_cluster(tmp_path, snapshot):
