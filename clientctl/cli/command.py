@@ -1,4 +1,4 @@
-"""Helpers shared by all commands: global flags, the client, standard input, and running subprocesses.
+"""Helpers shared by all commands: global flags, the client, standard input, and signals.
 
 Trio, gRPC and protobuf are imported only when a command runs, so that `--help` and usage errors are instant.
 """
@@ -7,14 +7,14 @@ import functools
 import os
 import stat
 import sys
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeVar
 
 import click
 
 from clientctl.cli.fast_start.unanswered import Unanswered
 from clientctl.cli.global_flags import global_options, settings_of
-from clientctl.cli.output.streams import COMMAND_NOT_RUN, DONE, Interrupted
+from clientctl.cli.output.streams import DONE, Interrupted
 from clientctl.cli.parsing import Command, CommandGroup
 from clientctl.cli.settings import Settings
 from raftd.shared.systems import IS_WINDOWS, refuse_on_windows
@@ -213,22 +213,6 @@ async def until_stdout_closes(operate: "Callable[[], Awaitable[int]]") -> int:
 
     status = await race(wait_for_pipe_closed, operate)
     return DONE if status is None else status
-
-
-async def run_command(command: "Sequence[str]", variables: dict[str, str]) -> "tuple[int, str]":
-    """Run a user-supplied command that inherits the standard streams.
-
-    Returns its exit status, and an error message if the status is not 0.
-    """
-    import trio
-
-    try:
-        process = await trio.run_process(command, stdin=None, check=False, env={**os.environ, **variables})
-    except OSError as error:
-        return COMMAND_NOT_RUN, f"{command[0]}: {error.strerror}"
-    if process.returncode < 0:
-        return 128 - process.returncode, f"signal {-process.returncode}"
-    return process.returncode, f"exit status {process.returncode}" if process.returncode else ""
 
 
 def _is_interrupt(error: BaseException) -> bool:

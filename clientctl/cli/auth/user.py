@@ -85,11 +85,11 @@ def _get(settings: Settings, user: str, detail: bool) -> int:
 
     async def get(client: "Client") -> "tuple[AuthUserGetResponse, bytes]":
         found = await call(client, "UserGet", name=user)
-        roles = b""
+        roles = []
         for role in found.roles if detail else ():
             reply = await call(client, "RoleGet", role=role)
-            roles += b"\n" + simple_role(settings, role, reply)
-        return found, roles
+            roles += [b"\n", simple_role(settings, role, reply)]
+        return found, b"".join(roles)
 
     found, roles = with_client(settings, get)
     if detail:

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.cli.command import run_command, subcommand, until_signal, with_client
-from clientctl.cli.options import TTL, parse_bytes
+from clientctl.cli.command import subcommand, until_signal, with_client
+from clientctl.cli.options import TTL, combined, parse_bytes
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE, Interrupted, is_read_by_person, say, say_error
 from clientctl.cli.settings import Settings
@@ -23,51 +23,59 @@ _TTL_HELP = "Seconds, or a duration such as 2m, until it is released if this pro
 
 def add_commands(group: click.Group) -> None:
     """Add `lock` and `elect` to the root command."""
-    name = click.argument("name", callback=parse_bytes)
-    command = click.argument("command", nargs=-1, type=click.UNPROCESSED)
-    lock_ttl = click.option("--ttl", type=TTL, default=LOCK_TTL_S, help=_TTL_HELP)
     advice = "a command with flags must follow two dashes: lock NAME -- COMMAND…"
-    subcommand(group, "lock", dash_advice=advice)(name(command(lock_ttl(_lock))))
-    value = click.argument("value", required=False, callback=parse_bytes)
-    listen = click.option("-l", "--listen", is_flag=True, help="Show the leaders, without campaigning.")
-    ttl = click.option("--ttl", type=TTL, default=ELECTION_TTL_S, help=_TTL_HELP)
-    subcommand(group, "elect")(name(value(listen(ttl(_elect)))))
+    name = click.argument("name", callback=parse_bytes)
+    lock_parameters = combined(
+        name,
+        click.argument("command", nargs=-1, type=click.UNPROCESSED),
+        click.option("--ttl", type=TTL, default=LOCK_TTL_S, help=_TTL_HELP),
+    )
+    elect_parameters = combined(
+        name,
+        click.argument("value", required=False, callback=parse_bytes),
+        click.option("-l", "--listen", is_flag=True, help="Show the leaders, without campaigning."),
+        click.option("--ttl", type=TTL, default=ELECTION_TTL_S, help=_TTL_HELP),
+    )
+    subcommand(group, "lock", dash_advice=advice)(lock_parameters(_lock))
+    subcommand(group, "elect")(elect_parameters(_elect))
 
 
 def _lock(settings: Settings, name: bytes, command: Sequence[str], ttl: int) -> int:
     """Hold the lock NAME until interrupted, or while a command runs.
 
     Without a command, the holder's key is shown once the lock is held. A command receives the key and its
-    revision in ETCD_LOCK_KEY and ETCD_LOCK_REV, and clientctl exits with its status. If the lock is lost
-    because no server answers, the command gets SIGTERM.
+    revision in ETCD_LOCK_KEY and ETCD_LOCK_REV, and clientctl exits with its status.
+
+    Signals are passed on to the command and the programs that it has started, and the lock is held until they
+    have ended. If the lock is lost, they get SIGTERM, and SIGKILL 5 seconds later.
     """
+    from trio import sleep_forever
+
+    from clientctl.cli.jobs.supervisor import Supervisor
+
     refuse_formats(settings, "table")
+    status: int | None = None
 
-    async def hold(client: "Client") -> int:
-        held = False
-
-        async def run() -> int:
-            nonlocal held
-            await _announce_wait(settings, client, name, "the lock")
-            async with client.lock(name, ttl=ttl) as lock:
-                held = True
-                if not command:
-                    _show(settings, await client.get(lock.key))
-                    await sleep_forever()
-                variables = {"ETCD_LOCK_KEY": os.fsdecode(lock.key), "ETCD_LOCK_REV": str(lock.revision)}
-                status, problem = await run_command(command, variables)
+    async def hold(client: "Client") -> None:
+        nonlocal status
+        await _announce_wait(settings, client, name, "the lock")
+        async with client.lock(name, ttl=ttl) as lock:
+            if not command:
+                status = DONE  # a signal is the regular way to release it
+                _show(settings, await client.get(lock.key))
+                await sleep_forever()
+            variables = {"ETCD_LOCK_KEY": os.fsdecode(lock.key), "ETCD_LOCK_REV": str(lock.revision)}
+            jobs = Supervisor(as_etcdctl=settings.as_etcdctl)
+            result = await jobs.supervise(lambda: jobs.run(command, variables))
+        if result is not None:
+            status, problem = result
             if problem:
                 say_error(problem)
-            return status
 
-        from trio import sleep_forever
-
-        status = await until_signal(run)
-        if status is None and not (held and not command):
-            raise Interrupted("interrupted; the lock is not held")
-        return status or DONE
-
-    return with_client(settings, hold, writes=True)
+    with_client(settings, lambda client: until_signal(lambda: hold(client)), writes=True)
+    if status is None:
+        raise Interrupted("interrupted; the lock is not held")
+    return status
 
 
 def _elect(settings: Settings, name: bytes, value: bytes | None, listen: bool, ttl: int) -> int:

@@ -1,12 +1,13 @@
 """The `watch` and `compaction` commands."""
 
 import os
+import signal
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from clientctl.cli.command import run_command, subcommand, until_stdout_closes, with_client
+from clientctl.cli.command import subcommand, until_stdout_closes, with_client
 from clientctl.cli.input_lines import InputLines
 from clientctl.cli.options import FROM_KEY, INT64, PREFIX, check_range, combined, parse_bytes
 from clientctl.cli.output.formats import refuse_formats, write_reply
@@ -26,6 +27,7 @@ from clientctl.cli.settings import Settings
 from clientctl.config import WATCH_LINE_BYTES_MAX
 
 if TYPE_CHECKING:
+    from clientctl.cli.jobs.supervisor import Supervisor
     from clientctl.client import Client
     from clientctl.watch import Watch
     from raftd.shared.pb.kv_pb2 import Event
@@ -117,19 +119,27 @@ def _watch(settings: Settings, interactive: bool, **parameters: Any) -> int:
 
     With -i, each line of standard input starts a watch ("watch KEY --prefix") or requests "progress".
     """
+    from clientctl.cli.jobs.supervisor import Supervisor
     from clientctl.errors import Compacted, WatchCanceled
 
     refuse_formats(settings, "table")
     request, command = (None, ()) if interactive else _request(**parameters)
+    jobs = Supervisor(as_etcdctl=settings.as_etcdctl)
 
     async def show(client: "Client") -> int:
         if request is None:
-            return await until_stdout_closes(lambda: _read_watches(settings, client))
+            return await until_stdout_closes(lambda: _read_watches(settings, client, jobs))
         async with client.watch_request(request) as watch:
-            return await until_stdout_closes(lambda: _show_all(settings, watch, command))
+            return await until_stdout_closes(lambda: _show_all(settings, watch, command, jobs))
+
+    async def show_and_run(client: "Client") -> int:
+        status = await jobs.supervise(lambda: show(client))
+        if jobs.stop_signal:  # now that the commands have ended, it has its usual effect
+            signal.raise_signal(jobs.stop_signal)
+        return status or DONE
 
     try:
-        return with_client(settings, show)
+        return with_client(settings, show_and_run if command or interactive else show)
     except (Compacted, WatchCanceled) as ended:
         if not settings.as_etcdctl:
             raise
@@ -138,7 +148,7 @@ def _watch(settings: Settings, interactive: bool, **parameters: Any) -> int:
         return ETCDCTL_INTERRUPTED
 
 
-async def _show_all(settings: Settings, watch: "Watch", command: Sequence[str]) -> int:
+async def _show_all(settings: Settings, watch: "Watch", command: Sequence[str], jobs: "Supervisor") -> int:
     """Print events as they arrive. Returns an exit status only if the user's command fails."""
     while True:
         response = await watch.receive()
@@ -146,7 +156,7 @@ async def _show_all(settings: Settings, watch: "Watch", command: Sequence[str]) 
             write(b"progress notify: %d\n" % response.header.revision)
         _show(settings, response)
         for event in response.events if command else ():
-            if not await _run(command, response.header.revision, event):
+            if not await _run(jobs, command, response.header.revision, event):
                 return NEGATIVE
 
 
@@ -172,15 +182,15 @@ def _simple(settings: Settings, response: "WatchResponse") -> bytes:
     from clientctl.cli.output import replies
 
     show = replies.show_as(hex=settings.hex)
-    lines = b""
+    lines = []
     for event in response.events:
         previous = replies.simple_pair(event.prev_kv, show) if event.HasField("prev_kv") else b""
         kind = b"DELETE\n" if event.type else b"PUT\n"
-        lines += kind + previous + replies.simple_pair(event.kv, show)
-    return lines
+        lines += [kind, previous, replies.simple_pair(event.kv, show)]
+    return b"".join(lines)
 
 
-async def _run(command: Sequence[str], revision: int, event: "Event") -> bool:
+async def _run(jobs: "Supervisor", command: Sequence[str], revision: int, event: "Event") -> bool:
     """Run the user's command for one event. If it fails, print an error and return False."""
     variables = {
         "ETCD_WATCH_REVISION": str(revision),
@@ -188,14 +198,14 @@ async def _run(command: Sequence[str], revision: int, event: "Event") -> bool:
         "ETCD_WATCH_KEY": quoted(event.kv.key),
         "ETCD_WATCH_VALUE": quoted(event.kv.value),
     }
-    status, problem = await run_command(command, variables)
+    status, problem = await jobs.run(command, variables)
     if status:
         words = " ".join(quoted(os.fsencode(word)) for word in command)
         say(f"command [{words}] error ({problem})")
     return status == 0
 
 
-async def _read_watches(settings: Settings, client: "Client") -> int:
+async def _read_watches(settings: Settings, client: "Client", jobs: "Supervisor") -> int:
     """Start a watch for each input line, until the input ends."""
     import trio
 
@@ -210,7 +220,7 @@ async def _read_watches(settings: Settings, client: "Client") -> int:
         nonlocal status
         try:
             async with watch:
-                status = await _show_all(settings, watch, command)
+                status = await _show_all(settings, watch, command, jobs)
         except (KeyValueError, NotShown) as error:
             failures.append(error)
         nursery.cancel_scope.cancel()

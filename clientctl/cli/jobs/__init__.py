@@ -1,0 +1,1 @@
+"""Runs the commands that a user gives to `lock` and `watch`."""

@@ -1,0 +1,174 @@
+"""Runs a user's commands, passes signals on to them, and outlasts them.
+
+A job is a command with the processes that it starts. It stays in this program's process group, so that the
+terminal, Ctrl-Z, pipelines and a SIGKILL to the group work as they would without this program.
+"""
+
+import os
+import signal
+import subprocess
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final, TypeVar
+
+import trio
+
+from clientctl.cli.command import race
+from clientctl.cli.jobs import processes
+from clientctl.cli.jobs.signal_witness import SignalWitness
+from clientctl.cli.output.streams import COMMAND_NOT_RUN, say
+from raftd.shared.systems import IS_WINDOWS
+
+KILL_AFTER_S: Final = 5.0
+"""The time between SIGTERM and SIGKILL for a job that may not go on, as after the loss of its lock."""
+KILLING_S: Final = 30.0
+"""How long SIGKILL is repeated; it has no effect on another user's process."""
+SIGNAL_SPREAD_S: Final = 0.1
+"""How long a sender such as systemd may take to signal each process of a group."""
+POLL_S: Final = 0.1
+"""How often the processes that a command has left behind are looked up, while they are waited for."""
+REAP_S: Final = 1.0
+EXPLAIN_WAIT_AFTER_S: Final = 5.0
+
+_STOP_SIGNALS: Final = (
+    signal.SIGINT,
+    signal.SIGTERM,
+    *(() if IS_WINDOWS else (signal.SIGHUP, signal.SIGQUIT)),
+)
+_OTHER_SIGNALS: Final = () if IS_WINDOWS else (signal.SIGUSR1, signal.SIGUSR2)
+
+_Value = TypeVar("_Value")
+
+
+class Supervisor:
+    """Call `run` within `supervise`. `stop_signal` is the last signal that has asked for a stop, or 0."""
+
+    def __init__(self, *, as_etcdctl: bool) -> None:
+        self.stop_signal = 0
+        self._stdin = subprocess.DEVNULL if as_etcdctl else None
+        self._witness = SignalWitness()
+        self._commands: dict[trio.Process, int] = {}
+        """The command of each unfinished job, and when it started."""
+        self._known: set[tuple[int, int]] = set()
+        """The id and the start of each process that the jobs had when they were last looked up."""
+        self._starting = trio.Lock()
+        """Held while a new child may be missing from `_commands`."""
+        self._received: set[int] = set()
+        self._changed = trio.Event()
+
+    async def supervise(self, operate: Callable[[], Awaitable[_Value]]) -> _Value | None:
+        """Return the result of `operate`. After a stop signal, wait for its jobs however long they take, then
+        cancel it and return None. If this call is cancelled or fails, the jobs are terminated."""
+        # An ignored signal stays so, for the job too, as `nohup` expects.
+        numbers = [it for it in (*_STOP_SIGNALS, *_OTHER_SIGNALS) if signal.getsignal(it) != signal.SIG_IGN]
+        on_signal = partial(self._on_signal, trio.lowlevel.current_trio_token())
+        handlers = {number: signal.signal(number, on_signal) for number in numbers}
+        try:
+            processes.adopt_orphans()
+            await self._witness.start(numbers)
+            return await race(self._until_stopped, operate)
+        finally:
+            with trio.CancelScope(shield=True):
+                await self._terminate()
+            await self._witness.stop()
+            for number, handler in handlers.items():
+                signal.signal(number, handler)
+
+    async def run(self, command: Sequence[str], variables: Mapping[str, str]) -> tuple[int, str]:
+        """Run a command with further environment variables. Return its exit status, and an error message if
+        that is not 0. After a stop signal it never returns."""
+        await self._halt_if_stopping()
+        try:
+            async with self._starting:
+                process = await trio.lowlevel.open_process(
+                    command, stdin=self._stdin, env={**os.environ, **variables}, close_fds=IS_WINDOWS
+                )
+                self._commands[process] = processes.start_of(process.pid)
+        except OSError as error:
+            return COMMAND_NOT_RUN, f"{command[0]}: {error.strerror}"
+        status = await process.wait()
+        # What a command leaves behind when it ends of its own accord is meant to go on.
+        if self.stop_signal or status < 0:
+            await self._wait_for_the_rest()
+        del self._commands[process]
+        self._changed.set()
+        await self._halt_if_stopping()
+        if status < 0:
+            return 128 - status, f"signal {-status}"
+        return status, f"exit status {status}" if status else ""
+
+    async def _halt_if_stopping(self) -> None:
+        if self.stop_signal:
+            await trio.sleep_forever()
+
+    def _on_signal(self, token: trio.lowlevel.TrioToken, number: int, frame: object) -> None:
+        # Not in a task, which might run only after `run` has seen its command die of the same signal.
+        if number in _STOP_SIGNALS:
+            self.stop_signal = number
+        self._received.add(number)
+        token.run_sync_soon(lambda: self._changed.set())
+
+    async def _until_stopped(self) -> None:
+        """Pass on signals and reap orphans, until a stop signal has come and no job is left."""
+        while True:
+            self._changed = trio.Event()
+            async with self._starting:
+                if self.stop_signal and not self._commands:
+                    return
+                processes.reap_orphans({it.pid for it in self._commands} | self._witness.pids)
+            if self._received:
+                await self._pass_on_signals()
+            with trio.move_on_after(REAP_S):
+                await self._changed.wait()
+
+    async def _pass_on_signals(self) -> None:
+        received = self._received.copy()
+        await trio.sleep(SIGNAL_SPREAD_S)
+        # On Windows, Ctrl-C reaches all programs of a console.
+        delivered: set[int] = {signal.SIGINT} if IS_WINDOWS else await self._witness.signals()
+        self._received -= received | delivered
+        for number in received - delivered:
+            await self._send(number)
+
+    async def _wait_for_the_rest(self) -> None:
+        with trio.move_on_after(EXPLAIN_WAIT_AFTER_S):
+            await self._until_all_ended()
+            return
+        if running := await self._running():
+            with suppress(OSError):  # the terminal may be gone
+                say(f"Waiting for processes that the command has started: {' '.join(map(str, running))}")
+        await self._until_all_ended()
+
+    async def _until_all_ended(self) -> None:
+        # One look is not enough: it misses a process whose parent starts it and ends meanwhile.
+        while await self._running() or await self._running():  # noqa: ASYNC110 (only a parent is notified)
+            await trio.sleep(POLL_S)
+
+    async def _terminate(self) -> None:
+        await self._send(signal.SIGTERM)
+        with trio.move_on_after(KILL_AFTER_S):
+            await self._until_all_ended()
+        with trio.move_on_after(KILLING_S):
+            while not IS_WINDOWS and await self._running():
+                await self._send(signal.SIGKILL)
+                await trio.sleep(POLL_S)
+        if running := await self._running():
+            say(f"These processes of the command could not be stopped: {' '.join(map(str, running))}")
+
+    async def _send(self, number: int) -> None:
+        for pid in await self._running():
+            with suppress(OSError):  # it has ended, or belongs to another user
+                os.kill(pid, number)
+
+    async def _running(self) -> list[int]:
+        """Return the ids of the jobs' processes, parents first."""
+        if not (commands := self._commands.copy()):
+            return []
+        everything = await trio.to_thread.run_sync(processes.all_processes)
+        own = [it.pid for it in commands if it.poll() is None]
+        known = {it.pid for it in everything if (it.pid, it.started) in self._known}
+        adopted = processes.children_since(min(commands.values()), everything) - self._witness.pids
+        found = processes.with_descendants({*own, *known, *adopted}, everything)
+        self._known = {(it.pid, it.started) for it in found}
+        return own + [it.pid for it in found if not it.has_ended and it.pid not in own]

@@ -1,0 +1,137 @@
+"""`lock` and `watch` outlast the commands that they run, and pass each signal on once."""
+
+import os
+import pty
+import signal
+import subprocess
+import sys
+from contextlib import ExitStack, suppress
+
+import pytest
+
+from clientctl.sync import Client
+from raftd.testing import Cluster
+from tests.support.processes.commands import patient_environment
+from tests.support.waiting import BOUND_S
+
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("jobs")]
+
+WORKER = """
+import os, signal, sys
+for number in signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1:
+    signal.signal(number, lambda number, frame: None)
+os.set_blocking(2, False)
+signal.set_wakeup_fd(2)  # one byte for each signal
+print("started", flush=True)
+sys.stdin.read()
+"""
+SCRIPT = ("--", "sh", "-c", '"$@"; echo finished', "sh", sys.executable, "-c", WORKER)
+"""A shell that dies of any signal, while the program that it waits for goes on until its input ends."""
+LOCK = ("lock", "job", "--ttl=600")
+
+
+@pytest.fixture(scope="module")
+def client():
+    with Cluster() as cluster, Client(cluster.endpoint, timeout=BOUND_S) as connected:
+        connected.endpoint = cluster.endpoint
+        yield connected
+
+
+@pytest.fixture
+def start(client):
+    def kill(group):
+        with suppress(ProcessLookupError):
+            os.killpg(group, signal.SIGKILL)
+
+    def start(*arguments, prelude="pass", **options):
+        # The tests may have been started with these signals ignored.
+        program = f"""import signal
+signal.signal(signal.SIGHUP, signal.SIG_DFL); signal.signal(signal.SIGINT, signal.default_int_handler)
+{prelude}
+from clientctl.main import main; main()"""
+        process = subprocess.Popen(
+            [sys.executable, "-c", program, *arguments],
+            env=patient_environment() | {"CLIENTCTL_ENDPOINTS": client.endpoint},
+            start_new_session=True,
+            **dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE) | options,
+        )
+        stack.enter_context(process)
+        stack.callback(kill, process.pid)
+        return process
+
+    with ExitStack() as stack:
+        yield start
+    client.delete("job/", prefix=True)
+
+
+def until_started(process):
+    assert b"started\n" in process.stdout
+
+
+def next_signal(process):
+    """Return the next signal that the worker reports, among the text of clientctl's messages."""
+    while (byte := process.stderr.read(1)) >= b" ":
+        process.stderr.readline()
+    return ord(byte)
+
+
+@pytest.mark.parametrize(
+    ("send", "number"), [(os.kill, signal.SIGTERM), (os.kill, signal.SIGHUP), (os.killpg, signal.SIGINT)]
+)
+def test_a_job_gets_a_signal_once_and_keeps_the_lock_until_it_ends(client, start, send, number):
+    holder = start(*LOCK, *SCRIPT)
+    until_started(holder)
+    send(holder.pid, number)
+    assert next_signal(holder) == number
+    for _ in range(2):  # a repetition would arrive before these
+        holder.send_signal(signal.SIGUSR1)
+        assert next_signal(holder) == signal.SIGUSR1
+    assert client.get("job/", prefix=True).count == 1
+    holder.stdin.close()
+    assert (holder.wait(BOUND_S), client.get("job/", prefix=True).count) == (130, 0)
+
+
+def test_the_loss_of_the_lock_ends_the_whole_job(client, start):
+    hurry = "from clientctl.cli.jobs import supervisor; supervisor.KILL_AFTER_S = 0"
+    holder = start("lock", "job", *SCRIPT, prelude=hurry)
+    until_started(holder)
+    client.lease_revoke(client.get("job/", prefix=True).kvs[0].lease)
+    assert holder.stdout.read() == b""  # it ends with the last process that has it open
+    assert holder.wait(BOUND_S) == 3
+
+
+def test_watch_outlasts_its_command(client, start):
+    watcher = start("watch", "key", f"--rev={client.put('key', '').header.revision}", *SCRIPT)
+    until_started(watcher)
+    for number in signal.SIGTERM, signal.SIGUSR1:
+        watcher.send_signal(number)
+        assert next_signal(watcher) == number
+    watcher.stdin.close()
+    assert watcher.wait(BOUND_S) == -signal.SIGTERM
+
+
+def test_a_server_that_the_command_leaves_behind_goes_on(start):
+    holder = start(*LOCK, "--", "sh", "-c", "exec 3<&0; cat <&3 &")
+    assert holder.wait(BOUND_S) == 0
+    assert holder.communicate(b"alive")[0] == b"alive"
+
+
+def test_a_command_can_use_the_terminal(start):
+    keyboard, terminal = pty.openpty()
+    attach = "import fcntl, termios; fcntl.ioctl(0, termios.TIOCSCTTY, 0)"
+    holder = start(*LOCK, "cat", "/dev/tty", prelude=attach, stdin=terminal)
+    os.close(terminal)
+    with open(keyboard, "wb", buffering=0) as keys:
+        keys.write(b"typed\n")
+        assert holder.stdout.readline() == b"typed\n"
+        keys.write(b"\x03")
+        assert holder.wait(BOUND_S) == 130
+
+
+def test_as_etcdctl_a_command_gets_all_descriptors_but_the_input(start, tmp_path):
+    (tmp_path / "file").write_text("passed on")
+    with (tmp_path / "file").open() as file:
+        holder = start(
+            "etcdctl", *LOCK, "--", "cat", "-", f"/dev/fd/{file.fileno()}", pass_fds=[file.fileno()]
+        )
+        assert holder.communicate(b"the script's input")[0] == b"passed on"
