@@ -50,17 +50,17 @@ from clientctl.semaphore import BaseSemaphore
 from clientctl.threads.background_client import Background, documented_as, with_arguments
 from clientctl.threads.promise import Promise
 from clientctl.threads.thread_safe_handles import (
+    CacheHandle,
+    ElectionHandle,
+    LeadershipHandle,
     Lease,
     Lock,
-    OpenCache,
-    OpenElection,
-    OpenLeadership,
-    OpenMutex,
-    OpenQueue,
-    usable,
+    MutexHandle,
+    QueueHandle,
+    lease_on_trio,
 )
-from clientctl.threads.thread_safe_iterators import OpenIterator, OpenWatch
-from clientctl.threads.trio_thread import FORKED_TEXT, Entered, TrioThread
+from clientctl.threads.thread_safe_iterators import IteratorHandle, WatchHandle
+from clientctl.threads.trio_thread import FORKED_TEXT, HeldContext, TrioThread
 from clientctl.tls import Tls
 from clientctl.watch import Watch as WatchOnTrio
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
@@ -126,7 +126,7 @@ def _wrap_watch(
     return watch
 
 
-class _Iterator(OpenIterator[_R], AsyncGenerator[_R, None]):
+class _Iterator(IteratorHandle[_R], AsyncGenerator[_R, None]):
     """An async iterator. Unlike a generator, it survives a cancelled step, as by `asyncio.wait_for`."""
 
     async def asend(self, value: None) -> _R:
@@ -165,16 +165,16 @@ async def _result(promise: Promise[_T]) -> _T:
     return promise.result()
 
 
-async def _enter(entered: Entered[_T]) -> _T:
+async def _enter(context: HeldContext[_T]) -> _T:
     try:
-        return await _result(entered.enter())
+        return await _result(context.enter())
     except BaseException:
-        entered.abandon()
+        context.abandon()
         raise
 
 
 @asynccontextmanager
-async def _block_of(entered: Entered[_T], lease: Lease | None = None) -> AsyncIterator[None]:
+async def _block_of(context: HeldContext[_T], lease: Lease | None = None) -> AsyncIterator[None]:
     """Cancel the block if its counterpart on the client's thread is cancelled, and exit that afterwards."""
     task, loop = asyncio.current_task(), asyncio.get_running_loop()
     assert task is not None, "a coroutine is run by a task"
@@ -184,7 +184,7 @@ async def _block_of(entered: Entered[_T], lease: Lease | None = None) -> AsyncIt
 
     def cancel_block() -> None:
         nonlocal is_lost
-        if is_in_block and not is_lost and not entered.is_left:
+        if is_in_block and not is_lost and not context.is_left:
             is_lost = True
             task.cancel()
 
@@ -196,7 +196,7 @@ async def _block_of(entered: Entered[_T], lease: Lease | None = None) -> AsyncIt
         else:
             timer = loop.call_later(lease.on_trio.remaining_s, watch_clock, lease)
 
-    _when_set(entered.ending, cancel_block)
+    _when_set(context.ending, cancel_block)
     if lease is not None:
         timer = loop.call_later(lease.on_trio.remaining_s, watch_clock, lease)
     try:
@@ -206,7 +206,7 @@ async def _block_of(entered: Entered[_T], lease: Lease | None = None) -> AsyncIt
         is_ours = is_lost and task.uncancel() <= cancellations and isinstance(error, asyncio.CancelledError)
         if not is_ours:
             with suppress(KeyValueError, ClientClosed):
-                await _result(entered.leave())
+                await _result(context.leave())
             raise
     else:
         if is_lost:  # the block has swallowed its cancellation
@@ -215,7 +215,7 @@ async def _block_of(entered: Entered[_T], lease: Lease | None = None) -> AsyncIt
         is_in_block = False
         if timer is not None:
             timer.cancel()
-    await _result(entered.leave())
+    await _result(context.leave())
 
 
 class Client:
@@ -355,9 +355,11 @@ class Client:
     @asynccontextmanager
     async def lease(self, ttl: Duration, *, lease_id: int = 0) -> AsyncIterator[Lease]:
         """Grant a lease, keep it alive while the block runs, and revoke it afterwards."""
-        entered = Entered(self.thread, partial(self.on_trio.lease, ttl, lease_id=lease_id), lingers=True)
-        lease = Lease(await _enter(entered), entered)
-        async with _block_of(entered, lease):
+        context = HeldContext(
+            self.thread, partial(self.on_trio.lease, ttl, lease_id=lease_id), waits_for_leave=True
+        )
+        lease = Lease(await _enter(context), context)
+        async with _block_of(context, lease):
             yield lease
 
     @documented_as(trio_client.Client.lock, returns="Mutex")
@@ -417,9 +419,9 @@ class Client:
         `is_stale` is true if no server has confirmed its contents in the last `stale_after` seconds.
         """
         thread = self.thread
-        entered = Entered(thread, partial(self.on_trio.cache, prefix, stale_after=stale_after))
-        opened = await _enter(entered)
-        async with _block_of(entered):
+        context = HeldContext(thread, partial(self.on_trio.cache, prefix, stale_after=stale_after))
+        opened = await _enter(context)
+        async with _block_of(context):
             yield Cache(thread, opened)
 
     def election(self, name: Data, *, ttl: Duration = ELECTION_TTL_S) -> "Election":
@@ -456,16 +458,16 @@ class Client:
 Client.__doc__ = with_arguments(Client.__doc__)
 
 
-class Mutex(OpenMutex, AsyncContextDecorator):
+class Mutex(MutexHandle, AsyncContextDecorator):
     """Returned by `Client.lock`. Use it in `async with`, or call `acquire` and `release`, any number of
     times. Tasks that share it exclude each other. It is not reentrant."""
 
     _block: AbstractAsyncContextManager[None]
 
     async def __aenter__(self) -> Lock:
-        entered = self._attempt(self._timeout_s)
-        lock = self._note(entered, await _enter(entered))
-        self._block = _block_of(entered, lock.lease)
+        context = self._new_context(self._timeout_s)
+        lock = self._record_acquisition(context, await _enter(context))
+        self._block = _block_of(context, lock.lease)
         await self._block.__aenter__()
         return lock
 
@@ -482,9 +484,9 @@ class Mutex(OpenMutex, AsyncContextDecorator):
         to that of `Client.lock`. `blocking=False` does not wait. A loss cancels nothing: check `lost`."""
 
         async def acquire(caller: Caller | None) -> bool:
-            entered = self._attempt(self._wait_s(blocking, timeout))
+            context = self._new_context(self._wait_s(blocking, timeout))
             with suppress(WaitTimeout), self._noting_outcome(caller):
-                self._note(entered, await _enter(entered))
+                self._record_acquisition(context, await _enter(context))
                 return True
             return False
 
@@ -535,7 +537,7 @@ class Semaphore(BaseSemaphore[Lease, Mutex], AsyncContextDecorator):
         return release(Caller.of_method(self._runner()))
 
 
-class Queue(OpenQueue):
+class Queue(QueueHandle):
     """Returned by `Client.queue`. Any number of tasks may share it."""
 
     @documented_as(job_queue.Queue.put)
@@ -558,14 +560,14 @@ class Queue(OpenQueue):
     @documented_as(job_queue.Queue.take)
     @asynccontextmanager
     async def take(self, *, timeout: Duration | None = None) -> AsyncIterator[Job]:
-        entered = Entered(self._client.thread, partial(self._queue.claim, timeout), lingers=True)
-        job = await _enter(entered)
-        async with _block_of(entered, Lease(job.lease, entered)):
+        context = HeldContext(self._client.thread, partial(self._queue.claim, timeout), waits_for_leave=True)
+        job = await _enter(context)
+        async with _block_of(context, Lease(job.lease, context)):
             yield job
             job.is_done = True
 
 
-class Watch(OpenWatch):
+class Watch(WatchHandle):
     """An iterator over events. As a context manager, it waits until a server has created the watch.
 
     Reading raises `Compacted`, `WatchCanceled` or `NotDone` once all earlier events are delivered. Iteration
@@ -608,7 +610,7 @@ class Watch(OpenWatch):
         self._tell(WatchOnTrio.request_progress)
 
 
-class Cache(OpenCache):
+class Cache(CacheHandle):
     """A read-only mapping of the keys under a prefix, kept current by a watch."""
 
     def __init__(self, thread: TrioThread, opened: cache.Cache) -> None:
@@ -630,7 +632,7 @@ class Cache(OpenCache):
         return await _wait(self._thread, partial(self._opened.wait, revision, timeout=timeout))
 
 
-class Election(OpenElection):
+class Election(ElectionHandle):
     """A named election. Candidates lead one at a time, in order of arrival."""
 
     @asynccontextmanager
@@ -641,11 +643,11 @@ class Election(OpenElection):
 
         Raises `WaitTimeout` if another candidate still leads after `timeout` seconds.
         """
-        campaign = partial(self._election.campaign, value, lease=usable(lease), timeout=timeout)
-        entered = Entered(self._thread, campaign, lingers=True)
-        leadership = await _enter(entered)
-        held_by = Lease(leadership.lease, entered)
-        async with _block_of(entered, held_by):
+        campaign = partial(self._election.campaign, value, lease=lease_on_trio(lease), timeout=timeout)
+        context = HeldContext(self._thread, campaign, waits_for_leave=True)
+        leadership = await _enter(context)
+        held_by = Lease(leadership.lease, context)
+        async with _block_of(context, held_by):
             yield Leadership(self._thread, leadership, held_by)
 
     async def leader(self) -> KeyValue | None:
@@ -657,7 +659,7 @@ class Election(OpenElection):
         return _Iterator(self._thread, self._election.observe(), self)
 
 
-class Leadership(OpenLeadership):
+class Leadership(LeadershipHandle):
     """Leadership of an election. `revision` is a fencing token. `held` is a condition for `Client.txn` that
     is true only while this client leads."""
 

@@ -50,17 +50,17 @@ from clientctl.requests import Consistency, Data, to_bytes
 from clientctl.semaphore import BaseSemaphore
 from clientctl.threads.background_client import Background, PerProcess, documented_as, with_arguments
 from clientctl.threads.thread_safe_handles import (
+    CacheHandle,
+    ElectionHandle,
+    LeadershipHandle,
     Lease,
     Lock,
-    OpenCache,
-    OpenElection,
-    OpenLeadership,
-    OpenMutex,
-    OpenQueue,
-    usable,
+    MutexHandle,
+    QueueHandle,
+    lease_on_trio,
 )
-from clientctl.threads.thread_safe_iterators import OpenIterator, OpenWatch
-from clientctl.threads.trio_thread import Entered, TrioThread
+from clientctl.threads.thread_safe_iterators import IteratorHandle, WatchHandle
+from clientctl.threads.trio_thread import HeldContext, TrioThread
 from clientctl.tls import Tls
 from clientctl.watch import Watch as WatchOnTrio
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
@@ -119,7 +119,7 @@ def _wrap_watch(
     return watch
 
 
-class _Iterator(OpenIterator[_R], Generator[_R, None, None]):
+class _Iterator(IteratorHandle[_R], Generator[_R, None, None]):
     """A blocking iterator. Unlike a generator, it survives an interrupted or failed step."""
 
     def send(self, value: None) -> _R:
@@ -149,31 +149,31 @@ def _as_async(make: Callable[[], _T]) -> Callable[[], Awaitable[_T]]:
 @contextmanager
 def _enter_on_thread(
     thread: TrioThread, manager: Callable[[], AbstractAsyncContextManager[_T]]
-) -> Iterator[tuple[_T, Entered[_T]]]:
+) -> Iterator[tuple[_T, HeldContext[_T]]]:
     """Hold a lease, a leadership or a job of the Trio client for the block."""
-    entered = Entered(thread, manager, lingers=True)
+    context = HeldContext(thread, manager, waits_for_leave=True)
     try:
-        value = entered.enter().result()
+        value = context.enter().result()
         try:
-            yield value, entered
+            yield value, context
         except BaseException:
-            _leave(entered, has_failed=True)
+            _leave(context, has_failed=True)
             raise
-        _leave(entered)
+        _leave(context)
     except BaseException:
-        entered.abandon()
+        context.abandon()
         raise
 
 
-def _leave(entered: Entered[_T], *, has_failed: bool = False) -> None:
+def _leave(context: HeldContext[_T], *, has_failed: bool = False) -> None:
     """Exit a context manager. If its block has failed, that error takes precedence."""
     try:
-        entered.leave().result()
+        context.leave().result()
     except (KeyValueError, ClientClosed):
         if not has_failed:
             raise
     except BaseException:
-        entered.abandon()
+        context.abandon()
         raise
 
 
@@ -301,8 +301,8 @@ class Client:
     def lease(self, ttl: Duration, *, lease_id: int = 0) -> Iterator[Lease]:
         """Grant a lease, keep it alive while the block runs, and revoke it afterwards."""
         grant = partial(self.on_trio.lease, ttl, lease_id=lease_id)
-        with _enter_on_thread(self.thread, grant) as (lease, entered):
-            yield Lease(lease, entered)
+        with _enter_on_thread(self.thread, grant) as (lease, context):
+            yield Lease(lease, context)
 
     @documented_as(trio_client.Client.lock, returns="Mutex")
     def lock(
@@ -395,35 +395,35 @@ class Client:
 Client.__doc__ = with_arguments(Client.__doc__)
 
 
-class Mutex(OpenMutex, ContextDecorator):
+class Mutex(MutexHandle, ContextDecorator):
     """Returned by `Client.lock`, and used like a `threading.Lock`: in `with`, or by `acquire` and `release`,
     any number of times. Threads that share it exclude each other. It is not reentrant."""
 
     def __enter__(self) -> Lock:
-        entered = self._attempt(self._timeout_s)
+        context = self._new_context(self._timeout_s)
         try:
-            entered.abandon_with(self)  # Ctrl-C can keep `__exit__` from running
-            return self._note(entered, entered.enter().result())
+            context.abandon_with(self)  # Ctrl-C can keep `__exit__` from running
+            return self._record_acquisition(context, context.enter().result())
         except BaseException:
-            entered.abandon()
+            context.abandon()
             raise
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        assert self._hold is not None, "it was entered"
-        _leave(self._hold[0], has_failed=kind is not None)
+        assert self._acquisition is not None, "it was entered"
+        _leave(self._acquisition.context, has_failed=kind is not None)
 
     def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> bool:
         """Wait for the lock, and return True; or False if it is still taken after `timeout`, which defaults
         to that of `Client.lock`. `blocking=False` does not wait."""
-        entered = self._attempt(self._wait_s(blocking, timeout))
+        context = self._new_context(self._wait_s(blocking, timeout))
         try:
             with self._noting_outcome(self._caller(threading.get_ident())):
-                self._note(entered, entered.enter().result())
+                self._record_acquisition(context, context.enter().result())
             return True
         except WaitTimeout:
             return False
         except BaseException:
-            entered.abandon()
+            context.abandon()
             raise
 
     def release(self) -> None:
@@ -455,7 +455,7 @@ class Semaphore(BaseSemaphore[Lease, Mutex], ContextDecorator):
         self._to_release(Caller.of_method(self._runner()), has_block=False).release()
 
 
-class Queue(OpenQueue):
+class Queue(QueueHandle):
     """Returned by `Client.queue`. Any number of threads may share it."""
 
     @documented_as(job_queue.Queue.put)
@@ -483,7 +483,7 @@ class Queue(OpenQueue):
             job.is_done = True
 
 
-class Watch(OpenWatch):
+class Watch(WatchHandle):
     """An iterator over events. It runs until it is closed, or its `with` block ends.
 
     Reading raises `Compacted`, `WatchCanceled` or `NotDone` once all earlier events are delivered. Iteration
@@ -541,7 +541,7 @@ class Watch(OpenWatch):
         self._thread.wait(_as_async(lambda: self._on_trio().request_progress()))
 
 
-class Cache(OpenCache):
+class Cache(CacheHandle):
     """A read-only mapping of the keys under a prefix, kept current by a watch. A forked child reloads the
     prefix on first use; if no server answers, it starts from its parent's values."""
 
@@ -551,7 +551,7 @@ class Cache(OpenCache):
         """In a forked child, this is the parent's cache until the child has created its own."""
         self._is_closed = False
 
-        def enter() -> Entered[cache.Cache]:
+        def enter() -> HeldContext[cache.Cache]:
             on_trio, inherited = client.on_trio, self._latest
 
             def make() -> cache.Cache:
@@ -559,15 +559,15 @@ class Cache(OpenCache):
                 made.fallback = None if inherited is None else inherited.snapshot()
                 return made
 
-            entered = Entered(client.thread, make)
+            context = HeldContext(client.thread, make)
             try:
-                self._latest = entered.enter().result()
+                self._latest = context.enter().result()
             except BaseException:
-                entered.abandon()
+                context.abandon()
                 raise
-            return entered
+            return context
 
-        self._entered = PerProcess(enter)
+        self._context = PerProcess(enter)
 
     def __enter__(self) -> Self:
         return self
@@ -578,7 +578,7 @@ class Cache(OpenCache):
     @property
     def on_trio(self) -> cache.Cache:
         if not self._is_closed:
-            self._entered.get()
+            self._context.get()
         assert self._latest is not None
         return self._latest
 
@@ -593,12 +593,12 @@ class Cache(OpenCache):
     def close(self) -> None:
         """Stop updating the cache. Leaving the `with` block does the same."""
         self._is_closed = True
-        if (entered := self._entered.peek()) is not None:
+        if (context := self._context.peek()) is not None:
             with suppress(ClientClosed):
-                entered.leave().result()
+                context.leave().result()
 
 
-class Election(OpenElection):
+class Election(ElectionHandle):
     """A named election. Candidates lead one at a time, in order of arrival."""
 
     @contextmanager
@@ -609,9 +609,9 @@ class Election(OpenElection):
 
         Raises `WaitTimeout` if another candidate still leads after `timeout` seconds.
         """
-        campaign = partial(self._election.campaign, value, lease=usable(lease), timeout=timeout)
-        with _enter_on_thread(self._thread, campaign) as (leadership, entered):
-            yield Leadership(self._thread, leadership, Lease(leadership.lease, entered))
+        campaign = partial(self._election.campaign, value, lease=lease_on_trio(lease), timeout=timeout)
+        with _enter_on_thread(self._thread, campaign) as (leadership, context):
+            yield Leadership(self._thread, leadership, Lease(leadership.lease, context))
 
     def leader(self) -> KeyValue | None:
         """Return the key and value of the leader, or None when there is none."""
@@ -622,7 +622,7 @@ class Election(OpenElection):
         return _Iterator(self._thread, self._election.observe(), self)
 
 
-class Leadership(OpenLeadership):
+class Leadership(LeadershipHandle):
     """Leadership of an election. `revision` is a fencing token. `held` is a condition for `Client.txn` that
     is true only while this client leads."""
 

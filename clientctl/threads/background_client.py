@@ -17,7 +17,7 @@ from typing import Any, Generic, TypeVar
 from clientctl.client import Client
 from clientctl.errors import ClientClosed
 from clientctl.threads.promise import Promise
-from clientctl.threads.trio_thread import Entered, TrioThread
+from clientctl.threads.trio_thread import HeldContext, TrioThread
 
 _T = TypeVar("_T")
 _F = TypeVar("_F", bound=Callable[..., Any])
@@ -51,15 +51,15 @@ class _Running:
     def __init__(self, make: Callable[[], Client]) -> None:
         self.thread = TrioThread(ended=_closed)
         self.client: Client | None = None
-        self.entered = Entered(self.thread, partial(self._open, make))
-        self.entered.over.when_set(self.thread.stop_soon)
-        self.entered.enter()
+        self.context = HeldContext(self.thread, partial(self._open, make))
+        self.context.over.when_set(self.thread.stop_soon)
+        self.context.enter()
 
     @asynccontextmanager
     async def _open(self, make: Callable[[], Client]) -> AsyncIterator[Client]:
         async with make() as self.client:
             yield self.client
-            await self.thread.begin_closing(self.entered)  # a waiter needs the client to leave its queue
+            await self.thread.begin_closing(self.context)  # a waiter needs the client to leave its queue
 
 
 class Background:
@@ -82,20 +82,20 @@ class Background:
     @property
     def opened(self) -> Promise[Client]:
         """Resolves to the client once it is running, which needs no server."""
-        return self._current().entered.value
+        return self._current().context.value
 
     @property
     def client(self) -> Client:
         """The client, once it is running."""
         running = self._current()
-        return running.client or running.entered.value.result()
+        return running.client or running.context.value.result()
 
     def close(self) -> None:
         """Close this process's client and stop its thread. Blocks; idempotent."""
         self._finalizer.detach()
         if (running := self._running.peek()) is not None:
             try:
-                running.entered.leave().result()
+                running.context.leave().result()
             finally:
                 if not running.thread.is_current:  # it stops by itself once the client has closed
                     running.thread.stop()
@@ -104,7 +104,7 @@ class Background:
         """Close a client whose owner was garbage collected. Must not block: the collector may run on any
         thread, including the client's."""
         if (running := self._running.peek()) is not None:
-            running.entered.leave()
+            running.context.leave()
             warnings.warn("unclosed clientctl client: close it, or use `with`", ResourceWarning, stacklevel=1)
 
 

@@ -1,10 +1,15 @@
 """Thread-safe handles to the Trio client's leases, locks, elections, queues and caches, for
-`clientctl.sync` and `clientctl.aio`."""
+`clientctl.sync` and `clientctl.aio`.
+
+The real objects live on the client's `TrioThread`; `on_trio` refers to them. A task there keeps each lease or
+lock inside its `async with` block, as a `HeldContext`, for as long as the caller holds it. The `…Handle`
+classes have what both clients share, and each client's subclass adds the methods that block or await.
+"""
 
 from abc import abstractmethod
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from clientctl import leases
 from clientctl.arguments.durations import Duration
@@ -17,17 +22,17 @@ from clientctl.job_queue import Queue
 from clientctl.lock import NOT_ACQUIRED, BaseMutex, Mutex, describe_holder
 from clientctl.lock import Lock as LockOnTrio
 from clientctl.requests import Data, to_bytes
-from clientctl.threads.trio_thread import Entered, TrioThread
+from clientctl.threads.trio_thread import HeldContext, TrioThread
 from raftd.shared.pb.rpc_pb2 import Compare
 
 
 class Lease:
     """A lease that is kept alive while its block runs. To attach keys, pass it or its `id` as `lease`."""
 
-    def __init__(self, lease: leases.Lease, entered: Entered[Any]) -> None:
+    def __init__(self, lease: leases.Lease, context: HeldContext[Any]) -> None:
         self.on_trio = lease
         self.id = lease.id
-        self._entered = entered
+        self._context = context
 
     def __repr__(self) -> str:
         return repr(self.on_trio)
@@ -41,7 +46,7 @@ class Lease:
     def lost(self) -> bool:
         """True if the lease has ended, or may have. It turns true before a server can expire the lease, and
         stays true. Always true in a forked child, because the lease belongs to the parent."""
-        return self._entered.is_over or self.on_trio.lost
+        return self._context.is_over or self.on_trio.lost
 
     def check(self) -> None:
         """Raise `LeaseLost` if the lease is lost."""
@@ -49,7 +54,7 @@ class Lease:
             raise leases.lease_lost(self.id)
 
 
-def usable(lease: Lease | None) -> leases.Lease | None:
+def lease_on_trio(lease: Lease | None) -> leases.Lease | None:
     """Return the underlying lease for a lock or a campaign. Raises `LeaseLost` if it is lost, or in a forked
     child, which would otherwise take over its parent's position in the queue."""
     if lease is None:
@@ -79,15 +84,24 @@ class Lock:
         return self.lease.lost
 
     @classmethod
-    def of(cls, lock: LockOnTrio, entered: Entered[Any]) -> "Lock":
+    def of(cls, lock: LockOnTrio, context: HeldContext[Any]) -> "Lock":
         """Return the handle of a Trio client's lock.
 
         :meta private:
         """
-        return cls(lock.key, lock.revision, lock.held, Lease(lock.lease, entered))
+        return cls(lock.key, lock.revision, lock.held, Lease(lock.lease, context))
+
+
+class _Acquisition(NamedTuple):
+    """A lock as its holder sees it, and the context that keeps it on the client's thread."""
+
+    lock: Lock
+    context: HeldContext[LockOnTrio]
 
 
 class _Client(Protocol):
+    """A blocking or asyncio client. After a fork, it has another thread and another Trio client."""
+
     @property
     def thread(self) -> TrioThread: ...
 
@@ -95,7 +109,7 @@ class _Client(Protocol):
     def on_trio(self) -> Client: ...
 
 
-class OpenMutex(BaseMutex[Lease]):
+class MutexHandle(BaseMutex[Lease]):
     """A handle to a lock, or to one permit of a semaphore with several `holders`. A forked child finds it
     released, and acquires it on its own connection."""
 
@@ -108,38 +122,41 @@ class OpenMutex(BaseMutex[Lease]):
         timeout: Duration | None,
         holders: int = 1,
     ) -> None:
-        self._hold: tuple[Entered[LockOnTrio], Lock] | None = None
+        self._acquisition: _Acquisition | None = None
+        """The latest one, even after its release. Read it once: another thread may replace it."""
         super().__init__(timeout, to_bytes(name))
         self._client, self._ttl, self._lease, self._holders = client, ttl, lease, holders
         self._mutexes: dict[TrioThread, Mutex] = {}
+        """The Trio mutex at which this handle's users take turns; a forked child has its own."""
 
     def _current(self) -> Lock | None:
-        hold = self._hold
-        return None if hold is None or hold[0].is_left else hold[1]
+        latest = self._acquisition
+        return None if latest is None or latest.context.is_left else latest.lock
 
-    def _attempt(self, timeout_s: float) -> Entered[LockOnTrio]:
-        """Return the block that will hold the lock. It has not begun."""
+    def _new_context(self, timeout_s: float) -> HeldContext[LockOnTrio]:
+        """Return a context that acquires the lock when it is entered."""
         thread, client = self._client.thread, self._client.on_trio
         if self._holders == 1:
-            fresh = client.lock(self.name, ttl=self._ttl, lease=usable(self._lease))
+            fresh = client.lock(self.name, ttl=self._ttl, lease=lease_on_trio(self._lease))
         else:
             fresh = client.semaphore(self.name, self._holders, ttl=self._ttl).new_permit()
         mutex = self._mutexes.setdefault(thread, fresh)
-        return Entered(thread, partial(mutex.holding, timeout_s), lingers=True)
+        return HeldContext(thread, partial(mutex.holding, timeout_s), waits_for_leave=True)
 
-    def _note(self, entered: Entered[LockOnTrio], on_trio: LockOnTrio) -> Lock:
-        lock = Lock.of(on_trio, entered)
-        self._hold = entered, lock
+    def _record_acquisition(self, context: HeldContext[LockOnTrio], on_trio: LockOnTrio) -> Lock:
+        lock = Lock.of(on_trio, context)
+        self._acquisition = _Acquisition(lock, context)
         return lock
 
-    def _to_release(self) -> Entered[LockOnTrio]:
-        hold = self._hold
-        if hold is None or hold[0].is_left:
+    def _to_release(self) -> HeldContext[LockOnTrio]:
+        """Return the context that holds the lock. Raises RuntimeError if it is not acquired."""
+        latest = self._acquisition
+        if latest is None or latest.context.is_left:
             raise RuntimeError(NOT_ACQUIRED)
-        return hold[0]
+        return latest.context
 
 
-class OpenElection:
+class ElectionHandle:
     """A handle to an election. In a forked child, it uses the child's own connection of `client`."""
 
     def __init__(self, thread: TrioThread, election_on_trio: Election, client: _Client | None = None) -> None:
@@ -160,7 +177,7 @@ class OpenElection:
         return first if self._client is None else self._client.on_trio.election(first.name, ttl=first.ttl)
 
 
-class OpenLeadership:
+class LeadershipHandle:
     """A handle to a leadership."""
 
     def __init__(self, thread: TrioThread, leadership: Leadership, lease: Lease) -> None:
@@ -180,7 +197,12 @@ class OpenLeadership:
         return self.lease.lost or self._leadership.lost
 
 
-class OpenQueue:
+class _QueueOfClient(NamedTuple):
+    client: Client
+    queue: Queue
+
+
+class QueueHandle:
     """A handle to a job queue. In a forked child, it uses the child's own connection of `client`."""
 
     def __init__(
@@ -194,7 +216,7 @@ class OpenQueue:
         self.name = to_bytes(name)
         self._client = client
         self._options = {"ttl": ttl, "retry_delay": retry_delay, "max_retry_delay": max_retry_delay}
-        self._bound = client.on_trio, client.on_trio.queue(name, **self._options)
+        self._cached = _QueueOfClient(client.on_trio, client.on_trio.queue(name, **self._options))
 
     def __repr__(self) -> str:
         return repr(self._queue)
@@ -202,13 +224,13 @@ class OpenQueue:
     @property
     def _queue(self) -> Queue:
         # The Trio client is another one after a fork, and when an asyncio client is entered again.
-        bound, current = self._bound, self._client.on_trio
-        if bound[0] is not current:
-            bound = self._bound = current, current.queue(self.name, **self._options)
-        return bound[1]
+        cached, current = self._cached, self._client.on_trio
+        if cached.client is not current:
+            cached = self._cached = _QueueOfClient(current, current.queue(self.name, **self._options))
+        return cached.queue
 
 
-class OpenCache(CacheView):
+class CacheHandle(CacheView):
     """A handle to a running cache."""
 
     @property

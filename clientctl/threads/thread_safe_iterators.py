@@ -22,7 +22,7 @@ from raftd.shared.pb.rpc_pb2 import WatchResponse
 _T = TypeVar("_T")
 
 
-class OpenIterator(Generic[_T]):
+class IteratorHandle(Generic[_T]):
     """A handle to an async iterator. It references `owner`, to keep the client from being garbage
     collected."""
 
@@ -55,7 +55,7 @@ def _clean_up(thread: TrioThread, iterator: object, unread: deque[Any]) -> None:
         iterator.warn_of(unread)
 
 
-class OpenWatch:
+class WatchHandle:
     """A handle to a watch. It references `client`, to keep that from being garbage collected."""
 
     def __init__(self, thread: TrioThread, make: Callable[[], Watch], client: object = None) -> None:

@@ -16,7 +16,7 @@ from typing import Any, Generic, TypeVar
 
 import trio
 
-from clientctl.threads import greenlets
+from clientctl.threads import forks, greenlets
 from clientctl.threads.promise import Promise
 from raftd.shared.tasks import event_loop
 
@@ -73,6 +73,8 @@ class TrioThread:
         *,
         clock: trio.abc.Clock | None = None,
     ) -> None:
+        forks.forget_parents_threads()
+        forks.warn_if_uwsgi_will_fork()
         self._ended = ended
         self._pid = os.getpid()
         self._stopping: trio.Event
@@ -81,7 +83,7 @@ class TrioThread:
         self._ident = 0
         self._over = threading.Event()
         self._is_closing = False
-        self._blocks: set[Entered[Any]] = set()
+        self._blocks: set[HeldContext[Any]] = set()
         """The context managers that are being entered, held or exited."""
         started: Promise[None] = Promise()
         if greenlets.are_threads_replaced():
@@ -186,7 +188,7 @@ class TrioThread:
     def _public(self, error: Exception) -> Exception:
         return self._ended() if self._is_closing and isinstance(error, trio.ClosedResourceError) else error
 
-    async def begin_closing(self, closing: "Entered[Any]") -> None:
+    async def begin_closing(self, closing: "HeldContext[Any]") -> None:
         """Cancel the context managers that are still being entered, and wait for them and for those that are
         exiting, except `closing`, to clean up. From now on, tasks that find a resource closed fail with the
         error of `ended`."""
@@ -242,12 +244,12 @@ class TrioThread:
             self._over.wait()
 
 
-class Entered(Generic[_T]):
+class HeldContext(Generic[_T]):
     """Enters an async context manager in a task on the thread, and holds it from `enter` until `leave` or
     `abandon`.
 
     The context manager may cancel its block, as a lost lease does. It then exits at once, unless it
-    `lingers`: then it waits for `leave`, so that it cleans up after the caller's block has ended.
+    `waits_for_leave`, so that it cleans up after the caller's block has ended.
     """
 
     def __init__(
@@ -255,11 +257,11 @@ class Entered(Generic[_T]):
         thread: TrioThread,
         manager: Callable[[], AbstractAsyncContextManager[_T]],
         *,
-        lingers: bool = False,
+        waits_for_leave: bool = False,
     ) -> None:
         self._thread = thread
         self._manager = manager
-        self._lingers = lingers
+        self._waits_for_leave = waits_for_leave
         self._scope = trio.CancelScope()
         self._leaving, self._exited = trio.Event(), trio.Event()
         self._is_left = False
@@ -305,7 +307,7 @@ class Entered(Generic[_T]):
             await self._leaving.wait()
         finally:
             self.ending.set(None)
-            if self._lingers and not self._thread._stopping.is_set():
+            if self._waits_for_leave and not self._thread._stopping.is_set():
                 with trio.CancelScope(shield=True):
                     await self._leaving.wait()
 

@@ -28,7 +28,9 @@ PROLOGUE = """
 import os, sys
 from clientctl.sync import Client
 from clientctl.tls import Tls
-client = Client([{address!r}], tls={tls!r}, user="root", password="secret", timeout={timeout})
+def connect():
+    return Client([{address!r}], tls={tls!r}, user="root", password="secret", timeout={timeout})
+client = connect()
 """
 WEB = """
 client.put("web/greeting", "hello")
@@ -131,6 +133,24 @@ def test_gunicorn_with_preload(save, tmp_path):
                     assert connection.getresponse().read() == b"hello/%d" % number
             server.terminate()
             assert server.wait(BOUND_S) == 0
+
+
+def test_a_fork_without_pythons_hooks(save):
+    """As uWSGI makes it."""
+    program = """
+import ctypes, threading
+client.put("parent", "")
+client.close()
+for thread in threading.enumerate():
+    if thread.name == "clientctl":
+        thread.join()  # only Trio's idle workers remain, and they do not want the GIL
+if ctypes.PyDLL(None).fork():
+    sys.exit(os.wait()[1] != 0)
+connect().put("child", "")
+os._exit(0)
+"""
+    with running(save(program)) as process:
+        assert process.wait(2 * BOUND_S) == 0
 
 
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
