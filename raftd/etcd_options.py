@@ -1,7 +1,8 @@
 """etcd's options, which raftd also accepts as flags, as `ETCD_…` variables and from etcd's YAML file.
 
 Most have the same name and meaning in raftd (`raftd.options`). The rest are listed here. An option without
-effect is logged; one that would change who may connect, or which cluster a member joins, is refused.
+effect is logged; one that would change who may connect, or which cluster a member joins, is refused. The
+same goes for the variables that Bitnami's image adds.
 """
 
 from typing import Final
@@ -48,12 +49,22 @@ _ONCE_EXPERIMENTAL: Final = {
 }
 """Options without effect that had the prefix `experimental-` up to etcd 3.5."""
 
+_BITNAMI_WITHOUT_EFFECT: Final = (
+    *("cluster-domain", "on-k8s", "preupgrade-start-delay", "extra-auth-flags"),
+    *("snapshots-dir", "snapshot-history-limit", "init-snapshots-dir", "init-snapshot-filename"),
+)
+_BITNAMI_REFUSED: Final = {
+    "start-from-snapshot": "name the snapshot in RAFTD_RESTORE",
+    "disaster-recovery": "a lost cluster does not restore itself; see `clientctl backup`",
+}
+_BITNAMI: Final = ("root-password", *_BITNAMI_WITHOUT_EFFECT, *_BITNAMI_REFUSED)
+
 ETCD: Final = Foreign(
     prefix="ETCD",
     lacks=frozenset(
         {
             *("restore", "bump-revision", "mark-compacted", "verify-data", "rejoin-if-removed"),
-            *("client-stream-port", "peer-stream-port", "plaintext-networks"),
+            *("client-stream-port", "peer-stream-port", "plaintext-networks", "root-password"),
         }
     ),
     subcommands={"gateway": _RUN_PROXYD, "grpc-proxy": _RUN_PROXYD},
@@ -81,10 +92,30 @@ ETCD: Final = Foreign(
             *("client-transport-security", "peer-transport-security"),
             *("trusted-ca-file", "client-cert-auth", "client-crl-file", "allowed-cn", "allowed-hostname"),
             *("peer-trusted-ca-file", "peer-crl-file", "peer-allowed-cn", "peer-allowed-hostname"),
-            *("cipher-suites", "tls-min-version", "host-whitelist", "enable-grpc-gateway"),
+            *("cipher-suites", "tls-min-version", "host-whitelist", "enable-grpc-gateway", "root-password"),
+            *("peer-cert-allowed-cn", "peer-cert-allowed-hostname", "client-cert-allowed-hostname"),
+        }
+    ),
+    misnomers={
+        **dict.fromkeys(("ca-file", "client-ca-file", "client-trusted-ca-file"), "trusted-ca-file"),
+        **dict.fromkeys(
+            ("auth-enable", "auth-enabled", "enable-auth", "enable-authentication"), "root-password"
+        ),
+        "peer-ca-file": "peer-trusted-ca-file",
+    },
+    file_prefix="ETCD_CFG",
+    beside_file=_BITNAMI,
+    from_files=frozenset(
+        {
+            *_BITNAMI,
+            *("name", "log-level", "listen-client-urls", "advertise-client-urls", "listen-peer-urls"),
+            *("initial-advertise-peer-urls", "initial-cluster", "initial-cluster-state"),
+            *("initial-cluster-token", "cert-file", "key-file", "trusted-ca-file", "client-cert-auth"),
+            *("auto-tls", "peer-auto-tls"),
         }
     ),
     without_effect={
+        **dict.fromkeys(_BITNAMI_WITHOUT_EFFECT, "only the scripts of Bitnami's image use it"),
         **_ONCE_EXPERIMENTAL,
         **{f"experimental-{name}": reason for name, reason in _ONCE_EXPERIMENTAL.items()},
         "experimental-compact-hash-check-enabled": _COMPARED,
@@ -156,6 +187,7 @@ ETCD: Final = Foreign(
         "feature-gates": rf"( *LeaseCheckpoint(Persist)? *= *{_TRUE} *(,|$))+",
     },
     refused={
+        **_BITNAMI_REFUSED,
         "discovery": _NO_DISCOVERY,
         "discovery-srv": _NO_DISCOVERY,
         "discovery-token": _NO_DISCOVERY,

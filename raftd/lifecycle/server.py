@@ -11,6 +11,7 @@ from raftd.lifecycle.assembly.duties import build_duties
 from raftd.lifecycle.assembly.services import build_services
 from raftd.lifecycle.client_ports import ClientPorts
 from raftd.lifecycle.first_start import warn_if_members_unlisted
+from raftd.lifecycle.root_password import enable_authentication
 from raftd.monitoring.liveness import why_not_alive
 from raftd.options import NodeConfiguration
 from raftd.peers.links import FORKS_LEVEL
@@ -63,9 +64,10 @@ class Server:
             report_status = partial(self._report_status, daemon)
             start_supervised(nursery, self._track_membership, self._publish_urls, report_status)
             async with trio.open_nursery() as serving:
-                await serving.start(self._ports.run, monitoring)
-                daemon.ready()
-                start_supervised(nursery, self._announce_readiness)
+                if self._config.root_password:  # that may take long, and must not delay a shutdown
+                    serving.start_soon(self._serve_with_password, serving, daemon, monitoring)
+                else:
+                    await self._serve_clients(serving, daemon, monitoring)
                 await any_of(
                     daemon.shutdown_requested, self.duties.fetcher.is_ready, self.core.links.is_removed
                 )
@@ -80,6 +82,21 @@ class Server:
                     await self._answer_removal()
                 serving.cancel_scope.cancel()  # drains
             nursery.cancel_scope.cancel()
+
+    async def _serve_with_password(
+        self, serving: trio.Nursery, daemon: Daemon, monitoring: Monitoring
+    ) -> None:
+        if not self.node.policy.enabled:
+            daemon.status("joining the cluster, to enable authentication")
+            daemon.ready()  # or starting the members one by one would block forever
+        await enable_authentication(self.node, self.services.auth.change, self._config.root_password)
+        daemon.status(self._status())
+        await self._serve_clients(serving, daemon, monitoring)
+
+    async def _serve_clients(self, serving: trio.Nursery, daemon: Daemon, monitoring: Monitoring) -> None:
+        await serving.start(self._ports.run, monitoring)
+        daemon.ready()
+        start_supervised(serving, self._announce_readiness)
 
     @property
     def has_obsolete_data(self) -> bool:
@@ -148,9 +165,12 @@ class Server:
     async def _report_status(self, daemon: Daemon) -> None:
         while True:
             changed = self.node.soft_state_changed
-            state = self.node.soft_state
-            leader = self.membership.name_of(state.leader) if state.leader else "none"
-            leaving = ", leaving" if self.node.is_leaving else ""
-            sick = f", {self.node.health.ailment}" if self.node.health.ailment else ""
-            daemon.status(f"{state.role.value}, term {state.term}, leader {leader}{leaving}{sick}")
+            daemon.status(self._status())
             await changed.wait()
+
+    def _status(self) -> str:
+        state = self.node.soft_state
+        leader = self.membership.name_of(state.leader) if state.leader else "none"
+        leaving = ", leaving" if self.node.is_leaving else ""
+        sick = f", {self.node.health.ailment}" if self.node.health.ailment else ""
+        return f"{state.role.value}, term {state.term}, leader {leader}{leaving}{sick}"

@@ -9,6 +9,7 @@ from typing import ClassVar, Final, Self
 
 from raftd.duties.retention import Retention, retention
 from raftd.etcd_options import ETCD, ETCD_TOKEN_TTL_S
+from raftd.kv.auth.policy import PASSWORD_BYTES_MAX
 from raftd.kv.auth.token_renewals import TOKEN_S
 from raftd.kv.limits import ADMITTED, LIMITS, Limits
 from raftd.shared.settings.configuration import (
@@ -74,6 +75,13 @@ def size(low: int, high: int) -> Callable[[str], int]:
 def quota(value: str) -> int:
     """Parse a size. As in etcd, a negative number means no quota."""
     return max(0, size(-ANY_NUMBER, ANY_NUMBER)(value))
+
+
+def password(value: str) -> str:
+    with suppress(UnicodeEncodeError):
+        if 0 < len(value.encode()) <= PASSWORD_BYTES_MAX:
+            return value
+    raise ValueError(f"1 to {PASSWORD_BYTES_MAX} bytes of UTF-8")
 
 
 def milliseconds(low: int, high: int) -> Callable[[str], int]:
@@ -359,6 +367,14 @@ class NodeOptions(TlsConfiguration):
         "Serve the API as JSON too, under /v3/.",
         "true|false",
         default="true",
+    )
+    root_password: str = option(
+        "root-password",
+        password,
+        "If authentication is disabled, enable it with this password for root before serving any client. "
+        "Other users can see flags, so prefer RAFTD_ROOT_PASSWORD_FILE, which names a file with it.",
+        default="",
+        is_secret=True,
     )
     auth_token_ttl: str = option(
         "auth-token-ttl",

@@ -91,7 +91,7 @@ def test_the_proxy_knows_them():
 
 
 def test_the_health_check_asks_where_both_programs_answer():
-    (asked,) = re.findall(r"'(http://[^/]+)/livez'", IMAGE)
+    (asked,) = re.findall(r"(http://[^/]+)}/livez", IMAGE)
     assert {OF_IMAGE[f"{it}_DEFAULT_LISTEN_METRICS_URLS"] for it in ("RAFTD", "PROXYD")} == {asked}
 
 

@@ -53,6 +53,11 @@ def reason_to_skip(name: str) -> str | None:
         command = "tests/kubernetes/install.sh DIR; export KUBERNETES_PROGRAMS=DIR/bin"
     elif name == "pods":
         found, command = bool(os.environ.get("PODS")), "make test-pods"
+    elif name == "image":
+        found = bool(os.environ.get("IMAGE"))
+        command = (
+            "podman build --format docker -t raftd -f deploy/container/Containerfile .; export IMAGE=raftd"
+        )
     elif name == "minio":
         found = bool(os.environ.get("S3_SERVER"))
         command = "tests/backup/install_s3.sh DIR; export S3_SERVER=DIR/minio"

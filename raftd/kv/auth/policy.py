@@ -15,6 +15,8 @@ from raftd.kv.schema.metadata import POLICY_KEY, STATE, State
 from raftd.kv.schema.tables import Reader
 from raftd.shared.etcd.key_ranges import KeyRange, covers, joined, range_of
 
+PASSWORD_BYTES_MAX: Final = 72
+"""bcrypt ignores anything beyond this."""
 ROOT: Final = "root"
 """The user who must exist before authentication is enabled, and the role that may do everything."""
 POLICY_VERSION: Final = 2

@@ -48,6 +48,7 @@ class Services(NamedTuple):
     metrics: NodeMetrics
     members: Cluster
     watch: Watch
+    auth: Auth
     tasks: list[Callable[[], Awaitable[None]]]
 
 
@@ -84,12 +85,13 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
     )
     members = Cluster(node, core.membership, core.links, duties.changes, core.writes, headers)
     backup_age = BackupAge()
+    auth = Auth(node, authenticator, calls.unary, duties.token_renewals, headers, backup_age)
     unguarded = [
         *_data_services(core, duties, calls),
         watch.service(),
         members.service(),
         *_operator_services(core, duties, calls.unary, security, backup_age),
-        Auth(node, authenticator, calls.unary, duties.token_renewals, headers, backup_age).service(),
+        auth.service(),
     ]
     guarded = [service.wrapped(authenticator.guarded) for service in unguarded]
     health = Health(node, guarded, lambda: node.is_leaving or node.is_standing_aside)
@@ -110,6 +112,7 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
         metrics=_metrics(core, duties, security),
         members=members,
         watch=watch,
+        auth=auth,
         tasks=[pacing.run, calls.session_writes.run, calls.gets.run],
     )
 

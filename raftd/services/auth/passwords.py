@@ -19,13 +19,12 @@ from typing import Final, NamedTuple
 import bcrypt
 import trio
 
+from raftd.kv.auth.policy import PASSWORD_BYTES_MAX
 from raftd.shared import errors
 from raftd.shared.errors import Status
 
 HASH_ROUNDS: Final = 10
 """etcd's default cost: the logarithm of the number of rounds."""
-PASSWORD_BYTES_MAX: Final = 72
-"""bcrypt ignores anything beyond this."""
 CONCURRENT_CHECKS: Final = 2
 CHECK_S: Final = 0.06
 WAITING_PER_QUEUE: Final = 4096
@@ -90,7 +89,7 @@ class Passwords:
         missed_at = trio.current_time()
         try:
             async with self._turn("host", host):
-                if not await trio.to_thread.run_sync(_matches, password, hashed, limiter=self._limiter):
+                if not await trio.to_thread.run_sync(matches, password, hashed, limiter=self._limiter):
                     return False
         except trio.Cancelled:
             # Timing reveals a cache miss, so disconnecting early must not allow the next guess any sooner.
@@ -126,7 +125,7 @@ def check_hash(encoded: str) -> None:
     raise Status(errors.INVALID_ARGUMENT, text)
 
 
-def _matches(password: bytes, hashed: bytes) -> bool:
+def matches(password: bytes, hashed: bytes) -> bool:
     if len(password) > PASSWORD_BYTES_MAX:
         return False
     try:

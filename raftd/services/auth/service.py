@@ -75,17 +75,21 @@ class Auth:
         reply_type = _REPLIES[method]
 
         async def change(request: Any, call: Call) -> Message:
-            self._check_members()
-            if isinstance(request, auth_pb2.AuthUserAddRequest | auth_pb2.AuthUserChangePasswordRequest):
-                await self._hash_password(request)
-            command = encode_change(method, request.SerializeToString())
-            reply = await self._unary.write_checked(Kind.AUTH, command, call.deadline, call.user)
-            if method in ("UserAdd", "AuthEnable"):
-                with suppress(Status):  # the change is done, and the leader catches up on the rest
-                    await self._renewals.prepare(await self._policy(call), call.deadline)
-            return reply_type.FromString(reply)
+            return reply_type.FromString(await self.change(method, request, call.deadline, call.user))
 
         return change
+
+    async def change(self, method: str, request: Message, deadline: float, user: str = "") -> bytes:
+        """Execute one of `CHANGING_METHODS`, and return its serialized reply. Raises Status."""
+        self._check_members()
+        if isinstance(request, auth_pb2.AuthUserAddRequest | auth_pb2.AuthUserChangePasswordRequest):
+            await self._hash_password(request)
+        command = encode_change(method, request.SerializeToString())
+        reply = await self._unary.write_checked(Kind.AUTH, command, deadline, user)
+        if method in ("UserAdd", "AuthEnable"):
+            with suppress(Status):  # the change is done, and the leader catches up on the rest
+                await self._renewals.prepare(await self._authenticator.latest_policy(deadline), deadline)
+        return reply
 
     def _check_members(self) -> None:
         if not self._node.formats.knows_users:

@@ -61,16 +61,24 @@ def option(
     *,
     default: Any = dataclasses.MISSING,
     retired: str = "",
+    is_secret: bool = False,
 ) -> _T:
     """Return the dataclass field for an option: `name: str = option("name", text, "...", default="default")`.
 
     `flag`, without leading dashes ("data-dir"), is also the key in the file, and determines the environment
     variable (RAFTD_DATA_DIR). `parse` converts text to the value, or raises ValueError describing what is
     expected ("a whole number from 1"). If `parse` is `boolean`, a bare flag means true. An option without a
-    default is required.
+    default is required. The value of a secret one is never shown.
     """
     metadata = {"flag": flag, "parse": parse, "help": help, "metavar": metavar or flag.split("-")[-1].upper()}
-    return cast(_T, field(default=default, metadata={**metadata, "retired": retired}))
+    return cast(
+        _T,
+        field(
+            default=default,
+            repr=not is_secret,
+            metadata={**metadata, "retired": retired, "is_secret": is_secret},
+        ),
+    )
 
 
 def retired(flag: str, parse: Callable[[str], _T], why: str, metavar: str) -> _T:
@@ -298,7 +306,8 @@ def load(
             try:
                 values[declared.name] = declared.metadata["parse"](given[flag].value)
             except ValueError as error:
-                problems.append(f"{given[flag].where} must be {error}, not {shortened(given[flag].value)}")
+                shown = "" if declared.metadata["is_secret"] else f", not {shortened(given[flag].value)}"
+                problems.append(f"{given[flag].where} must be {error}{shown}")
         elif _is_required(declared):
             alternatives = f"set {variable(program, flag)}, or {flag} in the --config-file"
             problems.append(f"--{flag} is missing; give it, or {alternatives}")
@@ -316,7 +325,7 @@ def changed(configuration: Configuration) -> dict[str, str]:
     """Return the options that differ from their defaults, by flag, for the startup log line."""
     values = {declared: getattr(configuration, declared.name) for declared in _options_of(configuration)}
     return {
-        declared.metadata["flag"]: _shown(value)
+        declared.metadata["flag"]: "***" if declared.metadata["is_secret"] else _shown(value)
         for declared, value in values.items()
         if value != declared.default
     }

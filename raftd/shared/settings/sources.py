@@ -11,9 +11,10 @@ from pathlib import Path
 from typing import Any, Final, Literal
 
 from raftd.shared.settings.configuration_files import Unquoted, as_written, read_options
+from raftd.shared.settings.variables import is_service_link, value_in_file
 
 OVERRULED: Final = "--config-file overrides it, as in etcd"
-SWITCHED_OFF: Final = frozenset({"", "false", "f", "off", "0", "0s"})
+SWITCHED_OFF: Final = frozenset({"", "false", "f", "no", "off", "0", "0s"})
 SHOWN_VALUE_CHARACTERS: Final = 60
 _TYPO_SIMILARITY: Final = 0.85
 
@@ -42,14 +43,27 @@ class Foreign:
     in_nanoseconds: frozenset[str] = frozenset()
     """The durations that its file gives as bare numbers."""
     restrictions: frozenset[str] = frozenset()
-    """The flags that limit who may connect. It ignores unknown keys in its file, and so do we, except for a
-    misspelling of one of these."""
+    """The flags that limit who may connect. It ignores unknown keys and variables. We warn of them, and
+    refuse a misspelling of one of these."""
+    misnomers: Mapping[str, str] = field(default_factory=dict)
+    """Other names under which people ask for one of the `restrictions`, and its flag."""
+    file_prefix: str = ""
+    """Variables with this prefix stand for keys of its file."""
+    beside_file: tuple[str, ...] = ()
+    """The flags whose variables apply even with a configuration file."""
+    from_files: frozenset[str] = frozenset()
+    """The flags whose variables have a second form, with `_FILE`, that names a file with the value."""
     fulfilled: Mapping[str, str] = field(default_factory=dict)
     """For options in `without_effect`: a pattern of the values that only ask for what we always do. These are
     accepted without a warning."""
 
     def __contains__(self, flag: str) -> bool:
         return flag in self.renamed or flag in self.without_effect or flag in self.refused
+
+    @property
+    def flags(self) -> tuple[str, ...]:
+        """Its flags that we lack, or name differently."""
+        return (*self.renamed, *self.without_effect, *self.refused)
 
     def key_of(self, flag: str) -> str:
         """Return the path of a flag's key in its file, such as `section.key`."""
@@ -124,6 +138,8 @@ class Sources:
         self.given: dict[str, Given] = {}
         self.ignored: dict[str, str] = {}
         self.problems: list[str] = []
+        self._flags = (*options, *foreign.flags)
+        self._looked_up: set[str] = set()
 
     def read(self, arguments: Sequence[str], environ: Mapping[str, str]) -> None:
         """Read all sources, unless `--help` or `--version` is given. Raises ConfigurationError for a file
@@ -133,13 +149,17 @@ class Sources:
             return
         foreign = self._foreign
         self._read_environment(environ, self._program, self._options)
-        self._read_environment(environ, foreign.prefix, ["config-file"])
+        self._read_environment(environ, foreign.prefix, ["config-file", *foreign.beside_file])
+        self._read_environment(environ, foreign.file_prefix, self._flags)
         if file := self.given.get("config-file", Given("", "")).value:
-            self._read_file(Path(file), environ)
+            self._read_file(Path(file))
         else:
-            others = [*foreign.renamed, *foreign.without_effect, *foreign.refused]
-            self._read_environment(environ, foreign.prefix, (*self._options, *others))
+            self._read_environment(environ, foreign.prefix, self._flags)
         self._drop_foreign_options()
+        for name, value in environ.items() if foreign.prefix else ():
+            is_unread = name.startswith(f"{foreign.prefix}_") and name not in self._looked_up
+            if is_unread and value and not is_service_link(name, value):
+                self._note_unread_variable(name, value)
         self._read_environment(environ, f"{self._program}_default", self._options.keys() - {"config-file"})
 
     # Flags and variables.
@@ -184,9 +204,37 @@ class Sources:
         """Add these flags' values from the environment, unless they are already given."""
         for flag in flags if prefix else ():
             name, known = variable(prefix, flag), self._foreign.renamed.get(flag, flag)
-            # As in etcd, an empty variable counts as unset.
-            if known not in self.given and environ.get(name):
-                self.given[known] = Given(environ[name], name, lambda other: variable(prefix, other))
+            self._looked_up.add(name)
+            value = environ.get(name)
+            if flag in self._foreign.from_files:
+                self._looked_up.add(f"{name}_FILE")
+                if known not in self.given and (in_file := value_in_file(f"{name}_FILE", environ)):
+                    name, value = f"{name}_FILE", in_file
+            if known not in self.given and value:  # as in etcd, an empty variable counts as unset
+                self.given[known] = Given(value, name, lambda other: variable(prefix, other))
+
+    def _note_unread_variable(self, name: str, value: str) -> None:
+        """Warn of one of the other program's variables, or refuse it if it asks for a restriction that is not
+        in force. The value is never shown, since it may be a secret."""
+        foreign = self._foreign
+        key = name.removeprefix(f"{foreign.file_prefix}_").removeprefix(f"{foreign.prefix}_")
+        flag = key.lower().replace("_", "-")
+        bare = flag.removesuffix("-file")
+        if name == variable(foreign.prefix, flag) and (flag in self._flags or bare in foreign.from_files):
+            self.ignored[name] = OVERRULED
+            return
+        close = [
+            match
+            for spelling in (flag, bare)
+            for match in difflib.get_close_matches(spelling, self._flags, n=1, cutoff=_TYPO_SIMILARITY)
+        ]
+        meant = foreign.misnomers.get(flag, close[0] if close else "")
+        hint = f" (did you mean {variable(foreign.prefix, meant)}?)" if meant else ""
+        is_in_force = foreign.renamed.get(meant, meant) in self.given
+        if meant in foreign.restrictions and not is_in_force and value.lower() not in SWITCHED_OFF:
+            self.problems.append(f"unknown variable {name}{hint}; remove or correct it")
+        else:
+            self.ignored[name] = f"there is no such variable{hint}"
 
     def _drop_foreign_options(self) -> None:
         """Take the other program's options that we lack out of `given`, and those that it treats as unset."""
@@ -209,10 +257,11 @@ class Sources:
 
     # The file.
 
-    def _read_file(self, file: Path, environ: Mapping[str, str]) -> None:
+    def _read_file(self, file: Path) -> None:
         foreign, (keys, is_yaml) = self._foreign, read_options(file)
         is_foreign = is_yaml and bool(foreign.prefix)
-        self._drop_overruled(environ, flags_too=is_foreign)
+        if is_foreign:
+            self._drop_overruled_flags()
         spell = foreign.key_of if is_foreign else str
         in_file: dict[str, Given] = {}
         for name, key, value in _flat(keys, foreign.sections, ignores_case=is_foreign):
@@ -227,17 +276,13 @@ class Sources:
                 in_file[flag] = Given(text, name, spell, file)
         self.given = in_file | self.given
 
-    def _drop_overruled(self, environ: Mapping[str, str], *, flags_too: bool) -> None:
-        """Drop the options that the other program ignores when it has a configuration file: its variables,
-        which may be leftovers, and with `flags_too` its flags."""
+    def _drop_overruled_flags(self) -> None:
+        """Drop the flags that the other program ignores when it has a configuration file."""
         foreign = self._foreign
-        for flag, setting in list(self.given.items()) if flags_too else ():
+        for flag, setting in list(self.given.items()):
             if setting.name.startswith("--") and flag != "config-file" and flag not in foreign.lacks:
                 self.ignored[setting.name.removeprefix("--")] = OVERRULED
                 del self.given[flag]
-        for flag in self._options if foreign.prefix else ():
-            if environ.get(name := variable(foreign.prefix, flag)) and flag != "config-file":
-                self.ignored[name] = OVERRULED
 
     def _note_unknown_key(self, key: str, where: str, *, is_foreign: bool) -> None:
         restrictions = self._foreign.restrictions

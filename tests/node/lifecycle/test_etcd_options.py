@@ -117,10 +117,10 @@ def test_a_configuration_file_counts_alone(tmp_path: Path) -> None:
         RAFTD_SNAPSHOT_COUNT="7",
     )
     assert (yml.name, yml.data_dir, yml.restore, yml.snapshot_count) == ("file", None, Path("backup.db"), 7)
-    assert set(yml.ignored) == {"name", "ETCD_NAME", "ETCD_DATA_DIR"}
+    assert set(yml.ignored) == {"name", *left_over}
     toml = configured("--name", "flag", ETCD_CONFIG_FILE=str(tmp_path / "raftd.toml"), **left_over)
     assert (toml.name, toml.data_dir) == ("flag", None)
-    assert set(toml.ignored) == {"ETCD_NAME", "ETCD_DATA_DIR"}
+    assert set(toml.ignored) == set(left_over)
     assert configured(**left_over).name == "left-over"
 
 

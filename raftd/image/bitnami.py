@@ -1,0 +1,45 @@
+"""Who may reach a node whose settings were written for Bitnami's image. `raftd.etcd_options` has that image's
+`ETCD_…` variables."""
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from raftd.options import NodeConfiguration
+from raftd.shared.settings.configuration import ConfigurationError
+from raftd.shared.settings.variables import value_in_file
+
+CONFIGURATION_FILE: Final = "/opt/bitnami/etcd/conf/etcd.yaml"
+"""Bitnami's image reads this file if it is there."""
+CLIENT_URL: Final = "http://0.0.0.0:2379"
+
+_ALLOW_NONE: Final = "ALLOW_NONE_AUTHENTICATION"
+
+
+def check_password(node: NodeConfiguration, environ: Mapping[str, str]) -> None:
+    """Raise ConfigurationError if the variables ask for a password, but give none."""
+    is_asked_for = not environ.keys().isdisjoint((_ALLOW_NONE, f"{_ALLOW_NONE}_FILE", "ETCD_ROOT_PASSWORD"))
+    if is_asked_for and "root-password" not in node.given and not _allows_anybody(environ):
+        raise ConfigurationError(
+            f"ETCD_ROOT_PASSWORD is empty or not set: set it, or let anybody in with {_ALLOW_NONE}=yes"
+        )
+
+
+def listens_everywhere(
+    node: NodeConfiguration, environ: Mapping[str, str], warn: Callable[[str], None]
+) -> bool:
+    """True if the node should listen on `CLIENT_URL`, as Bitnami's image does by default."""
+    if "listen-client-urls" in node.given or not (node.root_password or _allows_anybody(environ)):
+        return False
+    if node.cert_file or node.client_cert_auth or any("AUTO_TLS" in name for name in node.ignored):
+        remedy = "TLS is asked for, so give certificates and ETCD_LISTEN_CLIENT_URLS=https://0.0.0.0:2379"
+    elif not node.plaintext_networks:
+        remedy = "name the networks that you trust in RAFTD_PLAINTEXT_NETWORKS"
+    else:
+        return True
+    warn(f"no other container can reach this node: {remedy}")
+    return False
+
+
+def _allows_anybody(environ: Mapping[str, str]) -> bool:
+    answer = value_in_file(f"{_ALLOW_NONE}_FILE", environ) or environ.get(_ALLOW_NONE, "")
+    return answer.strip().lower() in ("yes", "true", "1")

@@ -1,0 +1,48 @@
+"""Chooses the port at which the image's health check asks a server, and tells the health check."""
+
+import socket
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+from raftd.shared.settings.configuration import Configuration
+
+_USUAL_PORTS: Final = (":2379", ":2380")
+_DEFAULT_PORT: Final = 2381
+
+
+def metrics_urls(server: Configuration, addresses: Iterable[str]) -> tuple[str, ...]:
+    """Return the URLs to serve metrics on; the health check can use at least one. `addresses` are the other
+    ones that the settings name, of this server and its cluster."""
+    urls = server.listen_metrics_urls
+    if server.is_default("listen-metrics-urls") and urls == (_url_at(_DEFAULT_PORT),):
+        # With other ports, servers probably share a network, and one that starts later may need this one.
+        if all(address.endswith(_USUAL_PORTS) for address in addresses):
+            with suppress(OSError):
+                return (_free_url(_DEFAULT_PORT),)
+        return (_free_url(),)
+    return urls if not urls or any(map(_can_be_checked, urls)) else (*urls, _free_url())
+
+
+def tell_health_check(urls: Iterable[str], environ: Mapping[str, str]) -> None:
+    """Write the URL to the first of HEALTH_URL_FILES that the container's user and mounts allow."""
+    for file in environ.get("HEALTH_URL_FILES", "").split():
+        with suppress(OSError):
+            Path(file).write_text(next(filter(_can_be_checked, urls), ""), encoding="utf-8")
+            return
+
+
+def _can_be_checked(url: str) -> bool:
+    return url.startswith("http://") and bool(urlsplit(url).port)
+
+
+def _free_url(port: int = 0) -> str:
+    """Return a URL on loopback, by default with any free port. Raises OSError if the port is taken."""
+    with socket.create_server(("127.0.0.1", port)) as listener:
+        return _url_at(listener.getsockname()[1])
+
+
+def _url_at(port: int) -> str:
+    return f"http://127.0.0.1:{port}"

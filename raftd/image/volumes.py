@@ -1,0 +1,68 @@
+"""Finds the volume that was mounted for a node's data, where the images of etcd and Bitnami have theirs."""
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from raftd.options import NodeConfiguration
+from raftd.shared.settings.configuration import ConfigurationError
+from raftd.store.files.directory import DATA_FILE, FORMER_MEMBER_FILE, JOURNAL_FILE, LOG_FILE
+from raftd.store.files.etcd_directory import ETCD_DIRECTORY
+
+HOME: Final = Path("/var/lib/raftd")
+"""The image's own volume, and its working directory."""
+
+_BITNAMI_DATA: Final = Path("/bitnami/etcd/data")
+_ETCD_WORKING_DIRECTORIES: Final = (Path("/"), Path("/var/lib/etcd"))
+"""It depends on the release of etcd's image."""
+_CUSTOMARY: Final = (_BITNAMI_DATA, Path("/default.etcd"), Path("/etcd-data"))
+
+
+def data_directory(node: NodeConfiguration, warn: Callable[[str], None]) -> Path:
+    """Return the directory that has the node's data, or else the one on a volume, or else the configured
+    one. Raises ConfigurationError if there are several."""
+    configured = node.directory.absolute()
+    others = _other_places(node)
+    with_data = [it for it in (configured, *others) if has_data(it)]
+    mounted = [it for it in others if is_on_volume(it)]
+    candidates = with_data or mounted or [configured]
+    if len(candidates) > 1:
+        raise ConfigurationError(
+            f"{' and '.join(map(str, candidates))} each {'have data' if with_data else 'lie on a volume'}: "
+            "name the right one with --data-dir or ETCD_DATA_DIR"
+        )
+    (found,) = candidates
+    if mounted and found not in mounted:
+        warn(
+            f"the data is in {found}, and may be lost with this container: stop the node, and move it to "
+            f"the volume at {mounted[0]}"
+        )
+    if not with_data and not is_on_volume(found) and is_on_volume(_BITNAMI_DATA):
+        # Bitnami's image ignores ETCD_DATA_DIR, so this file used to keep its data.
+        raise ConfigurationError(
+            node.respelled(f"--data-dir is {found}, which is on no volume, but {_BITNAMI_DATA} is: name that")
+        )
+    return found
+
+
+def _other_places(node: NodeConfiguration) -> list[Path]:
+    """Return where else the person may expect the data, given these settings."""
+    if node.is_default("data-dir") and node.directory.is_relative_to(HOME):
+        of_etcd = [it / f"{node.name}.etcd" for it in _ETCD_WORKING_DIRECTORIES]
+        return list(dict.fromkeys((*of_etcd, *_CUSTOMARY)))
+    if not node.directory.is_absolute() and Path.cwd() == HOME:
+        return [it / node.directory for it in _ETCD_WORKING_DIRECTORIES]
+    return []
+
+
+def has_data(directory: Path) -> bool:
+    """True if raftd or etcd has used the directory."""
+    names = (DATA_FILE, LOG_FILE, JOURNAL_FILE, FORMER_MEMBER_FILE, ETCD_DIRECTORY)
+    is_closed = os.path.isdir(directory) and not os.access(directory, os.X_OK)  # another user's data
+    return is_closed or any(os.path.exists(directory / name) for name in names)
+
+
+def is_on_volume(directory: Path) -> bool:
+    """True if the directory, which need not exist, lies outside the container's own file system."""
+    return any(map(os.path.ismount, (directory, *directory.parents[:-1])))

@@ -1,0 +1,59 @@
+"""Enables authentication with --root-password, before a node serves its first client.
+
+It takes the steps that an operator would. Several members may take them at once: each can be repeated, and
+once authentication is enabled, the remaining ones are refused because they have no user.
+"""
+
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import trio
+from google.protobuf.message import Message
+
+from raftd.kv.auth.policy import ROOT
+from raftd.node.node import Node
+from raftd.services.auth.passwords import matches
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.limits import REQUEST_TIMEOUT_S, RETRY_S
+from raftd.shared.log import get_logger
+from raftd.shared.pb import auth_pb2
+
+log = get_logger()
+
+WAITING: Final = "no client is served until the root password has taken effect"
+
+Change = Callable[[str, Message, float], Awaitable[object]]
+"""Calls a method of the Auth service by its name, with a deadline."""
+
+
+async def enable_authentication(node: Node, change: Change, password: str) -> None:
+    """Return once authentication is enabled on this node. If it is not yet, that needs a quorum."""
+    warn_at = trio.current_time() + REQUEST_TIMEOUT_S
+    while not node.policy.enabled:
+        try:
+            await _enable(change, password)
+            log.info("authentication is enabled, with the given password for root")
+        except Status as failed:
+            if trio.current_time() >= warn_at:
+                log.warning(WAITING, reason=failed.text)
+                warn_at = trio.current_time() + REQUEST_TIMEOUT_S
+        await trio.sleep(RETRY_S)
+    if not await trio.to_thread.run_sync(matches, password.encode(), node.policy.users[ROOT].password):
+        reason = "root already has another password; change it with `clientctl user passwd root`"
+        log.warning("an option has no effect", option="root-password", reason=reason)
+
+
+async def _enable(change: Change, password: str) -> None:
+    async def call(method: str, request: Message) -> None:
+        await change(method, request, trio.current_time() + REQUEST_TIMEOUT_S)
+
+    try:
+        await call("UserAdd", auth_pb2.AuthUserAddRequest(name=ROOT, password=password))
+    except Status as failed:
+        if not errors.USER_EXISTS.matches(failed):
+            raise
+        # Anybody may have added that user while authentication was disabled.
+        await call("UserChangePassword", auth_pb2.AuthUserChangePasswordRequest(name=ROOT, password=password))
+    await call("UserGrantRole", auth_pb2.AuthUserGrantRoleRequest(user=ROOT, role=ROOT))
+    await call("AuthEnable", auth_pb2.AuthEnableRequest())

@@ -1,0 +1,72 @@
+"""Each `ETCD_…` variable is honoured, refused or warned of, including those of Bitnami's image."""
+
+import pytest
+
+from raftd.options import NodeConfiguration
+from raftd.shared.settings.configuration import ConfigurationError, changed, load, without_effect
+
+
+@pytest.fixture(params=["alone", "beside a file"])
+def configured(request, tmp_path):
+    (tmp_path / "etcd.yaml").write_text("name: file\n")
+    flags = [] if request.param == "alone" else [f"--config-file={tmp_path}/etcd.yaml"]
+    return lambda **variables: load(NodeConfiguration, "raftd", "0", "", flags, variables)
+
+
+def test_a_variable_without_effect_is_named_without_its_value(configured):
+    names = {"ETCD_PASSWORD", "ETCD_PORT", "ETCD_DATADIR", "ETCD_CFG_OTHER", "ETCD_ON_K8S", "ETCD_WAL_DIR"}
+    warnings = without_effect(configured(**dict.fromkeys(names, "secret")))
+    assert (set(warnings), "secret" in str(warnings)) == (names, False)
+
+
+def test_service_links_get_no_warning(configured):
+    links = (
+        "SERVICE_HOST",
+        "SERVICE_PORT",
+        "SERVICE_PORT_PEER",
+        "PORT",
+        "PORT_2379_TCP",
+        "PORT_2379_TCP_ADDR",
+    )
+    names = [f"{service}_{link}" for service in ("ETCD", "ETCD_CLIENT") for link in links]
+    assert not without_effect(configured(**dict.fromkeys(names, "tcp://10.0.0.1:2379")))
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        *(
+            "ETCD_ROOT_PASSWD",
+            "ETCD_ROOT_PASSWD_FILE",
+            "ETCD_ENABLE_AUTH",
+            "ETCD_CLIENT_CERTS_AUTH",
+            "ETCD_CA_FILE",
+        ),
+        *("ETCD_CFG_CLIENT_TRUSTED_CA_FILE", "ETCD_START_FROM_SNAPSHOT", "ETCD_DISASTER_RECOVERY"),
+    ],
+)
+def test_a_protection_that_would_be_missing_stops_the_start(configured, name):
+    with pytest.raises(ConfigurationError, match=name):
+        configured(**{name: "yes"})
+    configured(**{name: "no"})
+
+
+def test_cfg_variables_count_as_keys_of_the_file(configured):
+    assert configured(ETCD_CFG_NAME="given", ETCD_NAME="other").name == "given"
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_the_password_may_come_from_a_file_and_is_never_shown(configured, tmp_path, encoding):
+    (tmp_path / "password").write_text("sesame ü \r\n", encoding)
+    node = configured(ETCD_ROOT_PASSWORD_FILE=f"{tmp_path}/password", ETCD_ROOT_PASSWORD="other")
+    assert (node.root_password, without_effect(node)) == ("sesame ü ", {})
+    assert "sesame" not in f"{node} {changed(node)}"
+
+
+@pytest.mark.parametrize("content", [None, b"\n", b"\xff\xff", b"sesame" * 13])
+def test_an_unusable_password_file_stops_the_start(configured, tmp_path, content):
+    if content:
+        (tmp_path / "password").write_bytes(content)
+    with pytest.raises(ConfigurationError, match="ETCD_ROOT_PASSWORD_FILE") as refused:
+        configured(ETCD_ROOT_PASSWORD_FILE=f"{tmp_path}/password")
+    assert "sesame" not in str(refused.value)
