@@ -9,12 +9,10 @@ import yaml
 from proxyd.options import ProxyConfiguration
 from raftd.options import NodeConfiguration
 from raftd.shared.settings.configuration import Answered, load
+from tests.deploy.containerfile import IMAGE, OF_IMAGE
 from tests.deploy.stack import DEPLOY
 
-IMAGE = (DEPLOY / "container" / "Containerfile").read_text()
 SERVICES = yaml.safe_load((DEPLOY / "container" / "compose.yaml").read_text())["services"]
-OF_IMAGE = dict(re.findall(r"\b((?:RAFTD|PROXYD)_\w+)=(\S+)", IMAGE))
-"""The variables that the image sets."""
 
 
 def test_the_image_has_what_the_build_takes():

@@ -10,8 +10,8 @@ import pytest
 from raftd.image import volumes
 from raftd.options import NodeConfiguration
 from raftd.shared.settings.configuration import ConfigurationError, load
+from tests.deploy.containerfile import OF_IMAGE
 from tests.deploy.stack import DEPLOY
-from tests.deploy.test_container import OF_IMAGE
 
 OWN = "/var/lib/raftd/data"
 PRIVATE = {"RAFTD_PLAINTEXT_NETWORKS": "private"}
