@@ -219,6 +219,10 @@ JOB_RETRY_DELAY_MAX_S: Final = 600
 JOB_DELAY_MAX_S: Final = 100 * 366 * 24 * 3600
 """The longest delay of a job."""
 
+JOB_MOVED_BYTES_MAX: Final = 256
+"""A retry moves a job to its due time only if its value is at most this large, and so smaller than the keys
+that an attempt writes anyway. A larger job waits in its place, because each move would store it again."""
+
 JOB_ISOLATION_MAX_S: Final = 30.0
 """A job that runs alone, because its workers have died, waits this long at most for the client's other jobs
 to end, and holds up the next ones for as long."""

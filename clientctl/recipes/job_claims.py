@@ -8,8 +8,8 @@ from contextlib import suppress
 
 import trio
 
-from clientctl.config import LeaseLimits
-from clientctl.errors import InvalidRequest, KeyValueError, LeaseLost, NoSpace, OutcomeUnknown
+from clientctl.config import JOB_MOVED_BYTES_MAX, LeaseLimits
+from clientctl.errors import KeyValueError, LeaseLost, NoSpace, OutcomeUnknown
 from clientctl.leases import Lease
 from clientctl.recipes.client_interface import RecipeClient
 from clientctl.recipes.job_keys import Attempts, Claim, FreeJob, JobKeys
@@ -114,17 +114,19 @@ class JobClaims:
         """Return a job to the queue, to be retried at `due_ms`; or with None, as if it had not been claimed.
         If the lease is lost, its end frees the job."""
         if due_ms is None:
-            attempts = claim.attempts._replace(begun=max(0, claim.attempts.begun - 1))
+            in_place = self._keys.release(
+                claim, claim.attempts._replace(begun=max(0, claim.attempts.begun - 1))
+            )
         else:
-            attempts = claim.attempts._replace(due_ms=due_ms)
+            in_place = self._keys.postpone(claim, due_ms)
+        is_small = len(claim.job.value) + len(claim.attempts.name) <= JOB_MOVED_BYTES_MAX
+        move = self._keys.move(claim, due_ms) if due_ms and is_small else None
 
         async def attempt() -> None:
             try:
-                # A job that only just fitted into its put is too large to move, and waits in its place.
-                with suppress(InvalidRequest):
-                    if due_ms and (await self._client.execute_txn(self._keys.move(claim, due_ms))).succeeded:
-                        return
-                await self._client.execute_txn(self._keys.release(claim, attempts))
+                if move is not None and (await self._client.execute_txn(move)).succeeded:
+                    return
+                await self._client.execute_txn(in_place)
             except NoSpace:  # deletions are still allowed, so only the delay is lost
                 await self._client.execute_txn(self._keys.release(claim, None))
 

@@ -56,8 +56,8 @@ class JobIndex:
         self._in_line: set[bytes] = set()
         """The keys of waiting workers of the development versions."""
         self._postponed = SortedList()
-        """The due time and the position of each unclaimed job that is delayed only by its record, as earlier
-        releases do it. These jobs are in no lane's `unclaimed`."""
+        """The due time and the position of each unclaimed job that is delayed only by its record: a large
+        one that has failed, or one of an earlier release. These jobs are in no lane's `unclaimed`."""
         self._postponed_until: dict[bytes, int] = {}
         self._changed: set[bytes] = set()
 

@@ -1,6 +1,6 @@
 """The keys of a job queue, and the requests on them. clientctl/FORMATS.md describes the layout.
 
-A job's key stays in place until the job is finished or has failed. A claim is a second key under a lease, so
+A job's key stays in place, unless the job is small and has failed. A claim is a second key under a lease, so
 the job of a dead worker is free again without anybody's help. A third, small key counts the attempts, and
 says when the next one is due.
 
@@ -179,6 +179,14 @@ class JobKeys:
         if attempts is not None:
             writes.append(put_request(self.attempts + claim.position, attempts.encoded()))
         return txn_request([claim.held], writes)
+
+    def postpone(self, claim: Claim, due_ms: int) -> TxnRequest:
+        """Like `move`, but the job stays in its place, so that its value is not stored again."""
+        name = claim.attempts.name or claim.position
+        request = self.release(claim, claim.attempts._replace(due_ms=due_ms, name=name))
+        if not claim.attempts.name:
+            request.success.add(request_put=put_request(self.names + name, claim.position))
+        return request
 
     def move(self, claim: Claim, due_ms: int) -> TxnRequest:
         """Return a transaction that frees a job, and moves it to a position for `due_ms`, with its id."""

@@ -1,8 +1,11 @@
 """The position of a job: the end of its key, which also tells when the job became ready.
 
 A queue has two lanes. Jobs that are ready at once are ordered by revision, so their order needs no clock.
-Delayed jobs and retries are ordered by due time, and sort after all the others. A worker thus finds the next
-job at the front of one of the lanes, however long they are.
+Delayed jobs and the retries of small ones are ordered by due time, and sort after all the others. A worker
+thus finds the next job at the front of one of the lanes.
+
+    ready     00000000000000004711-3f5476a00c0ffee1     revision 4711; the time of the put; 7 random digits
+    delayed   10000001700000060000-000001267c0ffee2     1 and the due time; revision 0x1267; 7 random digits
 """
 
 import secrets
@@ -12,6 +15,10 @@ PATTERN: Final = rb"\d{20}-[0-9a-f]{16}"
 DELAYED_START: Final = b"1"
 """No revision has 20 significant digits, so the lane of the delayed jobs begins here."""
 DELAYED_END: Final = b"10001"
+"""Due times have at most 15 digits, so all delayed positions begin with 10000, and sort before this."""
+_TIEBREAK_DIGITS: Final = 9
+_RANDOM_DIGITS: Final = 7
+"""The hexadecimal digits after the dash."""
 _TICK_MS: Final = 100
 """The resolution of the time in a ready job's position."""
 
@@ -39,8 +46,12 @@ def first_due_at(due_ms: int) -> bytes:
 def ready_at_ms(position: bytes) -> int:
     """Return when a job was put or, if it is delayed, when it is due. For the jobs of earlier releases, that
     is a random time."""
-    return int(position[1:20]) if position >= DELAYED_START else int(position[21:30], 16) * _TICK_MS
+    order, _, suffix = position.partition(b"-")
+    if position >= DELAYED_START:
+        return int(order.removeprefix(DELAYED_START))
+    return int(suffix[:_TIEBREAK_DIGITS], 16) * _TICK_MS
 
 
-def _suffix(order: int) -> bytes:
-    return b"-%09x%07x" % (order % 16**9, secrets.randbits(28))
+def _suffix(tiebreak: int) -> bytes:
+    ordered = b"%0*x" % (_TIEBREAK_DIGITS, tiebreak % 16**_TIEBREAK_DIGITS)
+    return b"-%b%0*x" % (ordered, _RANDOM_DIGITS, secrets.randbits(4 * _RANDOM_DIGITS))

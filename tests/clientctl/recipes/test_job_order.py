@@ -18,10 +18,11 @@ async def values_of(queue):
     return [value.decode() for value, _ in await drain(queue)]
 
 
+@pytest.mark.parametrize("size", [0, 1000])
 @pytest.mark.parametrize("is_followed", [False, True])
-async def test_jobs_are_taken_in_the_order_in_which_they_became_ready(on_trio, clock, is_followed):
+async def test_jobs_are_taken_in_the_order_in_which_they_became_ready(on_trio, clock, is_followed, size):
     queue = on_trio.queue("q", retry_delay=15)
-    await queue.put("retry at 15")
+    await queue.put("retry at 15".rjust(size))
     await fail(queue)
     for delay in (35, 5):
         await queue.put(f"due at {delay}", delay=delay)
@@ -32,15 +33,27 @@ async def test_jobs_are_taken_in_the_order_in_which_they_became_ready(on_trio, c
     assert [int(value.split()[-1]) for value in taken] == [0, 5, 10, 15, 20, 30, 35, 40]
 
 
-@pytest.mark.parametrize("chosen", [None, "chosen"])
-async def test_a_retried_job_keeps_its_id_and_leaves_nothing_behind(on_trio, chosen):
+@pytest.mark.parametrize("delay", [0, 1])
+async def test_no_attempt_stores_a_large_job_again(on_trio, clock, delay):
     queue = on_trio.queue("q", retry_delay=0)
-    job_id = await queue.put("job", id=chosen)
+    await queue.put(bytes(1000), delay=delay)
+    clock.now += timedelta(seconds=delay)
+    stored = (await on_trio.get("q/jobs/", prefix=True)).kvs
+    for _ in range(3):
+        await fail(queue)
+    assert (await on_trio.get("q/jobs/", prefix=True)).kvs == stored
+
+
+@pytest.mark.parametrize("value", [b"job", bytes(1000)], ids=["small", "large"])
+@pytest.mark.parametrize("chosen", [None, "chosen"])
+async def test_a_retried_job_keeps_its_id_and_leaves_nothing_behind(on_trio, chosen, value):
+    queue = on_trio.queue("q", retry_delay=0)
+    job_id = await queue.put(value, id=chosen)
     for _ in range(2):
         await fail(queue)
         await queue.put("duplicate", id=job_id)
     async with queue.take() as job:
-        assert (job.id, job.value, job.attempts) == (job_id, b"job", 3)
+        assert (job.id, job.value, job.attempts) == (job_id, value, 3)
     assert await on_trio.get_dict("") == {}
 
 
