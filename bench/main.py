@@ -2,6 +2,7 @@
 
 import click
 
+from raftd.shared.crashes import log_stacks_on_crash
 from raftd.shared.systems import refuse_on_windows, refuse_without_lmdb
 
 # ruff: noqa: E402
@@ -28,6 +29,7 @@ from raftd.shared.settings.installed_version import installed_version
 @click.version_option(installed_version(), prog_name="bench")
 def main() -> None:
     """Measure a running cluster, or run, show and measure one on this machine."""
+    log_stacks_on_crash()
 
 
 for command in (

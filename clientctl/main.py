@@ -26,6 +26,7 @@ from clientctl.cli.output.streams import (
     say_error,
 )
 from clientctl.cli.settings import ETCDCTL
+from raftd.shared.crashes import log_stacks_on_crash
 
 
 def run(arguments: Sequence[str]) -> int:
@@ -99,6 +100,7 @@ def _start_fast(arguments: Sequence[str]) -> int | None:
 
 def main() -> None:
     """Run the command line of this process, and exit with its status."""
+    log_stacks_on_crash()
     name = os.path.basename(sys.argv[0])
     sys.exit(run([ETCDCTL, *sys.argv[1:]] if name == ETCDCTL else sys.argv[1:]))
 

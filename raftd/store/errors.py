@@ -1,4 +1,4 @@
-"""The store's errors. The fatal ones have a one-line message for the operator and an exit status."""
+"""The store's errors. The fatal ones have a one-line message for the operator."""
 
 
 class NeedsWorker(Exception):
@@ -12,8 +12,6 @@ class OverBudget(NeedsWorker):
 class StoreRefused(Exception):
     """The directory cannot be used as requested: wrong owner, wrong member, newer format. `text` is one
     line."""
-
-    exit_status = 3
 
     def __init__(self, text: str) -> None:
         super().__init__(text)
@@ -57,8 +55,6 @@ class CorruptRecord(Damaged):
 class DiskFull(Exception):
     """A write found no space or no inode. What was synced before is intact, so the member may start again."""
 
-    exit_status = 1
-
     def __init__(self, text: str) -> None:
         super().__init__(text)
         self.text = text
@@ -66,8 +62,6 @@ class DiskFull(Exception):
 
 class Fenced(Exception):
     """After a storage error, this member must not use its disk until the next reboot."""
-
-    exit_status = 4
 
     def __init__(self, text: str) -> None:
         super().__init__(text)

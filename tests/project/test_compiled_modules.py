@@ -122,18 +122,75 @@ def test_no_constant_is_a_tuple_of_floats():
     assert not found
 
 
+def compiled_names():
+    return {".".join(path.relative_to(ROOT).with_suffix("").parts) for path in compiled_modules()}
+
+
+def compiled_classes(base=object):
+    classes = [
+        thing
+        for name in compiled_names()
+        for thing in vars(importlib.import_module(name)).values()
+        if inspect.isclass(thing) and issubclass(thing, base) and thing.__module__ == name
+    ]
+    assert len(classes) > 10
+    return classes
+
+
 def test_no_compiled_exception_inherits_from_an_interpreted_one():
     """The compiler puts its `__dict__` where the base has its weak references, so the garbage collector
     crashes the process once such an exception is part of a cycle."""
-    names = {".".join(path.relative_to(ROOT).with_suffix("").parts) for path in compiled_modules()}
-    exceptions = [
-        thing
-        for name in names
-        for thing in vars(importlib.import_module(name)).values()
-        if inspect.isclass(thing) and issubclass(thing, BaseException) and thing.__module__ == name
+    allowed = {*compiled_names(), "builtins"}
+    exceptions = compiled_classes(BaseException)
+    assert not [it for it in exceptions if {base.__module__ for base in it.__bases__} - allowed]
+
+
+def test_no_compiled_class_has_what_the_compiler_drops():
+    """That is an exception's class attributes, and the slot for weak references."""
+    assert not [
+        (kind, name)
+        for kind in compiled_classes(BaseException)
+        for name, value in vars(kind).items()
+        if not name.startswith("__") and not hasattr(value, "__get__")
     ]
-    assert len(exceptions) > 10
-    assert not [it for it in exceptions if {base.__module__ for base in it.__bases__} - {*names, "builtins"}]
+    assert not [kind for kind in compiled_classes() if "__weakref__" in getattr(kind, "__slots__", ())]
+
+
+def functions_where(holds):
+    """Return the compiled functions with a statement for which `holds` is true, except context managers."""
+    return {
+        f"{path.stem}.{function.name}"
+        for path in compiled_modules()
+        for function in ast.walk(ast.parse(path.read_text()))
+        if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef)
+        and not any("contextmanager" in ast.unparse(it) for it in function.decorator_list)
+        and any(map(holds, ast.walk(function)))
+    }
+
+
+def has(statements, kinds):
+    return any(isinstance(node, kinds) for statement in statements for node in ast.walk(statement))
+
+
+@pytest.mark.slow
+def test_no_new_generator_relies_on_its_clean_up():
+    """A compiled generator that is dropped runs no `finally` and no `__exit__`. These hold only LMDB's
+    cursors, which close when they are freed."""
+
+    def yields_before_clean_up(node):
+        cleans_up = isinstance(node, ast.With) or (isinstance(node, ast.Try) and node.finalbody)
+        return cleans_up and has(node.body, ast.Yield | ast.YieldFrom)
+
+    assert functions_where(yields_before_clean_up) == {"transaction._columns", "transaction.scan_records"}
+
+
+@pytest.mark.slow
+def test_no_new_finally_awaits():
+    """After such a block, compiled code raises whichever exception is being handled, even a caller's. These
+    blocks are only ever entered by an exception."""
+    waits = ast.Await | ast.AsyncWith | ast.AsyncFor
+    found = functions_where(lambda node: isinstance(node, ast.Try) and has(node.finalbody, waits))
+    assert found == {"node.run", "grpc_server.serve"}
 
 
 def named_tuples(thing):

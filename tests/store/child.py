@@ -87,4 +87,6 @@ if __name__ == "__main__":
         main(*sys.argv[1:])
     except (StoreRefused, DiskFull, Fenced) as refusal:
         print(refusal.text, flush=True)
-        sys.exit(refusal.exit_status)
+        from raftd.main import EXIT_STATUSES
+
+        sys.exit(next(status for kind, status in EXIT_STATUSES.items() if isinstance(refusal, kind)))

@@ -36,7 +36,6 @@ def refusal(directory: Path) -> str:
     text = info.value.text
     assert "\n" not in text
     assert str(directory) in text
-    assert info.value.exit_status == 3
     return text
 
 

@@ -19,7 +19,6 @@ def refusal(directory: Path) -> str:
     """The one line with which a fenced directory refuses to open."""
     with pytest.raises(Fenced) as info:
         open_store(directory)
-    assert info.value.exit_status == 4
     assert "\n" not in info.value.text
     return info.value.text
 

@@ -239,7 +239,7 @@ def test_free_space_is_no_evidence(tmp_path: Path, file: str, system_call: str, 
     open_member(directory).close()
     ended = run_injected(directory, file, system_call, f"error={error}", 2, 5)
     assert "INJECTED" in (tmp_path / "trace").read_text()
-    assert ended.returncode == (DiskFull.exit_status if file == "log.journal" else 0), ended
+    assert ended.returncode == (1 if file == "log.journal" else 0), ended
     with open_member(directory) as store:
         assert verify(store).problems == ()
         assert store.position.last_index > ended.stdout.count("durable")

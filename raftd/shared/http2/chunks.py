@@ -14,7 +14,7 @@ _HEADER_PIECES: Final = 4
 class Chunks:
     """A serialized message in chunks. `len` and `bytes` apply to the whole message."""
 
-    __slots__ = ("__weakref__", "_size_bytes", "pieces")
+    __slots__ = ("_size_bytes", "pieces")
 
     def __init__(self, pieces: Sequence[bytes]) -> None:
         self.pieces = pieces

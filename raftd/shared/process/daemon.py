@@ -14,6 +14,7 @@ from typing import Any, Final, TypeVar
 import structlog
 import trio
 
+from raftd.shared.crashes import log_stacks_on_crash
 from raftd.shared.process.allocator import keep_freed_memory
 from raftd.shared.process.log_output import LogOutput
 from raftd.shared.process.logs import set_level, set_up_logging
@@ -99,6 +100,7 @@ def run(
     If the configuration is refused, the lines of `file_problems` are printed too, so that one attempt shows
     all that must change.
     """
+    log_stacks_on_crash()
     if not __debug__:
         return _print_error(
             program, "python -O removes the checks that guard the data; run without it", EXIT_USAGE

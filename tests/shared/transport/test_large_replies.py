@@ -51,9 +51,12 @@ async def test_a_reply_is_not_kept_after_it_has_been_sent():
     """Not even until the next garbage collection: its memory does not make that come sooner."""
     made = []
 
+    class Pieces(list):
+        """Unlike `Chunks` and a list, it can have weak references."""
+
     async def reply(request, call):
-        parts = Chunks(PIECES)
-        made.append(weakref.ref(parts))
+        parts = Chunks(Pieces(PIECES))
+        made.append(weakref.ref(parts.pieces))
         return parts
 
     gc.disable()
@@ -65,7 +68,8 @@ async def test_a_reply_is_not_kept_after_it_has_been_sent():
                 async with connect(f"127.0.0.1:{port}", isolated=True) as channel:
                     for _ in range(3):
                         received = await channel.unary(RANGE, b"", raw=True, as_chunks=True)
-                        arrived = weakref.ref(received)
+                        received.pieces = Pieces()
+                        arrived = weakref.ref(received.pieces)
                         del received
                         assert arrived() is None
                     assert [it() for it in made] == [None] * 3
