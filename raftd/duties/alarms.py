@@ -64,6 +64,7 @@ class Alarms:
         """Other members' NOSPACE alarms, with their expiry times."""
         self._others_reclaiming: dict[int, float] = {}
         """The other members for which writes are stalled, with expiry times. Known only to the leader."""
+        self._others_on_reserve: dict[int, float] = {}
         self._holds_cluster_wide = False
         """True if this member holds the cluster-wide alarm."""
         self._others_cluster_wide: dict[int, float] = {}
@@ -118,6 +119,9 @@ class Alarms:
         """Return the members known to have a CORRUPT alarm."""
         return self._with_own(self.own_data.is_raised, self._others_corrupt)
 
+    def _on_reserve(self) -> list[int]:
+        return self._with_own(self.own.is_on_reserve, self._others_on_reserve)
+
     def _with_own(self, is_own: bool, others: Mapping[int, float]) -> list[int]:
         now = awake_time()
         own = [self._node.node_id] if is_own else []
@@ -154,6 +158,7 @@ class Alarms:
             until = awake_time() + config.ALARM_TTL_S
             self._others = {member: until for member in reply.raised if member != own_id}
             self._others_corrupt = {member: until for member in reply.corrupt if member != own_id}
+            self._others_on_reserve = {member: until for member in reply.on_reserve if member != own_id}
             self._others_cluster_wide = {}
             self._node.health.note_leaders_view(reply.healthy, dict(reply.ailments))
             self._node.health.note_slow_quorum(config.ALARM_TTL_S if reply.is_quorum_slow else 0.0)
@@ -164,6 +169,7 @@ class Alarms:
             sender=self._node.node_id,
             is_raised=self.own.is_raised,
             is_reclaiming=self.own.is_reclaiming,
+            is_on_reserve=self.own.is_on_reserve,
             verdict=self.own_data.verdict,
             keeps_common=self._holds_cluster_wide,
             ailment=self._node.health.ailment,
@@ -190,6 +196,7 @@ class Alarms:
             for alarms, is_raised in (
                 (self._others, request.is_raised),
                 (self._others_reclaiming, request.is_reclaiming),
+                (self._others_on_reserve, request.is_on_reserve),
                 (self._others_cluster_wide, request.keeps_common),
                 (self._others_corrupt, request.verdict != peer_pb2.AGREES),
                 (self._undecided, request.verdict == peer_pb2.UNDECIDED),
@@ -202,6 +209,7 @@ class Alarms:
         return peer_pb2.AlarmReply(
             raised=self.raised(),
             corrupt=self.corrupt(),
+            on_reserve=self._on_reserve(),
             healthy=health.healthy_voters(),
             ailments=health.ailments(),
             is_quorum_slow=health.is_quorum_slow,
@@ -310,6 +318,7 @@ class Alarms:
         node, verdict = self._node, self.own_data.verdict
         # Learners do not count: they can still be replaced by a node with more space.
         node.gates.lacks_space = not {CLUSTER_WIDE, *node.voters}.isdisjoint(self.raised())
+        node.reserve.set_in_use(not set(node.voters).isdisjoint(self._on_reserve()))
         reclaiming = self._with_own(self.own.is_reclaiming, self._others_reclaiming)
         node.gates.stall_writes(not set(node.voters).isdisjoint(reclaiming))
         node.gates.is_corrupt = bool(self._with_own(verdict == peer_pb2.UNDECIDED, self._undecided))

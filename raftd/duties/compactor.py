@@ -6,7 +6,8 @@ from typing import Final
 import trio
 
 from raftd.core.messages import Entry
-from raftd.duties.retention import Retention
+from raftd.duties.retention import KeepPeriod, Retention
+from raftd.duties.retention_file import RetentionFile
 from raftd.kv.applied import Applied
 from raftd.kv.auth.policy import ROOT
 from raftd.kv.schema.key_encoding import KEYS, LINKS
@@ -46,7 +47,8 @@ def has_old_versions(node: Node, store: Store, space: Space) -> bool:
 class Compactor:
     """Runs on every node, so that a new leader can take over; only the leader proposes."""
 
-    def __init__(self, node: Node, retention: Retention | None) -> None:
+    def __init__(self, node: Node, retention: Retention | None, file: RetentionFile | None = None) -> None:
+        self._file = file
         self._node = node
         self._retention = retention
         self._wakeup = trio.Event()
@@ -80,6 +82,7 @@ class Compactor:
             self._wakeup = trio.Event()
             steps = 1
             while node.is_leader and node.tables.compaction_pending:
+                await node.reserve.wait_for_space()
                 started_at = trio.current_time()
                 has_failed = await self._propose_steps(steps)
                 # A busy cluster replies slowly and also creates the most old versions, so take more steps.
@@ -101,11 +104,16 @@ class Compactor:
         return any(not isinstance(answer, Refusal) and answer.code != errors.OK for answer in answers)
 
     async def _compact_by_retention(self, retention: Retention) -> None:
-        node = self._node
+        node, file = self._node, self._file
+        if file is not None and isinstance(retention, KeepPeriod):
+            ages = await trio.to_thread.run_sync(file.load, abandon_on_cancel=True)
+            retention.resume(trio.current_time(), ages)
         while True:
             await trio.sleep(retention.interval_s)
             revision = retention.target(trio.current_time(), node.revision)
-            if not node.is_leader or revision <= node.tables.compacted_revision:
+            if file is not None and isinstance(retention, KeepPeriod):
+                await trio.to_thread.run_sync(file.save, retention.ages(trio.current_time()))
+            if not node.is_leader or node.reserve.is_in_use or revision <= node.tables.compacted_revision:
                 continue
             if await self._compact(revision):
                 log.info("compacted", revision=revision)

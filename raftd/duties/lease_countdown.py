@@ -8,6 +8,7 @@ reached. So a hundred thousand idle leases cost nothing, and a renewal costs one
 
 import heapq
 from collections.abc import Iterable, Sequence
+from itertools import islice
 from typing import Final
 
 from raftd.kv.schema.lease_rows import SHORT_TTL_MAX_S, Lease, LeaseChange
@@ -27,6 +28,10 @@ class _Countdown:
         """The log is known to have a renewal at this time or a later one."""
         self.is_expired = False
         """True once its revocation has been proposed, after which it cannot be renewed."""
+
+    def is_unrecorded(self, now_ms: int) -> bool:
+        is_recorded = self.recorded_ms is not None and now_ms <= self.recorded_ms + RENEWAL_WINDOW_MS
+        return not is_recorded and self.lease.is_long and not self.is_expired
 
 
 class LeaseCountdown:
@@ -106,11 +111,13 @@ class LeaseCountdown:
         return [
             lease_id
             for lease_id in dict.fromkeys(lease_ids)
-            if (countdown := self._countdowns.get(lease_id)) is not None
-            and countdown.lease.is_long
-            and not countdown.is_expired
-            and (countdown.recorded_ms is None or now_ms > countdown.recorded_ms + RENEWAL_WINDOW_MS)
+            if (countdown := self._countdowns.get(lease_id)) is not None and countdown.is_unrecorded(now_ms)
         ]
+
+    def any_unrecorded(self, now_ms: int, limit: int) -> list[int]:
+        """Like `unrecorded`, for up to `limit` of all leases."""
+        found = (it.lease.id for it in self._countdowns.values() if it.is_unrecorded(now_ms))
+        return list(islice(found, limit))
 
     def on_recorded(self, lease_ids: Iterable[int], renewed_ms: int) -> None:
         """Note that a checkpoint with these leases, proposed at `renewed_ms` or later, has been applied."""

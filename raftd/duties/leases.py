@@ -10,10 +10,13 @@ A long lease keeps its age, because the log has the cluster time of its last ren
 `RENEWAL_WINDOW_MS`: a later renewal is acknowledged only after a *checkpoint* has recorded it. While there
 are long leases and nothing else is written, empty checkpoints keep the log's cluster time current. So a new
 leader prolongs a long lease by at most that window, `CHECKPOINT_INTERVAL_MAX_MS` and an election timeout.
+
+On full disks cluster time stands still (`raftd.node.reserve`), so each lease needs at most one more
+checkpoint. The leader's countdown goes on.
 """
 
 from collections.abc import Sequence
-from contextlib import suppress
+from itertools import islice
 from typing import Final
 
 import trio
@@ -27,8 +30,9 @@ from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, execute
 from raftd.node.read import Budget, Cost, Read, read_nothing, run_read
-from raftd.shared.errors import OK, Status
-from raftd.shared.limits import ATTEMPT_S, RETRY_S
+from raftd.shared.errors import OK, TIMEOUT, Status
+from raftd.shared.frontend.backend import PENDING_TTL
+from raftd.shared.limits import COMMANDS_AT_ONCE, RETRY_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import session_pb2
 
@@ -40,6 +44,12 @@ CHECKPOINT_INTERVAL_MIN_MS: Final = 1000
 CHECKPOINT_INTERVAL_MAX_MS: Final = 15_000
 """How far the log's cluster time may fall behind. The interval doubles from the minimum in each term, so that
 leases also age if no leader lasts for the maximum."""
+CHECKPOINT_WAIT_S: Final = 0.05
+"""How long a renewal that needs a checkpoint may hold up the others of its batch."""
+LEASES_PER_BLOCK: Final = 480
+"""A checkpoint of this many leases takes one block of the journal, as an empty one does."""
+RESERVE_CHECKPOINTS_MAX: Final = 64
+"""The blocks of the journal's reserve that checkpoints may take."""
 
 
 class Leases:
@@ -64,6 +74,9 @@ class Leases:
         """True if a checkpoint is known to be applied."""
         self._may_have_checkpoint = False
         """True if one is applied, or has been proposed by this node."""
+        self._unrecorded: dict[int, None] = {}
+        """The leases whose renewals wait for a checkpoint."""
+        self._reserve_checkpoints = 0
         self._changed = trio.Event()
         node.follow(self._on_applied, self._rebuild)
 
@@ -78,10 +91,12 @@ class Leases:
 
     # For this node's services, and for calls forwarded by other nodes.
 
-    async def times(self, ids: Sequence[int], *, renew: bool, deadline: float) -> list[int] | None:
+    async def times(
+        self, ids: Sequence[int], *, renew: bool, deadline: float, takes_pending: bool = False
+    ) -> list[int] | None:
         """Return seconds for each id: with `renew`, the restarted TTL, or 0 for an unknown lease; otherwise
         the remaining time, or -1. Return None if this node is not the leader throughout. Raises Status at the
-        deadline."""
+        deadline. With `takes_pending`, a renewal whose checkpoint is slow to commit gets `PENDING_TTL`."""
         term = self._node.term
         clock = await self._clock_when_loaded(term, deadline)
         if clock is None:
@@ -90,16 +105,29 @@ class Leases:
         await run_read(self._node.read, Read(read_nothing, confirms_only=True, deadline=deadline))
         if clock is not self._clock_of(term):
             return None
-        now_ms = self._node.cluster_time_ms()
+        now_ms, renewed_ms = self._countdown_time_ms(), self._node.cluster_time_ms()
         if not renew:
             return [clock.remaining_s(lease_id, now_ms) for lease_id in ids]
         ttls = [clock.renew(lease_id, now_ms) for lease_id in ids]
-        if clock.has_long_leases and self._uses_checkpoints and (renewed := clock.unrecorded(ids, now_ms)):
-            # The countdown of a later term may have been loaded before the checkpoint was applied.
-            if not await self._checkpoint(renewed, deadline) or clock is not self._clock_of(term):
-                return None
-            clock.on_recorded(renewed, now_ms)
-        return ttls
+        if not (clock.has_long_leases and self._uses_checkpoints):
+            return ttls
+        if pending := clock.unrecorded(ids, renewed_ms):
+            self._unrecorded.update(dict.fromkeys(pending))
+            self._notify()
+            with trio.move_on_at(trio.current_time() + CHECKPOINT_WAIT_S if takes_pending else deadline):
+                while pending and clock is self._clock_of(term):
+                    await self._changed.wait()
+                    pending = clock.unrecorded(pending, renewed_ms)
+        # The countdown of a later term may have been loaded before the checkpoint was applied.
+        if clock is not self._clock_of(term):
+            return None
+        if pending and not takes_pending:
+            raise TIMEOUT.status()
+        waiting = set(pending)
+        return [PENDING_TTL if it in waiting else ttl for it, ttl in zip(ids, ttls, strict=True)]
+
+    def _countdown_time_ms(self) -> int:
+        return self._node.cluster_time_ms() + self._node.held_time_ms()
 
     async def _clock_when_loaded(self, term: int, deadline: float) -> LeaseCountdown | None:
         node = self._node
@@ -144,13 +172,13 @@ class Leases:
     def _load_again(self) -> None:
         if self._clock is not None:
             self._clock, self._discarded = None, self._clock
-        self._buffered = []
+        self._buffered, self._unrecorded = [], {}
         self._loads += 1
         self._notify()
 
     def _apply_changes(self, clock: LeaseCountdown, changes: Sequence[LeaseChange]) -> None:
         before = clock.due_at_ms(), clock.has_long_leases
-        now_ms = self._node.cluster_time_ms()
+        now_ms = self._countdown_time_ms()
         for change in changes:
             clock.follow(change, now_ms)
         if (clock.due_at_ms(), clock.has_long_leases) != before:
@@ -178,11 +206,13 @@ class Leases:
         failure."""
         loaded: list[tuple[LeaseCountdown, bool]] = []
         machine = self._node.state_machine
-        now_ms, discarded = self._node.cluster_time_ms(), self._discarded
+        now_ms, held_ms, discarded = self._node.cluster_time_ms(), self._node.held_time_ms(), self._discarded
 
         def load(reader: Reader, budget: Budget) -> bytes:
             first_checkpoint_ms = machine.first_checkpoint_ms(reader)
             clock = LeaseCountdown(machine.leases(reader), now_ms, self._grace_ms, first_checkpoint_ms)
+            if held_ms:
+                clock.postpone(held_ms)
             if discarded is not None:
                 clock.inherit(discarded)
             loaded.append((clock, first_checkpoint_ms is not None))
@@ -198,7 +228,7 @@ class Leases:
         if has_checkpoint:
             self._has_checkpoint = self._may_have_checkpoint = True
         # No lease could be renewed while loading, so add that time. Cluster time may go back in a new term.
-        clock.postpone(max(0, self._node.cluster_time_ms() - now_ms))
+        clock.postpone(max(0, self._countdown_time_ms() - now_ms - held_ms))
         return clock
 
     async def _watch_leadership(self) -> None:
@@ -215,34 +245,47 @@ class Leases:
         even if a member of an earlier release turns up."""
         return self._may_have_checkpoint or self._node.formats.knows_checkpoints
 
-    async def _checkpoint(self, renewed: Sequence[int], deadline: float) -> bool:
-        """Record the cluster time and these renewals, and return True if that is done. Raises Status at the
-        deadline."""
-        self._may_have_checkpoint = True
-        command = single(Kind.LEASE_CHECKPOINT, b"".join(map(lease_key, renewed)))
-        result = await execute(self._node, command, deadline=deadline)
-        if isinstance(result, Refusal) or result.code != OK:
-            return False
-        self._has_checkpoint = True
-        return True
-
     async def _checkpoint_when_leading(self) -> None:
+        reserve = self._node.reserve
         while True:
             changed = self._changed
             clock = self._clock_of(self._term)
+            if not reserve.is_in_use:
+                self._reserve_checkpoints = 0
             if clock is None or not clock.has_long_leases:
                 await changed.wait()
-            elif (wait_ms := self._next_checkpoint_in_ms()) > 0:
+            elif not self._unrecorded and (wait_ms := self._next_checkpoint_in_ms()) > 0:
                 with trio.move_on_after(wait_ms / 1000):
                     await changed.wait()
-            else:
-                with suppress(Status):  # if it is still due, it is tried again
-                    await self._checkpoint((), trio.current_time() + ATTEMPT_S)
+            elif self._reserve_checkpoints >= RESERVE_CHECKPOINTS_MAX:
+                await reserve.wait_for_space()
+            elif not await self._checkpoint(clock):
                 await trio.sleep(RETRY_S)
+
+    async def _checkpoint(self, clock: LeaseCountdown) -> bool:
+        """Record the cluster time and the waiting renewals, however long the commit takes. Return True if
+        that is done."""
+        now_ms, renewed = self._node.cluster_time_ms(), list(islice(self._unrecorded, COMMANDS_AT_ONCE))
+        if self._node.reserve.is_in_use or not self._has_checkpoint:
+            # Fill the block with other leases, each of which would otherwise need an entry of its own.
+            others = clock.any_unrecorded(now_ms, LEASES_PER_BLOCK)
+            renewed = list(dict.fromkeys(renewed + others))[:LEASES_PER_BLOCK]
+        self._may_have_checkpoint = True
+        result = await execute(self._node, single(Kind.LEASE_CHECKPOINT, b"".join(map(lease_key, renewed))))
+        if isinstance(result, Refusal) or result.code != OK:
+            return False
+        self._has_checkpoint = True
+        self._reserve_checkpoints += self._node.reserve.is_in_use
+        clock.on_recorded(renewed, now_ms)
+        if clock is self._clock:
+            for lease_id in renewed:
+                self._unrecorded.pop(lease_id, None)
+        self._notify()
+        return True
 
     def _next_checkpoint_in_ms(self) -> int:
         """Return the time until an empty checkpoint may be due."""
-        if not self._uses_checkpoints:
+        if not self._uses_checkpoints or self._node.reserve.is_in_use:
             return CHECKPOINT_INTERVAL_MIN_MS
         if not self._has_checkpoint:
             return 0
@@ -255,19 +298,21 @@ class Leases:
     async def _expire_when_leading(self) -> None:
         node = self._node
         while True:
+            await node.reserve.wait_for_ration()
             changed = self._changed
             clock = self._clock_of(self._term)
             due_ms = clock.due_at_ms() if clock is not None else None
             if clock is None or due_ms is None:
                 await changed.wait()
                 continue
-            now_ms = node.cluster_time_ms()
+            now_ms = self._countdown_time_ms()
             if due_ms > now_ms:
                 with trio.move_on_after((due_ms - now_ms) / 1000):
                     await changed.wait()
                 continue
             due = clock.take_due(now_ms, MAX_EXPIRED_LEASES)
             if due:
+                node.reserve.spend_ration()
                 await self._expire(clock, due, self._term)
             else:
                 await trio.lowlevel.checkpoint()
@@ -285,4 +330,4 @@ class Leases:
                 log.info("leases expired", count=len(due))
                 due = ()
         finally:
-            clock.put_back(due, self._node.cluster_time_ms())
+            clock.put_back(due, self._countdown_time_ms())

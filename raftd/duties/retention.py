@@ -6,6 +6,7 @@ knows as much as the old one, but compacts only on the leader.
 """
 
 from collections import deque
+from collections.abc import Iterable
 from typing import Final, Protocol
 
 from raftd.shared.settings.units import parse_duration
@@ -16,6 +17,8 @@ SAMPLES_PER_PERIOD: Final = 10
 """For mode `periodic`. As in etcd, periods longer than an hour get this many samples per hour."""
 SAMPLE_MIN_S: Final = 0.1
 HOUR_S: Final = 3600.0
+SAVED_SAMPLES_MAX: Final = 1024
+"""About this many of a long period's samples survive a restart."""
 
 
 class Retention(Protocol):
@@ -53,6 +56,18 @@ class KeepPeriod:
         while self._samples and self._samples[0][0] <= now_s - self._period_s + 1e-6:
             _, self._reached = self._samples.popleft()
         return self._reached
+
+    def ages(self, now_s: float) -> list[tuple[float, int]]:
+        """Return the age in seconds and the revision of samples, oldest first, for `resume`."""
+        saved: list[tuple[float, int]] = []
+        for at_s, revision in self._samples:
+            if not saved or saved[-1][0] - (now_s - at_s) >= self._period_s / SAVED_SAMPLES_MAX:
+                saved.append((now_s - at_s, revision))
+        return saved
+
+    def resume(self, now_s: float, ages: Iterable[tuple[float, int]]) -> None:
+        """Continue with the samples of an earlier process, whose period may have been another."""
+        self._samples = deque((now_s - age_s, revision) for age_s, revision in ages)
 
 
 def retention(mode: str, value: str) -> Retention | None:

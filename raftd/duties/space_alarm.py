@@ -6,6 +6,7 @@ from typing import Final
 from raftd import config
 from raftd.shared.limits import MIB
 from raftd.store import Space
+from raftd.store.limits import MAX_JOURNAL_BYTES
 
 SPARE_DISK_BYTES: Final = 128 * MIB
 """This much of it must be free on the file system: the log cannot use the tables' free pages, and a large
@@ -49,6 +50,8 @@ class SpaceAlarm:
         self.is_reclaiming = False
         self.is_disk_full = False
         """True if less than the reserve is left on the disk."""
+        self.is_on_reserve = False
+        """True if the cluster needs this member, and its disk has no room for what its journal holds."""
         self._tolerated_bytes = 0
         """The size at which an operator has cleared the alarm. Only more data raise it again."""
         self._held_until = -math.inf
@@ -78,6 +81,8 @@ class SpaceAlarm:
         has_reserve = share * space.available_bytes >= _reserved_bytes(space)
         self.is_disk_full = not has_reserve or share * space.free_bytes < _spare_disk_bytes(space)
         self._lacks_space = is_over_quota or (self.is_disk_full and not is_dispensable)
+        is_exhausted = space.free_bytes < min(MAX_JOURNAL_BYTES, _spare_disk_bytes(space) // 2)
+        self.is_on_reserve = is_exhausted and not is_dispensable
         may_help = can_compact and not was_raised and space.free_bytes >= _spare_disk_bytes(space)
         self.is_reclaiming = self._lacks_space and may_help and now < self._lacking_since + WRITE_STALL_S
         if is_over_quota and not (was_raised or self.is_reclaiming):

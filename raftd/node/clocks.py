@@ -8,7 +8,7 @@ import trio
 
 from raftd.core.config import RaftConfig
 from raftd.shared.limits import LEADERLESS_TIMEOUTS
-from raftd.shared.tasks.awake_clock import AwakeClock
+from raftd.shared.tasks.awake_clock import AwakeClock, awake_time
 
 
 class TurnClock:
@@ -77,6 +77,8 @@ class ClusterClock:
         self._logged_ms = self._reached_ms = logged_ms
         self._leading_since: float | None = None
         """None unless this node leads."""
+        self._held_s = 0.0
+        self._held_since: float | None = None
 
     def start(self) -> None:
         self._awake = AwakeClock.get()
@@ -90,7 +92,22 @@ class ClusterClock:
         """Return the cluster time. It lags, except on a leader that has applied the no-op of its term."""
         if self._leading_since is None:  # a node may propose in the turn that elects it, before `on_elected`
             return self._logged_ms
-        return self._reached_ms + int((self._awake.now() - self._leading_since) * 1000)
+        return self._reached_ms + int((self._running_s() - self._leading_since) * 1000)
+
+    def set_held(self, is_held: bool) -> None:
+        """Make the cluster time stand still, or go on (`raftd.node.reserve`)."""
+        now = awake_time()
+        if self._held_since is not None:
+            self._held_s += now - self._held_since
+        self._held_since = now if is_held else None
+
+    def held_ms(self) -> int:
+        """Return for how long this node has held the cluster time, in all."""
+        current_s = 0.0 if self._held_since is None else self._awake.now() - self._held_since
+        return int((self._held_s + current_s) * 1000)
+
+    def _running_s(self) -> float:
+        return (self._awake.now() if self._held_since is None else self._held_since) - self._held_s
 
     def on_applied(self, logged_ms: int) -> None:
         """Record the cluster time that the applied entries have reached."""
@@ -109,7 +126,7 @@ class ClusterClock:
 
     def _continue_from(self, reached_ms: int) -> None:
         self._reached_ms = reached_ms
-        self._leading_since = self._awake.now()
+        self._leading_since = self._running_s()
 
 
 class QuorumWatch:

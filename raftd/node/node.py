@@ -38,6 +38,7 @@ from raftd.node.policy_replay import PolicyReplay
 from raftd.node.proposals import Proposals, Submission
 from raftd.node.read import Read
 from raftd.node.read_scheduler import ReadScheduler
+from raftd.node.reserve import Reserve
 from raftd.node.slow_work import SlowWork
 from raftd.node.transfers import Transfers
 from raftd.node.write_gates import WriteGates
@@ -132,6 +133,7 @@ class Node:
             self._cluster_clock = ClusterClock(state_machine.cluster_time_ms(reader))
             self.policy = state_machine.policy(reader)
         self.gates = WriteGates()
+        self.reserve = Reserve(self._cluster_clock)
         self.health = Health(self.raft, raft_config.election_timeout_ticks, self.announce)
         self.formats = Formats(lambda: self.policy, lambda: links.payload_format)
         self._contradictions = Contradictions(self.raft, self._log)
@@ -366,6 +368,10 @@ class Node:
     def cluster_time_ms(self) -> int:
         """Return the cluster time. Valid only while `is_settled`."""
         return self._cluster_clock.now_ms()
+
+    def held_time_ms(self) -> int:
+        """Return for how long the cluster time has stood still for lack of space."""
+        return self._cluster_clock.held_ms()
 
     def advance_clock(self, by_ms: int) -> None:
         """Make the cluster time jump, for tests that would otherwise wait for leases to expire. Only

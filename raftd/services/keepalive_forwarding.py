@@ -122,11 +122,13 @@ class KeepAliveForwarder:
         deadline = trio.current_time() + ATTEMPT_S
         try:
             if node.is_leader:
-                return await self._leases.times(ids, renew=self._renew, deadline=deadline)
+                return await self._leases.times(ids, renew=self._renew, deadline=deadline, takes_pending=True)
             leader = node.soft_state.leader
             if leader is None or leader == node.node_id:
                 return None
-            request = peer_pb2.LeasesRequest(ids=ids, renew=self._renew, remaining_ms=int(ATTEMPT_S * 1000))
+            request = peer_pb2.LeasesRequest(
+                ids=ids, renew=self._renew, remaining_ms=int(ATTEMPT_S * 1000), takes_pending=True
+            )
             reply = await self._links.leases(leader, request, deadline)
         except Status:
             return None

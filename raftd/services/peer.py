@@ -126,7 +126,9 @@ class PeerService:
         Status."""
         parts = self._for_member(call)
         deadline = trio.current_time() + request.remaining_ms / 1000
-        ttls = await parts.leases.times(request.ids, renew=request.renew, deadline=deadline)
+        ttls = await parts.leases.times(
+            request.ids, renew=request.renew, deadline=deadline, takes_pending=request.takes_pending
+        )
         return peer_pb2.LeasesReply(not_leader=ttls is None, ttls=ttls or ())
 
     async def snapshot(self, request: peer_pb2.SnapshotRequest, call: Call) -> None:

@@ -10,6 +10,7 @@ from raftd.duties.leader_priority import LeaderPriority
 from raftd.duties.leases import Leases
 from raftd.duties.member_changes import MemberChanges
 from raftd.duties.path_check import PathCheck
+from raftd.duties.retention_file import RetentionFile
 from raftd.duties.space_alarm import SpaceAlarm
 from raftd.duties.space_reclamation import SpaceReclamation
 from raftd.duties.timer_advice import TimerAdvice
@@ -56,7 +57,9 @@ def build_duties(core: Core, dial: Dial) -> Duties:
     configuration, store, node, links = core.configuration, core.store, core.node, core.links
     timeout_ms = configuration.election_timeout_ms
     compacts = configuration.auto_compaction_retention is None
-    compactor = Compactor(node, configuration.retention)
+    compactor = Compactor(
+        node, configuration.retention, RetentionFile(store.files, core.membership.cluster_id)
+    )
     leases = Leases(node, timeout_ms)
     publisher = Publisher(node)
     fetcher = SnapshotFetcher(store, links)

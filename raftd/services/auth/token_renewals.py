@@ -83,6 +83,7 @@ class TokenRenewals:
             await self._added.wait()
             self._added = trio.Event()
             while self._due:
+                await self._node.reserve.wait_for_space()
                 if not (self._node.formats.knows_renewals and await self._renew_next()):
                     await trio.sleep(INTERVAL_S)
 

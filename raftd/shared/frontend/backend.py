@@ -2,7 +2,7 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from typing import Protocol
+from typing import Final, Protocol
 
 import trio
 
@@ -12,6 +12,8 @@ from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, RangeRequest, TxnReq
 from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
 
+PENDING_TTL: Final = -2
+"""In place of a TTL: the renewal waits for a slow commit, and must be asked for again. No client sees it."""
 OnRenewed = Callable[[Sequence[LeaseKeepAliveResponse]], None]
 
 

@@ -3,12 +3,14 @@
 Many clients open a stream for each keepalive, and a task for it would nearly double the cost.
 """
 
+import math
 from collections.abc import Sequence
 from typing import Final
 
 import trio
 
-from raftd.shared.frontend.backend import Backend, Leadership, fail_without_leader
+from raftd.shared.budgets import OPERATIONS
+from raftd.shared.frontend.backend import PENDING_TTL, Backend, Leadership, fail_without_leader
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse
 from raftd.shared.transport.call import Call, deadline_exceeded
 from raftd.shared.transport.stream import ServedStream, ends_its_call
@@ -16,11 +18,14 @@ from raftd.shared.transport.timeouts import Timeouts
 
 KEEPALIVES_AT_ONCE: Final = 1024
 """How many of one stream's leases are renewed together."""
+PENDING_MAX: Final = OPERATIONS
+"""With this many renewals that wait for a commit, a stream is not read."""
 
 
 class KeepAliveStream:
     """Answers keepalives in order until the client half-closes. A lease that the caller may not renew ends
-    the stream, after all earlier responses are sent.
+    the stream, after all earlier responses are sent. Only a renewal that waits for a slow commit is
+    overtaken, because the stream may be a proxy's, with the leases of many programs.
 
     One renewal is in flight at a time, and the next begins only when the responses are queued. So a client
     that floods or does not read is held back by flow control.
@@ -33,6 +38,10 @@ class KeepAliveStream:
         self._timeouts = Timeouts.get()
         self._leases: list[int] = []
         """The unanswered keepalives that have been taken from the stream."""
+        self._pending: list[int] = []
+        """Those before `_leases`, which wait for a commit."""
+        self._deadline = math.inf
+        """When the stream ends unless something is answered."""
         self._responses: Sequence[LeaseKeepAliveResponse] = ()
         self._is_renewing = False
         self._awaiting_leader: trio.CancelScope | None = None
@@ -49,12 +58,15 @@ class KeepAliveStream:
         if self._responses and not call.offer_all(self._responses):
             return
         self._responses = ()
-        self._leases = self._leases or [request.ID for request in call.take_all()]
-        if self._leases:
+        if not self._leases and len(self._pending) < PENDING_MAX:
+            self._leases = [request.ID for request in call.take_all()]
+        # The pending ones come first, so that a refusal is always that of the oldest unanswered lease.
+        if batch := self._pending[:KEEPALIVES_AT_ONCE] + self._leases[:KEEPALIVES_AT_ONCE]:
             self._is_renewing = True
             backend = self._backend
-            self._timeouts.set(call, backend.waiting_deadline(call.deadline), backend.timeout_status)
-            backend.renew(self._leases[:KEEPALIVES_AT_ONCE], call, self._on_renewed)
+            self._deadline = min(self._deadline, backend.waiting_deadline(call.deadline))
+            self._timeouts.set(call, self._deadline, backend.timeout_status)
+            backend.renew(batch, call, self._on_renewed)
         elif call.has_ended:
             call.finish(None)
 
@@ -66,8 +78,13 @@ class KeepAliveStream:
 
     @ends_its_call
     def _on_renewed(self, responses: Sequence[LeaseKeepAliveResponse]) -> None:
-        self._is_renewing, self._responses = False, responses
-        del self._leases[: len(responses)]
+        repeated = min(len(responses), len(self._pending), KEEPALIVES_AT_ONCE)
+        self._pending[:repeated] = [it.ID for it in responses[:repeated] if it.TTL == PENDING_TTL]
+        self._pending += [it.ID for it in responses[repeated:] if it.TTL == PENDING_TTL]
+        del self._leases[: len(responses) - repeated]
+        self._is_renewing, self._responses = False, [it for it in responses if it.TTL != PENDING_TTL]
+        if self._responses:
+            self._deadline = math.inf
         self.advance()
 
     def _on_ended(self) -> None:

@@ -284,9 +284,12 @@ class LeasesRequest(_message.Message):
     IDS_FIELD_NUMBER: _builtins.int
     RENEW_FIELD_NUMBER: _builtins.int
     REMAINING_MS_FIELD_NUMBER: _builtins.int
+    TAKES_PENDING_FIELD_NUMBER: _builtins.int
     renew: _builtins.bool
     """True for a keepalive, which resets each lease to its full TTL."""
     remaining_ms: _builtins.int
+    takes_pending: _builtins.bool
+    """The sender understands the TTL -2. For earlier releases, the whole reply waits instead."""
     @_builtins.property
     def ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
@@ -295,10 +298,11 @@ class LeasesRequest(_message.Message):
         ids: _abc.Iterable[_builtins.int] | None = ...,
         renew: _builtins.bool = ...,
         remaining_ms: _builtins.int = ...,
+        takes_pending: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ids", b"ids", "remaining_ms", b"remaining_ms", "renew", b"renew"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ids", b"ids", "remaining_ms", b"remaining_ms", "renew", b"renew", "takes_pending", b"takes_pending"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -315,7 +319,7 @@ class LeasesReply(_message.Message):
     @_builtins.property
     def ttls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """In seconds, one per id. For a keepalive: the granted TTL, or 0 if there is no such lease. For a query: the
-        remaining TTL, or -1 if there is no such lease.
+        remaining TTL, or -1 if there is no such lease. -2: the renewal waits for a commit, so ask again.
         """
 
     def __init__(
@@ -521,6 +525,7 @@ class AlarmRequest(_message.Message):
     ENDS_COMMON_FIELD_NUMBER: _builtins.int
     IS_RECLAIMING_FIELD_NUMBER: _builtins.int
     AILMENT_FIELD_NUMBER: _builtins.int
+    IS_ON_RESERVE_FIELD_NUMBER: _builtins.int
     action: Global___AlarmRequest.Action.ValueType
     sender: _builtins.int
     is_raised: _builtins.bool
@@ -536,6 +541,8 @@ class AlarmRequest(_message.Message):
     """With TELL: the sender is out of space, and raises its alarm unless compaction helps soon. Writes wait meanwhile."""
     ailment: _builtins.str
     """With TELL: why the sender cannot do all of its job. Empty if it is healthy, and from earlier releases."""
+    is_on_reserve: _builtins.bool
+    """With TELL: the sender's alarm is raised, and its log has only the space that its journal has preallocated."""
     def __init__(
         self,
         *,
@@ -547,10 +554,11 @@ class AlarmRequest(_message.Message):
         ends_common: _builtins.bool = ...,
         is_reclaiming: _builtins.bool = ...,
         ailment: _builtins.str = ...,
+        is_on_reserve: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "ailment", b"ailment", "ends_common", b"ends_common", "is_raised", b"is_raised", "is_reclaiming", b"is_reclaiming", "keeps_common", b"keeps_common", "sender", b"sender", "verdict", b"verdict"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "ailment", b"ailment", "ends_common", b"ends_common", "is_on_reserve", b"is_on_reserve", "is_raised", b"is_raised", "is_reclaiming", b"is_reclaiming", "keeps_common", b"keeps_common", "sender", b"sender", "verdict", b"verdict"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -586,6 +594,7 @@ class AlarmReply(_message.Message):
     HEALTHY_FIELD_NUMBER: _builtins.int
     AILMENTS_FIELD_NUMBER: _builtins.int
     IS_QUORUM_SLOW_FIELD_NUMBER: _builtins.int
+    ON_RESERVE_FIELD_NUMBER: _builtins.int
     not_leader: _builtins.bool
     """The request had no effect."""
     is_quorum_slow: _builtins.bool
@@ -606,6 +615,10 @@ class AlarmReply(_message.Message):
     def ailments(self) -> _containers.ScalarMap[_builtins.int, _builtins.str]:
         """The ailment of each sick member."""
 
+    @_builtins.property
+    def on_reserve(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The members that have reported `is_on_reserve`."""
+
     def __init__(
         self,
         *,
@@ -615,10 +628,11 @@ class AlarmReply(_message.Message):
         healthy: _abc.Iterable[_builtins.int] | None = ...,
         ailments: _abc.Mapping[_builtins.int, _builtins.str] | None = ...,
         is_quorum_slow: _builtins.bool = ...,
+        on_reserve: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ailments", b"ailments", "corrupt", b"corrupt", "healthy", b"healthy", "is_quorum_slow", b"is_quorum_slow", "not_leader", b"not_leader", "raised", b"raised"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ailments", b"ailments", "corrupt", b"corrupt", "healthy", b"healthy", "is_quorum_slow", b"is_quorum_slow", "not_leader", b"not_leader", "on_reserve", b"on_reserve", "raised", b"raised"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

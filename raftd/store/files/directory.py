@@ -53,6 +53,9 @@ deliver` can tell without opening the databases."""
 RESTORED_MEMBERS_FILE = "RESTORED-MEMBERS"
 """The value of --initial-cluster that `snapshot restore` was given; empty if it had none. It outlasts the
 deletion of a member's data."""
+RETENTION_FILE = "retention"
+RETENTION_PART_FILE = "retention.part"
+"""The ages of revisions (`raftd.duties.retention_file`), and their next version while it is written."""
 NEW_CLUSTER_FILE = "NEW-CLUSTER"
 FORCE_REQUEST_FILE = "FORCE-NEW-CLUSTER"
 """An operator creates one of these two files to let the next start found a cluster, or force one. They may
@@ -63,6 +66,7 @@ _OWN_FILES = (
     *(file + suffix for file in _DATABASE_FILES for suffix in ("", READERS_SUFFIX, SIZE_SUFFIX)),
     *(JOURNAL_FILE, JOURNAL_FILE + SIZE_SUFFIX, LOCK_FILE, FENCE_FILE, FIRST_START_FILE),
     *(SNAPSHOT_FILE, SNAPSHOT_PART_FILE, FORCED_NEW_CLUSTER_FILE, CORRUPT_FILE, REPLACED_FILE),
+    *(RETENTION_FILE, RETENTION_PART_FILE),
     *(FORMER_MEMBER_FILE, SPLIT_OFF_FILE, NO_DATA_FILE, RESTORED_MEMBERS_FILE),
     *(
         file + suffix

@@ -21,8 +21,8 @@ from raftd.store.files.disk_usage import NO_SPACE
 from raftd.store.limits import PREALLOCATE_BYTES
 
 _WIDTH = 20
-PREALLOCATE_BELOW_BYTES: Final = PREALLOCATE_BYTES // 4
-"""More space is preallocated when less than this is left."""
+PREALLOCATE_BELOW_BYTES: Final = 3 * PREALLOCATE_BYTES // 4
+"""More space is preallocated when less than this is left. It is the journal's reserve for a full disk."""
 
 
 class FileSize:

@@ -10,8 +10,11 @@ from trio.testing import MockClock
 from raftd.duties import compactor
 from raftd.duties.compactor import Compactor
 from raftd.duties.retention import KeepPeriod, KeepRevisions, Retention, retention
+from raftd.duties.retention_file import RetentionFile
 from raftd.kv.limits import LIMITS
+from raftd.node.clocks import ClusterClock
 from raftd.node.proposals import Refusal
+from raftd.node.reserve import Reserve
 from raftd.shared import errors
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.messages import Kind
@@ -29,6 +32,29 @@ def test_a_period_is_kept() -> None:
     assert keep.interval_s == 10
     targets = [keep.target(second, second) for second in range(0, 200, 10)]
     assert targets == [0] * 10 + list(range(0, 100, 10))
+
+
+@pytest.mark.parametrize("period_h", [24, 24 * 30])
+def test_a_period_survives_nightly_restarts(tmp_path, period_h):
+    """The revision is the number of seconds for which the node has run."""
+    file, period_s, revision = RetentionFile(tmp_path, 1), period_h * 3600, 0
+    while revision < 1.5 * period_s:
+        keep = KeepPeriod(period_s)
+        keep.resume(0, file.load())
+        for uptime_s in range(360, 8 * 3600, 360):
+            target = keep.target(uptime_s, revision := revision + 360)
+        file.save(keep.ages(uptime_s))
+    assert period_s <= revision - target <= 1.01 * period_s
+
+
+def test_ages_of_another_lineage_and_damaged_ones_are_ignored(tmp_path):
+    RetentionFile(tmp_path, 1).save([(5.0, 7)])
+    assert (RetentionFile(tmp_path, 1).load(), RetentionFile(tmp_path, 2).load()) == ([(5.0, 7)], [])
+    (path,) = tmp_path.iterdir()
+    whole = path.read_bytes()
+    for damaged in (b"", whole[:-1], bytes(len(whole)), whole.replace(b"\x07", b"\x08")):
+        path.write_bytes(damaged)
+        assert RetentionFile(tmp_path, 1).load() == []
 
 
 @pytest.mark.parametrize(
@@ -120,6 +146,7 @@ class BusyNode:
 
     def __init__(self, steps: int, answer_s: float) -> None:
         self.is_leader, self.tables = True, self
+        self.reserve = Reserve(ClusterClock(0))
         self.soft_state_changed = trio.Event()
         self.steps, self._answer_s = steps, answer_s
         self.in_flight = self.max_in_flight = 0

@@ -1,5 +1,8 @@
 """Long leases keep their age across changes of leader, never end early, and cost few log entries."""
 
+import math
+from functools import partial
+
 import pytest
 import trio
 
@@ -9,6 +12,7 @@ from raftd.kv.schema.log_entry import CHECKPOINTS_FORMAT, TOKEN_KEYS_FORMAT
 from raftd.kv.schema.metadata import STATE, STATE_KEY
 from raftd.node.clocks import ClusterClock
 from raftd.shared import errors
+from raftd.shared.frontend.backend import PENDING_TTL
 from tests.node.duties.lease_cluster import cluster_of
 from tests.node.harness import NodeLinks
 
@@ -140,3 +144,54 @@ async def test_cluster_time_continues_from_the_log_alone(autojump_clock):
     clock.on_elected()
     clock.on_term_began()
     assert clock.now_ms() == 7000
+
+
+async def test_a_renewal_that_waits_for_a_commit_holds_up_no_other(tmp_path, autojump_clock, monkeypatch):
+    async with cluster_of(tmp_path) as cluster:
+        leader = await cluster.nodes.leader()
+        await cluster.grant(1, TTL_S)
+        await let_pass(cluster, 100)
+        await cluster.grant(2, SHORT_TTL_MAX_S)
+        renew = partial(
+            cluster.leases[leader].times, [1, 2], renew=True, deadline=math.inf, takes_pending=True
+        )
+        with monkeypatch.context() as slow_disks:
+            slow_disks.setattr(leader.proposals, "propose", lambda *_, **__: None)
+            with trio.fail_after(0.2):
+                assert await renew() == [PENDING_TTL, SHORT_TTL_MAX_S]
+            await trio.sleep(5)
+        await trio.sleep(1)
+        index = leader.last_index
+        assert await renew() == [TTL_S, SHORT_TTL_MAX_S]
+        assert leader.last_index == index
+
+
+async def test_renewals_on_full_disks_take_one_entry_and_survive_the_leader(tmp_path, autojump_clock):
+    async with cluster_of(tmp_path) as cluster:
+        leader, leases = await cluster.nodes.leader(), range(1, 9)
+        for lease in leases:
+            await cluster.grant(lease, TTL_S)
+        await let_pass(cluster, 100)
+        leader.reserve.set_in_use(True)
+        index = leader.last_index
+        for lease in [*leases, *leases]:
+            await trio.sleep(4)
+            assert await cluster.ask(lease, renew=True) == TTL_S
+        assert leader.last_index == index + 1
+        leader.reserve.set_in_use(False)
+        await cluster.put(b"k", 0)
+        await cluster.lose_leader()
+        assert await cluster.ask(leases[-1]) >= TTL_S - 2
+
+
+async def test_leases_expire_on_full_disks_in_ever_fewer_entries(tmp_path, autojump_clock):
+    async with cluster_of(tmp_path) as cluster:
+        leader, began = await cluster.nodes.leader(), trio.current_time()
+        for ttl_s in range(20, 40):
+            await cluster.grant(ttl_s, ttl_s)
+        leader.reserve.set_in_use(True)
+        index = leader.last_index
+        await trio.sleep(40)
+        for ttl_s in range(20, 40):
+            assert ttl_s <= await cluster.end_of(ttl_s) - began <= 1.25 * ttl_s + 1
+        assert leader.last_index - index <= 5

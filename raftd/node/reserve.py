@@ -1,0 +1,51 @@
+"""Keeps the cluster's own writes from using up the journal of a member whose disk has no byte left.
+
+Such a member exits once its journal is full, and each entry takes a block of it. So while the cluster needs a
+member that is *on its reserve*:
+
+- Cluster time stands still, so that nothing falls due: no checkpoint of leases, and no renewal of tokens.
+- Upkeep that can wait, such as compaction, waits for space.
+- Leases still expire, but at growing intervals, which take some 75 entries in a year.
+"""
+
+import math
+from typing import Final
+
+import trio
+
+from raftd.node.clocks import ClusterClock
+from raftd.shared.limits import INTERVAL_S
+
+PAUSE_SHARE: Final = 0.25
+"""The pause between two rationed writes, as a share of the time on the reserve so far."""
+
+
+class Reserve:
+    """`raftd.duties.alarms` says when it is in use."""
+
+    def __init__(self, clock: ClusterClock) -> None:
+        self.is_in_use = False
+        self._clock = clock
+        self._since = self._next_write_at = -math.inf
+        self._waiters = trio.lowlevel.ParkingLot()
+
+    def set_in_use(self, is_in_use: bool) -> None:
+        if is_in_use != self.is_in_use:
+            self.is_in_use = is_in_use
+            self._since = self._next_write_at = trio.current_time()
+            self._clock.set_held(is_in_use)
+            self._waiters.unpark_all()
+
+    async def wait_for_space(self) -> None:
+        """Wait until the reserve is not in use."""
+        while self.is_in_use:
+            await self._waiters.park()
+
+    async def wait_for_ration(self) -> None:
+        """Wait until an entry that cannot wait for space may be written. Then call `spend_ration`."""
+        with trio.move_on_at(self._next_write_at):
+            await self.wait_for_space()
+
+    def spend_ration(self) -> None:
+        now = trio.current_time()
+        self._next_write_at = now + max(INTERVAL_S, PAUSE_SHARE * (now - self._since))
