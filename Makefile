@@ -19,7 +19,7 @@ PACKAGES := proto raftd proxyd clientctl bench
 # Allow bytecode caching: otherwise each process would recompile all modules.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: help programs venv demo test test-slow test-processes test-all test-machines test-pods test-oldest test-newest-python test-compiled-newest-python test-pythons campaign torture lint docs reference figures missing-figures wheel release proto requirements clean
+.PHONY: help programs venv demo test test-slow test-processes test-all test-machines test-pods test-oldest test-newest-python test-compiled-newest-python test-pythons campaign torture service lint docs reference figures missing-figures wheel release proto requirements clean
 
 help:
 	@echo 'make demo    a cluster on this machine, its leader killed under load'
@@ -34,6 +34,7 @@ help:
 	@echo 'make test-pods   as root: the image, the Helm chart and kubeadm on a real Kubernetes: some 12 minutes'
 	@echo 'make campaign MINUTES=30   new random simulations and examples, exhaustive searches, comparisons with etcd'
 	@echo 'make torture MINUTES=30   as root: real clusters on links and disks that fail, and power losses of the store'
+	@echo 'make service   as root: how long each kind of call waits under each fault, at full load: some 30 minutes'
 	@echo 'make lint    ruff and mypy'
 	@echo 'make docs    the manual as a searchable site, in build/site'
 	@echo 'make reference   regenerates the reference pages from the code'
@@ -176,6 +177,11 @@ torture: $(READY)
 	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(BIN)/python -m tests.torture --minutes $(MINUTES) $(ARGS)
 	@$(BIN)/python -m tests.torture.crashes --states $(STATES)
 	@RAFTD_NO_SKIPS=1 $(PYTEST) tests/torture/test_power_cuts.py
+
+service: $(READY) build/etcdload
+	@echo 'make service: each kind of call under each fault, beside a saturating load'
+	@$(INSTALL_PROGRAMS)
+	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(BIN)/python -m tests.torture --service --load build/etcdload $(ARGS)
 
 lint: $(READY)
 	@$(BIN)/ruff check .

@@ -33,6 +33,8 @@ OTHERS = {
     "max_sessions": (3,),
     "session_idle_ms": (2500,),
 }
+SCRIPTED_BOUNDS = ("RENEWAL_WINDOW_MS",)
+"""No seed draws these."""
 ALWAYS = {
     "PREALLOCATE_BYTES": 1 << 17,
     "JOURNAL_BYTES": 1 << 16,

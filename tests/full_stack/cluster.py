@@ -22,6 +22,7 @@ from tests.full_stack.system.process import Process
 from tests.full_stack.system.world import World
 from tests.full_stack.vocabulary import COORDINATED, PROXIES, QUEUES, SCHEDULE
 from tests.histories.records import History
+from tests.service.clients import PREFIX
 
 SPARE_NODES = 2
 """So many can be added in one history."""
@@ -55,7 +56,7 @@ class Cluster:
         self.busy_ms = busy_ms
         self.has_users = bool(users)
         self.proxies = PROXIES[:proxies]
-        self.history = History(queues=tuple(map(str.encode, (*QUEUES, SCHEDULE, *COORDINATED))))
+        self.history = History(queues=tuple(map(str.encode, (*QUEUES, SCHEDULE, *COORDINATED, PREFIX))))
         self.is_recovering = False
         """True in the epilogue, where watches and leases may end because their history has."""
         self.world, self.story, self.folder = world, story, folder

@@ -1,69 +1,74 @@
-"""A client that makes every kind of call again and again, and fails the story if one kind is not served."""
+"""Clients that fail the story if their calls are not served as `tests.service.table` says."""
 
-from collections.abc import Awaitable, Callable
+from contextlib import closing
 
 import trio
 
+from clientctl.connection.link import dial
+from clientctl.user import User
 from raftd.shared import errors
 from raftd.shared.pb import rpc_pb2 as rpc
+from tests.full_stack.addresses import endpoint_of
+from tests.full_stack.json_link import Request
 from tests.full_stack.long_leases import LongLeaseClient
 from tests.full_stack.vocabulary import SCRIPTED, means
+from tests.service.clients import SteadyClients
+from tests.service.table import RESTART_S, SYNCS_PER_WRITE, Effect, Situation
+from tests.service.waits import judge, printed
 
-PAUSE_S = 0.3
-OUTAGE_S = 8.0
-"""The longest time without service. A machine that dies silently can cost as much: a client of the
-library pings it at most every 6 s, and waits 2 s for the answer."""
-DELAY_S = 0.3
-"""How long a call may take once that time has passed."""
-SLOW_DELAY_S = 2.0
-"""The same while a path is slow. Slow progress is progress, so nobody has to avoid that path."""
-LARGE_KIB = 3
-"""More than one packet."""
-SHORT_TTL_S, LONG_TTL_S = 2, 20
+ONSET_S = 1.5
+CATCH_UP_S = 3.0
+LONG_LEASES = 3
+
+
+async def _is_ready(endpoint: str) -> bool:
+    with closing(Request(endpoint, "/readyz")) as request:
+        await request.start("GET")
+        return await request.status() == 200
 
 
 class DemandingClient(LongLeaseClient):
-    @means("demands service for {seconds} s", feature=SCRIPTED)
-    async def demand_service(self, seconds: float) -> None:
-        """The trouble must begin within two seconds, and last to the end."""
-        key, lease = self.name, next(self._known.numbers)
-        await self._call(rpc.LeaseGrantRequest(ID=lease, TTL=LONG_TTL_S))
-        await self.watch_past(key, back=0)
-        calls = {
-            "put": (lambda: self.put("a"), 0),
-            "large put": (lambda: self.put_large("b", LARGE_KIB), 0),
-            "large get": (lambda: self.get("b"), 0),
-            "linearizable get": (lambda: self.get("a"), 0),
-            "read at a revision": (lambda: self._call(rpc.RangeRequest(key=b"a", revision=self._ago(1))), 0),
-            "watch": (lambda: self._sees_own_put(key), 0),
-            "keepalive": (lambda: self._call(rpc.LeaseKeepAliveRequest(ID=lease)), 0),
-            "expiry": (self._sees_expiry, SHORT_TTL_S + PAUSE_S),
-        }
-        async with trio.open_nursery() as nursery:
-            for kind, (call, natural_s) in calls.items():
-                nursery.start_soon(self._demand, kind, call, natural_s, seconds)
-        await self._call(rpc.LeaseRevokeRequest(ID=lease))
+    is_demanding = False
 
-    async def _demand(
-        self, kind: str, call: Callable[[], Awaitable], natural_s: float, seconds: float
-    ) -> None:
-        """`natural_s` is how long the call takes in a healthy cluster."""
-        end, longest_s, took_s = self.story.now + seconds - natural_s, 0.0, 0.0
-        while self.story.now < end:
-            began = self.story.now
-            # A new leader gives each short lease its full TTL again.
-            with trio.move_on_after(OUTAGE_S + 2 * natural_s) as waiting:
-                while not await call():
-                    await trio.sleep(PAUSE_S)
-            if waiting.cancelled_caught:
-                return self.story.fail(f"no {kind} is served", f"{self.name} since {began:.1f} s")
-            took_s = self.story.now - began - natural_s
-            longest_s = max(longest_s, took_s)
-            await trio.sleep(PAUSE_S)
-        self.story.tell(f"{self.name}: the longest wait for a {kind} was {longest_s:.1f} s")
-        if took_s > (SLOW_DELAY_S if self.cluster.network.has_slow_path else DELAY_S):
-            self.story.fail(f"a {kind} stays slow", f"{self.name}: {took_s:.1f} s")
-        return None
+    @means("demands service while {others} is {effect} for {seconds} s", feature=SCRIPTED)
+    async def demand_service(self, others: str, effect: str, seconds: float) -> None:
+        """The fault must strike n1 or all `nodes`, and begin `ONSET_S` after this step."""
+        cluster, story, self.is_demanding = self.cluster, self.story, True
+        start, nodes = story.now + ONSET_S, {name: endpoint_of(name) for name in cluster.nodes}
+        dial_as = (
+            User(self.account.user, self.account.password()).dialling(dial) if cluster.has_users else dial
+        )
+        clients = SteadyClients(
+            nodes, ["n1", "n2"], endpoint_of("p1"), dial_as, _is_ready, lambda: story.now, LONG_LEASES
+        )
+        async with trio.open_nursery() as nursery:
+            await nursery.start(clients.run)
+            struck = frozenset(nodes if others == "nodes" else [others])
+            during = Situation(Effect[effect], struck, cluster.leader in struck, len(struck) == 1)
+            await trio.sleep(start + 0.01 - story.now)
+            during = during._replace(sync_s=max(cluster.disks.delays_s.values(), default=0.0))
+            if not during.spares_majority:
+                clients.timeout_s += SYNCS_PER_WRITE * during.sync_s
+            await trio.sleep(seconds + CATCH_UP_S)
+            with trio.move_on_after(RESTART_S):
+                while not clients.are_all_served_since(start + seconds):
+                    await trio.sleep(0.1)
+            waits = judge("during", during, start, start + seconds, clients.attempts)
+            waits += judge(
+                "after", during._replace(is_over=True), start + seconds, story.now, clients.attempts
+            )
+            nursery.cancel_scope.cancel()
+        self.is_demanding = False
+        for line in printed(waits).splitlines():
+            story.tell(line)
+        if problems := [wait.problem for wait in waits if wait.problem]:
+            story.fail("calls are not served", "\n".join(problems))
+        for lease in clients.leases:
+            while (
+                not await self._call(rpc.LeaseRevokeRequest(ID=lease))
+                and await self._remaining_s(lease) != -1
+            ):
+                await trio.sleep(0.1)
 
     @means("puts {key}, and reads it while the other nodes are frozen for {seconds} s", feature=SCRIPTED)
     async def outlast_quorum(self, key: str, seconds: float) -> None:
@@ -81,22 +86,3 @@ class DemandingClient(LongLeaseClient):
             self.story.tell(f"{self.name} has read its write without a quorum")
         elif survivor == first or self._error != errors.REVISION_UNREACHABLE:
             self.story.fail("a serializable read needs a quorum", f"{self.name}: {self._error}")
-
-    async def _sees_own_put(self, key: str) -> bool:
-        if not (reply := await self.put(key)):
-            return False
-        watch = next(watch for watch in self._known.history.watches if watch.client == self.name)
-        while not any(event.kv.mod_revision == reply.header.revision for event in watch.events):
-            await trio.sleep(DELAY_S / 4)
-        return True
-
-    async def _sees_expiry(self) -> bool:
-        lease = next(self._known.numbers)
-        key = f"lease{lease}"
-        if not await self._call(rpc.LeaseGrantRequest(ID=lease, TTL=SHORT_TTL_S)):
-            return False
-        if not await self._call(self._put(key, lease=lease)):
-            return False
-        while not (reply := await self.get(key)) or reply.kvs:
-            await trio.sleep(PAUSE_S)
-        return True

@@ -23,6 +23,7 @@ def end(stage: Stage) -> None:
     """Raises Failed, or notes a problem."""
     stage.wait(LAST_STEP_S)
     stage.faults.heal()
+    stage.expect("a demand never ends", lambda: not any(it.is_demanding for it in stage.clients.values()))
     stage.expect("a node without data is not replaced", lambda: stage.faults.lost_disks.are_replaced)
     _finish_declarations(stage)
     if stage.operator.has_raised_alarm:

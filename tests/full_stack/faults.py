@@ -1,5 +1,6 @@
 """Temporary faults of a machine."""
 
+import math
 import re
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -112,6 +113,14 @@ class Faults:
         broken = network.path(host_of(source), f"{host_of(target)}:{port}", is_back=direction == "<")
         network.set_trouble(broken, Trouble(trouble))
         self._cure_after(seconds, partial(network.set_trouble, broken, None))
+
+    @means("has a name server that takes {ms} ms for {seconds} s", feature=SCRIPTED)
+    def delay_lookups(self, server: Server, ms: float, seconds: float) -> None:
+        self._delay(self._cluster.network.lookup_delays_s, server.host, ms / 1000, seconds)
+
+    @means("has no name server for {seconds} s", feature=SCRIPTED)
+    def fail_lookups(self, server: Server, seconds: float) -> None:
+        self.delay_lookups(server, math.inf, seconds)
 
     @means("loses its connections", 2)
     def reset(self, server: Server) -> None:

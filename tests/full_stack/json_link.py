@@ -46,6 +46,21 @@ class Request:
         except OSError as error:
             raise Status(errors.UNAVAILABLE, str(error)) from None
 
+    async def status(self) -> int:
+        while not isinstance(event := await self._next_event(), h11.Response):
+            pass
+        return event.status_code
+
+    async def _next_event(self) -> object:
+        try:
+            if (event := self._http.next_event()) is h11.NEED_DATA:
+                await trio.lowlevel.wait_readable(self._socket)
+                with suppress(BlockingIOError):
+                    self._http.receive_data(self._socket.recv(READ_BYTES))
+        except (OSError, h11.RemoteProtocolError) as error:
+            raise Status(errors.UNAVAILABLE, str(error)) from None
+        return event
+
     async def next_object(self) -> dict[str, Any]:
         """Raises StreamEnded after the last one."""
         while b"\n" not in self._received:
@@ -53,15 +68,8 @@ class Request:
                 if not self._received:
                     raise StreamEnded
                 break
-            try:
-                if (event := self._http.next_event()) is h11.NEED_DATA:
-                    await trio.lowlevel.wait_readable(self._socket)
-                    with suppress(BlockingIOError):
-                        self._http.receive_data(self._socket.recv(READ_BYTES))
-                elif isinstance(event, h11.Data):
-                    self._received += event.data
-            except (OSError, h11.RemoteProtocolError) as error:
-                raise Status(errors.UNAVAILABLE, str(error)) from None
+            if isinstance(event := await self._next_event(), h11.Data):
+                self._received += event.data
         line, _, self._received = self._received.partition(b"\n")
         return json.loads(line)
 

@@ -16,7 +16,7 @@ from tests.full_stack.addresses import (
     UPLOADER,
     USER_ADMIN,
 )
-from tests.full_stack.bounds import ALWAYS, OTHERS, SHORT_LOG
+from tests.full_stack.bounds import ALWAYS, OTHERS, SCRIPTED_BOUNDS, SHORT_LOG
 from tests.full_stack.clients import Knowledge
 from tests.full_stack.cluster import SHAPE, Cluster
 from tests.full_stack.declarations import Declarer
@@ -54,7 +54,7 @@ class Failed(Exception):
 def check(script: Script) -> None:
     """Raise ValueError for a setting or a step that means nothing."""
     for name, value in script.settings:
-        if name not in (*SHAPE, *ALWAYS, *SHORT_LOG, *OTHERS):
+        if name not in (*SHAPE, *ALWAYS, *SHORT_LOG, *OTHERS, *SCRIPTED_BOUNDS):
             raise ValueError(f"there is no setting {name}: see tests/full_stack/bounds.py")
         if name == "nodes" and not 1 <= value <= NODES_MAX:
             raise ValueError(f"a cluster has 1 to {NODES_MAX} nodes, not {value}")

@@ -44,6 +44,7 @@ BLANKS = {
     "way": ("in-a-block", "on-a-given-lease", "twice-on-one-lease", "without-a-block"),
     "path": ("n1>n2:2380", "n1<n2:2380"),
     "trouble": ("cut", "refused", "slow", "small-only"),
+    "effect": ("OUT", "SILENT"),
     "hours": (1, 7, 13, 13, 25, 25, 24 * 7),
 }
 """What random scripts fill in. Other scripts may have any value of the same type."""

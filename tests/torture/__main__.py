@@ -4,19 +4,23 @@ import argparse
 import math
 import secrets
 import sys
+import tempfile
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 import trio
 
+from tests.service.waits import printed, worse
 from tests.support.needs import reason_to_skip
-from tests.support.programs import installed_packages
+from tests.support.programs import installed_packages, unpack_release
 from tests.torture.nemesis import FAULTS, named
 from tests.torture.report import Summary
 from tests.torture.run import NEEDS, Plan, interrupt_on_signals, run
+from tests.torture.soak import packages_with_leak
 
-EARLIER = "490e3d1"
+EARLIER, LAST = "490e3d1", "129ee3a3"
 MIXED_EVERY = 3
 
 
@@ -45,7 +49,23 @@ def parse_options() -> argparse.Namespace:
     )
     parser.add_argument("--side-by-side", type=int, default=1, metavar="RUNS")
     parser.add_argument("--folder", type=Path, default=Path("build/torture"))
+    checks = parser.add_mutually_exclusive_group()
+    checks.add_argument("--service", action="store_true", help="check the table of what is served when")
+    checks.add_argument("--soak", action="store_true", help="check that resources level off in --minutes")
+    parser.add_argument("--load", type=Path, metavar="ETCDLOAD", help="with --service: saturate the cluster")
+    parser.add_argument(
+        "--control",
+        nargs="?",
+        const=LAST,
+        metavar="RELEASE",
+        help=f"with --service: compare with {LAST}, uncompiled, or with the packages in this directory",
+    )
+    parser.add_argument(
+        "--leak", action="store_true", help="with --soak: seed a leak, which must fail the run"
+    )
     options = parser.parse_args()
+    if options.load and not options.load.is_file():
+        parser.error(f"there is no {options.load}: run make build/etcdload")
     if options.minutes < 0 or min(options.rate, options.run_minutes, options.side_by_side) <= 0:
         parser.error("--rate, --run-minutes and --side-by-side must be positive, and --minutes not negative")
     return options
@@ -79,6 +99,35 @@ async def campaign(options: argparse.Namespace, summaries: list[Summary]) -> Non
             nursery.start_soon(work, shared_seeds)
 
 
+async def observe(options: argparse.Namespace, summaries: list[Summary]) -> None:
+    """Do the one run of --service or --soak, and its control."""
+    check = "service" if options.service else "soak"
+    plan = Plan(
+        *(options.seed, options.nodes or 3, tuple(options.faults), 60 * options.minutes, 0),
+        *(options.election_timeout, options.users),
+        check=check,
+        load=str(options.load.resolve()) if options.load else "",
+    )
+    with tempfile.TemporaryDirectory() as scratch:
+        packages = str(packages_with_leak(Path(scratch))) if options.leak else ""
+        summaries.append(summary := await run(replace(plan, packages=packages), options.folder / check))
+        print_findings(summary)
+        if options.control:
+            given = Path(options.control).resolve()
+            packages = str(given if given.is_dir() else unpack_release(options.control, Path(scratch)))
+            control = await run(replace(plan, packages=packages), options.folder / "control")
+            print(f"the control, {options.control}:")
+            print_findings(control)
+            regressions = worse(summary.waits, control.waits)
+            print(f"{len(regressions)} cells are worse than in the control", *regressions, sep="\n")
+            summary.problems += regressions
+
+
+def print_findings(summary: Summary) -> None:
+    table = [printed(summary.waits)] if summary.waits else []
+    print(*table, *summary.remarks, *(f"FAILED {it}" for it in summary.problems), sep="\n", flush=True)
+
+
 def print_sums(summaries: Sequence[Summary]) -> None:
     counts, kinds = Counter(), Counter()
     for summary in summaries:
@@ -102,7 +151,7 @@ def main() -> None:
     interrupt_on_signals()
     summaries: list[Summary] = []
     try:
-        trio.run(campaign, options, summaries)
+        trio.run(observe if options.service or options.soak else campaign, options, summaries)
     except* KeyboardInterrupt:
         print("interrupted: the runs under way do not count")
     print_sums(summaries)

@@ -1,9 +1,11 @@
 """The machines of a run, who leads them, and whether they serve."""
 
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import TypeVar
 
 import trio
@@ -11,8 +13,10 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 
 from bench.clusters import process
+from bench.clusters.certificates import make_certificates
 from bench.clusters.cluster_under_test import ClusterFailed, last_line
-from bench.clusters.netns import Network
+from bench.clusters.netns import PEER_PORT, Network
+from bench.clusters.records import NodeRecord
 from clientctl.client import Client
 from clientctl.connection.link import CLUSTER, KV, MAINTENANCE, Link, dialling
 from clientctl.errors import KeyValueError
@@ -26,6 +30,8 @@ from tests.torture.machine import Machine
 from tests.torture.report import Report, Span
 
 PROXIES = 2
+DOMAIN = "torture.test"
+"""hardware.c resolves these names."""
 NODE_FLAGS = ("--snapshot-count", "20", "--watch-progress-notify-interval", "2s")
 PATIENCE_S = 120.0
 """What has not happened after so long counts as never happening, however busy this machine is."""
@@ -39,33 +45,47 @@ T = TypeVar("T")
 
 
 class Cluster:
-    """`operator` is a client of the proxies whose calls change no key. `earlier` is n1's release, if set."""
+    """`operator` is a client of the proxies whose calls change no key. `earlier` is n1's release, if set.
+    The others run `packages`, by default the installation or the checkout."""
 
-    def __init__(self, network: Network, report: Report, election_timeout_ms: int, earlier: str) -> None:
+    def __init__(
+        self,
+        network: Network,
+        report: Report,
+        election_timeout_ms: int,
+        earlier: str = "",
+        *,
+        packages: Path | None = None,
+        node_flags: Sequence[str] = NODE_FLAGS,
+        kind: type[Machine] = Machine,
+    ) -> None:
         self.report, self.links = report, Links(network)
         folder = self.folder = report.folder / "machines"
         folder.mkdir()
+        hosts = {f"n{it}": [network.address(it), f"n{it}.{DOMAIN}"] for it in range(1, network.nodes + 1)}
+        proxies = {f"p{it + 1}": ["127.0.0.1"] for it in range(PROXIES)}
+        make_certificates(folder, f"bench-{network.run}", hosts, proxies)
         record, library = network.plan(folder, PROXIES), build_library(folder)
         self.tls = record.tls
         heartbeat_ms = election_timeout_ms // HEARTBEATS_PER_TIMEOUT
         flags = (
-            *NODE_FLAGS,
+            *node_flags,
             f"--election-timeout={election_timeout_ms}",
             f"--heartbeat-interval={heartbeat_ms}",
         )
         self._connections: dict[Machine, Link] = {}
-        packages = installed_packages()
+        packages = self.packages = packages or installed_packages()
         others = {"n1": unpack_release(earlier, folder)} if earlier else {}
         self.nodes = [
-            Machine(
+            kind(
                 replace(node, argv=(*node.argv, *flags)),
                 network.prefixes[node.name],
                 library,
                 others.get(node.name, packages),
             )
-            for node in record.nodes
+            for node in map(_with_host_names, record.nodes)
         ]
-        self.proxies = [Machine(proxy, (), library, packages) for proxy in record.proxies]
+        self.proxies = [kind(proxy, (), library, packages) for proxy in record.proxies]
         self.machines = [*self.nodes, *self.proxies]
         self.leader = self.nodes[0]
         self._leading: dict[Machine, Span] = {}
@@ -156,6 +176,14 @@ class Cluster:
         if term > max(report.leaders, default=0):
             self.leader = node
         self._leading[node] = report.leaders[term] = Span("leads", [node.name], report.now(), report.now())
+
+
+def _with_host_names(node: NodeRecord) -> NodeRecord:
+    """Let the members know each other by name."""
+    named = partial(re.sub, rf"//[\d.]+\.(\d+):{PEER_PORT}", rf"//n\1.{DOMAIN}:{PEER_PORT}")
+    flags = zip(("", *node.argv), node.argv, strict=False)
+    argv = tuple(it if flag == "--listen-peer-urls" else named(it) for flag, it in flags)
+    return replace(node, peer_url=named(node.peer_url), argv=argv)
 
 
 @contextmanager

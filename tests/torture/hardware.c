@@ -1,4 +1,4 @@
-/* The disk and the wall clock of one process, by LD_PRELOAD. See hardware.py.
+/* The disk, the wall clock and the name server of one process, by LD_PRELOAD. See hardware.py.
  *
  * Each change to a file in TORTURE_DATA is made, and then appended to TORTURE_TRACE. A sync is only noted
  * there: disk.py decides what a power loss leaves. TORTURE_CONTROLS is shared memory with the faults.
@@ -8,6 +8,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <netdb.h>
 #include <pthread.h>
 #include <signal.h>
 #include <stdarg.h>
@@ -16,6 +17,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/stat.h>
 #include <sys/statvfs.h>
 #include <sys/time.h>
 #include <sys/uio.h>
@@ -30,6 +32,7 @@ enum kind { CREATE, WRITE, TRUNCATE, SYNC, SYNC_LAST_WRITE, RENAME, UNLINK }; /*
 
 static volatile struct { /* Controls in hardware.py */
     int64_t sync_delay_us, sync_hangs, sync_lies, sync_errno, write_errno, free_bytes, syncs_to_live, clock_offset_s;
+    int64_t is_exhausted, lookup_delay_us, lookup_fails, is_untraced;
 } no_faults, *controls = &no_faults;
 
 static const char *directory;
@@ -71,6 +74,7 @@ static const char *name_of(int descriptor) {
 }
 
 static void note(enum kind kind, const char *name, int64_t offset, const void *data, size_t size) {
+    if (controls->is_untraced) return;
     int64_t head[] = {kind, offset, strlen(name), size};
     struct iovec parts[] = {{head, sizeof head}, {(void *)name, strlen(name)}, {(void *)data, size}};
     if (REAL(writev)(trace, parts, 3) != (ssize_t)(sizeof head + strlen(name) + size)) abort();
@@ -103,10 +107,19 @@ int fsync(int descriptor) {
     return name ? synced(SYNC, name) : REAL(fsync)(descriptor);
 }
 
+/* True for a write to blocks that the journal has preallocated. */
+static int is_in_journal(int descriptor, const char *name, off_t end) {
+    struct stat found;
+    return !strcmp(name, "log.journal") && !fstat(descriptor, &found) && end <= found.st_size;
+}
+
 ssize_t pwrite(int descriptor, const void *data, size_t size, off_t offset) {
     const char *name = name_of(descriptor);
     /* LMDB's meta pages, which it writes with O_DSYNC, have their blocks already. */
-    if (name && controls->write_errno && !(fcntl(descriptor, F_GETFL) & O_DSYNC) && fails(controls->write_errno)) return -1;
+    if (name && (controls->write_errno || controls->is_exhausted) && !(fcntl(descriptor, F_GETFL) & O_DSYNC)) {
+        if (fails(controls->write_errno)) return -1;
+        if (!is_in_journal(descriptor, name, offset + size) && fails(ENOSPC)) return -1;
+    }
     ssize_t written = NOTED(REAL(pwrite)(descriptor, data, size, offset), WRITE, name, offset, data, result);
     if (name && written > 0 && fcntl(descriptor, F_GETFL) & O_DSYNC && synced(SYNC_LAST_WRITE, name)) return -1;
     return written;
@@ -157,6 +170,19 @@ int statvfs64(const char *path, struct statvfs64 *found) {
     int64_t free_bytes = controls->free_bytes;
     if (!result && free_bytes && name_in(path)) found->f_bfree = found->f_bavail = free_bytes / found->f_frsize;
     return result;
+}
+
+/* n1.torture.test is 10.77.0.1, as in netns.py. */
+int getaddrinfo(const char *name, const char *port, const struct addrinfo *hints, struct addrinfo **found) {
+    char address[32];
+    int number, length = 0;
+    if (name && !(hints && hints->ai_flags & AI_NUMERICHOST) && sscanf(name, "n%d.torture.test%n", &number, &length) == 1 && length) {
+        usleep(controls->lookup_delay_us);
+        if (controls->lookup_fails) return EAI_AGAIN;
+        snprintf(address, sizeof address, "10.77.0.%d", number);
+        name = address;
+    }
+    return REAL(getaddrinfo)(name, port, hints, found);
 }
 
 int clock_gettime(clockid_t clock, struct timespec *now) {

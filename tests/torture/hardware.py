@@ -1,4 +1,4 @@
-"""Gives one process a disk and a wall clock that can fail, by the library in `hardware.c`."""
+"""Gives one process a disk, a wall clock and a name server that can fail, by the library in `hardware.c`."""
 
 import ctypes
 import mmap
@@ -18,6 +18,7 @@ class Controls(ctypes.Structure):
         for name in (
             *("sync_delay_us", "sync_hangs", "sync_lies", "sync_errno", "write_errno"),
             *("free_bytes", "syncs_to_live", "clock_offset_s"),
+            *("is_exhausted", "lookup_delay_us", "lookup_fails", "is_untraced"),
         )
     )
 

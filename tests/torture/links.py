@@ -5,7 +5,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 
 import trio
 
-from bench.clusters.netns import HUB_ADDRESS, Network, run_tool
+from bench.clusters.netns import HUB_ADDRESS, PEER_PORT, Network, run_tool
 from tests.torture.delay_line import TAP, DelayLine, Delays
 
 HUB = "hub"
@@ -40,6 +40,17 @@ class Links:
         await _within(self._network.hub, "tc", "qdisc", "add", "dev", _port(node), "root", "tbf", *NARROW)
         yield
         await _within(self._network.hub, "tc", "qdisc", "delete", "dev", _port(node), "root")
+
+    @asynccontextmanager
+    async def throttling(self, node: str, small_bytes: int) -> AsyncIterator[None]:
+        """Slow down the larger packets towards a node's peer port."""
+        hub, device = self._network.hub, ("dev", _port(node))
+        await _within(hub, "tc", "qdisc", "add", *device, "root", "handle", "1:", "htb")
+        await _within(hub, "tc", "class", "add", *device, "classid", "1:1", "htb", "rate", "1mbit")
+        rule = f"tcp dport {PEER_PORT} meta length > {small_bytes} meta priority set 1:1"
+        async with self._filtering("bridge", ["forward"], rule):
+            yield
+        await _within(hub, "tc", "qdisc", "delete", *device, "root")
 
     async def reset_connections(self, name: str) -> None:
         namespace = self._network.hub if name == HUB else self._network.namespace(_number(name))

@@ -49,7 +49,7 @@ class Machine:
 
     def start(self) -> None:
         """Start on the files as the trace has them: a kill may have come between a write and its record."""
-        lay_out(self.disk.cached(), self._hardware.directory)
+        self._lay_out()
         variables = {
             "RUNTIME_DIRECTORY": self._runtime,
             **(environment_of(self.packages) if self.packages else {}),
@@ -57,6 +57,13 @@ class Machine:
         prefix = (*self._namespace, *self._hardware.prefix, *(f"{it}={variables[it]}" for it in variables))
         self.child = process.start(self.record.argv, self.log, prefix=prefix)
         self.may_end = False
+
+    def image(self) -> Image:
+        """Return the files of a process that has ended."""
+        return self.disk.cached()
+
+    def _lay_out(self) -> None:
+        lay_out(self.disk.cached(), self._hardware.directory)
 
     def end(self, number: signal.Signals = signal.SIGKILL) -> None:
         self.may_end = True
@@ -88,6 +95,28 @@ class Machine:
     def _follow_trace(self) -> None:
         for record in self._hardware.take_trace():
             self.disk.follow(record)
+
+
+class UntracedMachine(Machine):
+    """For loads whose writes are too many to record. A power loss keeps all that was written."""
+
+    def __init__(self, *arguments) -> None:
+        super().__init__(*arguments)
+        self.controls.is_untraced = 1
+
+    def image(self) -> Image:
+        return {path.name: path.read_bytes() for path in self._hardware.directory.iterdir()}
+
+    def _lay_out(self) -> None:
+        self._hardware.directory.mkdir(exist_ok=True)
+
+    def reboot_with(self, image: Image) -> None:
+        lay_out(image, self._hardware.directory)
+        self.lose_power(Random())
+
+    def lose_power(self, random: Random) -> None:
+        (self._hardware.directory / FENCE_FILE).unlink(missing_ok=True)
+        lay_out({}, self._runtime)
 
 
 async def stop(machines: Sequence[Machine], number: signal.Signals = signal.SIGKILL) -> None:

@@ -9,10 +9,15 @@ import trio
 
 from tests.torture.cluster import Cluster
 from tests.torture.faults import clocks, disks, members, network, processes
+from tests.torture.faults import names as name_servers
 from tests.torture.faults.fault import Fault, Scene, Target
 from tests.torture.report import Span
 
-FAULTS = {it.name: it for family in (processes, network, disks, clocks, members) for it in family.FAULTS}
+FAULTS = {
+    it.name: it
+    for family in (processes, network, disks, clocks, name_servers, members)
+    for it in family.FAULTS
+}
 HOLD_S = (0.3, 6.0)
 SECOND_FAULT_CHANCE = 0.35
 ANSWER_WAIT_S = 2.0

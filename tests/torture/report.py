@@ -10,6 +10,7 @@ import trio
 
 from raftd.shared.pb.kv_pb2 import Event
 from tests.histories.records import History, one_line
+from tests.service.waits import Wait
 
 SUMMARY_FILE = "summary.json"
 
@@ -29,6 +30,8 @@ class Summary:
     problems: list[str] = field(default_factory=list)
     counts: dict[str, int] = field(default_factory=dict)
     faults: dict[str, int] = field(default_factory=dict)
+    waits: list[Wait] = field(default_factory=list)
+    remarks: list[str] = field(default_factory=list)
 
     @classmethod
     def read(cls, folder: Path) -> "Summary":
@@ -44,6 +47,8 @@ class Report:
         self.events: list[Event] = []
         self.faults: list[Span] = []
         self.leaders: dict[int, Span] = {}
+        self.waits: list[Wait] = []
+        self.remarks: list[str] = []
         self.problems: list[str] = []
         self.counts: Counter[str] = Counter()
         self.answers = trio.lowlevel.ParkingLot()
@@ -62,5 +67,7 @@ class Report:
         if self.problems:
             (self.folder / "calls.txt").write_text("\n".join(map(str, self.history.calls)))
             (self.folder / "events.txt").write_text("\n".join(map(one_line, self.events)))
-        summary = Summary(self.problems, self.counts, Counter(span.what for span in self.faults))
+        summary = Summary(
+            self.problems, self.counts, Counter(span.what for span in self.faults), self.waits, self.remarks
+        )
         (self.folder / SUMMARY_FILE).write_bytes(msgspec.json.encode(summary))

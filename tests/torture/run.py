@@ -15,9 +15,10 @@ import trio
 from bench.clusters import netns, process
 from bench.clusters.cluster_under_test import ClusterFailed, last_line
 from raftd.shared.errors import without_groups
-from tests.torture import ending, nemesis, picture
+from tests.torture import ending, nemesis, picture, service, soak
 from tests.torture.cluster import Cluster
 from tests.torture.load import load
+from tests.torture.machine import UntracedMachine
 from tests.torture.report import Report, Summary
 from tests.torture.users import USERS, Users
 from tests.torture.watchers import Watchers
@@ -29,7 +30,10 @@ CLEANUP_S = 30.0
 @dataclass(frozen=True, slots=True)
 class Plan:
     """Faults last for `seconds`; with 0, until each has had its turn. `rate` is calls per second.
-    `earlier` names the release of one member, if that is not this one."""
+    `earlier` names the release of one member, if that is not this one.
+
+    `check` is "answers", "service" or "soak". The last two run the servers of `packages`, if given. The
+    service is checked beside the load of the program `load`, if given."""
 
     seed: int
     nodes: int
@@ -39,6 +43,9 @@ class Plan:
     election_timeout_ms: int
     users: bool = True
     earlier: str = ""
+    check: str = "answers"
+    packages: str = ""
+    load: str = ""
 
     def __str__(self) -> str:
         return f"seed {self.seed}, {self.nodes} nodes" + (f", n1 of {self.earlier}" if self.earlier else "")
@@ -81,10 +88,30 @@ async def _torture(plan: Plan, cluster: Cluster) -> None:
         nursery.cancel_scope.cancel()
 
 
+async def _observe(plan: Plan, cluster: Cluster) -> None:
+    async with cluster.running():
+        if plan.users:
+            await Users(cluster, Random(plan.seed)).enable()
+        if plan.check == "service":
+            await service.check_service(cluster, plan.faults, plan.seed, plan.load)
+        else:
+            await soak.soak(cluster, plan.seconds, plan.seed)
+
+
+def _cluster_for(plan: Plan, network: netns.Network, report: Report) -> Cluster:
+    if plan.check == "answers":
+        return Cluster(network, report, plan.election_timeout_ms, plan.earlier)
+    flags = service.NODE_FLAGS if plan.check == "service" else soak.NODE_FLAGS
+    packages = Path(plan.packages) if plan.packages else None
+    return Cluster(
+        network, report, plan.election_timeout_ms, packages=packages, node_flags=flags, kind=UntracedMachine
+    )
+
+
 async def _run_and_judge(plan: Plan, network: netns.Network, report: Report) -> None:
-    cluster = Cluster(network, report, plan.election_timeout_ms, plan.earlier)
+    cluster = _cluster_for(plan, network, report)
     try:
-        await _torture(plan, cluster)
+        await (_torture if plan.check == "answers" else _observe)(plan, cluster)
     except Exception as error:
         cause = without_groups(error)
         if not isinstance(cause, ClusterFailed):
@@ -98,7 +125,7 @@ async def _run_and_judge(plan: Plan, network: netns.Network, report: Report) -> 
     (report.folder / "picture.svg").write_text(picture.draw(report, str(plan), names))
     for machine in cluster.machines:
         machine.log.rename(report.folder / machine.log.name)
-    if not report.problems:
+    if not report.problems or plan.check != "answers":
         shutil.rmtree(cluster.folder)
 
 

@@ -24,6 +24,8 @@ class LoopMonitor(trio.abc.Instrument):
     in a late sample."""
 
     def __init__(self) -> None:
+        self.tasks = 0
+        """The number of tasks that are alive."""
         self._step_began = 0.0
         self._longest_s = deque([0.0, 0.0], maxlen=2)
         """Of the last window and of the current one."""
@@ -34,6 +36,12 @@ class LoopMonitor(trio.abc.Instrument):
         """The longest time for which the loop was blocked in the last one to two minutes."""
         return max(self._longest_s)
 
+    def task_spawned(self, task: trio.lowlevel.Task) -> None:
+        self.tasks += 1
+
+    def task_exited(self, task: trio.lowlevel.Task) -> None:
+        self.tasks -= 1
+
     def before_task_step(self, task: trio.lowlevel.Task) -> None:
         self._step_began = time.perf_counter()
 
@@ -43,6 +51,7 @@ class LoopMonitor(trio.abc.Instrument):
 
     async def run(self) -> None:
         """Run until cancelled."""
+        self.tasks = trio.lowlevel.current_statistics().tasks_living
         trio.lowlevel.add_instrument(self)
         try:
             while True:

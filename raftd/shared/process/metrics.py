@@ -168,6 +168,7 @@ class _Families:
         yield counters("raftd_unexpected_errors_total", about, "piece", counts)
         about = "The longest CPU time for which the event loop was blocked in the last one to two minutes."
         yield gauge("raftd_loop_longest_step_seconds", about, loop_monitor.longest_step_s)
+        yield gauge("raftd_tasks", "The number of Trio tasks.", loop_monitor.tasks)
         for collector in OF_EVERY_PROCESS:
             yield from collector.collect()
 

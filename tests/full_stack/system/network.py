@@ -2,6 +2,7 @@
 wait until it heals or the sender gives up."""
 
 import errno
+import math
 import os
 import zlib
 from collections import defaultdict, deque
@@ -9,7 +10,7 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from enum import Enum, auto
 from random import Random
-from socket import AF_INET
+from socket import AF_INET, EAI_AGAIN, gaierror
 from typing import NamedTuple, Self
 
 import trio
@@ -24,7 +25,6 @@ PARTIAL_SHARE = 0.02
 """Of so many writes the kernel takes a part only."""
 SMALL_PACKET_BYTES = 1400
 SLOW_PATH_S = 0.1
-THIN_PATH_BYTES_PER_S = 50_000
 PROBES = 3
 """Keepalives within the time after which a silent peer counts as dead."""
 DEAD_AFTER_S = 60
@@ -63,6 +63,10 @@ class Trouble(Enum):
     SLOW = "slow"
     SMALL_ONLY = "small-only"
     THIN = "thin"
+    TRICKLING = "trickling"
+
+
+BYTES_PER_S = {Trouble.THIN: 50_000, Trouble.TRICKLING: 15_000}
 
 
 @dataclass(eq=False)
@@ -85,6 +89,8 @@ class Network:
         self.listeners: dict[str, Listener] = {}
         self.sockets: list[Socket] = []
         """The open ones."""
+        self.lookup_delays_s: dict[str, float] = {}
+        """By machine, how long it takes to look up any address; infinite if that fails."""
         self.digest = 0
         """A checksum of all bytes that have arrived, and of their times."""
         self._links: dict[tuple[str, str], Link] = {}
@@ -93,10 +99,6 @@ class Network:
     def path(self, host: str, address: str, *, is_back: bool) -> Path:
         """Return the path from a machine to an address that it dials, or the way back."""
         return self._paths[host, address, is_back]
-
-    @property
-    def has_slow_path(self) -> bool:
-        return any(path.trouble is Trouble.SLOW for path in self._paths.values())
 
     def set_trouble(self, path: Path, trouble: Trouble | None) -> None:
         path.trouble = trouble
@@ -117,6 +119,10 @@ class Network:
     async def connect(self, host: str, port: int) -> "Socket":
         """Raises ConnectionRefusedError."""
         process = self.world.running
+        if (lookup_s := self.lookup_delays_s.get(process.host)) is not None:
+            if lookup_s == math.inf:
+                raise gaierror(EAI_AGAIN, "Temporary failure in name resolution")
+            await trio.sleep(lookup_s)
         there, back = self.link(process.host, host), self.link(host, process.host)
         await trio.sleep(there.latency_s() + back.latency_s())
         paths = [self.path(process.host, f"{host}:{port}", is_back=is_back) for is_back in (False, True)]
@@ -241,7 +247,7 @@ class Socket(_Endpoint):
             raise _error(errno.EPIPE)
         if data and self._link.random.random() < PARTIAL_SHARE:
             data = data[: self._link.random.randint(1, len(data))]
-        if self.path.trouble is Trouble.THIN:
+        if self.path.trouble in BYTES_PER_S:
             for start in range(0, len(data), SMALL_PACKET_BYTES):
                 self._transmit(bytes(data[start : start + SMALL_PACKET_BYTES]))
         elif data:
@@ -277,8 +283,10 @@ class Socket(_Endpoint):
     def _transmit(self, content: bytes | Flag) -> None:
         world, latency_s = self._network.world, self._link.latency_s()
         latency_s += SLOW_PATH_S * (self.path.trouble is Trouble.SLOW)
-        if self.path.trouble is Trouble.THIN and isinstance(content, bytes) and self._outgoing:
-            latency_s = self._outgoing[-1].arrives_at - world.now + len(content) / THIN_PATH_BYTES_PER_S
+        if self.path.trouble in BYTES_PER_S and isinstance(content, bytes) and self._outgoing:
+            latency_s = (
+                self._outgoing[-1].arrives_at - world.now + len(content) / BYTES_PER_S[self.path.trouble]
+            )
         self._outgoing.append(Segment(content, world.now + latency_s))
         if not self._is_sending:
             self._is_sending = True

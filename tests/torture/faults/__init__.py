@@ -1,1 +1,1 @@
-"""The kinds of fault, by what fails: `processes`, `network`, `disks`, `clocks`, `members`."""
+"""The kinds of fault, by what fails: `processes`, `network`, `disks`, `clocks`, `names`, `members`."""

@@ -1,22 +1,30 @@
 """Disks that are slow, hung, full, failing or lying, and machines that lose power."""
 
 import errno
+import math
 
 import trio
 
 from raftd.store.files.directory import DATA_FILE, JOURNAL_FILE, LOG_FILE
-from tests.support.programs import installed_packages
+from tests.service.table import Effect
 from tests.torture.faults.fault import ANY_NODES, ONE_NODE, Fault, Scene
 from tests.torture.faults.processes import die_in_sync, let_die
 from tests.torture.machine import stop
 
 SLOW_SYNC_US = (20_000, 600_000)
+VERY_SLOW_SYNC_S = 1.2
 LOW_SPACE_BYTES = 1 << 20
+FILLING_S = 2.0
 LIE_S = (0.5, 7.0)
 
 
 async def slow_disk(scene: Scene):
     with scene.control("sync_delay_us", scene.random.randint(*SLOW_SYNC_US)):
+        yield
+
+
+async def very_slow_disk(scene: Scene):
+    with scene.control("sync_delay_us", int(VERY_SLOW_SYNC_S * 1e6)):
         yield
 
 
@@ -30,12 +38,30 @@ async def nearly_full_disk(scene: Scene):
         yield
 
 
+async def exhausted_disk(scene: Scene):
+    """Another program fills the disk, until only the journal's own blocks can be written. A member exits when
+    they are used up."""
+    for victim in scene.victims:
+        victim.may_end = True
+    with scene.control("free_bytes", LOW_SPACE_BYTES):
+        await trio.sleep(FILLING_S)
+    with scene.control("free_bytes", 1), scene.control("is_exhausted", 1):
+        yield
+    await trio.sleep(FILLING_S)  # it may be about to exit
+    for victim in scene.victims:
+        if not victim.runs:
+            await victim.until_ended()
+            victim.lose_power(scene.random)  # an earlier release fences itself
+            victim.start()
+        victim.may_end = False
+
+
 async def full_disk(scene: Scene):
     with scene.control("free_bytes", 1), scene.control("write_errno", errno.ENOSPC):
         await let_die(scene)
     yield
     for victim in scene.victims:
-        if victim.packages != installed_packages():  # an earlier release fences itself
+        if victim.packages != scene.cluster.packages:  # an earlier release fences itself
             victim.lose_power(scene.random)
     scene.restart()
 
@@ -82,7 +108,7 @@ async def old_image(scene: Scene):
     """The machine comes back with an earlier copy of its disk."""
     (victim,) = scene.victims
     await stop([victim])
-    image = victim.disk.cached()
+    image = victim.image()
     victim.start()
     await scene.cluster.until_whole()
     yield
@@ -94,7 +120,7 @@ async def old_image(scene: Scene):
 async def truncated_file(scene: Scene):
     (victim,) = scene.victims
     await _stop_to_lose_data(scene)
-    image, name = victim.disk.cached(), scene.random.choice([DATA_FILE, LOG_FILE, JOURNAL_FILE])
+    image, name = victim.image(), scene.random.choice([DATA_FILE, LOG_FILE, JOURNAL_FILE])
     victim.reboot_with(image | {name: image[name][: scene.random.randrange(len(image[name]) // 2)]})
     yield
     victim.start()
@@ -116,7 +142,12 @@ def _reboot(scene: Scene) -> None:
 
 
 FAULTS = (
-    *(Fault(act, ANY_NODES) for act in (slow_disk, hung_disk, nearly_full_disk, full_disk, failing_sync)),
+    Fault(slow_disk, ANY_NODES, effect=Effect.SLOW_DISK, sync_s=SLOW_SYNC_US[1] / 1e6),
+    Fault(very_slow_disk, ANY_NODES, effect=Effect.SLOW_DISK, sync_s=VERY_SLOW_SYNC_S),
+    Fault(hung_disk, ANY_NODES, effect=Effect.SLOW_DISK, sync_s=math.inf),
+    Fault(nearly_full_disk, ANY_NODES, effect=Effect.FULL_DISK),
+    Fault(exhausted_disk, ANY_NODES, effect=Effect.FULL_DISK, last_s=90),
+    *(Fault(act, ANY_NODES) for act in (full_disk, failing_sync)),
     *(Fault(act, ANY_NODES) for act in (power_loss, power_loss_after_hang, power_loss_in_recovery)),
-    *(Fault(act, ONE_NODE, alone=True) for act in (lying_disk, old_image, truncated_file)),
+    *(Fault(act, ONE_NODE, alone=True, recurs=True) for act in (lying_disk, old_image, truncated_file)),
 )

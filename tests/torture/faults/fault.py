@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from enum import Enum
 from random import Random
 
+from tests.service.table import Effect
 from tests.torture.cluster import Cluster
 from tests.torture.machine import Machine
 
@@ -64,12 +65,19 @@ class Scene:
 @dataclass(frozen=True, slots=True)
 class Fault:
     """`act` brings the fault about, yields while it lasts, and heals it. If it strikes a target in
-    `tolerated`, the cluster must take writes meanwhile. `alone` rules out a second fault beside it."""
+    `tolerated`, the cluster must take writes meanwhile. `alone` rules out a second fault beside it.
+
+    `effect`, `sync_s` and `recurs` place it in `tests.service.table`. A fault that wears something down must
+    `last_s` at least, when it strikes all."""
 
     act: Callable[[Scene], AsyncIterator[None]]
     targets: tuple[Target, ...]
     tolerated: tuple[Target, ...] = ONE_MACHINE
     alone: bool = False
+    effect: Effect = Effect.OUT
+    sync_s: float = 0.0
+    recurs: bool = False
+    last_s: float = 0.0
 
     @property
     def name(self) -> str:

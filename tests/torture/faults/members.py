@@ -5,7 +5,6 @@ from contextlib import suppress
 from clientctl.connection.link import MAINTENANCE
 from raftd.shared.errors import Status
 from raftd.shared.pb.rpc_pb2 import Member, MoveLeaderRequest
-from tests.support.programs import installed_packages
 from tests.torture.cluster import eventually
 from tests.torture.faults.fault import ONE_NODE, Fault, Scene, Target
 from tests.torture.faults.processes import die_in_sync, let_die
@@ -75,7 +74,7 @@ async def _add(scene: Scene) -> None:
 
     await eventually("the addition of a member", attempt)
     # Without its last member of an earlier release, the cluster has moved to formats which that one refuses.
-    victim.packages = installed_packages()
+    victim.packages = scene.cluster.packages
     victim.reboot_with({})
     victim.start()
 

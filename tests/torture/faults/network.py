@@ -5,6 +5,7 @@ from itertools import permutations, product
 
 import trio
 
+from tests.service.table import Effect
 from tests.torture.faults.fault import ANY_NODES, ONE_NODE, Fault, Scene, Target
 from tests.torture.links import HUB, Way
 from tests.torture.machine import Machine
@@ -31,13 +32,18 @@ def _all_but(scene: Scene, are_linked: Callable[[int, int], bool]) -> list[Way]:
     return [(source, target) for (one, source), (other, target) in pairs if not are_linked(one, other)]
 
 
-def _cut(ways: Callable[[Scene], Iterable[Way]], targets: tuple[Target, ...], tolerated=ANY_NODES) -> Fault:
+def _cut(
+    ways: Callable[[Scene], Iterable[Way]],
+    targets: tuple[Target, ...],
+    tolerated=ANY_NODES,
+    effect=Effect.OUT,
+) -> Fault:
     async def act(scene: Scene):
         async with scene.cluster.links.dropping(ways(scene)):
             yield
 
     act.__name__ = ways.__name__
-    return Fault(act, targets, tolerated)
+    return Fault(act, targets, tolerated, effect=effect)
 
 
 def unplugged(scene: Scene):
@@ -127,6 +133,13 @@ async def narrow_link(scene: Scene):
         yield
 
 
+async def slow_path(scene: Scene):
+    """What the others send to its peer port has 1 Mbit/s, except for small packets, such as heartbeats."""
+    (victim,) = scene.victims
+    async with scene.cluster.links.throttling(victim.name, SMALL_PACKET_BYTES):
+        yield
+
+
 async def resets(scene: Scene):
     for _ in range(RESETS):
         for name in [HUB] if scene.victims == scene.cluster.proxies else _names(scene.victims):
@@ -136,13 +149,18 @@ async def resets(scene: Scene):
 
 
 FAULTS = (
-    _cut(unplugged, ANY_NODES, ONE_NODE),
+    _cut(unplugged, ANY_NODES, ONE_NODE, Effect.SILENT),
     *(_cut(ways, (*ONE_NODE, Target.MAJORITY)) for ways in (partition, mute, deaf)),
     _cut(one_link_cut, ONE_NODE),
-    *(_cut(ways, ANY_NODES, tolerated=()) for ways in (clients_cut, answers_lost)),
+    *(_cut(ways, ANY_NODES, (), Effect.SILENT) for ways in (clients_cut, answers_lost)),
     *(_cut(ways, SHAPE) for ways in (bridge, chain, ring, star)),
-    Fault(flapping, ONE_NODE),
-    *(Fault(act, ANY_NODES, tolerated=()) for act in (loss, large_packets_lost, delay, reordering)),
-    Fault(narrow_link, ONE_NODE, tolerated=()),
-    Fault(resets, (*ANY_NODES, Target.PROXIES)),
+    Fault(flapping, ONE_NODE, recurs=True),
+    Fault(large_packets_lost, ANY_NODES, (), effect=Effect.SILENT),
+    *(
+        Fault(act, ANY_NODES, (), effect=Effect.SLOW_NETWORK, recurs=True)
+        for act in (loss, delay, reordering)
+    ),
+    Fault(narrow_link, ONE_NODE, (), effect=Effect.SLOW_NETWORK, recurs=True),
+    Fault(slow_path, ONE_NODE),
+    Fault(resets, (*ANY_NODES, Target.PROXIES), recurs=True),
 )

@@ -5,6 +5,7 @@ import signal
 import trio
 
 from bench.clusters import process
+from tests.service.table import Effect
 from tests.torture.cluster import patience
 from tests.torture.faults.fault import ANY_MACHINES, ANY_NODES, ONE_NODE, Fault, Scene
 from tests.torture.machine import stop
@@ -102,6 +103,6 @@ FAULTS = (
     Fault(kill_in_sync, ANY_NODES),
     Fault(kill_in_recovery, ANY_NODES),
     Fault(long_absence, ONE_NODE, alone=True),
-    Fault(freeze, ANY_MACHINES),
-    Fault(stutter, ANY_MACHINES),
+    Fault(freeze, ANY_MACHINES, effect=Effect.SILENT),
+    Fault(stutter, ANY_MACHINES, effect=Effect.SILENT, recurs=True),
 )

@@ -1,0 +1,144 @@
+"""What is served when. `cell` has the rules, which follow from docs/reference/guarantees.md.
+
+A new fault names its `Effect`, and a new call what it `Need`s. Times are for the default election timeout.
+"""
+
+import math
+from enum import Enum, Flag, auto
+from typing import NamedTuple
+
+PROMPT_S = 1.5
+"""What any call may take at full load, on cores that all servers and clients share."""
+FAILOVER_S = 4.0
+"""To notice a member that fails, to elect another, and to retry there."""
+SILENCE_S = 9.0
+"""The library pings a quiet connection at most every 6 s, and waits 2 s for the answer."""
+RESTART_S = 20.0
+"""To start all members and replay their logs, or for TCP to end its backoff."""
+SYNCS_PER_WRITE = 4
+"""A write may wait behind a commit of the log, which takes two syncs, and behind another write."""
+
+NO_SPACE, UNAVAILABLE = "no space", "unavailable"
+"""The refusals that a cell can name. A timeout is none."""
+
+
+class Need(Flag):
+    SERVER = 0
+    LEADER = auto()
+    COMMIT = auto()
+    SPACE = auto()
+    WRITE = LEADER | COMMIT | SPACE
+
+
+CALLS = {
+    "put": Need.WRITE,
+    "get": Need.LEADER,
+    "list": Need.LEADER,
+    "serializable get": Need.SERVER,
+    "transaction": Need.WRITE,
+    "short keepalive": Need.LEADER,
+    "long keepalive": Need.LEADER | Need.COMMIT,
+    "expiry": Need.WRITE,
+    "lock": Need.LEADER,
+    "watch": Need.LEADER,
+    "readyz": Need.LEADER,
+}
+NODE, PROXY, LIBRARY = ROUTES = "node", "proxy", "library"
+
+
+class Effect(Enum):
+    """What a fault does to the members that it strikes."""
+
+    OUT = auto()
+    """They are of no use to the cluster, but their machines still answer or refuse clients."""
+    SILENT = auto()
+    """Their clients may hear nothing at all."""
+    SLOW_NETWORK = auto()
+    SLOW_DISK = auto()
+    FULL_DISK = auto()
+
+
+class Situation(NamedTuple):
+    """A row. `struck` has the names of the members. `sync_s` is the longest sync of a slow disk. A fault that
+    `recurs` strikes more than once, and may cost a failover each time."""
+
+    effect: Effect
+    struck: frozenset[str]
+    strikes_leader: bool
+    spares_majority: bool
+    sync_s: float = 0.0
+    recurs: bool = False
+    is_over: bool = False
+
+
+class Column(NamedTuple):
+    """A client of the route `NODE` stays with the node `at`, whatever happens to it."""
+
+    call: str
+    route: str
+    at: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.call} at {self.at or 'the ' + self.route}"
+
+
+class Cell(NamedTuple):
+    """A call is served, or gets one of the `refusals`, within `bound_s`. Once the situation has lasted that
+    long, it is within `settled_s`."""
+
+    bound_s: float
+    settled_s: float = PROMPT_S
+    refusals: frozenset[str] = frozenset()
+
+
+NO_PROMISE = Cell(math.inf, math.inf)
+
+
+def cell(situation: Situation, column: Column) -> Cell:
+    during = _with_majority(situation, column) if situation.spares_majority else _at_all(situation, column)
+    if situation.recurs:
+        during = during._replace(settled_s=during.bound_s)
+    if not situation.is_over:
+        return during
+    if during == NO_PROMISE:
+        return NO_PROMISE if column.call == "lock" else Cell(RESTART_S, FAILOVER_S, frozenset())
+    if column.at in situation.struck and situation.spares_majority:
+        return Cell(RESTART_S, FAILOVER_S)
+    # A member that catches up costs the others' clients nothing.
+    return during._replace(bound_s=during.settled_s)
+
+
+def _with_majority(situation: Situation, column: Column) -> Cell:
+    """Clients get at least the service that they would get if the struck member were dead."""
+    is_silent = situation.effect in (Effect.SILENT, Effect.SLOW_NETWORK)
+    if situation.effect is Effect.SLOW_NETWORK and situation.strikes_leader:
+        return NO_PROMISE  # a slow link causes no election
+    if column.at in situation.struck:
+        if is_silent or column.call == "lock":
+            return NO_PROMISE
+        return Cell(FAILOVER_S, FAILOVER_S, frozenset({UNAVAILABLE}))
+    return Cell(SILENCE_S if is_silent and column.route == LIBRARY else FAILOVER_S)
+
+
+def _at_all(situation: Situation, column: Column) -> Cell:
+    """Trouble that all members share holds up only the calls that need what is lacking."""
+    need = CALLS[column.call]
+    if situation.effect is Effect.FULL_DISK:
+        return Cell(FAILOVER_S, PROMPT_S, frozenset({NO_SPACE} if Need.SPACE in need else ()))
+    if situation.effect is Effect.SLOW_DISK:
+        bound_s = PROMPT_S + (SYNCS_PER_WRITE * situation.sync_s if Need.COMMIT in need else 0)
+        return Cell(bound_s, bound_s)
+    return NO_PROMISE
+
+
+def columns(nodes: list[str]) -> list[Column]:
+    routes = [*((NODE, node) for node in nodes), (PROXY, ""), (LIBRARY, "")]
+    return [
+        Column(call, *route) for route in routes for call in CALLS if (call, route[0]) != ("readyz", LIBRARY)
+    ]
+
+
+def time_to_judge_s(situation: Situation, nodes: list[str]) -> float:
+    """Return how long a situation must last for each of its cells to be able to fail."""
+    bounds_s = [cell(situation, column).bound_s for column in columns(nodes)]
+    return max(filter(math.isfinite, bounds_s), default=0.0) + PROMPT_S + 0.5

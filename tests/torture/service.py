@@ -1,0 +1,90 @@
+"""Brings about the rows of `tests.service.table` on a real cluster, one after the other."""
+
+import ssl
+from collections.abc import Sequence
+from contextlib import asynccontextmanager
+from functools import partial
+from random import Random
+
+import h11
+import trio
+
+from clientctl.connection.link import dialling
+from raftd.duties.lease_countdown import RENEWAL_WINDOW_MS
+from tests.service.clients import PAUSE_S, TIMEOUT_S, SteadyClients
+from tests.service.table import SYNCS_PER_WRITE, Situation, time_to_judge_s
+from tests.service.waits import judge
+from tests.support.http import get
+from tests.torture.cluster import Cluster, patience
+from tests.torture.faults.fault import Fault, Scene, Target
+from tests.torture.nemesis import named
+from tests.torture.report import Span
+from tests.torture.saturation import saturate
+
+NODE_FLAGS = ("--auto-compaction-retention", "20s")
+TARGETS = (Target.FOLLOWER, Target.LEADER, Target.ALL)
+WINDOW_S = RENEWAL_WINDOW_MS / 1000
+CATCH_UP_S = 2.0
+"""The time after a fault is watched for this long at least, and until all clients are served."""
+DAY_S = 86_400
+
+
+async def check_service(cluster: Cluster, faults: Sequence[str], seed: int, load_program: str) -> None:
+    nodes, tls = {node.name: node.address for node in cluster.nodes}, cluster.tls
+    context = ssl.create_default_context(cafile=tls.cacert)
+    context.load_cert_chain(tls.cert, tls.key)
+    clients = SteadyClients(
+        *(nodes, list(nodes), cluster.proxies[0].address, dialling(tls)),
+        *(partial(_is_ready, context), cluster.report.now, int(WINDOW_S / PAUSE_S) + 1),
+    )
+    async with trio.open_nursery() as nursery:
+        await nursery.start(clients.run)
+        await trio.sleep(WINDOW_S - CATCH_UP_S)  # from now on, renewing the long leases takes checkpoints
+        if load_program:
+            nursery.start_soon(saturate, cluster, load_program, DAY_S)
+        await trio.sleep(CATCH_UP_S)
+        for fault, target in (row for name in faults for row in named(name)):
+            if target in TARGETS:
+                await _check_row(cluster, clients, fault, target, Random(f"{seed} {fault.name}"))
+        nursery.cancel_scope.cancel()
+
+
+async def _is_ready(context: ssl.SSLContext, address: str) -> bool:
+    try:
+        return (await get(address, "/readyz", tls=context)).status == 200
+    except h11.RemoteProtocolError:
+        return False
+
+
+async def _check_row(
+    cluster: Cluster, clients: SteadyClients, fault: Fault, target: Target, random: Random
+) -> None:
+    report, victims, row = cluster.report, target.choose(cluster, random), f"{fault.name}:{target.value}"
+    names, is_spared = [it.name for it in victims], target is not Target.ALL or target in fault.tolerated
+    during = Situation(
+        fault.effect, frozenset(names), cluster.leader in victims, is_spared, fault.sync_s, fault.recurs
+    )
+    hold_s = max(time_to_judge_s(during, [it.name for it in cluster.nodes]), 0 if is_spared else fault.last_s)
+    clients.timeout_s = TIMEOUT_S + (0 if is_spared else SYNCS_PER_WRITE * fault.sync_s)
+    report.say(f"{row} strikes {' '.join(names)}")
+    start = report.now()
+    async with asynccontextmanager(fault.act)(Scene(cluster, victims, random)):
+        await trio.sleep(max(CATCH_UP_S, start + hold_s - report.now()))
+    healed_at = report.now()
+    report.say(f"{row} is healed")
+    report.faults.append(Span(row, names, start, healed_at))
+    waits = judge(row, during, start, healed_at, clients.attempts)
+    try:
+        await trio.sleep(CATCH_UP_S)
+        with patience("all steady clients to be served"):
+            while not clients.are_all_served_since(healed_at):
+                await trio.sleep(PAUSE_S)
+        await cluster.until_whole()
+    finally:
+        waits += judge(
+            f"after {row}", during._replace(is_over=True), healed_at, report.now(), clients.attempts
+        )
+        report.waits += waits
+        for problem in filter(None, (wait.problem for wait in waits)):
+            report.say(problem)
+            report.problems.append(problem)
