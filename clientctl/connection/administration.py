@@ -21,7 +21,7 @@ from clientctl.connection import link as links
 from clientctl.connection.fork_detection import first_table
 from clientctl.connection.leader_check import find_leader, leader_known_at, needs_leader, with_leader_check
 from clientctl.connection.unary import call_on, was_turned_away
-from clientctl.errors import KeyValueError, error_of_unary_write, names_no_leader, not_done
+from clientctl.errors import KeyValueError, error_of_unary_write, names_no_leader, never_sent, not_done
 from clientctl.requests import Consistency
 from clientctl.tls import Tls, check_transport, networks_of
 from raftd.shared import errors
@@ -51,6 +51,7 @@ from raftd.shared.pb.rpc_pb2 import (
     StatusResponse,
 )
 from raftd.shared.pb.table_pb2 import CountersReply, CountersRequest, TableUpdate, WatchTableRequest
+from raftd.shared.transport.options import CONNECT_S
 from raftd.shared.transport.stream import StreamEnded
 
 if TYPE_CHECKING:
@@ -440,12 +441,21 @@ class Administration:
         self, endpoint: str, method: MethodDescriptor, request: Any, timeout: Duration | None
     ) -> Any:
         """Make a unary call that changes no data, on a new connection to `endpoint`."""
-        timeout_s = timeout_of(timeout, self._timeout)
-        try:
-            async with self._dial(parse_endpoint(endpoint)) as link:
-                return await _checked_call(method, request, link, timeout_s)
-        except Status as status:
-            raise not_done(status.code, status.text) from None
+        deadline = trio.current_time() + timeout_of(timeout, self._timeout)
+        dialling_ends_at = min(deadline, trio.current_time() + self._dial_timeout)
+        silence: Status | None = None
+        while True:
+            began = trio.current_time()
+            try:
+                async with self._dial(parse_endpoint(endpoint)) as link:
+                    return await _checked_call(method, request, link, deadline - began)
+            except Status as status:
+                # Connecting gives up on a silent server early, for callers that have others to turn to.
+                if never_sent(status) and began + CONNECT_S <= trio.current_time() < dialling_ends_at:
+                    silence = status
+                    continue
+                cause = silence if silence and status.code == errors.DEADLINE_EXCEEDED else status
+                raise not_done(cause.code, cause.text) from None
 
 
 async def _checked_call(

@@ -11,7 +11,7 @@ from clientctl.connection.shared_link import SharedLink
 from raftd.shared.metadata import RELAY_COMMANDS
 from raftd.shared.pb.session_pb2 import NotLeader
 from raftd.shared.session.pipeline import Pipeline
-from raftd.shared.transport.client.path_probe import PATIENT_PROBE_S, probe_path
+from raftd.shared.transport.client.path_probe import PROBE_S, probe_path
 
 FAILURE_COUNTS_S: Final = 5.0
 """For this long after a connection has failed, a redirect to its address is not followed."""
@@ -69,7 +69,7 @@ class Detour:
             if redirect is None or served == self._pipeline.replies_served:
                 continue
             is_there = self._link.address == address
-            if is_there or not await probe_path(self._link.dial(address), PATIENT_PROBE_S):
+            if is_there or not await probe_path(self._link.dial(address), PROBE_S):
                 await self._end(redirect, moves=not is_there)
 
     async def _end(self, redirect: NotLeader, *, moves: bool) -> None:

@@ -23,7 +23,6 @@ from raftd.shared.pb.session_pb2 import NotLeader
 from raftd.shared.pb.table_pb2 import WatchTableRequest
 from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.transport.client.connection import NO_ANSWER_TEXT
-from raftd.shared.transport.client.path_probe import probe_path
 from raftd.shared.transport.stream import StreamEnded
 
 _Value = TypeVar("_Value")
@@ -68,11 +67,12 @@ class LeaderCheck:
 
     async def _check(self) -> None:
         leader = link = None
+        moved_bytes = self._pipeline.moved_bytes()
         with trio.move_on_after(LEADER_CHECK_S) as asking:
             link = await self._link.get()
             leader = await leader_known_at(link)
         if link is not None and asking.cancelled_caught:
-            await self._leave_if_path_is_broken(link)
+            await self._leave_if_silent(link, moved_bytes)
         if leader is None or link is None:
             return
         self._link.reached()
@@ -85,22 +85,13 @@ class LeaderCheck:
             # The answer counts until the next one is overdue.
             self._leaderless_until = -math.inf if better else trio.current_time() + 2 * LEADER_CHECK_S
 
-    async def _leave_if_path_is_broken(self, link: Link) -> None:
-        """Drop a silent connection if a probe of its server fails, while another server answers one promptly.
-        If this machine's own link is merely slow, it is slow to all of them."""
-        shared, received = self._link, self._pipeline.received_bytes
-        others = [address for address in shared.addresses if address != shared.address]
-        working: list[str] = []
-
-        async def probe(address: str, timeout_s: float) -> None:
-            if not await probe_path(shared.dial(address), timeout_s):
-                working.append(address)
-
-        async with trio.open_nursery() as probes:
-            for address in others:
-                probes.start_soon(probe, address, LEADER_CHECK_S)
-            is_broken = bool(others) and await probe_path(shared.dial(shared.address), LEADER_SEARCH_S)
-        if is_broken and working and received == self._pipeline.received_bytes:
+    async def _leave_if_silent(self, link: Link, moved_bytes: int) -> None:
+        """Drop a connection on which nothing moves, if another server answers promptly. If this machine's own
+        link is merely slow, it is slow to all of them."""
+        shared, better = self._link, None
+        with trio.move_on_after(LEADER_CHECK_S):
+            better = await find_leader(shared.dial, [it for it in shared.addresses if it != shared.address])
+        if better and moved_bytes == self._pipeline.moved_bytes():
             shared.failed(link, Status(errors.UNAVAILABLE, NO_ANSWER_TEXT))
 
 

@@ -6,6 +6,7 @@ import trio
 
 from clientctl.connection.detour import Detour
 from clientctl.connection.fork_detection import Seen, lineage_at
+from clientctl.connection.hedged_reads import HedgedReads
 from clientctl.connection.leader_check import LeaderCheck
 from clientctl.connection.link import Link
 from clientctl.connection.shared_link import SharedLink
@@ -29,6 +30,7 @@ class PipelineDriver:
         self.link = link
         self.leader_check = LeaderCheck(link, pipeline)
         self._detour = Detour(link, pipeline)
+        self._hedges = HedgedReads(link, pipeline, seen)
         self._address = ""
         """The address of `_current`."""
         self._pipeline = pipeline
@@ -52,11 +54,13 @@ class PipelineDriver:
         """Connect if necessary. Call this before adding an operation to the pipeline."""
         self._wanted.set()
         self.leader_check.wake()
+        self._hedges.wake()
 
     async def run(self) -> None:
         """Drive the pipeline until cancelled, or until a server has no sessions."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._detour.run)
+            nursery.start_soon(self._hedges.run)
             await keep_driving(self._pipeline, self)
             nursery.cancel_scope.cancel()
 

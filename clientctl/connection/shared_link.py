@@ -118,6 +118,13 @@ class SharedLink:
             self._hint = reply
             self._set(None)
 
+    def move_to(self, address: str) -> None:
+        """Drop the connection for one to a server that answers sooner."""
+        if self._link is not None and address != self.address:
+            self.served()
+            self._hint = NotLeader(client_urls=[address])
+            self._set(None)
+
     def served(self) -> None:
         """Record that a call was answered, which resets the backoff."""
         self._selector.on_served()

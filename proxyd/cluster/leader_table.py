@@ -20,10 +20,10 @@ import trio
 from proxyd.cluster.dial import address_of_url
 from proxyd.cluster.nearest import AUTO, nearest
 from proxyd.cluster.node_view import NodeView as NodeView
-from raftd.shared.limits import CAUGHT_UP_ENTRIES
+from raftd.shared.backlog import Backlog
 from raftd.shared.lineage import ANCESTORS_MAX, Lineage
 from raftd.shared.pb.table_pb2 import TableAlarms, TableMember, TableUpdate
-from raftd.shared.transport.client.path_probe import probe_timeout_s
+from raftd.shared.session.hedging import Hedging
 
 DEFAULT_ELECTION_TIMEOUT_MS: Final = 300
 """Used until a node has reported its own."""
@@ -77,6 +77,8 @@ class LeaderTable:
     write_network_s: float = 0.0
     """The network's share of the time for a linearizable read, and for a write."""
     reads_by_member: Counter[int] = field(default_factory=Counter)
+    hedging: Hedging = field(default_factory=Hedging)
+    """All users' reads share it."""
     changed: trio.Event = field(default_factory=trio.Event)
     """Set, and replaced, when `wait_change` returns."""
     endpoints: Sequence[str] = ()
@@ -92,6 +94,7 @@ class LeaderTable:
     """When a leader of this cluster last reported."""
     _members_at: tuple[int, int] = (0, 0)
     _leader_term: int = 0
+    _applied: Backlog = field(default_factory=Backlog)
     _conditions: dict[trio.CancelScope, Callable[[], bool]] = field(default_factory=dict)
 
     # Updates, from the watch streams.
@@ -139,12 +142,15 @@ class LeaderTable:
         if update.leader == update.member_id:
             view.led_term, self._led_at = update.term, now
         view.commit_index, view.applied_index = update.commit_index, update.applied_index
+        self._applied.reach(view.applied_index, now)
+        is_ahead = view.applied_index >= self.applied_index  # those that have applied more may be gone
+        view.lag_s = 0.0 if is_ahead else self._applied.age_s(view.applied_index, now)
         view.revision = max(view.revision, update.revision)
         self.on_compacted(update.compacted_revision)
         self.election_timeout_ms = update.election_timeout_ms or self.election_timeout_ms
         notable |= self._update_members(update)
         usable = self.is_usable(view, now)
-        notable |= usable and not view.was_usable
+        notable |= usable != view.was_usable
         view.was_usable = usable
         self._recompute(notable)
 
@@ -275,7 +281,7 @@ class LeaderTable:
             return "silent"
         if view.is_path_broken:
             return "unresponsive"
-        if self.entries_behind(view) >= CAUGHT_UP_ENTRIES:
+        if view.lag_s > self.election_timeout_s:
             return "behind"
         return HEALTHY if self.leader is not None and view.leader == self.leader.member_id else LEADERLESS
 
@@ -335,9 +341,6 @@ class LeaderTable:
                 if view.was_usable and view.leader == self.leader.member_id != view.member_id:
                     return view.address
         return self.leader_address()
-
-    def probe_timeout_s(self, address: str) -> float:
-        return probe_timeout_s(self._views[address].round_trip_s or 0.0)
 
     def address_of(self, member_id: int) -> str | None:
         """Return a node's address, even if its watch is currently down."""

@@ -21,12 +21,12 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S, INTERVAL_S, LEADERLESS_TIMEOUTS
 from raftd.shared.metadata import PROXY_METADATA
-from raftd.shared.pb.table_pb2 import BrokenPath, TableUpdate, WatchTableRequest
+from raftd.shared.pb.table_pb2 import BrokenPath, CountersRequest, TableUpdate, WatchTableRequest
 from raftd.shared.tasks.awake_clock import Timeout
 from raftd.shared.tasks.containment import start_supervised
 from raftd.shared.tls.handshake_errors import is_refusal
 from raftd.shared.transport.client.connection import NO_ANSWER_TEXT
-from raftd.shared.transport.client.path_probe import broken_paths, probe_path
+from raftd.shared.transport.client.path_probe import COUNTERS, PROBE_BYTES, broken_paths, probe_path
 from raftd.shared.transport.client.round_trips import measure_round_trips
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
@@ -212,16 +212,16 @@ class LeaderWatch:
                 start_supervised(nursery, measure, partial(self._check_path, link))
 
     async def _check_path(self, link: NodeLink) -> None:
-        """Avoid a node whose link has stalled although its small updates arrive, until a probe gets through.
-        A new connection proves nothing, because it works until its first large message."""
+        """Avoid a node whose link has stalled although its small updates arrive, until it has carried a
+        large message again. That it has reconnected proves nothing, because a wrong MTU allows for that."""
         address = link.address
         while True:
             await link.wait_until_broken()
             self._table.on_path_checked(address, is_broken=True)
-            is_logged = False
-            while await probe_path(self._dial(address), self._table.probe_timeout_s(address)):
-                await trio.sleep(INTERVAL_S)
-                if not is_logged:
+            is_logged, broken_at = False, trio.current_time()
+            while not await _carries_large_messages(link):
+                await trio.sleep(redial_pause_s())
+                if not is_logged and trio.current_time() > broken_at + INTERVAL_S:
                     self._log.warning("node avoided: calls do not get through", address=address)
                     is_logged = True
             self._table.on_path_checked(address, is_broken=False)
@@ -269,6 +269,17 @@ class LeaderWatch:
             if view.address == address:
                 return self._table.name_of(view.member_id)
         return ""
+
+
+async def _carries_large_messages(link: NodeLink) -> bool:
+    """A refusal counts as an answer. The connection's pings bound the wait."""
+    try:
+        await link.unary(
+            COUNTERS, CountersRequest(padding=bytes(PROBE_BYTES)).SerializeToString(), math.inf, None
+        )
+    except Status as failed:
+        return failed.code != errors.UNAVAILABLE
+    return True
 
 
 async def _receive(updates: MessageStream, timeout_s: float = math.inf) -> list[TableUpdate]:

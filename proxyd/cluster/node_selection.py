@@ -56,7 +56,7 @@ class NodeSelector:
     def in_turn(self, preferred: int = 0) -> list[NodeView]:
         """Return the nodes in the order in which to try them: first the member `preferred` if it is healthy
         and no further away than the best, otherwise one of the best in round robin. If that one is
-        overloaded, a more distant follower may come first."""
+        overloaded, a more distant follower may come first. Those that have been overtaken come last."""
         ranks = self.ranks()
         if not (best := _best(ranks)):
             return []
@@ -70,7 +70,10 @@ class NodeSelector:
             first = best[self._turn % len(best)]
         if first.reads_in_flight and ranks[first] is Rank.NEAREST:
             first = _spill_over(first, ranks)
-        return [first] + [view for view in ranks if view is not first]
+        order, now = [first] + [view for view in ranks if view is not first], trio.current_time()
+        if any(view.avoided_until > now for view in order):
+            order.sort(key=lambda view: view.avoided_until > now or ranks[view] >= Rank.CUT_OFF)
+        return order
 
     def _is_connected(self, view: NodeView) -> bool:
         link = self._links.get(view.address)

@@ -28,6 +28,10 @@ class NodeView:
     silent: bool = False
     is_path_broken: bool = False
     """True if its updates arrive, but calls do not get through."""
+    lag_s: float = 0.0
+    """At its last update: for how long another node had already applied its next entry."""
+    avoided_until: float = -math.inf
+    """It gets reads only as a last resort until then, because another node has overtaken it."""
     was_usable: bool = False
     round_trip_s: float | None = None
     """From this proxy; None until it has been measured."""

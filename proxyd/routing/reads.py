@@ -3,7 +3,8 @@
 Linearizable reads are spread over the nearest healthy followers, to leave the leader's time for writes;
 ReadIndex makes them safe on any node (thesis §6.4). The serializable reads of a client connection stick to
 one node, and carry the highest revision that the connection has seen, so that they never go back in time. If
-a node fails, falls silent or answers UNAVAILABLE, the read is retried elsewhere until its deadline.
+a node fails, falls silent or answers UNAVAILABLE, the read is retried elsewhere until its deadline. An
+overdue read goes to another node as well (`raftd.shared.session.hedging`).
 
 There is no task per read: `Reads.start` takes callbacks, and `Reads.run` retries the reads that wait for a
 node.
@@ -31,7 +32,7 @@ from raftd.shared import errors
 from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import beginning
-from raftd.shared.limits import REQUEST_BYTES_MAX
+from raftd.shared.limits import INTERVAL_S, REQUEST_BYTES_MAX
 from raftd.shared.session.messages import ReadResult
 from raftd.shared.session.reads import FinishReads, WaitingRead
 from raftd.shared.tasks.containment import supervise
@@ -42,6 +43,8 @@ SERIALIZABLE_TAG: Final = b"\x38"
 parsed."""
 WAITING_READS_MAX: Final = OPERATIONS // 4
 """The reads that may wait for a node; further ones are refused."""
+AVOIDED_S: Final = INTERVAL_S
+"""A node that has been overtaken gets no reads for this long."""
 
 
 @dataclass(slots=True, eq=False)
@@ -99,9 +102,20 @@ class _Batch:
     """The average size of their results, if those were dropped once."""
 
 
+@dataclass(slots=True, eq=False)
+class _Flight:
+    """A batch that has been sent. The first result of each read counts."""
+
+    batch: _Batch
+    unanswered: set[int]
+    """The ids of its reads that have no result yet."""
+    sent_at: dict[NodeView, float]
+    """The nodes that have it, in the order in which they got it."""
+
+
 class Reads:
-    """Invariant: until it has a result, a read is in `_waiting`, held by its reader, or in flight on exactly
-    one link."""
+    """Invariant: until it has a result, a read is in `_waiting`, held by its reader, or unanswered in exactly
+    one of `_flights`."""
 
     def __init__(
         self,
@@ -115,6 +129,8 @@ class Reads:
         self._waiting: dict[Reader, list[_Batch]] = {}
         self._waiting_reads = 0
         self._arrived = trio.Event()
+        self._flights: dict[_Flight, None] = {}
+        self._idle = trio.lowlevel.ParkingLot()
         self._selector = NodeSelector(table, links)
         self._large_ranges = large_ranges
         self._counters = counters
@@ -163,6 +179,7 @@ class Reads:
     async def run(self) -> None:
         """Retry the waiting reads after each pause or change of the leader table, until cancelled."""
         async with trio.open_nursery() as self._tasks:
+            self._tasks.start_soon(supervise, self._hedge_overdue)
             await supervise(self._retry_waiting)
 
     async def _retry_waiting(self) -> None:
@@ -214,19 +231,58 @@ class Reads:
         self._arrived.set()
 
     def _send(self, batch: _Batch, view: NodeView) -> bool:
-        reads = batch.reads
-        if batch.serializable:
-            batch.reader.stick_to(view.member_id, reads)
-        view.reads_in_flight[batch] = trio.current_time()
-        is_sent = self._links[view.address].offer_reads(reads, partial(self._on_answered, batch, view))
-        if is_sent:
-            batch.reader.expected_bytes += batch.answer_bytes * len(reads)
-        else:
-            del view.reads_in_flight[batch]
-        return is_sent
+        flight = _Flight(batch, {read.id for read in batch.reads}, {})
+        if not self._offer(flight, batch.reads, view):
+            return False
+        batch.reader.expected_bytes += batch.answer_bytes * len(batch.reads)
+        self._flights[flight] = None
+        if self._idle:
+            self._idle.unpark()
+        return True
 
-    def _on_answered(self, batch: _Batch, view: NodeView, results: Sequence[ReadResult]) -> None:
-        view.reads_in_flight.pop(batch, None)
+    def _offer(self, flight: _Flight, reads: Sequence[WaitingRead], view: NodeView) -> bool:
+        if flight.batch.serializable:
+            flight.batch.reader.stick_to(view.member_id, reads)
+        if not self._links[view.address].offer_reads(reads, partial(self._on_answered, flight, view)):
+            return False
+        view.reads_in_flight[flight] = flight.sent_at[view] = trio.current_time()
+        return True
+
+    async def _hedge_overdue(self) -> None:
+        while True:
+            if not self._flights:
+                await self._idle.park()
+            await trio.sleep(self._table.hedging.overdue_after_s / 2)
+            await trio.lowlevel.checkpoint()  # this process may have been descheduled: first read the answers
+            now = trio.current_time()
+            for flight in list(self._flights):
+                if now - max(flight.sent_at.values()) >= self._table.hedging.overdue_after_s:
+                    self._hedge(flight, now)
+
+    def _hedge(self, flight: _Flight, now: float) -> None:
+        """Send a flight's unanswered reads to one more node. Leaving nodes that are known to be slow is no
+        gamble, and costs none of the budget."""
+        tried = flight.batch.failed_at | {view.member_id for view in flight.sent_at}
+        view = next_node(self._selector.in_turn(), tried)
+        if view is None or flight.batch.reader.has_left or self._is_slow(view, now):
+            return
+        if all(self._is_slow(it, now) for it in flight.sent_at) or self._table.hedging.try_spend(now):
+            self._offer(flight, [read for read in flight.batch.reads if read.id in flight.unanswered], view)
+
+    def _is_slow(self, view: NodeView, now: float) -> bool:
+        return view.avoided_until > now or not self._table.is_usable(view, now)
+
+    def _on_answered(self, flight: _Flight, view: NodeView, results: Sequence[ReadResult]) -> None:
+        batch = flight.batch
+        view.reads_in_flight.pop(flight, None)
+        if len(flight.sent_at) > 1:
+            results = self._first_results(flight, view, results)
+            if not results:
+                return
+        flight.unanswered.difference_update([result.id for result in results])
+        if not flight.unanswered and flight in self._flights:
+            del self._flights[flight]
+            self._table.hedging.on_answered(trio.current_time() - flight.sent_at[view])
         batch.reader.expected_bytes -= batch.answer_bytes * len(results)
         if batch.reader.has_left:
             return
@@ -234,6 +290,23 @@ class Reads:
             self._deliver(batch, view.member_id, results)
         except Exception as error:
             batch.reader.fail(error)
+
+    def _first_results(
+        self, flight: _Flight, view: NodeView, results: Sequence[ReadResult]
+    ) -> list[ReadResult]:
+        """Return the results of a hedged flight that count, and avoid the nodes that they have overtaken. The
+        errors of a hedge do not count: the first node still answers, or fails."""
+        earlier = list(itertools.takewhile(lambda it: it is not view, flight.sent_at))
+        first = [
+            result
+            for result in results
+            if result.id in flight.unanswered
+            and (not earlier or result.code == errors.OK or errors.FETCH_SEPARATELY.matches(result))
+        ]
+        if first:
+            for overtaken in earlier:
+                overtaken.avoided_until = trio.current_time() + AVOIDED_S
+        return first
 
     def _deliver(self, batch: _Batch, member_id: int, results: Sequence[ReadResult]) -> None:
         """Pass a node's results on to their reader, except those that are retried.

@@ -25,7 +25,7 @@ from raftd.shared.metadata import PROXY_METADATA
 from raftd.shared.pb.table_pb2 import DESCRIPTOR, ReportReply, ReportRequest, TableUpdate, WatchTableRequest
 from raftd.shared.tls.daemon_certificates import DaemonCertificates
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.client.path_probe import PATIENT_PROBE_S
+from raftd.shared.transport.client.path_probe import PROBE_S
 
 _REPORT = DESCRIPTOR.services_by_name["LeaderTable"].methods_by_name["Report"]
 
@@ -63,7 +63,7 @@ class TableService(TableFrontend):
     async def report(self, request: ReportRequest, call: Call) -> ReportReply:
         """Report on this proxy and on the nodes that answer, for callers that cannot reach nodes."""
         reply = await super().report(request, call)
-        deadline = trio.current_time() + ATTEMPT_S + request.probes_paths * PATIENT_PROBE_S
+        deadline = trio.current_time() + ATTEMPT_S + request.probes_paths * PROBE_S
 
         async def ask(link: NodeLink, view: NodeView) -> None:
             try:

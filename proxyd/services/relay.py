@@ -6,7 +6,6 @@ open, proxyd keeps its pending commands and resends them to each new leader; the
 """
 
 from collections.abc import Sequence
-from functools import partial
 from typing import Final
 
 import trio
@@ -21,16 +20,13 @@ from proxyd.services.latency import Latencies, StreamSample
 from raftd.shared import errors
 from raftd.shared.budgets import OPERATIONS
 from raftd.shared.etcd.transactions import is_serializable
+from raftd.shared.frontend.relayed_commands import RelayedCommands
 from raftd.shared.frontend.session_stream import SessionFrontend
-from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.lineage import check_lineage
 from raftd.shared.pb import rpc_pb2, session_pb2
 from raftd.shared.session.commands import Results
-from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD
 from raftd.shared.session.messages import (
     Batch,
-    Command,
-    Kind,
     Outcome,
     Read,
     ReadResult,
@@ -43,9 +39,6 @@ from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import ServedStream, ends_its_call
 
-_NO_REGISTRATION: Final = errors.Error(
-    errors.INVALID_ARGUMENT, "session 0 is for commands that register a session, only"
-)
 IN_FLIGHT_PER_STREAM_MAX: Final = OPERATIONS // 8
 """With this many operations in flight, a session stream is not read."""
 
@@ -96,21 +89,16 @@ class Relay:
 
 
 class RelayedStream(SessionFrontend):
-    """One client's stream.
-
-    Invariants: `_sessions` maps each session with pending commands to their number, and `_commands` is the
-    sum; `_registrations` holds the pending registrations; `_reads` counts the pending reads.
-    """
+    """One client's stream. `_reads` counts its pending reads."""
 
     def __init__(self, relay: Relay, stream: ServedStream, number: int) -> None:
         super().__init__(stream)
         self._relay = relay
-        self._number = number
-        self._table, self._pipeline, self._router = relay.table, relay.pipeline, relay.reads
+        self._table, self._router = relay.table, relay.reads
         self._reader = Reader(ConnectionState(), self._on_read_results, stream.fail, self._has_capacity)
-        self._sessions: dict[int, int] = {}
-        self._commands = 0
-        self._registrations: set[int] = set()
+        self._relayed = RelayedCommands(
+            stream, relay.pipeline, self._on_results, self._deadline, number=number
+        )
         self._reads = 0
         self._read_sample = StreamSample(relay.read_durations)
         self._command_sample = StreamSample(relay.write_durations)
@@ -128,7 +116,8 @@ class RelayedStream(SessionFrontend):
                     await self._finish_pending()
                 nursery.cancel_scope.cancel()
         finally:
-            self._drop_all()
+            self._relayed.drop_all()
+            self._router.withdraw(self._reader)
             self._replies.drop()
             self._ended.set()
 
@@ -157,78 +146,15 @@ class RelayedStream(SessionFrontend):
         super()._on_reply_sent()
 
     def _in_flight(self) -> int:
-        return self._commands + len(self._registrations) + self._reads
-
-    def _recount(self, session: int) -> None:
-        """Recount a session's pending commands."""
-        waiting = self._pipeline.waiting_for(session, self._on_results)
-        self._commands += waiting - self._sessions.pop(session, 0)
-        if waiting:
-            self._sessions[session] = waiting
-
-    def _drop_all(self) -> None:
-        for session in self._sessions:
-            self._pipeline.withdraw_all(session, self._on_results)
-        for number in self._registrations:
-            self._pipeline.withdraw(0, number)
-        self._router.withdraw(self._reader)
+        return self._relayed.in_flight + self._reads
 
     # Requests.
 
     def _start_commands(self, batch: Batch) -> None:
-        if batch.session:
-            self._relay_commands(batch)
-        else:
-            self._take_registrations(batch.commands)
-
-    def _relay_commands(self, batch: Batch) -> None:
-        """Queue the commands of one batch, which are sent to the leader together."""
-        session, first_outstanding, numbers, kinds, requests, remaining_ms = self._without_large(batch)
-        size = sum(map(len, requests)) + COMMAND_BYTES_OVERHEAD * len(requests)
-        if not self._pipeline.has_capacity(size, len(requests)):
-            for number in numbers:
-                self._refuse(session, number, errors.TOO_MANY_REQUESTS)
-        elif requests:
-            deadlines = {ms: self._deadline(ms) for ms in set(remaining_ms)}
-            columns = numbers, kinds, requests, map(deadlines.__getitem__, remaining_ms)
-            waiting = list(zip(*columns, strict=True))
-            self._relay.relayed += len(waiting)
-            self._command_sample.on_arrived(session, numbers[-1], alone=not self._commands)
-            self._pipeline.take(session, first_outstanding, waiting, self._on_results, self._number)
-            self._recount(session)
-
-    def _without_large(self, batch: Batch) -> Batch:
-        """Refuse the commands that are too large for a shared stream, and return the rest."""
-        if max(map(len, batch.requests), default=0) <= REQUEST_BYTES_MAX:
-            return batch
-        fitting = []
-        for command in batch.commands:
-            if len(command.request) <= REQUEST_BYTES_MAX:
-                fitting.append(command)
-            else:
-                self._refuse(batch.session, command.sequence, errors.REQUEST_TOO_LARGE)
-        return Batch.of(batch.session, batch.first_outstanding, fitting)
-
-    def _take_registrations(self, commands: Sequence[Command]) -> None:
-        for correlation, kind, _, remaining_ms in commands:
-            if kind != Kind.REGISTER:
-                self._refuse(0, correlation, _NO_REGISTRATION)
-            elif not self._pipeline.has_capacity(COMMAND_BYTES_OVERHEAD):
-                self._refuse(0, correlation, errors.TOO_MANY_REQUESTS)
-            else:
-                self._register(correlation, self._deadline(remaining_ms))
-
-    def _register(self, correlation: int, deadline: float) -> None:
-        finish = partial(self._on_registered, correlation)
-        self._registrations.add(self._pipeline.register(deadline, finish))
-
-    @ends_its_call
-    def _on_registered(self, correlation: int, result: Result) -> None:
-        self._registrations.discard(result.sequence)
-        self._on_results([result._replace(sequence=correlation)])
-
-    def _refuse(self, session: int, number: int, error: errors.Error) -> None:
-        self._reply([Result(session, number, *error, outcome=Outcome.NOT_DONE)])
+        is_alone = not self._relayed.commands
+        if numbers := self._relayed.start(batch):
+            self._relay.relayed += len(numbers)
+            self._command_sample.on_arrived(batch.session, numbers[-1], alone=is_alone)
 
     def _start_reads(self, reads: Sequence[Read]) -> None:
         deadlines = {ms: self._deadline(ms) for ms in {read.remaining_ms for read in reads}}
@@ -256,10 +182,8 @@ class RelayedStream(SessionFrontend):
         self._replies.add_read_results(results)
         self._send()
 
-    @ends_its_call
     def _on_results(self, results: Results) -> None:
         session = results.session if isinstance(results, Written) else results[0].session
-        self._recount(session)
         if isinstance(results, Written) and not results.sequences:
             # The client has resumed its session on another stream.
             self._changed.set()

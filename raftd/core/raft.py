@@ -197,13 +197,6 @@ class Raft:
         time."""
         self._replica.is_quorum_slow = is_slow
 
-    def is_sync_slow(self) -> bool:
-        """True if the log's sync in progress has lasted an election timeout, or longer while the majority is
-        slow too."""
-        replica, config = self._replica, self._replica.config
-        timeouts = config.hung_sync_timeouts if replica.is_quorum_slow else 1
-        return replica.sync_age_ticks() >= timeouts * config.election_timeout_ticks
-
     def is_awaiting_own_disk(self) -> bool:
         """True if the completion of this node's own write could have an immediate effect."""
         return not isinstance(self._role, Leader) or self._role.is_awaiting_own_disk

@@ -4,7 +4,7 @@ all writes while it is unknown which members' data is correct (`raftd.duties.cor
 Each member monitors its own disk and reports to the leader periodically, and at once on a change. The reply
 lists all members with alarms, so that every node can show them and is prepared to become leader. Alarms are
 not in the log: they are local conditions, and applying an entry must not depend on them. Releases that lack
-this call have no alarms. The same call carries the members' health (`raftd.node.health`).
+this call have no alarms. For releases up to 129ee3a3, which send no vitals, it also carries the ailments.
 
 As in etcd, an operator may also raise NOSPACE for member 0. This *cluster-wide* alarm is held by the member
 that received the request.
@@ -59,7 +59,7 @@ class Alarms:
         self._store = store
         self._exchanging = trio.Lock()
         """One call at a time, or an older reply could overwrite a newer one."""
-        self._was_raised = self._was_dispensable = False
+        self._was_raised = False
         self._others: dict[int, float] = {}
         """Other members' NOSPACE alarms, with their expiry times."""
         self._others_reclaiming: dict[int, float] = {}
@@ -101,8 +101,6 @@ class Alarms:
             space = await trio.to_thread.run_sync(self._store.space)
             self._check_space(space)
             await self.exchange()
-            if self.own.is_disk_full and self._was_dispensable != self._is_dispensable():
-                continue  # the reply has changed whether the alarm is due
             with trio.move_on_after(self.own.check_after_s(space)):
                 await changed.wait()
 
@@ -160,8 +158,8 @@ class Alarms:
             self._others_corrupt = {member: until for member in reply.corrupt if member != own_id}
             self._others_on_reserve = {member: until for member in reply.on_reserve if member != own_id}
             self._others_cluster_wide = {}
-            self._node.health.note_leaders_view(reply.healthy, dict(reply.ailments))
-            self._node.health.note_slow_quorum(config.ALARM_TTL_S if reply.is_quorum_slow else 0.0)
+            if not self._links.knows_vitals(leader):
+                self._node.health.note_leaders_view(reply.healthy, dict(reply.ailments))
 
     def _own_alarms(self) -> peer_pb2.AlarmRequest:
         return peer_pb2.AlarmRequest(
@@ -191,7 +189,8 @@ class Alarms:
         elif not self._node.is_leader:
             return peer_pb2.AlarmReply(not_leader=True)
         else:
-            self._node.health.note_report(request.sender, request.ailment)
+            if not self._links.knows_vitals(request.sender):
+                self._node.health.note_report(request.sender, request.ailment)
             until = awake_time() + config.ALARM_TTL_S
             for alarms, is_raised in (
                 (self._others, request.is_raised),
@@ -212,7 +211,7 @@ class Alarms:
             on_reserve=self._on_reserve(),
             healthy=health.healthy_voters(),
             ailments=health.ailments(),
-            is_quorum_slow=health.is_quorum_slow,
+            is_quorum_slow=health.is_majority_slow,
         )
 
     async def judge(self, member: int, verdict: peer_pb2.Verdict.ValueType, deadline: float) -> None:
@@ -292,16 +291,12 @@ class Alarms:
         self.own.write_refused(space, trio.current_time())
         self._check_space(space)
 
-    def _is_dispensable(self) -> bool:
-        return self._node.health.is_dispensable(self._node.node_id)
-
     def _check_space(self, space: Space) -> None:
-        self._was_dispensable = self._is_dispensable()
         self.own.update(
             space,
             trio.current_time(),
             can_compact=self.can_compact(space),
-            is_dispensable=self._was_dispensable,
+            is_dispensable=self._node.health.is_dispensable(self._node.node_id),
         )
         self._node.health.note(Ailment.FULL_DISK, self.own.is_disk_full)
         self._publish()

@@ -78,7 +78,7 @@ class NodeMonitoring:
 
     async def _network_paths(self) -> str:
         """A member with a broken path may serve reads, and may have to stay, but its writes fail."""
-        is_broken = self._node and self._node.health.has(Ailment.BROKEN_PATH)
+        is_broken = self._node and self._node.health.is_stalled
         return f"the member {Ailment.BROKEN_PATH.value}" if is_broken else ""
 
     async def _joined(self) -> str:

@@ -13,7 +13,7 @@ from prometheus_client.core import GaugeMetricFamily
 
 from raftd.core.ready import Role
 from raftd.duties.alarms import Alarms
-from raftd.node.health import Ailment
+from raftd.node.health import Ailment, Work
 from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.node.slow_work import SlowWork
@@ -121,6 +121,9 @@ class NodeMetrics:
         node = self._node
         ailments = {it.name.lower(): float(node.health.has(it)) for it in Ailment}
         yield gauges("raftd_member_sick", "Whether this member has the ailment.", "ailment", ailments)
+        ages_s = {it.name.lower(): node.health.ages_s.get(it, 0.0) for it in Work}
+        about = "The age of this member's oldest unfinished work of each kind, in steps of 0.2 s."
+        yield gauges("raftd_oldest_work_seconds", about, "work", ages_s)
         about = "Whether this member is sick, and leaves its clients to the others."
         yield gauge("raftd_member_standing_aside", about, node.is_standing_aside)
 

@@ -1,21 +1,23 @@
 """The one place where a member says that it cannot do all of its job, and learns who else cannot.
 
 A member with an ailment is *sick*. It is *dispensable* while a majority of the voters is healthy without it,
-and then `raftd.duties.health_check` makes it *stand aside*: it hands over the leadership and turns its
+and then `raftd.duties.health` makes it *stand aside*: it hands over the leadership and turns its
 clients away, so that they treat it as dead. It keeps replicating and voting, and serves again once it
 has recovered or is needed.
 
-Ailments are not in the log. `raftd.duties.alarms` carries them to the leader, and the leader's view back.
+Ailments are not in the log. Vitals carry them to the leader, and the leader's view back.
 """
 
 import math
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
+from typing import Final
 
 from raftd import config
 from raftd.core.quorum import majority
 from raftd.core.raft import Raft
 from raftd.shared.limits import LEADERLESS_TIMEOUTS
+from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.tasks.awake_clock import awake_time
 
 
@@ -28,6 +30,21 @@ class Ailment(Enum):
     STUCK_FLUSH = "cannot flush its tables"
     BROKEN_PATH = "has a network path that passes heartbeats, but not its work"
     FAILING_DUTY = "has a background task that keeps failing"
+    LAGGING = "lags behind the others: it is catching up, or its network path or its processor is too slow"
+
+
+_CAUSES: Final = (Ailment.SLOW_DISK, Ailment.STUCK_FLUSH, Ailment.BROKEN_PATH, Ailment.LAGGING)
+"""Each explains overdue work. The other ailments are plain flags."""
+
+
+class Work(Enum):
+    """What a member may be waiting for."""
+
+    SYNC = "a sync of its log"
+    FLUSH = "the next step of a flush that somebody waits for"
+    ENTRIES = "entries that the leader has"
+    COMMIT = "to apply a commit that it has heard of"
+    FORWARDED = "a forwarded write to reach the leader"
 
 
 class Health:
@@ -35,6 +52,13 @@ class Health:
         """`on_change` is called when `ailment` has changed."""
         self.ailment = ""
         """The text of this member's gravest ailment; empty while it is healthy."""
+        self.ages_s: dict[Work, float] = {}
+        """The age of each kind of work that was unfinished at the last sample."""
+        self.forwarding: list[Pipeline] = []
+        """The pipelines with writes for the leader."""
+        self.is_stalled = False
+        """True if no work crosses the path to the leader or, on the leader, the paths to a majority."""
+        self.is_majority_slow = False
         self._raft = raft
         self._silent_ticks = LEADERLESS_TIMEOUTS * election_timeout_ticks
         self._on_change = on_change
@@ -44,7 +68,6 @@ class Health:
         self._healthy = list(raft.voters)
         self._healthy_until = -math.inf
         """The healthy voters as a leader last saw them, and until when that counts."""
-        self._slow_quorum_until = -math.inf
 
     def start(self) -> None:
         """Presume the others healthy until a leader has answered. Otherwise a member that keeps restarting on
@@ -60,6 +83,11 @@ class Health:
         self._raft.set_sick(bool(self._own))
         self._on_change()
 
+    def note_overdue(self, cause: Ailment | None) -> None:
+        """Record why this member's work is overdue; None if it is not."""
+        for ailment in _CAUSES:
+            self.note(ailment, ailment is cause)
+
     def has(self, ailment: Ailment) -> bool:
         return ailment in self._own
 
@@ -67,25 +95,16 @@ class Health:
         """On the leader: record what another member has said about itself."""
         self._others[member] = ailment, awake_time() + config.ALARM_TTL_S
 
-    def report_age_s(self, member: int) -> float:
-        """On the leader: return how long ago a member has last reported."""
-        _, until = self._others.get(member, ("", -math.inf))
-        return awake_time() - (until - config.ALARM_TTL_S)
-
     def note_leaders_view(self, healthy: Iterable[int], ailments: Mapping[int, str]) -> None:
         """On a follower: adopt the leader's `healthy_voters` and `ailments`."""
         until = awake_time() + config.ALARM_TTL_S
         self._healthy, self._healthy_until = list(healthy), until
         self._others = {member: (ailment, until) for member, ailment in ailments.items()}
 
-    def note_slow_quorum(self, duration_s: float) -> None:
-        """Take the majority to be slow to commit for this long from now. The leader observes that, and
-        followers learn it from the leader."""
-        self._slow_quorum_until = awake_time() + duration_s
-
-    @property
-    def is_quorum_slow(self) -> bool:
-        return awake_time() < self._slow_quorum_until
+    def note_majority_slow(self, is_slow: bool) -> None:
+        """On the leader: record whether the majority's work waits too. Raft then gives its disk more time."""
+        self.is_majority_slow = is_slow
+        self._raft.set_quorum_slow(is_slow)
 
     def ailments(self) -> dict[int, str]:
         """Return the ailment of each member that is known to be sick."""

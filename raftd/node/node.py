@@ -417,13 +417,10 @@ class Node:
         """The kinds of message so far which prove that some member is wrong, but not which."""
         return self.raft.contradictions
 
-    def set_quorum_slow(self, is_slow: bool) -> None:
-        """Give this node's disk more time, while the majority is slow to commit."""
-        self.raft.set_quorum_slow(is_slow)
-
-    def is_sync_slow(self) -> bool:
-        """True if the log's sync in progress has lasted longer than a healthy member's should."""
-        return self.raft.is_sync_slow()
+    @property
+    def log_writes(self) -> tuple[int, int]:
+        """How many writes of the log have begun, and how many of them are durable."""
+        return self._writer.log_writes
 
     def raft_status(self) -> RaftStatus:
         """Return a snapshot of Raft's state, with each follower's progress if this node leads."""

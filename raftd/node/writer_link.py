@@ -69,6 +69,7 @@ class WriterLink:
         self._turn = turn
         self._writer: NodeWriter | None = None
         self._log_writes: deque[LogWrite] = deque()
+        self._logged = 0
         self._reports: deque[list[Report]] = deque()
         self._has_unseen_reports = False
         """True if there may be reports that have not triggered a turn."""
@@ -80,6 +81,11 @@ class WriterLink:
     @property
     def is_started(self) -> bool:
         return self._writer is not None
+
+    @property
+    def log_writes(self) -> tuple[int, int]:
+        """How many have been submitted, and how many have been taken as durable."""
+        return self._logged + len(self._log_writes), self._logged
 
     def start(self) -> None:
         call_on_trio = event_loop.call_from_thread()
@@ -121,6 +127,7 @@ class WriterLink:
 
     def take_logged(self) -> LogWrite:
         """Remove and return the oldest log write, which has been reported durable."""
+        self._logged += 1
         return self._log_writes.popleft()
 
     def take_reports(self) -> Iterator[Logged | Flushed]:

@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError
 from raftd.core import messages as raft
 from raftd.shared.encoding.msgpack_packer import pack
 from raftd.shared.encoding.protobuf_wire import read_varint, varint
-from raftd.shared.pb.peer_pb2 import Batch
+from raftd.shared.pb.peer_pb2 import Batch, Vitals
 
 
 class MalformedMessage(Exception):
@@ -46,6 +46,7 @@ unknown kind."""
 _NUMBERS: Final = {kind: number for number, kind in enumerate(_KINDS)}
 _TAG: Final = b"\x0a"
 """The protobuf tag of `Batch.messages`."""
+_VITALS_TAG: Final = b"\x1a"
 
 
 def _shape(kind: type[raft.Message]) -> type[msgspec.Struct]:
@@ -87,6 +88,14 @@ def decode(batch: bytes) -> list[raft.Message]:
     except (DecodeError, msgspec.DecodeError, ValueError, RecursionError) as error:
         raise MalformedMessage(f"it is no list of messages that this version knows: {error}") from None
     return [tuple.__new__(_KINDS_BY_SHAPE[type(it)], msgspec.structs.astuple(it)) for it in decoded]
+
+
+def decode_vitals(batch: bytes) -> Vitals | None:
+    """Return the vitals in a serialized `Batch`; None if it has Raft's messages. Raises MalformedMessage."""
+    try:
+        return Batch.FromString(batch).vitals if batch.startswith(_VITALS_TAG) else None
+    except DecodeError as error:
+        raise MalformedMessage(str(error)) from None
 
 
 def _fields_of(batch: bytes) -> Sequence[bytes | memoryview]:

@@ -23,7 +23,7 @@ import trio
 from raftd import config
 from raftd.core.messages import BULK, REPLIES, Envelope, Message
 from raftd.kv.schema.log_entry import COMMANDS_FORMAT, PAYLOAD_FORMAT, WRITE_SETS_FORMAT
-from raftd.peers.codec import MalformedMessage, decode, encode
+from raftd.peers.codec import MalformedMessage, decode, decode_vitals, encode
 from raftd.shared import errors
 from raftd.shared.errors import NotConnected, Status
 from raftd.shared.limits import CHECK_S, POLL_S
@@ -62,8 +62,11 @@ _PAYLOAD_KEY = "raftd-payload"
 _COMMANDS_KEY = "raftd-commands"
 """Present if the sender serves `Peer.Commands`. Not sent by earlier releases."""
 
+_VITALS_KEY = "raftd-vitals"
+"""Present if the sender understands `Vitals`, and serves `Peer.Echo`. Not sent up to 129ee3a3."""
+
 _PATHS_KEY = "raftd-paths"
-"""Present if the sender serves `Peer.Path` and `Peer.Echo`. Not sent by earlier releases."""
+"""Only 129ee3a3 sends it, and serves `Peer.Echo` too."""
 
 _FORKS_KEY = "raftd-forks"
 """Present if the sender understands `_left_out_text`. Not sent by earlier releases."""
@@ -143,7 +146,6 @@ class _Peer:
     """True while streams are open from two processes that have been seen to be alive at the same time."""
     channel: Channel | None = None
     """The data stream's channel. It also carries forwarded commands, which are bulk traffic."""
-    control_channel: Channel | None = None
     data_stream: MessageStream | None = None
     """The stream that carries entries to the peer."""
     appeared: trio.Event = field(default_factory=trio.Event)
@@ -161,8 +163,9 @@ class _Peer:
     """The number of times that it has connected."""
     takes_commands: bool = True
     """False if the peer's release does not serve `Peer.Commands`."""
-    knows_paths: bool = True
-    """False if the peer's release does not send `_PATHS_KEY`."""
+    serves_echo: bool = True
+    knows_vitals: bool = False
+    """True once the peer has sent `_VITALS_KEY`, or its vitals."""
     knows_forks: bool = True
     """False if the peer's release does not send `_FORKS_KEY`."""
     payload_format: int | None = None
@@ -214,6 +217,7 @@ class PeerLinks:
         configured: Mapping[str, str] = MappingProxyType({}),
     ) -> None:
         self.counters: Counter[str] = Counter()
+        self.on_vitals: Callable[[int, peer_pb2.Vitals], None] = lambda sender, vitals: None
         self._process = token_hex(8)
         self.arrivals = 0
         """The number of times that a peer has connected."""
@@ -254,6 +258,10 @@ class PeerLinks:
         for (to, is_bulk, is_reply), messages in small.items():
             self._offer(to, is_bulk, is_reply, encode(messages), len(messages))
 
+    def send_vitals(self, to: int, vitals: peer_pb2.Vitals, *, is_to_leader: bool) -> None:
+        """Send or drop them, on the stream that heartbeats or their replies take."""
+        self._offer(to, False, is_to_leader, peer_pb2.Batch(vitals=vitals).SerializeToString(), 0)
+
     def _offer(self, to: int, is_bulk: bool, is_reply: bool, encoded: bytes, count: int) -> None:
         peer = self._peers.get(to)
         if peer is None:
@@ -273,6 +281,10 @@ class PeerLinks:
             peer.traffic.failures += count
             self.counters["peer_messages_dropped"] += count
 
+    @property
+    def peers(self) -> list[int]:
+        return list(self._peers)
+
     def connected(self) -> Mapping[int, bool]:
         """Return for each peer whether all its streams are open, in both directions."""
         return {
@@ -285,10 +297,12 @@ class PeerLinks:
         """True if the control stream that this node dials to a peer is open."""
         return member in self._peers and Plane.CONTROL in self._peers[member].dialled
 
-    def is_dialled_by(self, member: int) -> bool:
-        """True if the control stream that a peer dials to this node is open."""
-        peer = self._peers.get(member)
-        return peer is not None and Plane.CONTROL in peer.accepted.keys() - peer.reversed_planes
+    def can_forward_to(self, member: int) -> bool:
+        """True if the connection for forwarded writes is open."""
+        return member in self._peers and self._peers[member].channel is not None
+
+    def knows_vitals(self, member: int) -> bool:
+        return member in self._peers and self._peers[member].knows_vitals
 
     def data_bytes_from(self, member: int) -> int:
         """Return the bytes that have arrived on the connection on which a peer sends its entries or its
@@ -422,8 +436,6 @@ class PeerLinks:
                         if plane is Plane.DATA:
                             peer.channel = channel
                             self._note_data_stream(peer)
-                        else:
-                            peer.control_channel = channel
                         await self._receive_replies(peer, stream, channel if plane is Plane.CONTROL else None)
             except (Status, StreamEnded) as ended:
                 self._note_refusal(peer, ended)
@@ -432,8 +444,6 @@ class PeerLinks:
                 if plane is Plane.DATA:
                     peer.channel = None
                     self._note_data_stream(peer)
-                else:
-                    peer.control_channel = None
             has_answered = stream is not None and stream.received_bytes > 0
             delay_s = POLL_S if has_answered else min(2 * delay_s, CHECK_S)
             with trio.move_on_after(delay_s):
@@ -485,7 +495,7 @@ class PeerLinks:
             _PAYLOAD_KEY: str(PAYLOAD_FORMAT),
             _COMMANDS_KEY: "true",
             _FORKS_KEY: "true",
-            _PATHS_KEY: "true",
+            _VITALS_KEY: "true",
             _PRIORITY_KEY: str(self._identity.priority),
             _PROCESS_KEY: self._process,
             _ADDRESS_KEY: self._identity.address,
@@ -558,7 +568,8 @@ class PeerLinks:
         members_index = metadata.get(_MEMBERS_KEY, "")
         peer = self._peer_for(fields["sender"], members_index)
         peer.takes_commands, peer.knows_forks = _COMMANDS_KEY in metadata, _FORKS_KEY in metadata
-        peer.knows_paths = _PATHS_KEY in metadata
+        peer.knows_vitals = _VITALS_KEY in metadata
+        peer.serves_echo = peer.knows_vitals or _PATHS_KEY in metadata
         payload_format = metadata.get(_PAYLOAD_KEY, "")
         peer.payload_format = int(payload_format) if payload_format.isdecimal() else COMMANDS_FORMAT
         if call.identity is not None and peer.name and call.identity.name != peer.name:
@@ -605,6 +616,10 @@ class PeerLinks:
         for batch in batches:
             peer.traffic.received_bytes += len(batch)
             try:
+                if (vitals := decode_vitals(batch)) is not None:
+                    peer.knows_vitals = True
+                    self.on_vitals(peer.node_id, vitals)
+                    continue
                 messages = decode(batch)
             except MalformedMessage as malformed:
                 self.counters["peer_messages_malformed"] += 1
@@ -667,24 +682,16 @@ class PeerLinks:
         reply: peer_pb2.HashReply = await self._call(member, "Hash", request, deadline)
         return reply
 
-    async def path_state(
-        self, member: int, state: peer_pb2.PathState, timeout_s: float
-    ) -> peer_pb2.PathState:
-        """Exchange states with a member, on the connection that no entry can block. Raises Status."""
-        peer = self._peers.get(member)
-        if peer is None or peer.control_channel is None or not peer.knows_paths:
-            raise NotConnected(*errors.LEADER_CHANGED, Outcome.NOT_DONE)
-        reply: peer_pb2.PathState = await peer.control_channel.unary(
-            _PEER["Path"], state, timeout=timeout_s, metadata=self._metadata(peer)
-        )
-        return reply
+    async def echo(self, member: int, size_bytes: int) -> None:
+        """Wait for a round trip on the connection that carries forwarded writes. Raises Status."""
+        await self._call(member, "Echo", peer_pb2.Padding(padding=bytes(size_bytes)), math.inf)
 
     async def probe(self, member: int, timeout_s: float) -> table_pb2.PathFault.ValueType:
         """Return what is wrong with the path to a peer's port. One of an earlier release is not probed."""
         peer = self._peers.get(member)
         if peer is None or not peer.address:
             return table_pb2.NO_CONNECTION
-        if not peer.knows_paths:
+        if not peer.serves_echo:
             return table_pb2.NO_FAULT
         dialled = self._dial(peer.reached_address or peer.address, options=PEER_OPTIONS, isolated=True)
         return await probe_path(dialled, timeout_s, partial(_echo, self._metadata(peer)))

@@ -11,7 +11,6 @@ import trio
 from raftd.duties.alarms import Alarms
 from raftd.duties.corruption_check import CorruptionCheck
 from raftd.duties.leases import Leases
-from raftd.duties.path_check import PathCheck
 from raftd.duties.space_reclamation import SpaceReclamation
 from raftd.kv.schema.log_entry import Kind, single
 from raftd.node.proposals import Refusal
@@ -45,7 +44,6 @@ class MemberParts(NamedTuple):
     comparison: CorruptionCheck
     sessions: SessionStreams
     reclamation: SpaceReclamation
-    paths: PathCheck
 
 
 class PeerService:
@@ -69,7 +67,6 @@ class PeerService:
                 "Alarm": self.alarm,
                 "Hash": self.hash,
                 "Reclaim": self.reclaim,
-                "Path": self.path,
                 "Echo": self.echo,
                 "Identify": self._introductions.identify,
             },
@@ -86,10 +83,6 @@ class PeerService:
 
     async def commands(self, call: Call) -> None:
         await self._for_member(call).sessions.member_stream(call)
-
-    async def path(self, request: peer_pb2.PathState, call: Call) -> peer_pb2.PathState:
-        parts = self._joined()
-        return parts.paths.exchange(parts.links.check_member(call), request)
 
     async def echo(self, request: peer_pb2.Padding, call: Call) -> peer_pb2.Padding:
         self._for_member(call)

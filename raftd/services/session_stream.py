@@ -2,11 +2,11 @@
 
 A node that is not the leader, or loses leadership, replies `not_leader` and drops the pending commands. The
 client retries them at the leader with the same sequence numbers. For a client that cannot reach the leader, a
-follower relays them (`raftd.services.session_relay`).
+follower relays them (`RelayedStream`).
 """
 
 import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -24,6 +24,8 @@ from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, Submission, in_entries
 from raftd.node.read import Budget, Read, Replies
+from raftd.peers.links import PeerLinks
+from raftd.services.leader_link import LeaderLink
 from raftd.services.reads import range_read, txn_read
 from raftd.services.request_decoding import (
     Get,
@@ -36,17 +38,18 @@ from raftd.services.request_decoding import (
     without_new_data,
 )
 from raftd.services.response_header import Headers
-from raftd.services.session_relay import SessionRelay
 from raftd.services.writes import Writes
 from raftd.shared.admission.admission import client_of
 from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import COMPACTED, NO_SPACE, OK, PERMISSION_DENIED_ERROR, TOO_MANY_REQUESTS, Status
 from raftd.shared.frontend.parsing import is_slow_to_check, off_trio_if_large, parse
+from raftd.shared.frontend.relayed_commands import RelayedCommands
 from raftd.shared.frontend.session_stream import SessionFrontend
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.lineage import check_lineage
 from raftd.shared.metadata import RELAY_COMMANDS, SMALL_REPLIES
 from raftd.shared.pb import rpc_pb2, session_pb2
+from raftd.shared.session.commands import Results
 from raftd.shared.session.fast_codec import header_only
 from raftd.shared.session.messages import (
     Batch,
@@ -56,8 +59,6 @@ from raftd.shared.session.messages import (
     Result,
     batches_of,
     named,
-    results_of,
-    written_of,
 )
 from raftd.shared.session.messages import Read as ReadRequest
 from raftd.shared.transport.call import Call
@@ -67,6 +68,8 @@ from raftd.shared.transport.stream import ServedStream, ends_its_call
 _COMPACT: Final = int(Kind.COMPACT)
 READS_PER_STREAM_MAX: Final = OPERATIONS // 4
 """With this many reads pending, a session stream is not read."""
+RELAYED_BYTES_MAX: Final = 4 * config.MAX_ENTRY_BYTES
+"""The same for the commands that it has passed on to the leader."""
 
 
 class SessionStreams:
@@ -81,9 +84,9 @@ class SessionStreams:
         membership: Membership,
         quota: Quota | None = None,
         compactor: Compactor | None = None,
-        new_relay: Callable[[], SessionRelay] | None = None,
+        links: PeerLinks | None = None,
     ) -> None:
-        self._new_relay = new_relay
+        self._links = links
         self.quota = quota
         self.compactor = compactor
         self.node = node
@@ -102,10 +105,11 @@ class SessionStreams:
 
     async def stream(self, call: Call) -> None:
         check_lineage(call.metadata, self.headers.cluster_id)
-        new_relay = self._new_relay if call.metadata.get(RELAY_COMMANDS) == "true" else None
-        await (
-            SessionStream(self, call) if new_relay is None else RelayedStream(self, call, new_relay())
-        ).serve()
+        links = self._links
+        if call.metadata.get(RELAY_COMMANDS) == "true" and links is not None and links.all_take_commands:
+            await RelayedStream(self, call, LeaderLink(self.node, links, self.member_stream)).serve()
+        else:
+            await SessionStream(self, call).serve()
 
     async def member_stream(self, call: Call) -> None:
         """Serve the stream of a member, which may be this node itself."""
@@ -460,33 +464,47 @@ class SessionStream(SessionFrontend):
 
 
 class RelayedStream(SessionStream):
-    """The stream of a client that cannot reach the leader."""
+    """The stream of a client that cannot reach the leader. It has a link of its own, because the client
+    chooses the ids of its sessions, and must not join those of another user."""
 
-    def __init__(self, service: SessionStreams, stream: ServedStream, relay: SessionRelay) -> None:
+    def __init__(self, service: SessionStreams, stream: ServedStream, link: LeaderLink) -> None:
         super().__init__(service, stream)
-        self._relay = relay
+        self._link = link
+        self._relayed = RelayedCommands(
+            stream, link.pipeline, self._on_results, self._deadline, user=stream.user
+        )
 
     def _start_tasks(self, nursery: trio.Nursery) -> None:
-        super()._start_tasks(nursery)
-        nursery.start_soon(self._relay.run, self._on_leaders_reply, self._redirect_to_leader)
+        nursery.start_soon(self._link.run)
+        nursery.start_soon(self._redirect_at_each_election)
+
+    async def _redirect_at_each_election(self) -> None:
+        """The client may be able to reach the next leader, or a member that still has one."""
+        while True:
+            state = self._node.soft_state
+            await self._node.wait_change()
+            if self._relayed.in_flight and self._node.soft_state != state:
+                self._redirect_to_leader()
+
+    def _is_full(self) -> bool:
+        return super()._is_full() or self._link.pipeline.size >= RELAYED_BYTES_MAX
 
     def _start_commands(self, batch: Batch) -> None:
-        if self._node.is_leader or not self._node.has_leader:
-            super()._start_commands(batch)
-        elif batch.kinds:
-            self._slow_step = partial(self._relay.send, batch, self._user)
+        if self._node.has_leader:
+            self._relayed.start(batch)
+        else:
+            self._redirect_to_leader()
 
-    def _on_leaders_reply(self, reply: session_pb2.Reply) -> int:
-        """Pass results on with this node's header fields, and return their number."""
-        prefix, results = self._header_prefix(), results_of(reply)
-        count = len(results)
-        for written in written_of(reply):
-            count += len(written.sequences)
-            self._replies.add_written(Written(*written[:3], prefix))
-        self._reply(
-            [it._replace(body=prefix + it.body) if it.session and it.code == OK else it for it in results]
-        )
-        return count
+    def _on_results(self, results: Results) -> None:
+        """Pass results on with this node's header fields."""
+        prefix = self._header_prefix()
+        if isinstance(results, Written):
+            self._replies.add_written(Written(*results[:3], prefix))
+            self._send_after_turn()
+        else:
+            self._reply(
+                [it._replace(body=prefix + it.body) if it.session and it.code == OK else it for it in results]
+            )
 
 
 class MemberStream(SessionStream):

@@ -1,7 +1,7 @@
 """Submits a command without a session to the log, either on this node or by forwarding it to the leader.
 
-This is for changes of users and tokens, and for clients' writes while a member is too old for
-`raftd.services.session_writes`. A forwarded command travels at most one hop, which rules out loops: a node
+This is for changes of users and tokens, and for clients' writes beside the releases of
+`raftd.services.older_members`. A forwarded command travels at most one hop, which rules out loops: a node
 that is not the leader rejects it. A command is retried only if it was certainly not executed. If it may be in
 some log, the caller waits until the deadline, after which the outcome is unknown.
 """

@@ -51,7 +51,7 @@ REMINDER_S: Final = 3600.0
 CACHE_ENTRIES: Final = 1024
 """The size of a cache with an entry for each server, certificate or set of metadata."""
 CAUGHT_UP_ENTRIES: Final = 1_000
-"""A member that is fewer entries behind can be promoted without slowing down commits, and serves reads."""
+"""A member that is fewer entries behind can be promoted without slowing down commits."""
 
 
 COMMANDS_AT_ONCE: Final = 4_096

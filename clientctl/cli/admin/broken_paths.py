@@ -12,7 +12,7 @@ from clientctl.errors import KeyValueError
 from clientctl.tools.members.survey import Survey, survey
 from raftd.shared import errors
 from raftd.shared.pb import table_pb2
-from raftd.shared.transport.client.path_probe import COUNTERS, PATIENT_PROBE_S, PROBE_BYTES
+from raftd.shared.transport.client.path_probe import COUNTERS, PROBE_BYTES, PROBE_S
 
 Finding = tuple[str, str, str]
 """A subject, its problem, and the remedy."""
@@ -31,7 +31,7 @@ async def survey_with_paths(client: Administration) -> Survey:
     async def gets_through(endpoint: str, size: int) -> bool:
         request = table_pb2.CountersRequest(padding=bytes(size))
         try:
-            await client.call_once(COUNTERS, request, endpoint=endpoint, timeout=2 * PATIENT_PROBE_S)
+            await client.call_once(COUNTERS, request, endpoint=endpoint, timeout=2 * PROBE_S)
         except KeyValueError as error:
             return error.code not in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED)
         except ValueError:

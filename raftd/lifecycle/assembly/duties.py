@@ -5,11 +5,10 @@ from typing import NamedTuple
 from raftd.duties.alarms import Alarms
 from raftd.duties.compactor import Compactor
 from raftd.duties.corruption_check import CorruptionCheck
-from raftd.duties.health_check import HealthCheck
+from raftd.duties.health.check import HealthCheck
 from raftd.duties.leader_priority import LeaderPriority
 from raftd.duties.leases import Leases
 from raftd.duties.member_changes import MemberChanges
-from raftd.duties.path_check import PathCheck
 from raftd.duties.retention_file import RetentionFile
 from raftd.duties.space_alarm import SpaceAlarm
 from raftd.duties.space_reclamation import SpaceReclamation
@@ -48,7 +47,6 @@ class Duties(NamedTuple):
     reporter: Reporter
     reclamation: SpaceReclamation
     priority: LeaderPriority
-    paths: PathCheck
     health_check: HealthCheck
     timer_advice: TimerAdvice
 
@@ -69,7 +67,6 @@ def build_duties(core: Core, dial: Dial) -> Duties:
     alarms = Alarms(node, links, store, space_alarm, compacts=compacts)
     absent, times = AbsentNodes(configuration, core.membership, links, dial), RevisionTimes(node)
     priority = LeaderPriority(node, links, configuration.leader_priority, timeout_ms)
-    paths = PathCheck(node, links, timeout_ms)
     return Duties(
         compactor=compactor,
         leases=leases,
@@ -99,7 +96,6 @@ def build_duties(core: Core, dial: Dial) -> Duties:
             defragment_after_s=configuration.auto_defrag_after_s,
         ),
         priority=priority,
-        paths=paths,
-        health_check=HealthCheck(node, paths, alarms, priority),
+        health_check=HealthCheck(node, links, priority, timeout_ms),
         timer_advice=TimerAdvice(links, store.log.commits, timeout_ms),
     )

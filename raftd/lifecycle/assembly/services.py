@@ -23,8 +23,8 @@ from raftd.services.leader_table import LeaderTable
 from raftd.services.locks.election import Election
 from raftd.services.locks.lock import Lock
 from raftd.services.locks.wait_queue import KeyQueues
+from raftd.services.older_members import WritesWithFallback
 from raftd.services.peer import MemberParts
-from raftd.services.session_relay import SessionRelay
 from raftd.services.session_stream import SessionStreams
 from raftd.services.session_writes import SessionWrites
 from raftd.services.unary import Unary
@@ -107,7 +107,6 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
             comparison=duties.comparison,
             sessions=calls.streams,
             reclamation=duties.reclamation,
-            paths=duties.paths,
         ),
         metrics=_metrics(core, duties, security),
         members=members,
@@ -128,12 +127,11 @@ def _calls(core: Core, duties: Duties) -> _Calls:
         membership=core.membership,
         quota=quota,
         compactor=duties.compactor,
-        new_relay=partial(SessionRelay, node, core.links, duties.paths),
+        links=core.links,
     )
-    session_writes = SessionWrites(
+    session_writes = WritesWithFallback(
         node=node, links=core.links, writes=writes, streams=streams, headers=headers
     )
-    duties.paths.forwarders[session_writes.count_replies] = None
     gets = UnaryGets(
         node=node,
         writes=writes,

@@ -49,70 +49,140 @@ class Batch(_message.Message):
 
     MESSAGES_FIELD_NUMBER: _builtins.int
     NEWER_MESSAGES_FIELD_NUMBER: _builtins.int
+    VITALS_FIELD_NUMBER: _builtins.int
     messages: _builtins.bytes
     """Raft messages as msgpack, in the shapes defined by `raftd/peers/codec.py`. A protobuf object for each would cost
     more than handling it.
     """
     newer_messages: _builtins.bytes
     """The same, for message kinds that earlier releases do not know and must ignore."""
+    @_builtins.property
+    def vitals(self) -> Global___Vitals:
+        """Alone in its batch, on the control stream, and only to members that send the metadata raftd-vitals."""
+
     def __init__(
         self,
         *,
         messages: _builtins.bytes = ...,
         newer_messages: _builtins.bytes = ...,
+        vitals: Global___Vitals | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["vitals", b"vitals"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["messages", b"messages", "newer_messages", b"newer_messages"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["messages", b"messages", "newer_messages", b"newer_messages", "vitals", b"vitals"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Batch: _TypeAlias = Batch  # noqa: Y015
 
 @_typing.final
-class PathState(_message.Message):
+class Vitals(_message.Message):
+    """How a member is doing (`raftd/duties/health`)."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     TERM_FIELD_NUMBER: _builtins.int
-    LACKING_INDEX_FIELD_NUMBER: _builtins.int
-    COMMAND_BYTES_FIELD_NUMBER: _builtins.int
-    IS_DISPENSABLE_FIELD_NUMBER: _builtins.int
-    IS_BROKEN_FIELD_NUMBER: _builtins.int
+    RECENT_WAIT_MS_FIELD_NUMBER: _builtins.int
+    LONGEST_WAIT_MS_FIELD_NUMBER: _builtins.int
+    AILMENT_FIELD_NUMBER: _builtins.int
+    IS_STALLED_FIELD_NUMBER: _builtins.int
     REACHED_FIELD_NUMBER: _builtins.int
-    PASSES_PROBE_FIELD_NUMBER: _builtins.int
+    VIEW_FIELD_NUMBER: _builtins.int
     term: _builtins.int
-    lacking_index: _builtins.int
-    """From the leader: the first entry that the follower has not acknowledged, if that has lasted for a while."""
-    command_bytes: _builtins.int
-    """From the leader: the bytes that have arrived on the follower's data connection, which carries its writes."""
-    is_dispensable: _builtins.bool
-    """From the leader: the follower's path is broken, and a majority makes progress without it."""
-    is_broken: _builtins.bool
-    """From the follower: it gets no entries, its writes do not get through, or it cannot dial the leader."""
-    passes_probe: _builtins.bool
-    """From the leader to such a follower: its last probe of the follower's port has got through."""
+    recent_wait_ms: _builtins.int
+    """The age that its oldest unfinished work has reached in the last two seconds, and in the last five."""
+    longest_wait_ms: _builtins.int
+    ailment: _builtins.str
+    """Why it is sick; empty if it is not."""
+    is_stalled: _builtins.bool
+    """Nothing that it waits for crosses its path to the leader."""
     @_builtins.property
     def reached(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """From such a follower: the other voters with which it can exchange large messages."""
+        """Then: the other voters with which it can exchange large messages."""
+
+    @_builtins.property
+    def view(self) -> Global___LeadersView:
+        """Only from the leader."""
 
     def __init__(
         self,
         *,
         term: _builtins.int = ...,
-        lacking_index: _builtins.int = ...,
-        command_bytes: _builtins.int = ...,
-        is_dispensable: _builtins.bool = ...,
-        is_broken: _builtins.bool = ...,
+        recent_wait_ms: _builtins.int = ...,
+        longest_wait_ms: _builtins.int = ...,
+        ailment: _builtins.str = ...,
+        is_stalled: _builtins.bool = ...,
         reached: _abc.Iterable[_builtins.int] | None = ...,
-        passes_probe: _builtins.bool = ...,
+        view: Global___LeadersView | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["view", b"view"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["command_bytes", b"command_bytes", "is_broken", b"is_broken", "is_dispensable", b"is_dispensable", "lacking_index", b"lacking_index", "passes_probe", b"passes_probe", "reached", b"reached", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ailment", b"ailment", "is_stalled", b"is_stalled", "longest_wait_ms", b"longest_wait_ms", "reached", b"reached", "recent_wait_ms", b"recent_wait_ms", "term", b"term", "view", b"view"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___PathState: _TypeAlias = PathState  # noqa: Y015
+Global___Vitals: _TypeAlias = Vitals  # noqa: Y015
+
+@_typing.final
+class LeadersView(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class AilmentsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    LAST_INDEX_FIELD_NUMBER: _builtins.int
+    COMMIT_INDEX_FIELD_NUMBER: _builtins.int
+    IS_OVERDUE_FIELD_NUMBER: _builtins.int
+    HEALTHY_FIELD_NUMBER: _builtins.int
+    AILMENTS_FIELD_NUMBER: _builtins.int
+    IS_UNHEARD_FIELD_NUMBER: _builtins.int
+    last_index: _builtins.int
+    """The entries that the receiver should have, and those that it should apply."""
+    commit_index: _builtins.int
+    is_overdue: _builtins.bool
+    """The receiver's work waits much longer than the majority's."""
+    is_unheard: _builtins.bool
+    """The leader does not hear the receiver, and so cannot judge it."""
+    @_builtins.property
+    def healthy(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """As in AlarmReply."""
+
+    @_builtins.property
+    def ailments(self) -> _containers.ScalarMap[_builtins.int, _builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        last_index: _builtins.int = ...,
+        commit_index: _builtins.int = ...,
+        is_overdue: _builtins.bool = ...,
+        healthy: _abc.Iterable[_builtins.int] | None = ...,
+        ailments: _abc.Mapping[_builtins.int, _builtins.str] | None = ...,
+        is_unheard: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ailments", b"ailments", "commit_index", b"commit_index", "healthy", b"healthy", "is_overdue", b"is_overdue", "is_unheard", b"is_unheard", "last_index", b"last_index"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LeadersView: _TypeAlias = LeadersView  # noqa: Y015
 
 @_typing.final
 class Padding(_message.Message):

@@ -14,6 +14,8 @@ from typing import Final
 import structlog
 import trio
 
+from raftd.shared.limits import CHECK_S
+
 PINGS_PER_TIMEOUT: Final = 4
 """Watchdog pings per watchdog timeout. Two would suffice if none were ever late."""
 
@@ -61,15 +63,15 @@ class ServiceManager:
         `why_not_alive` returns a reason; if that lasts, systemd kills the process."""
         if self._watchdog_interval_s is None:
             return
-        logged = ""
+        failures = 0
         while True:
             reason = why_not_alive()
+            failures = failures + 1 if reason else 0
             if not reason:
                 self._notify("WATCHDOG=1")
-            elif reason != logged:
+            elif failures == 2:  # the first may only show that the whole process was paused
                 structlog.get_logger().error("the watchdog gets no sign of life", reason=reason)
-            logged = reason
-            await trio.sleep(self._watchdog_interval_s)
+            await trio.sleep(min(CHECK_S, self._watchdog_interval_s) if reason else self._watchdog_interval_s)
 
     async def retry_unsent(self) -> None:
         """Retry the messages that systemd did not accept immediately, until cancelled."""

@@ -25,6 +25,7 @@ from raftd.shared.session.pending import PendingOperations
 from raftd.shared.session.queues import CommandQueue, CommandQueues
 from raftd.shared.session.reads import FinishReads, WaitingRead
 from raftd.shared.tasks.future import result_of
+from raftd.shared.transport.client.connection import DialedStream
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 
@@ -119,6 +120,11 @@ class Pipeline:
         """The bytes received on the current stream, including incomplete messages; 0 between streams. While
         it grows, the server is alive."""
         return 0 if self._stream is None else self._stream.received_bytes
+
+    def moved_bytes(self) -> int:
+        """Return a total that grows between two calls while data move on the stream, in either direction."""
+        stream = self._stream
+        return self.received_bytes + (stream.drained_bytes() if isinstance(stream, DialedStream) else 0)
 
     @property
     def unavailable_reason(self) -> str:
@@ -226,6 +232,16 @@ class Pipeline:
             return lambda: self._withdraw_read(number)
 
         return await result_of(begin)
+
+    def oldest_read(self) -> tuple[int, WaitingRead] | None:
+        """See `PendingReads.oldest`."""
+        return self._pending.reads.oldest()
+
+    def settle_read(self, number: int, body: bytes) -> bool:
+        """See `PendingReads.settle`."""
+        is_settled = self._pending.reads.settle(number, body)
+        self._on_capacity_freed()
+        return is_settled
 
     def _withdraw_read(self, number: int) -> None:
         self._pending.reads.withdraw(number)

@@ -75,6 +75,22 @@ class PendingReads:
             read, _ = waiting
             self._subtract((read,))
 
+    def oldest(self) -> tuple[int, WaitingRead] | None:
+        """Return the read that has been pending longest, with its number."""
+        for number, (read, _) in (self._sent or self.unsent).items():
+            return number, read
+        return None
+
+    def settle(self, number: int, body: bytes) -> bool:
+        """Finish a read with a reply from elsewhere. Return False if it has ended already."""
+        waiting = self._sent.get(number) or self.unsent.get(number)
+        if waiting is None:
+            return False
+        read, finish = waiting
+        self.withdraw(number)
+        finish([ReadResult(read.id, body=body)])
+        return True
+
     def _subtract(self, reads: Collection[WaitingRead]) -> None:
         """Subtract finished reads from the totals."""
         self._totals.operations -= len(reads)

@@ -85,7 +85,6 @@ ALLOWED_ROLES: Final[Mapping[str, frozenset[Role]]] = {
         "Alarm",
         "Hash",
         "Reclaim",
-        "Path",
         "Echo",
     ),
 }

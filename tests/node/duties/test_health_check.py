@@ -1,5 +1,5 @@
 """A sick member stands aside while a healthy majority exists, and serves while it is needed.
-`tests/full_stack/test_sick_members.py` has all ailments, as clients see them."""
+`tests/full_stack/test_service.py` has all ailments, as clients see them."""
 
 import h11
 import pytest
@@ -38,8 +38,7 @@ def full(monkeypatch):
 
     monkeypatch.setattr(Store, "space", space)
     monkeypatch.setattr("raftd.duties.space_alarm.SPACE_CHECK_S", 0.02)
-    for name in ("GRACE_S", "CHECK_S"):
-        monkeypatch.setattr(f"raftd.duties.health_check.{name}", 0.05)
+    monkeypatch.setattr("raftd.duties.health.check.GRACE_S", 0.0)
     return members
 
 

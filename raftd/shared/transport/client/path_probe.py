@@ -20,19 +20,12 @@ from raftd.shared.transport.client.addresses import connect_to_any, resolve
 
 PROBE_BYTES: Final = 12 * KIB
 """More than a jumbo frame, and less than TCP's initial window."""
-PROBE_S: Final = 0.6
-PROBE_ROUND_TRIPS: Final = 10
-"""A probe may take this long, plus this many round trips for its connection, TLS and two calls."""
-PATIENT_PROBE_S: Final = 1.5
-"""How long a probe may take if no call waits for its verdict."""
+PROBE_S: Final = 1.5
+"""How long a probe may take, with its connection, TLS and two calls."""
 
 COUNTERS: Final = table_pb2.DESCRIPTOR.services_by_name["LeaderTable"].methods_by_name["Counters"]
 Echo = Callable[[Any, bytes], Awaitable[object]]
 """Makes a call on a channel whose request and reply carry these bytes."""
-
-
-def probe_timeout_s(round_trip_s: float) -> float:
-    return PROBE_S + PROBE_ROUND_TRIPS * round_trip_s
 
 
 async def echo_on_client_port(channel: Any, padding: bytes) -> object:
@@ -67,7 +60,7 @@ async def broken_paths(
     paths = [BrokenPath(member_id=member, address=address) for member, address in addresses.items()]
 
     async def fill_in(path: BrokenPath) -> None:
-        path.fault = await probe(path.member_id, PATIENT_PROBE_S)
+        path.fault = await probe(path.member_id, PROBE_S)
         if (
             path.fault == table_pb2.NO_CONNECTION
             and is_heard(path.member_id)
@@ -83,7 +76,7 @@ async def broken_paths(
 
 async def _accepts(address: str) -> bool:
     """True if a TCP connection to the address can be opened."""
-    with Timeout(PROBE_S), suppress(Status, OSError, ValueError):
+    with Timeout(PROBE_S / 3), suppress(Status, OSError, ValueError):
         port = int(address.rpartition(":")[2])
         await (await connect_to_any(await resolve(address, False), port)).aclose()
         return True

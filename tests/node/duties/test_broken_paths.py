@@ -1,4 +1,4 @@
-"""What operators and clients see of broken paths. `tests/full_stack/test_broken_paths.py` draws the
+"""What operators and clients see of broken paths. `tests/full_stack/test_service.py` draws the
 faults."""
 
 import pytest
@@ -7,6 +7,7 @@ import trio
 from clientctl.cli.admin.broken_paths import survey_with_paths
 from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.client import Client
+from raftd.duties.health.check import HealthCheck
 from raftd.node.health import Ailment
 from raftd.peers import links
 from raftd.shared import errors
@@ -22,7 +23,7 @@ from raftd.shared.transport.client import path_probe
 from tests.support.http import get
 from tests.support.methods import KV
 from tests.support.nodes.serving import serving
-from tests.support.waiting import BOUND_S
+from tests.support.waiting import BOUND_S, until
 
 LOSES_LARGE = "loses large messages, but not small ones, on its path to"
 
@@ -60,7 +61,8 @@ async def test_doctor_names_a_broken_path(tmp_path, monkeypatch, passes_bytes, a
 async def test_a_member_with_a_broken_path_is_not_ready_even_if_it_must_stay(tmp_path, monkeypatch):
     async with serving(tmp_path, 1) as members:
         only = await members.leader()
-        monkeypatch.setattr(only.node.health, "has", Ailment.BROKEN_PATH.__eq__)
+        monkeypatch.setattr(HealthCheck, "_judge", lambda _: True)
+        await until(lambda: only.node.health.is_stalled)
         ready = await get(only.address, "/readyz")
         assert (ready.status, Ailment.BROKEN_PATH.value in ready.text) == (503, True)
 

@@ -1,0 +1,91 @@
+"""Sends an overdue read to another endpoint too, and moves there if that one answers first.
+
+`raftd.shared.session.hedging` says when. Only the oldest read is hedged; the others move with the stream.
+"""
+
+import math
+from contextlib import suppress
+
+import trio
+from google.protobuf.message import DecodeError
+
+from clientctl.connection.fork_detection import Seen
+from clientctl.connection.link import KV
+from clientctl.connection.shared_link import SharedLink
+from raftd.shared.errors import Status
+from raftd.shared.lineage import differ
+from raftd.shared.metadata import MIN_REVISION
+from raftd.shared.pb.rpc_pb2 import RangeRequest, TxnRequest
+from raftd.shared.session.hedging import Hedging
+from raftd.shared.session.pipeline import Pipeline
+from raftd.shared.session.reads import WaitingRead
+
+
+class HedgedReads:
+    """Watches the pipeline from one task, `run`, but only while it has operations."""
+
+    def __init__(self, link: SharedLink, pipeline: Pipeline, seen: Seen) -> None:
+        self._link = link
+        self._pipeline = pipeline
+        self._seen = seen
+        self._hedging = Hedging()
+        self._wanted = trio.Event()
+
+    def wake(self) -> None:
+        """Call this before adding an operation to the pipeline."""
+        self._wanted.set()
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        while self._link.has_several_addresses:
+            if not len(self._pipeline):
+                self._wanted = trio.Event()
+                await self._wanted.wait()
+            await trio.sleep(self._hedging.overdue_after_s / 2)
+            if (oldest := self._pipeline.oldest_read()) is None:
+                self._hedging.on_answered(0.0)
+            else:
+                await self._follow(*oldest)
+
+    async def _follow(self, number: int, read: WaitingRead) -> None:
+        """Wait until a read has ended, and ask one more endpoint whenever it is overdue again."""
+        pipeline, hedging = self._pipeline, self._hedging
+        tried, began = {self._link.address}, trio.current_time()
+        asked_at = began
+        async with trio.open_nursery() as hedges:
+            while True:
+                received, served = pipeline.received_bytes, pipeline.replies_served
+                await trio.sleep(hedging.overdue_after_s / 2)
+                if pipeline.oldest_read() != (number, read):
+                    break
+                now = trio.current_time()
+                # A large reply that is arriving would only share this machine's link with its copy.
+                is_arriving = pipeline.received_bytes > received and pipeline.replies_served == served
+                if is_arriving or not pipeline.is_connected:
+                    asked_at = now
+                other = next(
+                    (it for it in self._link.addresses if it not in {*tried, self._link.address}), None
+                )
+                if other and now - asked_at >= hedging.overdue_after_s and hedging.try_spend(now):
+                    tried.add(other)
+                    asked_at = now
+                    hedges.start_soon(self._ask, other, number, read)
+            hedges.cancel_scope.cancel()
+        hedging.on_answered(trio.current_time() - began - hedging.overdue_after_s / 2)
+
+    async def _ask(self, address: str, number: int, read: WaitingRead) -> None:
+        method, kind = (KV["Txn"], TxnRequest) if read.txn else (KV["Range"], RangeRequest)
+        metadata = {MIN_REVISION: str(read.min_revision)} if read.min_revision else None
+        with suppress(Status, DecodeError):  # the first server's answer or error counts then
+            async with self._link.dial(address) as link:
+                timeout_s = None if read.deadline == math.inf else read.deadline - trio.current_time()
+                reply = await link.unary(
+                    method, kind.FromString(read.request), timeout=timeout_s, metadata=metadata
+                )
+            # A proxy does not know what this client has seen.
+            header = reply.header
+            is_current = header.revision >= read.min_revision and not differ(
+                self._seen.cluster_id, header.cluster_id
+            )
+            if is_current and self._pipeline.settle_read(number, reply.SerializeToString()):
+                self._link.move_to(address)

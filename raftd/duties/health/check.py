@@ -1,0 +1,210 @@
+"""Exchanges vitals with the other members, and acts on the leader's judgement (`raftd.node.health`).
+
+Vitals travel beside the heartbeats, so they arrive wherever a member has a leader. They go to all members,
+so that a new leader can judge at once, but an idle cluster repeats them only now and then.
+"""
+
+import math
+from functools import partial
+from typing import Final
+
+import trio
+
+from raftd import config
+from raftd.core.progress import ProgressState
+from raftd.duties.health.reach import keep_probing
+from raftd.duties.health.rule import PATIENCE_S, judge
+from raftd.duties.health.waits import MEMORY_S, RECENT_S, SAMPLE_S, Waits
+from raftd.duties.leader_priority import LeaderPriority
+from raftd.node.health import Ailment
+from raftd.node.node import Node
+from raftd.peers.links import PeerLinks
+from raftd.shared.log import get_logger
+from raftd.shared.pb.peer_pb2 import LeadersView, Vitals
+from raftd.shared.tasks.containment import has_broken_task
+
+log = get_logger()
+
+REPEAT_S: Final = config.ALARM_TTL_S / 3
+"""Unchanged vitals are sent again after this time, because they expire like alarms."""
+GRACE_S: Final = 1.5
+"""A member with a flag waits this long before it stands aside. The others check their disks as often, and may
+find them full too."""
+
+
+class HealthCheck:
+    """All times are those of `Waits.now`."""
+
+    def __init__(
+        self, node: Node, links: PeerLinks, priority: LeaderPriority, election_timeout_ms: int
+    ) -> None:
+        self._node = node
+        self._links = links
+        self._priority = priority
+        self._patience_s = round(PATIENCE_S + election_timeout_ms / 1000, 3)
+        self._waits = Waits(node, links, self._patience_s)
+        self._term = self._arrivals = 0
+        self._heard: dict[int, tuple[Vitals, float]] = {}
+        self._sent: dict[int, tuple[Vitals, float]] = {}
+        self._views: dict[int, LeadersView] = {}
+        """On the leader: what it has to tell each follower."""
+        self._overdue_until = -math.inf
+        self._sick_since: float | None = None
+        self._reached: dict[int, bool] = {}
+        self._probing: trio.CancelScope | None = None
+        self._news = trio.lowlevel.ParkingLot()
+        links.on_vitals = self._on_vitals
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        self._term, self._probing = 0, None
+        async with trio.open_nursery() as tasks:
+            while True:
+                sample_at = trio.current_time() + SAMPLE_S
+                while await self._has_news_before(sample_at):
+                    self._react()
+                self._sample(tasks)
+                self._react()
+
+    async def _has_news_before(self, deadline: float) -> bool:
+        with trio.move_on_at(deadline):
+            await self._news.park()
+            return True
+        return False
+
+    def _on_vitals(self, sender: int, vitals: Vitals) -> None:
+        before, _ = self._heard.get(sender, (Vitals(), 0.0))
+        self._heard[sender] = vitals, self._waits.now
+        if self._gist(vitals) != self._gist(before):
+            self._news.unpark()
+
+    def _gist(self, vitals: Vitals) -> object:
+        """Return the part that must not wait for the next sample."""
+        is_late = vitals.recent_wait_ms >= self._patience_s * 1000
+        return is_late, vitals.ailment, vitals.reached, vitals.view.is_overdue, vitals.view.healthy
+
+    def _sample(self, tasks: trio.Nursery) -> None:
+        node, waits = self._node, self._waits
+        if node.term != self._term:
+            self._term = node.term
+            waits.on_new_leader(is_to_blame=self._is_overdue)
+        oldest = waits.now - config.ALARM_TTL_S
+        self._heard = {member: it for member, it in self._heard.items() if it[1] > oldest}
+        waits.sample(self._leaders_view(), tasks)
+        node.health.note(Ailment.WRONG_DATA, node.has_wrong_data)
+        node.health.note(Ailment.FAILING_DUTY, has_broken_task())
+        if waits.is_stalled and self._probing is None:
+            self._probing = trio.CancelScope()
+            tasks.start_soon(self._probe_others, self._probing)
+        elif not waits.is_stalled and self._probing is not None:
+            self._probing.cancel()
+            self._probing, self._reached = None, {}
+
+    def _react(self) -> None:
+        health = self._node.health
+        self._views = {}
+        if self._node.is_leader:
+            is_stalled = self._judge()
+        else:
+            is_stalled = self._waits.is_stalled
+            if (view := self._leaders_view()) is not None:
+                health.note_leaders_view(view.healthy, dict(view.ailments))
+                # An unheard member with no long wait may merely have been paused.
+                is_late = self._waits.longest_ms(RECENT_S) >= self._patience_s * 1000
+                self._set_overdue(view.is_overdue or (view.is_unheard and is_late))
+        health.note_overdue(self._waits.cause if self._is_overdue else None)
+        if is_stalled and not health.is_stalled:
+            log.warning("work is stalled", reason=f"this member {Ailment.BROKEN_PATH.value}")
+        health.is_stalled = is_stalled
+        self._stand_aside_if_dispensable()
+        self._send()
+
+    @property
+    def _is_overdue(self) -> bool:
+        return self._waits.now < self._overdue_until
+
+    def _set_overdue(self, is_overdue: bool) -> None:
+        """A judgement outlasts its leader for long enough to elect another."""
+        self._overdue_until = self._waits.now + RECENT_S if is_overdue else -math.inf
+
+    def _leaders_view(self) -> LeadersView | None:
+        state = self._node.soft_state
+        vitals, _ = self._heard.get(state.leader or 0, (None, 0.0))
+        is_current = vitals is not None and vitals.term == state.term and vitals.HasField("view")
+        return vitals.view if vitals is not None and is_current else None
+
+    def _own_vitals(self, view: LeadersView | None = None) -> Vitals:
+        return Vitals(
+            term=self._term,
+            recent_wait_ms=self._waits.longest_ms(RECENT_S),
+            longest_wait_ms=self._waits.longest_ms(MEMORY_S),
+            ailment=self._node.health.ailment,
+            is_stalled=self._waits.is_stalled,
+            reached=[member for member, is_reached in self._reached.items() if is_reached],
+            view=view,
+        )
+
+    def _judge(self) -> bool:
+        """Apply the rule, as the leader. Return True if no majority has a working path to this node."""
+        node, health, status = self._node, self._node.health, self._node.raft_status()
+        followers = {it.node_id: it for it in status.followers if node.is_in_contact(it)}
+        vitals = {member: it for member, (it, _) in self._heard.items() if member in followers}
+        if {self._term, *(it.term for it in vitals.values())} != {status.term}:
+            return False  # until their next samples, some waits are those for the former leader
+        for member, it in vitals.items():
+            health.note_report(member, it.ailment)
+        found = judge(
+            vitals | {node.node_id: self._own_vitals()}, node.voters, node.node_id, self._patience_s
+        )
+        self._set_overdue(node.node_id in found.overdue)
+        health.note_majority_slow(found.is_majority_slow)
+        if found.successors:
+            node.step_down(max(sorted(found.successors), key=lambda member: followers[member].match_index))
+        healthy, ailments = health.healthy_voters(), health.ailments()
+        for follower in status.followers:
+            self._views[follower.node_id] = LeadersView(
+                last_index=0 if follower.state is ProgressState.SNAPSHOT else status.last_index,
+                commit_index=status.commit_index,
+                is_overdue=follower.node_id in found.overdue,
+                is_unheard=follower.node_id not in followers,
+                healthy=healthy,
+                ailments=ailments,
+            )
+        return found.is_leader_stalled
+
+    def _stand_aside_if_dispensable(self) -> None:
+        node, health, now = self._node, self._node.health, self._waits.now
+        if health.ailment and self._sick_since is None:
+            self._sick_since = now
+            log.warning("this member is sick", reason=f"it {health.ailment}")
+        elif not health.ailment and self._sick_since is not None:
+            self._sick_since = None
+            log.info("this member is healthy again")
+        is_due = self._sick_since is not None and (self._is_overdue or now >= self._sick_since + GRACE_S)
+        is_dispensable = is_due and health.is_dispensable(node.node_id)
+        node.stand_aside(is_dispensable)
+        if is_dispensable and node.is_leader:
+            node.transfer_leadership(self._priority.successor())
+
+    def _send(self) -> None:
+        now, before, self._sent = self._waits.now, self._sent, {}
+        for member in filter(self._links.knows_vitals, self._links.peers):
+            vitals = self._own_vitals(self._views.get(member))
+            last, sent_at = before.get(member, (None, now))
+            # A member that has just started has heard nothing yet.
+            if vitals != last or now >= sent_at + REPEAT_S or self._links.arrivals != self._arrivals:
+                self._links.send_vitals(member, vitals, is_to_leader=member == self._node.soft_state.leader)
+                sent_at = now
+            self._sent[member] = vitals, sent_at
+        self._arrivals = self._links.arrivals
+
+    async def _probe_others(self, scope: trio.CancelScope) -> None:
+        with scope:
+            async with trio.open_nursery() as probes:
+                for member in self._node.voters:
+                    if member not in (self._node.node_id, self._node.soft_state.leader):
+                        probes.start_soon(keep_probing, self._links, member, partial(self._on_probed, member))
+
+    def _on_probed(self, member: int, is_reached: bool) -> None:
+        self._reached[member] = is_reached
+        self._news.unpark()

@@ -1,0 +1,25 @@
+"""While nothing gets through to the leader, finds out with whom this member could form a majority instead."""
+
+import math
+from collections.abc import Callable
+
+import trio
+
+from raftd.duties.health.waits import MEMORY_S
+from raftd.peers.links import PeerLinks
+from raftd.shared.limits import INTERVAL_S
+from raftd.shared.transport.client.path_probe import PROBE_S
+
+
+async def keep_probing(links: PeerLinks, member: int, on_result: Callable[[bool], None]) -> None:
+    """Report whether large messages get through to a member, until cancelled.
+
+    A path that has just failed does not count. If all members shared its fault, the leader's connections are
+    about to recover too, and an election would be for nothing.
+    """
+    failed_at = -math.inf
+    while True:
+        if await links.probe(member, PROBE_S):
+            failed_at = trio.current_time()
+        on_result(trio.current_time() > failed_at + MEMORY_S)
+        await trio.sleep(INTERVAL_S)

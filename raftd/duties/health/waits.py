@@ -1,0 +1,152 @@
+"""Measures the age of this member's oldest unfinished work, and names what it waits for.
+
+Time is counted in samples, so a pause of the process ages nothing.
+"""
+
+from collections import defaultdict, deque
+from contextlib import suppress
+from itertools import islice
+from typing import Final
+
+import trio
+
+from raftd.node.health import Ailment, Work
+from raftd.node.node import Node
+from raftd.node.transfers import PROGRESS_BYTES
+from raftd.peers.links import PeerLinks
+from raftd.shared.backlog import Backlog
+from raftd.shared.errors import Status
+from raftd.shared.limits import REQUEST_TIMEOUT_S
+from raftd.shared.pb.peer_pb2 import LeadersView
+from raftd.shared.transport.client.path_probe import PROBE_BYTES
+from raftd.store import FlushJob
+
+SAMPLE_S: Final = 0.2
+RECENT_S: Final = 2.0
+"""A wait counts against its member for this long, so that a slow disk is not cured by each of its syncs."""
+MEMORY_S: Final = 5.0
+"""It excuses the others for this long: disks that are all at their limit stall in turns."""
+UPLOAD_BYTES_PER_S: Final = 64_000
+"""A forwarded write begins to age once a link of this speed would have carried it. No other member has that
+work to compare it with."""
+
+_AILMENTS: Final = {Work.SYNC: Ailment.SLOW_DISK, Work.FLUSH: Ailment.STUCK_FLUSH}
+
+
+class Waits:
+    """Call `sample` every `SAMPLE_S`."""
+
+    def __init__(self, node: Node, links: PeerLinks, patience_s: float) -> None:
+        self.now = 0.0
+        self.cause = Ailment.LAGGING
+        """What the last long wait was for."""
+        self.is_stalled = False
+        """True if work waits for the path to the leader, and none of it arrives."""
+        self._node = node
+        self._links = links
+        self._patience_s = patience_s
+        self._history: deque[dict[Work, float]] = deque([{}], round(MEMORY_S / SAMPLE_S))
+        """The ages at each sample, newest first."""
+        self._backlogs: defaultdict[Work, Backlog] = defaultdict(Backlog)
+        self._flush_step: tuple[FlushJob, int] | None = None
+        self._flush_since = 0.0
+        self._forwarded_since: float | None = None
+        self._confirming = trio.CancelScope()
+        self._moved: dict[Work, tuple[int, float]] = {}
+        """For work that crosses the path: the connection's bytes when they last grew, and that time."""
+
+    def longest_ms(self, within_s: float) -> int:
+        """Return the highest age that any work has reached within this time."""
+        samples = islice(self._history, round(within_s / SAMPLE_S))
+        return round(1000 * max((age_s for ages in samples for age_s in ages.values()), default=0.0))
+
+    def on_new_leader(self, *, is_to_blame: bool) -> None:
+        """Drop the work that was for the former leader. Unless this member `is_to_blame` for those waits,
+        they were that leader's, and must not excuse it now."""
+        self._confirming.cancel()
+        self._forwarded_since = None
+        self._backlogs.pop(Work.ENTRIES, None)
+        for ages in () if is_to_blame else self._history:
+            for work in (Work.ENTRIES, Work.COMMIT, Work.FORWARDED):
+                ages.pop(work, None)
+
+    def sample(self, view: LeadersView | None, tasks: trio.Nursery) -> None:
+        """`view` is the current leader's, if this node follows one."""
+        self.now += SAMPLE_S
+        node, leader = self._node, self._node.soft_state.leader or 0
+        committed = max(node.commit_index, view.commit_index if view else 0)
+        ages = {
+            Work.SYNC: self._age_s(Work.SYNC, *node.log_writes),
+            Work.FLUSH: self._flush_age_s(),
+            Work.COMMIT: self._age_s(Work.COMMIT, committed, node.tables.applied_index),
+        }
+        if view is not None:
+            ages[Work.ENTRIES] = self._entries_age_s(view)
+            ages[Work.FORWARDED] = self._forwarded_age_s(leader, tasks)
+        ages = node.health.ages_s = {work: round(age_s, 3) for work, age_s in ages.items() if age_s > 0}
+        self._history.appendleft(dict(ages))
+        self._explain(ages, leader)
+
+    def _age_s(self, work: Work, begun: int, finished: int) -> float:
+        self._backlogs[work].reach(begun, self.now)
+        return self._backlogs[work].age_s(finished, self.now)
+
+    def _flush_age_s(self) -> float:
+        """A flush may be large, so each of its steps is a piece of work."""
+        flush, before = self._node.applier.flush, self._flush_step
+        self._flush_step = (flush, flush.steps) if flush is not None and flush.is_urgent else None
+        if before is None or before != self._flush_step:
+            self._flush_since = self.now
+        return self.now - self._flush_since
+
+    def _entries_age_s(self, view: LeadersView) -> float:
+        if not view.last_index:  # it needs a snapshot instead
+            self._backlogs.pop(Work.ENTRIES, None)
+        status = self._node.raft_status()
+        received = status.last_index if status.last_term == status.term else status.commit_index
+        return self._age_s(Work.ENTRIES, view.last_index, received)
+
+    def _forwarded_age_s(self, leader: int, tasks: trio.Nursery) -> float:
+        """A forwarded write is this member's work until the leader has it. The commit is the others'."""
+        if self._forwarded_since is None:
+            sizes = [it.size / len(it) for it in self._node.health.forwarding if len(it)]
+            if not sizes and self._links.can_forward_to(leader):
+                return 0.0
+            upload_s = min(max(sizes, default=0) / UPLOAD_BYTES_PER_S, REQUEST_TIMEOUT_S)
+            self._forwarded_since = self.now + upload_s // SAMPLE_S * SAMPLE_S
+            self._confirming = trio.CancelScope()
+            tasks.start_soon(self._confirm_arrival, leader, self._confirming)
+        return self.now - self._forwarded_since
+
+    async def _confirm_arrival(self, leader: int, scope: trio.CancelScope) -> None:
+        """Send an echo behind the writes. If their connection breaks, they have not arrived, even if their
+        callers give up. So the next connection must carry as large a message in their place."""
+        size_bytes = 0
+        with scope:
+            while True:
+                with suppress(Status):
+                    await self._links.echo(leader, size_bytes)
+                    self._forwarded_since = None
+                    return
+                size_bytes = PROBE_BYTES
+                await trio.sleep(SAMPLE_S)
+
+    def _explain(self, ages: dict[Work, float], leader: int) -> None:
+        # While this node's disk or its tables are behind, flow control holds its entries back.
+        is_held_back = Work.SYNC in ages or self._node.applier.is_stalled
+        totals = {Work.ENTRIES: self._links.data_bytes_from, Work.FORWARDED: self._links.data_bytes_to}
+        for work, bytes_of in totals.items():
+            if work not in ages or (work is Work.ENTRIES and is_held_back):
+                self._moved.pop(work, None)
+                continue
+            total = bytes_of(leader)
+            first, since = self._moved.get(work, (total, self.now - SAMPLE_S))
+            has_moved = total >= first + PROGRESS_BYTES
+            # A new connection counts from 0.
+            self._moved[work] = (total, self.now) if has_moved else (min(first, total), since)
+        self.is_stalled = any(
+            self.now - at > self._patience_s - SAMPLE_S / 2 for _, at in self._moved.values()
+        )
+        if (oldest_s := max(ages.values(), default=0.0)) >= self._patience_s:
+            of_disk = (ailment for work, ailment in _AILMENTS.items() if ages.get(work, 0.0) >= oldest_s / 2)
+            self.cause = next(of_disk, Ailment.BROKEN_PATH if self.is_stalled else Ailment.LAGGING)
