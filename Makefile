@@ -19,7 +19,7 @@ PACKAGES := proto raftd proxyd clientctl bench
 # Allow bytecode caching: otherwise each process would recompile all modules.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: help programs venv demo test test-slow test-processes test-all test-machines test-pods test-oldest test-newest-python test-compiled-newest-python test-pythons campaign torture service lint docs reference figures missing-figures wheel release proto requirements clean
+.PHONY: help programs venv demo test test-slow test-processes test-all test-machines test-pods test-oldest test-newest-python test-compiled test-compiled-newest-python test-pythons campaign torture service lint docs reference figures missing-figures wheel release proto requirements clean
 
 help:
 	@echo 'make demo    a cluster on this machine, its leader killed under load'
@@ -29,6 +29,7 @@ help:
 	@echo 'make test-all   those three, test-oldest, test-pythons and all other tests of real programs, compiled as they ship'
 	@echo 'make test-oldest   part of make test, with the oldest versions of all dependencies that setup.cfg allows'
 	@echo 'make test-newest-python   make test on Python $(firstword $(PYTHONS)), from micromamba unless it is installed'
+	@echo 'make test-compiled   the unit tests that patch nothing, compiled on that Python, with its debugging allocator'
 	@echo 'make test-pythons   likewise on the other supported versions of Python, and the demo compiled on the newest'
 	@echo 'make test-machines   as root: the part of test-all that runs on a real systemd'
 	@echo 'make test-pods   as root: the image, the Helm chart and kubeadm on a real Kubernetes: some 12 minutes'
@@ -86,9 +87,10 @@ demo: $(RUNNABLE)
 	@$(BIN)/python -m bench demo
 
 PYTEST = $(BIN)/python -m pytest --quiet --dist loadgroup --durations=5
+QUICK = not slow and not processes and not campaign
 test: $(READY)
 	@echo 'make test: in process, with simulated clusters and one real one; make test-all runs all'
-	@$(PYTEST) --numprocesses auto -m 'not slow and not processes and not campaign' $(ARGS)
+	@$(PYTEST) --numprocesses auto -m '$(QUICK)$(if $(WITHOUT), and not $(WITHOUT))' $(ARGS)
 
 test-slow: $(READY) $(PROTOC)/.ready
 	@echo 'make test-slow: the seeds, matrices and seeded bugs that make test only samples'
@@ -152,11 +154,21 @@ test-python-%: $(OTHER_PYTHONS)/%/python
 test-newest-python: test-python-$(firstword $(PYTHONS))
 
 # The wheel is built first, because an installation would fall back to plain Python if compiling failed.
-test-compiled-newest-python: $(NEWEST)/python
-	@echo 'make test-compiled-newest-python: the demo, compiled by mypyc on Python $(firstword $(PYTHONS))'
+$(NEWEST)/compiled/.ready: setup.py $(shell find $(PACKAGES) -name '*.py') | $(NEWEST)/python
 	@rm -rf $(NEWEST)/dist
-	@deploy/install.sh --build $(NEWEST)/dist --compiled --python $$(realpath $<)
-	@deploy/install.sh --root $(NEWEST)/compiled --wheel $(NEWEST)/dist/*.whl --python $$(realpath $<)
+	@deploy/install.sh --build $(NEWEST)/dist --compiled --python $$(realpath $|)
+	@deploy/install.sh --root $(@D) --wheel $(NEWEST)/dist/*.whl --python $$(realpath $|)
+	@touch $@
+
+# The installation comes first on the path, and pytest appends this checkout, for the tests.
+test-compiled: $(NEWEST)/compiled/.ready
+	@$(MAKE) --no-print-directory VENV=$(NEWEST)/venv PYTHON=$$(realpath $(NEWEST)/python) EXTRAS=dev venv
+	@echo 'make test-compiled: the unit tests that patch nothing, compiled by mypyc on Python $(firstword $(PYTHONS))'
+	@PYTHONMALLOC=debug PYTHONPATH=$$(realpath $(<D)/opt/raftd/venv/lib/python*/site-packages) $(NEWEST)/venv/bin/pytest \
+	  --quiet --dist loadgroup --numprocesses auto --import-mode append --compiled -m 'compiled and $(QUICK)' $(ARGS)
+
+test-compiled-newest-python: test-compiled
+	@echo 'make test-compiled-newest-python: the demo, likewise'
 	@cd $(NEWEST) && compiled/opt/raftd/venv/bin/bench demo
 
 # `make test` covers the version of $(VENV).

@@ -29,6 +29,7 @@ RUN = "RUN_OF_TESTS"
 TESTS = Path(__file__).parent
 OF_PROGRAMS = ("bench", "clientctl", "kubernetes", "processes", "auth/test_authentication.py")
 """Tests that use the programs as users do, and change nothing inside them."""
+OF_COMPILED_MODULES = ("core", "http2", "kv", "node", "proxyd", "shared", "store")
 DIRECTORY_NUMBERS = itertools.count()
 EXAMPLES_PER_MINUTE = 200
 KILLS_PER_MINUTE = 10
@@ -48,6 +49,7 @@ sys.dont_write_bytecode = False
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--compiled", action="store_true", help="fail unless the modules are compiled")
     parser.addoption(
         "--rewrite",
         action="store_true",
@@ -68,6 +70,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    if config.getoption("--compiled"):
+        for name in ("raftd.core.raft", "proxyd.routing.reads"):
+            assert not import_module(name).__file__.endswith(".py"), f"{name} is not compiled"
     minutes = config.getoption("--minutes")
     # Tests that need more examples than the others multiply the number given here.
     settings.register_profile("tests", derandomize=True, deadline=None, max_examples=100)
@@ -90,6 +95,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if not is_in_sample(item):
             item.add_marker(pytest.mark.slow)
+        if patches_nothing(item):
+            item.add_marker(pytest.mark.compiled)
         names = [name for marker in item.iter_markers("needs") for name in marker.args]
         if names:
             item.add_marker(pytest.mark.processes)
@@ -120,6 +127,14 @@ def import_share_of_worker(config: pytest.Config) -> None:
     for path in sorted(TESTS.rglob("test_*.py"))[first :: worker["workercount"]]:
         with suppress(Exception, pytest.skip.Exception):  # the collection reports it
             import_module(".".join(path.relative_to(TESTS.parent).with_suffix("").parts))
+
+
+def patches_nothing(item: pytest.Item) -> bool:
+    """Return True for a unit test that also works on compiled modules, which ignore or refuse patches."""
+    is_unit_test = item.path.relative_to(TESTS).parts[0] in OF_COMPILED_MODULES
+    return (
+        is_unit_test and "monkeypatch" not in item.fixturenames and not item.get_closest_marker("interpreted")
+    )
 
 
 def is_in_sample(item: pytest.Item) -> bool:

@@ -9,7 +9,7 @@ from proxyd.cluster.nearest import AUTO, EQUALLY_NEAR_S, FOLLOWERS, LEADER_NEARE
 from proxyd.cluster.node_view import NodeView
 from proxyd.pages.status_page import StatusPage
 from proxyd.watch.upstream import Sources
-from raftd.shared.limits import CAUGHT_UP_ENTRIES, INTERVAL_S
+from raftd.shared.limits import INTERVAL_S
 
 
 async def place(setting, *round_trips_ms):
@@ -65,13 +65,40 @@ async def test_reads_and_watches_go_to_the_nearest(
 async def test_a_lagging_follower_loses_its_reads_until_it_has_caught_up(autojump_clock, setting):
     await place(setting, 40, 0.1, 40)
     assert await readers(setting, serializable=True) == {2}
-    setting.cluster.nodes[2].behind = CAUGHT_UP_ENTRIES
+    setting.cluster.nodes[2].behind = 1
     await trio.sleep(1)
     assert await readers(setting, serializable=True) == {3}
     setting.cluster.nodes[2].behind = 0
     await trio.sleep(1)
     assert await readers(setting, serializable=True) == {2}
     assert setting.cluster.nodes[2].reads[-1].min_revision == setting.cluster.revision
+
+
+@pytest.mark.parametrize("serializable", [False, True])
+@pytest.mark.parametrize("slow", [{2}, {2, 3}])
+async def test_no_read_waits_for_a_slow_node(autojump_clock, setting, slow, serializable):
+    await place(setting, 0.1, 0.1, 0.1)
+    for member in slow:
+        setting.cluster.nodes[member].answers_after_s = 3
+    for _ in range(20):
+        with trio.fail_after(0.2 * len(slow)):
+            await readers(setting, serializable=serializable)
+        await trio.sleep(0.2)
+    for member in slow:
+        setting.cluster.nodes[member].answers_after_s = 0
+    await trio.sleep(30)
+    assert await readers(setting) == {2, 3}
+
+
+async def test_hedging_does_not_double_an_overload(autojump_clock, setting):
+    await place(setting, 0.1, 0.1, 0.1)
+    nodes = setting.cluster.nodes.values()
+    for node in nodes:
+        node.deaf = True
+    for _ in range(200):
+        setting.start(setting.get, b"k", 5)
+        await trio.sleep(0.01)
+    assert 200 < sum(len(view.reads_in_flight) for view in setting.proxy.table.live_nodes()) <= 215
 
 
 async def test_an_overloaded_follower_spills_over(autojump_clock, setting):

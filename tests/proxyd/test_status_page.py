@@ -19,7 +19,7 @@ from proxyd.monitoring import ProxyMonitoring
 from proxyd.options import ProxyConfiguration
 from proxyd.pages.status_page import StatusPage
 from proxyd.proxy import Proxy
-from raftd.shared.limits import ATTEMPT_S, CAUGHT_UP_ENTRIES
+from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.pb.rpc_pb2 import NOSPACE, AlarmMember, AlarmResponse, PutRequest, RangeRequest
 from raftd.shared.pb.table_pb2 import TableUpdate
 from raftd.shared.process.daemon import Daemon
@@ -44,13 +44,13 @@ async def states(setting: Setting) -> list[tuple[Any, ...]]:
 
 
 async def test_members_leader_and_lag(autojump_clock: MockClock, setting: Setting) -> None:
-    setting.cluster.nodes[2].behind = 7
-    setting.cluster.nodes[3].behind = CAUGHT_UP_ENTRIES
+    setting.cluster.nodes[2].behind = 0
+    setting.cluster.nodes[3].behind = 7
     await trio.sleep(1)
     shown = await status(setting)
     assert (shown["leader"], shown["term"], shown["reason"]) == ("n1", 1, "")
-    behind = ("n3", "follower", "behind", CAUGHT_UP_ENTRIES)
-    assert await states(setting) == [("n1", "leader", "healthy", 0), ("n2", "follower", "healthy", 7), behind]
+    behind = ("n3", "follower", "behind", 7)
+    assert await states(setting) == [("n1", "leader", "healthy", 0), ("n2", "follower", "healthy", 0), behind]
     setting.cluster.nodes[2].leaving = True
     setting.cluster.nodes[3].muted = True
     setting.cluster.nodes[1].kill()
@@ -58,8 +58,8 @@ async def test_members_leader_and_lag(autojump_clock: MockClock, setting: Settin
     await trio.sleep(0.5)
     assert await states(setting) == [
         ("n1", None, "unreachable", None),
-        ("n2", "leader", "leaving", 7),
-        ("n3", "follower", "silent", CAUGHT_UP_ENTRIES),
+        ("n2", "leader", "leaving", 0),
+        ("n3", "follower", "silent", 7),
     ]
     assert (await status(setting))["members"][0]["heard_ago_s"] >= 0.5
 

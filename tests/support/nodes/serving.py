@@ -7,6 +7,7 @@ back by kind.
 import random
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
+from inspect import isfunction
 from pathlib import Path
 from typing import Any
 
@@ -180,8 +181,9 @@ class _Watched(startup.Server):
         super().__init__(configuration, *arguments)
         member = self.members[configuration.name]
         member.server = self
-        member.hear(self.core.links)
-        _hasten_first_election(self.node.raft)
+        if isfunction(Raft.tick):  # the methods of compiled classes cannot be replaced
+            member.hear(self.core.links)
+            _hasten_first_election(self.node.raft)
 
 
 def _hasten_first_election(raft: Raft) -> None:
