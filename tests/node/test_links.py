@@ -79,7 +79,7 @@ class Peer:
             self.identity, addresses, self.node.receive, self.node.lose, self.node.restored.append
         )
         writes = Writes(None, self.links, 300)
-        self.service.parts = MemberParts(self.links, writes, *[None] * 8)
+        self.service.parts = MemberParts(self.links, writes, *[None] * 7)
 
     async def say_until_heard(self, to: "Peer", message: Message) -> None:
         """Raft repeats what is lost while streams come up; so does this."""

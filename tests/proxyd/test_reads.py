@@ -97,9 +97,8 @@ async def test_the_leader_serves_when_no_follower_is_healthy(
     autojump_clock: MockClock, setting: Setting
 ) -> None:
     setting.cluster.nodes[2].kill()
-    setting.cluster.nodes[3].behind = 1_000
-    setting.cluster.nodes[3].tell()
-    await trio.sleep(0.01)
+    setting.cluster.nodes[3].behind = 1
+    await trio.sleep(0.5)
     reply = await setting.get(b"k")
     assert reply.header.member_id == 1
     assert setting.proxy.counters()["reads_by_leader"] == 1
@@ -109,8 +108,8 @@ async def test_a_lagging_follower_is_left_out_and_taken_back(
     autojump_clock: MockClock, setting: Setting
 ) -> None:
     node = setting.cluster.nodes[3]
-    node.behind = 5_000
-    await trio.sleep(0.2)
+    node.behind = 1
+    await trio.sleep(0.5)
     for _ in range(10):
         await setting.get(b"k")
     assert served(setting) == [0, 10, 0]

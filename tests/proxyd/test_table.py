@@ -140,13 +140,12 @@ def test_healthy_is_heard_within_one_election_timeout() -> None:
     assert not table.is_usable(view(table, N2), 10.31)
 
 
-def test_healthy_is_less_than_a_thousand_entries_behind() -> None:
+def test_a_node_is_behind_by_time_and_not_by_entries() -> None:
     table = LeaderTable()
-    say(table, N1, 5, 1, commit=2_000, applied=2_000)
-    say(table, N2, 5, 1, commit=1_990, applied=1_001)
-    assert table.is_usable(view(table, N2), 0.0)
-    say(table, N2, 5, 1, commit=1_990, applied=1_000)
-    assert not table.is_usable(view(table, N2), 0.0)
+    say(table, N1, 5, 1, commit=9_000, applied=9_000)
+    for now, applied, is_usable in (0.2, 1, True), (0.4, 8_999, False), (0.5, 9_000, True):
+        say(table, N2, 5, 1, commit=9_000, applied=applied, now=now)
+        assert table.is_usable(view(table, N2), now) == is_usable
 
 
 def test_a_node_that_leaves_is_not_healthy() -> None:

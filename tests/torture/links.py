@@ -47,7 +47,7 @@ class Links:
         hub, device = self._network.hub, ("dev", _port(node))
         await _within(hub, "tc", "qdisc", "add", *device, "root", "handle", "1:", "htb")
         await _within(hub, "tc", "class", "add", *device, "classid", "1:1", "htb", "rate", "1mbit")
-        rule = f"tcp dport {PEER_PORT} meta length > {small_bytes} meta priority set 1:1"
+        rule = f'tcp dport {PEER_PORT} meta length > {small_bytes} meta priority set "1:1"'
         async with self._filtering("bridge", ["forward"], rule):
             yield
         await _within(hub, "tc", "qdisc", "delete", *device, "root")

@@ -13,7 +13,9 @@ from raftd.core.ready import Role, SoftState
 from raftd.duties.alarms import Alarms
 from raftd.duties.space_alarm import QUOTA_ALARM_MIN_S, SPACE_CHECK_S, SpaceAlarm
 from raftd.kv.schema.log_entry import Command, Group
+from raftd.node.clocks import ClusterClock
 from raftd.node.health import Health
+from raftd.node.reserve import Reserve
 from raftd.node.write_gates import WriteGates
 from raftd.services.request_decoding import has_new_data, without_new_data
 from raftd.shared import errors
@@ -181,6 +183,7 @@ def a_follower():
     raft = SimpleNamespace(node_id=1, voters=(1, 2))
     return SimpleNamespace(
         is_leader=False,
+        reserve=Reserve(ClusterClock(0)),
         gates=WriteGates(),
         applier=SimpleNamespace(after_apply=[]),
         reads=SimpleNamespace(),
@@ -200,7 +203,9 @@ async def test_a_leader_of_an_older_release_is_asked_once(tmp_path: Path) -> Non
 
     node = a_follower()
     store = SimpleNamespace(files=tmp_path)
-    alarms = Alarms(node, SimpleNamespace(alarm=alarm), store, SpaceAlarm(QUOTA_BYTES))
+    alarms = Alarms(
+        node, SimpleNamespace(alarm=alarm, knows_vitals=lambda _: False), store, SpaceAlarm(QUOTA_BYTES)
+    )
     for term in (5, 5, 6, 6):
         node.soft_state = SoftState(Role.FOLLOWER, term, 2)
         await alarms.exchange()
@@ -287,7 +292,9 @@ async def test_a_leader_of_any_release_learns_of_an_alarm_without_a_member(
     node = a_follower()
     node.soft_state = SoftState(Role.FOLLOWER, 5, 2)
     store = SimpleNamespace(files=tmp_path)
-    alarms = Alarms(node, SimpleNamespace(alarm=alarm), store, SpaceAlarm(QUOTA_BYTES))
+    alarms = Alarms(
+        node, SimpleNamespace(alarm=alarm, knows_vitals=lambda _: False), store, SpaceAlarm(QUOTA_BYTES)
+    )
     await alarms.raise_cluster_wide()
     assert alarms.raised() == [0 if knows_it else 1]
     assert node.gates.lacks_space
@@ -304,7 +311,9 @@ async def test_clearing_an_alarm_without_a_member_reaches_the_leader(tmp_path: P
     node = a_follower()
     node.soft_state = SoftState(Role.FOLLOWER, 5, 2)
     store = SimpleNamespace(files=tmp_path)
-    alarms = Alarms(node, SimpleNamespace(alarm=alarm), store, SpaceAlarm(QUOTA_BYTES))
+    alarms = Alarms(
+        node, SimpleNamespace(alarm=alarm, knows_vitals=lambda _: False), store, SpaceAlarm(QUOTA_BYTES)
+    )
     await alarms.raise_cluster_wide()
     await alarms.take(AlarmRequest(action=AlarmRequest.TELL, sender=2, ends_common=True))
     assert told == [True, False]
