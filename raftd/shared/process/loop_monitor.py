@@ -9,13 +9,17 @@ from typing import Final
 
 import trio
 
-from raftd.shared.limits import HOUSEKEEPING_S
+from raftd.shared.limits import HOUSEKEEPING_S, INTERVAL_S
 from raftd.shared.tasks.steps import NOTED_S, long_steps
 from raftd.shared.tls.refusal_log import RefusalLog
 
 STEP_MAX_S: Final = 0.1
 """No request may block the loop for longer. A leader that is silent for three times this is deposed."""
 SAMPLE_S: Final = STEP_MAX_S / 2
+IDLE_SAMPLE_S: Final = INTERVAL_S
+IDLE_SHARE: Final = 0.1
+"""A process that uses less than this share of a core is sampled rarely, or the samples would be much of its
+work. Its long steps are still all timed."""
 WINDOW_S: Final = HOUSEKEEPING_S
 
 
@@ -54,16 +58,24 @@ class LoopMonitor(trio.abc.Instrument):
         self.tasks = trio.lowlevel.current_statistics().tasks_living
         trio.lowlevel.add_instrument(self)
         try:
+            interval_s = SAMPLE_S
             while True:
-                for _ in range(round(WINDOW_S / SAMPLE_S)):
-                    await self._sample()
+                window_ends_at = trio.current_time() + WINDOW_S
+                while trio.current_time() < window_ends_at:
+                    is_idle = await self._sample(interval_s) < IDLE_SHARE * interval_s
+                    interval_s = min(2 * interval_s, IDLE_SAMPLE_S) if is_idle else SAMPLE_S
                 self._longest_s.append(0.0)
         finally:
             trio.lowlevel.remove_instrument(self)
 
-    async def _sample(self) -> None:
-        due_at, all_threads_s, own_s = time.perf_counter() + SAMPLE_S, time.process_time(), time.thread_time()
-        await trio.sleep(SAMPLE_S)
+    async def _sample(self, interval_s: float) -> float:
+        """Return the CPU time that the process has used meanwhile."""
+        due_at, all_threads_s, own_s = (
+            time.perf_counter() + interval_s,
+            time.process_time(),
+            time.thread_time(),
+        )
+        await trio.sleep(interval_s)
         all_threads_s, own_s = time.process_time() - all_threads_s, time.thread_time() - own_s
         step, step_s = long_steps.take()
         blocked_s = min(max(step_s, time.perf_counter() - due_at), all_threads_s)
@@ -74,6 +86,7 @@ class LoopMonitor(trio.abc.Instrument):
             else:
                 cause = step if step_s > blocked_s / 2 else "many short steps"
             self._log.report("the event loop was blocked", cause=cause, cpu_ms=round(blocked_s * 1000))
+        return all_threads_s
 
 
 loop_monitor: Final = LoopMonitor()
