@@ -22,6 +22,7 @@ from tests.torture.soak import packages_with_leak
 
 EARLIER, LAST = "490e3d1", "129ee3a3"
 MIXED_EVERY = 3
+PROBLEMS_SHOWN = 20
 
 
 def fault(text: str) -> str:
@@ -125,7 +126,10 @@ async def observe(options: argparse.Namespace, summaries: list[Summary]) -> None
 
 def print_findings(summary: Summary) -> None:
     table = [printed(summary.waits)] if summary.waits else []
-    print(*table, *summary.remarks, *(f"FAILED {it}" for it in summary.problems), sep="\n", flush=True)
+    problems = summary.problems
+    if len(problems) > PROBLEMS_SHOWN:
+        problems = [*problems[:PROBLEMS_SHOWN], f"{len(problems) - PROBLEMS_SHOWN} more, which run.log has"]
+    print(*table, *summary.remarks, *(f"FAILED {it}" for it in problems), sep="\n", flush=True)
 
 
 def print_sums(summaries: Sequence[Summary]) -> None:

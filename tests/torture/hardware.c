@@ -53,9 +53,9 @@ static const char *name_of(int descriptor);
 /* The name within the directory, "" for the directory itself, NULL for any other path. */
 static const char *name_in(const char *path) {
     int descriptor, length = 0; /* a node also reaches its files through the directory that it holds open */
-    if (sscanf(path, "/proc/self/fd/%d/%n", &descriptor, &length) == 1 && length) {
+    if (sscanf(path, "/proc/self/fd/%d%n", &descriptor, &length) == 1 && length) {
         const char *parent = name_of(descriptor);
-        return parent && !*parent ? path + length : NULL;
+        return parent && !*parent ? path + length + (path[length] == '/') : NULL;
     }
     if (!directory || strncmp(path, directory, strlen(directory))) return NULL;
     path += strlen(directory);

@@ -25,14 +25,14 @@ from tests.torture.machine import Machine
 
 NODE_FLAGS = ("--auto-compaction-retention", "10s", "--snapshot-count", "200")
 SAMPLES = 90
-ROUNDS_PER_CONNECTION, PAUSE_S = 4, 0.5
+ROUNDS_PER_CONNECTION, PAUSE_S = 4, 1.0
 FILLING_PUTS, FILLING_BYTES = 1200, 20_000
 """More than the log's cache and its journal hold."""
 NOISE = {"MiB of memory": 3, "MiB of files": 2, "descriptors": 6, "threads": 4, "tasks": 15}
 LEAK = (
     "raftd/shared/frontend/keepalive_stream.py",
     "        call.on_ready = self.advance\n",
-    "        call.on_ready = self.advance\n        globals().setdefault('kept', []).append(b'x' * 100_000)\n",
+    "        call.on_ready = self.advance\n        globals().setdefault('kept', []).append(b'x' * 200_000)\n",
 )
 
 

@@ -38,6 +38,17 @@ def test_each_bug_applies_to_the_source():
 
 
 @pytest.mark.needs("gcc")
+def test_a_store_sees_the_free_space_of_its_hardware(tmp_path):
+    hardware = Hardware(build_library(tmp_path), tmp_path / "data")
+    hardware.controls.free_bytes = 1 << 20
+    script = (
+        "import sys; from raftd.store import Store; print(Store.open(sys.argv[1], tables=['t']).free_bytes())"
+    )
+    command = [*hardware.prefix, sys.executable, "-c", script, hardware.directory]
+    assert int(subprocess.check_output(command)) == 1 << 20
+
+
+@pytest.mark.needs("gcc")
 def test_the_clock_of_one_process_jumps(tmp_path):
     hardware = Hardware(build_library(tmp_path), tmp_path / "data")
     hardware.controls.clock_offset_s = -YEAR_S
