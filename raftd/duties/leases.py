@@ -46,6 +46,7 @@ CHECKPOINT_INTERVAL_MAX_MS: Final = 15_000
 leases also age if no leader lasts for the maximum."""
 CHECKPOINT_WAIT_S: Final = 0.05
 """How long a renewal that needs a checkpoint may hold up the others of its batch."""
+CHECKPOINTS_IN_FLIGHT_MAX: Final = 128
 LEASES_PER_BLOCK: Final = 480
 """A checkpoint of this many leases takes one block of the journal, as an empty one does."""
 RESERVE_CHECKPOINTS_MAX: Final = 64
@@ -76,7 +77,9 @@ class Leases:
         """True if one is applied, or has been proposed by this node."""
         self._unrecorded: dict[int, None] = {}
         """The leases whose renewals wait for a checkpoint."""
-        self._reserve_checkpoints = 0
+        self._recording: set[int] = set()
+        """The leases in the checkpoints that are in flight."""
+        self._reserve_checkpoints = self._checkpoints_in_flight = 0
         self._changed = trio.Event()
         node.follow(self._on_applied, self._rebuild)
 
@@ -86,7 +89,7 @@ class Leases:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._load_when_leading)
             nursery.start_soon(self._expire_when_leading)
-            nursery.start_soon(self._checkpoint_when_leading)
+            nursery.start_soon(self._checkpoint_when_leading, nursery)
             nursery.start_soon(self._watch_leadership)
 
     # For this node's services, and for calls forwarded by other nodes.
@@ -112,7 +115,7 @@ class Leases:
         if not (clock.has_long_leases and self._uses_checkpoints):
             return ttls
         if pending := clock.unrecorded(ids, renewed_ms):
-            self._unrecorded.update(dict.fromkeys(pending))
+            self._unrecorded.update(dict.fromkeys(it for it in pending if it not in self._recording))
             self._notify()
             with trio.move_on_at(trio.current_time() + CHECKPOINT_WAIT_S if takes_pending else deadline):
                 while pending and clock is self._clock_of(term):
@@ -172,7 +175,7 @@ class Leases:
     def _load_again(self) -> None:
         if self._clock is not None:
             self._clock, self._discarded = None, self._clock
-        self._buffered, self._unrecorded = [], {}
+        self._buffered, self._unrecorded, self._recording = [], {}, set()
         self._loads += 1
         self._notify()
 
@@ -245,43 +248,59 @@ class Leases:
         even if a member of an earlier release turns up."""
         return self._may_have_checkpoint or self._node.formats.knows_checkpoints
 
-    async def _checkpoint_when_leading(self) -> None:
+    async def _checkpoint_when_leading(self, tasks: trio.Nursery) -> None:
         reserve = self._node.reserve
         while True:
             changed = self._changed
             clock = self._clock_of(self._term)
             if not reserve.is_in_use:
                 self._reserve_checkpoints = 0
-            if clock is None or not clock.has_long_leases:
+            # Renewals do not queue behind a slow checkpoint, unless that may take them along.
+            may_overlap = self._unrecorded and not self._fills_blocks
+            is_busy = self._checkpoints_in_flight >= (CHECKPOINTS_IN_FLIGHT_MAX if may_overlap else 1)
+            if clock is None or not clock.has_long_leases or is_busy:
                 await changed.wait()
             elif not self._unrecorded and (wait_ms := self._next_checkpoint_in_ms()) > 0:
                 with trio.move_on_after(wait_ms / 1000):
                     await changed.wait()
             elif self._reserve_checkpoints >= RESERVE_CHECKPOINTS_MAX:
                 await reserve.wait_for_space()
-            elif not await self._checkpoint(clock):
-                await trio.sleep(RETRY_S)
+            else:
+                self._checkpoints_in_flight += 1
+                tasks.start_soon(self._checkpoint, clock, self._take_renewals(clock), self._recording)
 
-    async def _checkpoint(self, clock: LeaseCountdown) -> bool:
-        """Record the cluster time and the waiting renewals, however long the commit takes. Return True if
-        that is done."""
-        now_ms, renewed = self._node.cluster_time_ms(), list(islice(self._unrecorded, COMMANDS_AT_ONCE))
-        if self._node.reserve.is_in_use or not self._has_checkpoint:
-            # Fill the block with other leases, each of which would otherwise need an entry of its own.
-            others = clock.any_unrecorded(now_ms, LEASES_PER_BLOCK)
+    @property
+    def _fills_blocks(self) -> bool:
+        """True if a checkpoint takes other leases along, each of which would otherwise need its own."""
+        return self._node.reserve.is_in_use or not self._has_checkpoint
+
+    def _take_renewals(self, clock: LeaseCountdown) -> list[int]:
+        renewed = list(islice(self._unrecorded, COMMANDS_AT_ONCE))
+        if self._fills_blocks:
+            others = clock.any_unrecorded(self._node.cluster_time_ms(), LEASES_PER_BLOCK)
             renewed = list(dict.fromkeys(renewed + others))[:LEASES_PER_BLOCK]
-        self._may_have_checkpoint = True
-        result = await execute(self._node, single(Kind.LEASE_CHECKPOINT, b"".join(map(lease_key, renewed))))
-        if isinstance(result, Refusal) or result.code != OK:
-            return False
-        self._has_checkpoint = True
-        self._reserve_checkpoints += self._node.reserve.is_in_use
-        clock.on_recorded(renewed, now_ms)
-        if clock is self._clock:
-            for lease_id in renewed:
-                self._unrecorded.pop(lease_id, None)
-        self._notify()
-        return True
+        for lease_id in renewed:
+            self._unrecorded.pop(lease_id, None)
+        self._recording.update(renewed)
+        return renewed
+
+    async def _checkpoint(self, clock: LeaseCountdown, renewed: list[int], recording: set[int]) -> None:
+        """Record the cluster time and these renewals, however long the commit takes."""
+        now_ms, self._may_have_checkpoint = self._node.cluster_time_ms(), True
+        try:
+            result = await execute(
+                self._node, single(Kind.LEASE_CHECKPOINT, b"".join(map(lease_key, renewed)))
+            )
+            if isinstance(result, Refusal) or result.code != OK:
+                await trio.sleep(RETRY_S)  # the renewals are asked for again
+            else:
+                self._has_checkpoint = True
+                self._reserve_checkpoints += self._node.reserve.is_in_use
+                clock.on_recorded(renewed, now_ms)
+        finally:
+            recording.difference_update(renewed)
+            self._checkpoints_in_flight -= 1
+            self._notify()
 
     def _next_checkpoint_in_ms(self) -> int:
         """Return the time until an empty checkpoint may be due."""
