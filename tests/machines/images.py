@@ -24,7 +24,7 @@ SOURCES = (
     *("proto", "raftd", "proxyd", "clientctl", "bench", "deploy"),
     *("setup.cfg", "setup.py", "pyproject.toml", "README.md", "LICENSE"),
 )
-EARLIER, LAST = "7c876be1", "bd962956"
+EARLIER, LAST = "7c876be1", "129ee3a3"
 INSTALL = """
 mount -t overlay overlay -o "lowerdir=$1,upperdir=$2/upper,workdir=$2/work" "$2/root"
 mount --bind /dev "$2/root/dev"
