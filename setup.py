@@ -5,6 +5,7 @@ extra rules (tests/project/test_compiled_modules.py).
 """
 
 import os
+import re
 import sys
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
@@ -14,6 +15,8 @@ from setuptools import setup
 from setuptools.command.build_ext import build_ext
 
 ROOT = Path(__file__).parent
+JOB_MEMORY_MIB = 250
+"""One gcc peaks at 234 MiB."""
 COMPILED = (
     "proxyd/cluster",
     "proxyd/routing",
@@ -141,6 +144,15 @@ def hot_modules() -> list[str]:
     ]
 
 
+def compile_jobs(meminfo: Path = Path("/proc/meminfo")) -> int:
+    """Return how many C compilers fit on the cores, and into the memory that mypyc has left."""
+    cores = os.cpu_count() or 1
+    available_kib = re.search(r"MemAvailable: *(\d+)", meminfo.read_text()) if meminfo.exists() else None
+    if available_kib is None:
+        return cores
+    return max(1, min(cores, int(available_kib[1]) // 1024 // JOB_MEMORY_MIB))
+
+
 class BuildOnAllCores(build_ext):
     """Compiles the C files of one extension in parallel; setuptools would use a single core."""
 
@@ -148,7 +160,7 @@ class BuildOnAllCores(build_ext):
         compile_serially = self.compiler.compile
 
         def compile_in_parallel(sources: list[str], **options: object) -> list[str]:
-            with ThreadPoolExecutor(os.cpu_count()) as pool:
+            with ThreadPoolExecutor(compile_jobs()) as pool:
                 return [
                     file
                     for (file,) in pool.map(lambda source: compile_serially([source], **options), sources)

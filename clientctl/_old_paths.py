@@ -1,4 +1,4 @@
-"""Keeps the former import paths of the folders that have moved into `clientctl.tools`.
+"""Keeps the former import paths of what has moved into `clientctl.tools`, or within it.
 
 The units and scripts in `deploy` use these paths, because after a rollback they run with an earlier release.
 So does the `deliver` of an operator who has another release than the machine.
@@ -10,17 +10,28 @@ from importlib.machinery import ModuleSpec
 from types import CodeType, ModuleType
 
 _MOVED = ("backup", "machines", "members")
+_MACHINES = "clientctl.tools.machines"
+_REGROUPED = {
+    f"{_MACHINES}.{module}": f"{_MACHINES}.{folder}.{module}"
+    for folder, modules in (
+        ("system_python", ("faults", "host", "inspection", "installer", "renewer", "systemd")),
+        ("raftd_python", ("receiver", "settings_files", "toml_text")),
+    )
+    for module in modules
+}
 
 
 def _new_name(name: str) -> str:
-    return name.replace("clientctl.", "clientctl.tools.", 1)
+    if name.startswith("clientctl.") and name.split(".")[1] in _MOVED:
+        name = name.replace("clientctl.", "clientctl.tools.", 1)
+    return _REGROUPED.get(name, name)
 
 
 class OldPaths:
     """An import finder and loader that resolves an old name to the very module that has moved."""
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        if not name.startswith("clientctl.") or name.split(".")[1] not in _MOVED:
+        if _new_name(name) == name:
             return None
         from importlib.util import find_spec
 

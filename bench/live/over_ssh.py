@@ -13,13 +13,13 @@ from bench import config
 from bench.live.observation import CUE
 from clientctl.tools.certificates.authority import CertificatesRefused
 from clientctl.tools.certificates.issuing import CertificateDirectory
-from clientctl.tools.machines import faults
 from clientctl.tools.machines.checks import server_unit
 from clientctl.tools.machines.description import DescriptionFile, Machine
-from clientctl.tools.machines.host import Refused
 from clientctl.tools.machines.operator_client import operator_client, refresh_operator
 from clientctl.tools.machines.preparation import MachineFolders
 from clientctl.tools.machines.ssh.logins import Logins, logins
+from clientctl.tools.machines.system_python import faults
+from clientctl.tools.machines.system_python.host import Refused
 from clientctl.tools.members.reconciliation import Blocked, until_healthy
 from raftd.shared.tls.identity import Role
 

@@ -78,7 +78,7 @@ def test_the_guides_compose_file_serves_only_this_machine():
 
 def test_no_default_allows_plaintext():
     files = [path for path in DEPLOY.rglob("*") if path.is_file()]
-    files += (DEPLOY.parent / "clientctl/tools/machines").glob("*.py")
+    files += (DEPLOY.parent / "clientctl/tools/machines").rglob("*.py")
     assert not [path for path in files if re.search(rb"(?i)plaintext.networks", path.read_bytes())]
 
 

@@ -24,7 +24,8 @@ apt-get install -qq --yes --no-install-recommends -o Dpkg::Options::=--force-uns
 apt-get clean
 apt-get install -qq --yes --no-install-recommends --download-only gcc libc6-dev python3-dev
 mkdir /srv/mirror && cd /srv/mirror && mv /var/cache/apt/archives/*.deb .
-apt-get download -qq -o APT::Sandbox::User=root python3-venv python{python}-venv nginx nginx-common libnginx-mod-stream
+apt-get download -qq -o APT::Sandbox::User=root python3-venv python{python}-venv \
+    nginx nginx-common libnginx-mod-stream
 echo 'deb [trusted=yes] file:/srv/mirror ./' >/etc/apt/sources.list
 rm -r /var/lib/apt/lists/*
 useradd --create-home --shell /bin/bash {user}

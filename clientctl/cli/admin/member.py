@@ -107,7 +107,7 @@ def _start_settings(settings: Settings, name: str, added: "Member", members: "Se
     """Return the etcd environment variables for starting the new member. Unless this runs as etcdctl, the
     same settings follow for a configuration file, as comments, so that a shell can still evaluate the
     lines."""
-    from clientctl.tools.machines.toml_text import as_toml
+    from clientctl.tools.machines.raftd_python.toml_text import as_toml
 
     cluster = [
         f"{name if member.ID == added.ID else member.name}={url}"

@@ -170,14 +170,14 @@ def _edited(
     values: dict[str, str | None],
 ) -> "DescriptionFile":
     """Return the directory's description with the flags' changes. Raises CertificatesRefused."""
-    from clientctl.tools.certificates.authority import CertificatesRefused
     from clientctl.tools.certificates.issuing import check_holders
     from clientctl.tools.machines.description import DescriptionFile
+    from clientctl.tools.machines.errors import InvalidSetup
     from clientctl.tools.machines.preparation import adopt
 
     check_holders(added)
     if both := sorted({it.name for it in added} & set(removed)):
-        raise CertificatesRefused(f"{both[0]} is both added and removed; run setup once for each")
+        raise InvalidSetup(f"{both[0]} is both added and removed; run setup once for each")
     file = DescriptionFile(certificates.directory)
     known: list[Holder] = []
     if certificates.exists:
@@ -185,7 +185,7 @@ def _edited(
         file = file if file.exists else adopt(certificates)
     for name in removed:
         if not file.remove(name) and (name == "root" or name not in [it.name for it in known]):
-            raise CertificatesRefused(f"--remove {name}: {file.path} has no such machine or person")
+            raise InvalidSetup(f"--remove {name}: {file.path} has no such machine or person")
     for holder in added:
         file.add(holder)
     for setting, value in values.items():

@@ -7,13 +7,13 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from clientctl.tools.machines import inspection
 from clientctl.tools.machines.configuration import CLIENT_PORT, PEER_PORT, PROXY_PORT, listening_host
 from clientctl.tools.machines.description import Description, Machine
-from clientctl.tools.machines.host import Refused
-from clientctl.tools.machines.inspection import OPEN, REFUSED, Facts
-from clientctl.tools.machines.receiver import BACKUP_UNIT
+from clientctl.tools.machines.raftd_python.receiver import BACKUP_UNIT
 from clientctl.tools.machines.ssh.logins import Logins
+from clientctl.tools.machines.system_python import inspection
+from clientctl.tools.machines.system_python.host import Refused
+from clientctl.tools.machines.system_python.inspection import OPEN, REFUSED, Facts
 from clientctl.tools.members.survey import Problem
 from raftd.shared.tls.identity import Role
 

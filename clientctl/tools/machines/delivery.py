@@ -11,19 +11,26 @@ from typing import Final
 import trio
 
 from clientctl.connection.administration import Administration
-from clientctl.tools.certificates.authority import CertificatesRefused
 from clientctl.tools.certificates.issuing import OPERATOR
-from clientctl.tools.machines import installer, remote, renewal
+from clientctl.tools.machines import remote, renewal
 from clientctl.tools.machines.checks import Inspection, inspect, shared_destinations
 from clientctl.tools.machines.configuration import peer_url, proxy_url
 from clientctl.tools.machines.description import Machine
-from clientctl.tools.machines.host import Refused, read_text
+from clientctl.tools.machines.errors import InvalidSetup
 from clientctl.tools.machines.installation import Choice, Installation
 from clientctl.tools.machines.operator_client import operator_client
 from clientctl.tools.machines.outcomes import CLUSTER, Outcome
 from clientctl.tools.machines.preparation import MachineFolders
-from clientctl.tools.machines.receiver import BACKUP_UNIT, JOINING, LEFT_ALONE, MEMBER, read_folder
+from clientctl.tools.machines.raftd_python.receiver import (
+    BACKUP_UNIT,
+    JOINING,
+    LEFT_ALONE,
+    MEMBER,
+    read_folder,
+)
 from clientctl.tools.machines.ssh.logins import Logins
+from clientctl.tools.machines.system_python import installer
+from clientctl.tools.machines.system_python.host import Refused, read_text
 from clientctl.tools.machines.users import enable_auth
 from clientctl.tools.members.reconciliation import (
     POLL_S,
@@ -118,10 +125,10 @@ class Delivery:
         certificates.recover_revocations("".join(lists))
         if changes := self._folders.changes():
             names = ", ".join(dict.fromkeys(change.name for change in changes))
-            raise CertificatesRefused(f"the folders of {names} are out of date; run `clientctl setup` first")
+            raise InvalidSetup(f"the folders of {names} are out of date; run `clientctl setup` first")
         nodes = [machine.name for machine in self._description.of(Role.NODE) if machine.ssh]
         if unknown := [name for name in self._replaced if name not in nodes]:
-            raise CertificatesRefused(f"--replace {unknown[0]}: the nodes with SSH are {', '.join(nodes)}")
+            raise InvalidSetup(f"--replace {unknown[0]}: the nodes with SSH are {', '.join(nodes)}")
 
     def _prepare_machines(self) -> bool:
         """Check all machines, and install the software. Returns False if the delivery must end here."""

@@ -18,7 +18,8 @@ from clientctl.tools.certificates.issuing import (
     Holder,
     check_holders,
 )
-from clientctl.tools.machines.toml_text import as_toml, with_value
+from clientctl.tools.machines.errors import InvalidSetup
+from clientctl.tools.machines.raftd_python.toml_text import as_toml, with_value
 from raftd.shared.encoding.text_files import decode_text
 from raftd.shared.settings.units import parse_duration
 from raftd.shared.tls.identity import Role
@@ -100,7 +101,7 @@ class Description:
 class DescriptionFile:
     """The text of a directory's description. Changes keep its comments, and are written by `save`.
 
-    Every method may raise CertificatesRefused or OSError.
+    Every method may raise InvalidSetup or OSError.
     """
 
     def __init__(self, directory: Path, cluster: str = DEFAULT_CLUSTER) -> None:
@@ -110,7 +111,7 @@ class DescriptionFile:
         try:
             self._saved = decode_text(self.path.read_bytes()) if self.exists else ""
         except UnicodeDecodeError:
-            raise CertificatesRefused(f"{self.path} is not in UTF-8; save it as that") from None
+            raise InvalidSetup(f"{self.path} is not in UTF-8; save it as that") from None
         self._text = self._saved if self.exists else _TEMPLATE.format(settings=as_toml({"cluster": cluster}))
 
     def description(self) -> Description:
@@ -119,7 +120,7 @@ class DescriptionFile:
         try:
             return _checked(_parsed(document))
         except CertificatesRefused as refused:
-            raise CertificatesRefused(f"{self.path}: {refused}" if self.exists else str(refused)) from None
+            raise InvalidSetup(f"{self.path}: {refused}" if self.exists else str(refused)) from None
 
     def set(self, setting: str, value: str | None) -> None:
         """Change a setting, or remove it with None."""
@@ -132,9 +133,7 @@ class DescriptionFile:
             if name in document.get(table, {}):
                 self.add(_machine(name, role, document[table][name], "").holder, destination)
                 return
-        raise CertificatesRefused(
-            f"--ssh {name}: there is no such machine; add it with --node, --proxy or --client"
-        )
+        raise InvalidSetup(f"--ssh {name}: there is no such machine; add it with --node, --proxy or --client")
 
     def add(self, holder: Holder, ssh: str | None = None) -> None:
         """Add a machine or change its hosts; without hosts, add a person. `ssh` replaces the default
@@ -172,20 +171,20 @@ class DescriptionFile:
         try:
             document = tomllib.loads(self._text)
         except tomllib.TOMLDecodeError as error:
-            raise CertificatesRefused(f"{self.path} is not valid TOML: {error}") from None
+            raise InvalidSetup(f"{self.path} is not valid TOML: {error}") from None
         tables = (*_TABLES.values(), _PEOPLE)
         for key, value in document.items():
             if key not in (*_SETTINGS, *tables):
                 known = ", ".join((*_SETTINGS, *(f"[{it}]" for it in tables)))
-                raise CertificatesRefused(f"{self.path}: {key!r} is unknown; there are {known}")
+                raise InvalidSetup(f"{self.path}: {key!r} is unknown; there are {known}")
             entries = value if key in tables and isinstance(value, dict) else ()
             if misplaced := [it for it in _SETTINGS if "-" in it and it in entries]:
-                raise CertificatesRefused(
+                raise InvalidSetup(
                     f"{self.path}: {misplaced[0]} is in [{key}]; move it above the first table"
                 )
             if key != "lifetime" and not isinstance(value, dict if key in tables else str):
                 form = f"a table, [{key}]" if key in tables else "a string in quotes"
-                raise CertificatesRefused(f"{self.path}: {key} must be {form}")
+                raise InvalidSetup(f"{self.path}: {key} must be {form}")
         return document
 
     def _change(self, path: tuple[str, ...], value: object) -> None:
@@ -194,9 +193,9 @@ class DescriptionFile:
             self._text = with_value(self._text, path, value)
             self._text.encode()
         except UnicodeEncodeError:
-            raise CertificatesRefused(f"{path[-1]!r} or its value is not UTF-8 text") from None
+            raise InvalidSetup(f"{path[-1]!r} or its value is not UTF-8 text") from None
         except ValueError:
-            raise CertificatesRefused(f"{self.path}: cannot change {path[-1]} there; edit the file") from None
+            raise InvalidSetup(f"{self.path}: cannot change {path[-1]} there; edit the file") from None
 
 
 def is_address(host: str) -> bool:
@@ -227,7 +226,7 @@ def _days(value: object) -> float:
     except ValueError:
         days = 0
     if not 0 < days <= DAYS_MAX:
-        raise CertificatesRefused(f'lifetime: {value!r} is not up to {DAYS_MAX} days, such as "365d"')
+        raise InvalidSetup(f'lifetime: {value!r} is not up to {DAYS_MAX} days, such as "365d"')
     return days
 
 
@@ -240,16 +239,16 @@ def _parsed(document: Mapping[str, Any]) -> Description:
     people = []
     for name, role in document.get(_PEOPLE, {}).items():
         if str(role).lower() not in (Role.ADMIN, Role.CLIENT):
-            raise CertificatesRefused(f'{name} in [{_PEOPLE}] must be "admin" or "client"')
+            raise InvalidSetup(f'{name} in [{_PEOPLE}] must be "admin" or "client"')
         people.append(Holder(name, Role(role.lower())))
     servers = [it.name for role in (Role.PROXY, Role.NODE) for it in machines if it.role is role]
     backup_on = document.get("backup-on", servers[0] if servers else "")
     if servers and backup_on not in servers:
-        raise CertificatesRefused(f"backup-on: {backup_on!r} is no node or proxy; name one of them")
+        raise InvalidSetup(f"backup-on: {backup_on!r} is no node or proxy; name one of them")
     cluster = document.get("cluster", DEFAULT_CLUSTER)
     renew_on = document.get("renew-on", "")
     if renew_on and renew_on not in [machine.name for machine in machines if machine.ssh]:
-        raise CertificatesRefused(f"renew-on: {renew_on!r} is no machine with SSH; name one of them")
+        raise InvalidSetup(f"renew-on: {renew_on!r} is no machine with SSH; name one of them")
     return Description(
         cluster,
         machines,
@@ -272,7 +271,7 @@ def _machine(name: str, role: Role, entry: object, ssh_user: str) -> Machine:
         and all(isinstance(it, str) for it in (*listed, fields.get("ssh", "")))
     ):
         key = f'"{name}"' if name.isprintable() else repr(name)
-        raise CertificatesRefused(f'write {key} = "HOST", or {key} = {{ hosts = "HOST", ssh = "USER@HOST" }}')
+        raise InvalidSetup(f'write {key} = "HOST", or {key} = {{ hosts = "HOST", ssh = "USER@HOST" }}')
     hosts = tuple(host.strip("[] ") for host in listed if host.strip())
     ssh = str(fields["ssh"]) if "ssh" in fields else None
     return Machine(name, role, hosts, _destination(ssh, hosts, ssh_user))
@@ -280,43 +279,39 @@ def _machine(name: str, role: Role, entry: object, ssh_user: str) -> Machine:
 
 def _checked(description: Description) -> Description:
     if not description.of(Role.NODE):
-        raise CertificatesRefused("a cluster needs nodes; give --node NAME=HOST for each, usually three")
+        raise InvalidSetup("a cluster needs nodes; give --node NAME=HOST for each, usually three")
     _check_backup(description.backup)
     seen: dict[str, str] = {}
     for machine in description.machines:
         if not _NAME.fullmatch(machine.name) or _RESERVED.fullmatch(machine.name):
-            raise CertificatesRefused(f"{machine.name!r} cannot name a machine; choose another, such as n1")
+            raise InvalidSetup(f"{machine.name!r} cannot name a machine; choose another, such as n1")
         if not machine.hosts:
-            raise CertificatesRefused(f"{machine.name} needs its address; give {machine.name}=HOST")
+            raise InvalidSetup(f"{machine.name} needs its address; give {machine.name}=HOST")
         host = machine.hosts[0]
         if not is_address(host) and not _HOST_NAME.fullmatch(host):
-            raise CertificatesRefused(f"{host!r} is neither an IP address nor a host name (without port)")
+            raise InvalidSetup(f"{host!r} is neither an IP address nor a host name (without port)")
         if not re.fullmatch(r"[!-~]*", machine.ssh):
-            raise CertificatesRefused(f"{machine.ssh!r} is no SSH destination; write USER@HOST")
+            raise InvalidSetup(f"{machine.ssh!r} is no SSH destination; write USER@HOST")
         if _WITH_PORT.fullmatch(machine.ssh.removeprefix("ssh://")):
             port = machine.ssh.rpartition(":")[2]
             if not 0 < int(port) <= _PORT_MAX:
-                raise CertificatesRefused(
-                    f"{machine.ssh!r} has no valid port; give one from 1 to {_PORT_MAX}"
-                )
+                raise InvalidSetup(f"{machine.ssh!r} has no valid port; give one from 1 to {_PORT_MAX}")
         # Each would overwrite the other's certificates in /etc/raftd/tls.
         if (other := seen.setdefault(canonical(host), machine.name)) != machine.name:
-            raise CertificatesRefused(
-                f"{other} and {machine.name} are both at {host}; give each its own machine"
-            )
+            raise InvalidSetup(f"{other} and {machine.name} are both at {host}; give each its own machine")
     if any(holder.name == OPERATOR for holder in description.holders):
-        raise CertificatesRefused(f"{OPERATOR} is the name of this directory's own key; choose another")
+        raise InvalidSetup(f"{OPERATOR} is the name of this directory's own key; choose another")
     check_holders(description.holders)
     return description
 
 
 def _check_backup(url: str) -> None:
     if re.search(r"""[\s"'\\]""", url):
-        raise CertificatesRefused(f"backup {url!r}: give a URL without spaces, quotes or backslashes")
+        raise InvalidSetup(f"backup {url!r}: give a URL without spaces, quotes or backslashes")
     if url and not re.match(r"/|s3://[^/]", url):
-        raise CertificatesRefused(f"backup {url!r}: give an absolute path, or s3://BUCKET/PREFIX")
+        raise InvalidSetup(f"backup {url!r}: give an absolute path, or s3://BUCKET/PREFIX")
     if hidden := _HIDDEN.match(url):
-        raise CertificatesRefused(
+        raise InvalidSetup(
             f"backup {url!r}: the service's sandbox hides {hidden[1]}; give /var/lib/raftd-backup, "
             "or a directory in /mnt or /srv"
         )

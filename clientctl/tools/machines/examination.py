@@ -12,15 +12,15 @@ import trio
 
 from clientctl.connection.administration import Administration
 from clientctl.tools.certificates.issuing import CertificateDirectory
-from clientctl.tools.machines import inspection, renewer
 from clientctl.tools.machines.checks import THIS_COMPUTER, Inspection, inspect, server_unit
 from clientctl.tools.machines.description import Description, DescriptionFile
-from clientctl.tools.machines.host import Refused
-from clientctl.tools.machines.inspection import RENEWAL_UNIT, Renewal, Unit
 from clientctl.tools.machines.operator_client import operator_client, refresh_operator
 from clientctl.tools.machines.preparation import MachineFolders
-from clientctl.tools.machines.receiver import unit_of
+from clientctl.tools.machines.raftd_python.receiver import unit_of
 from clientctl.tools.machines.ssh.logins import logins
+from clientctl.tools.machines.system_python import inspection, renewer
+from clientctl.tools.machines.system_python.host import Refused
+from clientctl.tools.machines.system_python.inspection import RENEWAL_UNIT, Renewal, Unit
 from clientctl.tools.members.survey import Problem, Survey
 from raftd.shared.tls.identity import Role
 

@@ -10,14 +10,14 @@ from typing import Any, Final, NamedTuple
 
 from clientctl.arguments.output_file import write_output
 from clientctl.tools.certificates.authority import CertificatesRefused
-from clientctl.tools.machines import installer
 from clientctl.tools.machines.checks import unfitness
 from clientctl.tools.machines.description import Machine
-from clientctl.tools.machines.host import Refused
-from clientctl.tools.machines.inspection import Facts
 from clientctl.tools.machines.outcomes import Outcome
 from clientctl.tools.machines.software import Software, read_software
 from clientctl.tools.machines.ssh.logins import Logins
+from clientctl.tools.machines.system_python import installer
+from clientctl.tools.machines.system_python.host import Refused
+from clientctl.tools.machines.system_python.inspection import Facts
 from clientctl.tools.members.survey import Problem
 from raftd.shared.tls.identity import Role
 
@@ -51,7 +51,7 @@ class _Wheel(NamedTuple):
 
 class Installation:
     """`machines` are those that are to get the software, among the ones that have `facts`. `directory` is
-    that of the certificates. The constructor may raise CertificatesRefused or OSError."""
+    that of the certificates. The constructor may raise InvalidSetup or OSError."""
 
     def __init__(
         self,

@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Final
 
-from clientctl.tools.machines.host import Refused
+from clientctl.tools.machines.system_python.host import Refused
 
 CLUSTER: Final = "(cluster)"
 """Takes the place of a machine's name in the outcome that concerns all nodes."""

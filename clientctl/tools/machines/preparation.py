@@ -22,7 +22,6 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from clientctl.arguments.output_file import write_output
-from clientctl.tools.certificates.authority import CertificatesRefused
 from clientctl.tools.certificates.issuing import (
     HOLDINGS,
     OPERATOR,
@@ -32,9 +31,10 @@ from clientctl.tools.certificates.issuing import (
 )
 from clientctl.tools.machines.configuration import ADDRESS_SETTINGS, operator_settings, settings_of
 from clientctl.tools.machines.description import Description, DescriptionFile, Machine, canonical
-from clientctl.tools.machines.receiver import FOUNDED_FILE
-from clientctl.tools.machines.settings_files import BACKUP_FILE, backup_url, with_backup_url
-from clientctl.tools.machines.toml_text import as_toml, with_value
+from clientctl.tools.machines.errors import InvalidSetup
+from clientctl.tools.machines.raftd_python.receiver import FOUNDED_FILE
+from clientctl.tools.machines.raftd_python.settings_files import BACKUP_FILE, backup_url, with_backup_url
+from clientctl.tools.machines.raftd_python.toml_text import as_toml, with_value
 from raftd.shared.encoding.text_files import decode_text
 from raftd.shared.tls.identity import Role
 
@@ -51,7 +51,7 @@ class Change(NamedTuple):
 
 
 class MachineFolders:
-    """Every method may raise CertificatesRefused or OSError."""
+    """Every method may raise InvalidSetup or OSError."""
 
     def __init__(self, certificates: CertificateDirectory, description: Description, days: float) -> None:
         self.certificates = certificates
@@ -84,7 +84,7 @@ class MachineFolders:
         """Return what `update` would do in a directory that has authorities."""
         cluster = self.certificates.cluster
         if self.description.cluster != cluster:
-            raise CertificatesRefused(
+            raise InvalidSetup(
                 f"the certificates in {self._directory} are those of the cluster {cluster!r}, which cannot "
                 "be renamed; use another --dir for another cluster"
             )
@@ -113,7 +113,7 @@ class MachineFolders:
         for node in retiring:
             for machine in self.description.machines:
                 if canonical(machine.hosts[0]) == canonical(node.hosts[0]):
-                    raise CertificatesRefused(
+                    raise InvalidSetup(
                         f"{node.name} may still be a member at {node.hosts[0]}; remove it and run "
                         f"`clientctl deliver` before you add {machine.name} there"
                     )
@@ -159,7 +159,7 @@ class MachineFolders:
         for holder in (Holder(OPERATOR, Role.ADMIN), *self.in_service().holders):
             name, folder = holder.name, self._directory / holder.name
             if roles.get(name, holder.role) is not holder.role:
-                raise CertificatesRefused(f"{name} was issued as {roles[name]}; choose another name")
+                raise InvalidSetup(f"{name} was issued as {roles[name]}; choose another name")
             is_server = holder.role in _SERVERS
             has_moved = is_server and name in valid and valid[name].hosts != holder.hosts
             if has_moved and holder.role is Role.PROXY and set(valid[name].hosts).isdisjoint(holder.hosts):
@@ -257,7 +257,7 @@ def _with_settings(path: Path, settings: Mapping[str, str]) -> str:
         for key in keys:
             text = with_value(text, (key,), settings[key])
     except ValueError as error:
-        raise CertificatesRefused(f"{path}: {error}; correct or delete the file") from None
+        raise InvalidSetup(f"{path}: {error}; correct or delete the file") from None
     return text
 
 
@@ -267,4 +267,4 @@ def _read(path: Path) -> str | None:
     except FileNotFoundError:
         return None
     except UnicodeDecodeError:
-        raise CertificatesRefused(f"{path} is not in UTF-8; save it as that") from None
+        raise InvalidSetup(f"{path} is not in UTF-8; save it as that") from None

@@ -4,21 +4,16 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from clientctl.tools.machines.host import Refused
 from clientctl.tools.machines.ssh import session
 from clientctl.tools.machines.ssh.connection import REQUEST_TIMEOUT_S, Connection, loader_of
+from clientctl.tools.machines.system_python.host import Refused
 
 START_TIMEOUT_S: Final = 15 * 60
 """Longer than systemd waits for a node to start."""
 SENT: Final = (
     "certificates/revocation_lists",
-    *(
-        "machines/toml_text",
-        "machines/settings_files",
-        "machines/host",
-        "machines/systemd",
-        "machines/receiver",
-    ),
+    *(f"machines/system_python/{name}" for name in ("host", "systemd")),
+    *(f"machines/raftd_python/{name}" for name in ("toml_text", "settings_files", "receiver")),
 )
 """The modules that travel with each request, in the order of their imports."""
 PYTHON: Final = "/opt/raftd/venv/bin/python"

@@ -17,14 +17,14 @@ from typing import Final
 
 from clientctl.tools.certificates.authority import CertificatesRefused
 from clientctl.tools.certificates.issuing import REGISTER_FILE
-from clientctl.tools.machines import renewer
 from clientctl.tools.machines.description import Description, DescriptionFile, Machine
-from clientctl.tools.machines.host import Refused, read_text
-from clientctl.tools.machines.inspection import Facts
 from clientctl.tools.machines.outcomes import Outcome
 from clientctl.tools.machines.preparation import SSH_FILE
 from clientctl.tools.machines.ssh.command import AS_ROOT, SshCommand, explain, ssh_command
 from clientctl.tools.machines.ssh.logins import PARALLEL_MACHINES, Logins
+from clientctl.tools.machines.system_python import renewer
+from clientctl.tools.machines.system_python.host import Refused, read_text
+from clientctl.tools.machines.system_python.inspection import Facts
 
 DELIVERY_TIMEOUT_S: Final = 60
 FIRST_RENEWAL_TIMEOUT_S: Final = 10 * 60

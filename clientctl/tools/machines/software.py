@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
-from clientctl.tools.certificates.authority import CertificatesRefused
+from clientctl.tools.machines.errors import InvalidSetup
 
 SOURCES: Final = (
     *("proto", "raftd", "proxyd", "clientctl", "bench", "deploy", "docs"),
@@ -43,7 +43,7 @@ def read_software(path: Path | None) -> Software:
         content = path.read_bytes()
         if content.startswith(_DEBIAN_PACKAGE):
             return Software(path, True, content, hashlib.sha256(content).hexdigest())
-    raise CertificatesRefused(f"--software {path}: give a checkout of raftd, or its Debian package")
+    raise InvalidSetup(f"--software {path}: give a checkout of raftd, or its Debian package")
 
 
 def _own_checkout() -> Path:
@@ -56,14 +56,14 @@ def _own_checkout() -> Path:
     for candidate in candidates:
         if (candidate / _INSTALLER).is_file():
             return candidate
-    raise CertificatesRefused("give --software, with a checkout of raftd or its Debian package")
+    raise InvalidSetup("give --software, with a checkout of raftd or its Debian package")
 
 
 def _packed(checkout: Path) -> Software:
     tops = [checkout / name for name in SOURCES]
     files = sorted(path for top in tops for path in (top, *top.rglob("*")) if _is_source(path, checkout))
     if sum(path.stat().st_size for path in files) > BYTES_MAX:
-        raise CertificatesRefused(f"{checkout} has more than {BYTES_MAX >> 20} MiB of source; clean it")
+        raise InvalidSetup(f"{checkout} has more than {BYTES_MAX >> 20} MiB of source; clean it")
     digest, packed = hashlib.sha256(), io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w:gz", compresslevel=6) as archive:
         for path in files:

@@ -9,7 +9,7 @@ import os
 import ssl
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from enum import StrEnum
 from pathlib import Path
@@ -68,6 +68,16 @@ class ListVersion(NamedTuple):
     entries: int
 
 
+class Revoked(NamedTuple):
+    """What one authority has revoked, and when it issued its latest list."""
+
+    serials: frozenset[Serial] = frozenset()
+    issued_s: int = 0
+
+    def joined(self, other: "Revoked") -> "Revoked":
+        return Revoked(self.serials | other.serials, max(self.issued_s, other.issued_s))
+
+
 @dataclass(frozen=True, slots=True)
 class Revocations:
     """All revoked certificates, and the earliest next-update time of the revocation lists."""
@@ -75,6 +85,20 @@ class Revocations:
     serials: frozenset[Serial] = frozenset()
     next_update: datetime | None = None
     versions: tuple[ListVersion, ...] = ()
+    by_authority: Mapping[bytes, Revoked] = field(default_factory=dict, hash=False)
+    """For each trusted authority, by the id of its key."""
+    unlisted: int = 0
+    """How many of `serials` the file no longer lists."""
+
+    def succeeding(self, former: "Revocations", *, may_shrink: bool) -> "Revocations":
+        """Return these revocations with those of `former` whose authorities are still trusted. With
+        `may_shrink`, a list that was issued later replaces the former one."""
+        joined = {}
+        for authority, new in self.by_authority.items():
+            old = former.by_authority.get(authority, Revoked())
+            joined[authority] = new if may_shrink and new.issued_s > old.issued_s else new.joined(old)
+        serials = self.serials.union(*(revoked.serials for revoked in joined.values()))
+        return replace(self, serials=serials, by_authority=joined, unlisted=len(serials - self.serials))
 
 
 @dataclass(frozen=True, slots=True)
@@ -321,7 +345,10 @@ def _revocations(path: Path, authorities: list[x509.Certificate]) -> Revocations
     one of the authorities."""
     content = read_file(path)
     parts = blocks_of(path, content, REVOCATION_LIST)
-    serials: set[Serial] = set()
+    by_authority = {}
+    for authority in authorities:
+        with suppress(*PARSE_ERRORS):  # such an authority signs no list either
+            by_authority[_key_id(authority)] = Revoked()
     updates = []
     versions = []
     for part in parts or [content]:
@@ -332,17 +359,22 @@ def _revocations(path: Path, authorities: list[x509.Certificate]) -> Revocations
             raise CertificateRefused(f"{path} is not a list of revoked certificates in PEM or DER") from None
         if (signer := next((it for it in authorities if _is_signed_by(listed, it)), None)) is None:
             raise CertificateRefused(f"{path} is not signed by one of the trusted authorities")
-        serials.update((issuer, number) for number in numbers)
-        versions.append(version_of(listed, signer))
+        versions.append(version := version_of(listed, signer))
+        own = Revoked(frozenset((issuer, number) for number in numbers), version.issued_s)
+        by_authority[version.issuer] = by_authority[version.issuer].joined(own)
         if listed.next_update_utc is not None:
             updates.append(listed.next_update_utc)
-    return Revocations(frozenset(serials), min(updates, default=None), tuple(versions))
+    serials = frozenset(serial for own in by_authority.values() for serial in own.serials)
+    return Revocations(serials, min(updates, default=None), tuple(versions), by_authority)
 
 
 def version_of(listed: x509.CertificateRevocationList, authority: x509.Certificate) -> ListVersion:
-    # By its key, because an authority and its successor have the same name.
-    issuer = x509.SubjectKeyIdentifier.from_public_key(authority.public_key()).digest
-    return ListVersion(issuer, int(listed.last_update_utc.timestamp()), len(listed))
+    return ListVersion(_key_id(authority), int(listed.last_update_utc.timestamp()), len(listed))
+
+
+def _key_id(authority: x509.Certificate) -> bytes:
+    """An authority and its successor have the same name, so only their keys tell them apart."""
+    return x509.SubjectKeyIdentifier.from_public_key(authority.public_key()).digest
 
 
 def _is_signed_by(listed: x509.CertificateRevocationList, authority: x509.Certificate) -> bool:

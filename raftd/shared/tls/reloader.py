@@ -127,6 +127,10 @@ class Certificates:
             self._use(replace(self.material, revocations=revocations), "revocation lists reloaded")
 
     def _use(self, material: Material, event: str = "certificates reloaded") -> None:
+        # `clientctl certs` never takes a revocation back, but other authorities drop expired certificates.
+        former = self.material.revocations
+        revocations = material.revocations.succeeding(former, may_shrink=material.identity is None)
+        material = replace(material, revocations=revocations)
         if material == self.material:
             return
         self.material = material
@@ -137,6 +141,10 @@ class Certificates:
             expires=as_text(material.not_after),
             revoked=len(material.revocations.serials),
         )
+        if revocations.unlisted:
+            log.error("revocation list is out of date", reason=self._outdated_list)
+        elif dropped := len(former.serials - revocations.serials):
+            log.warning("revocation list has shrunk", file=str(self._files.revoked), dropped=dropped)
         self._log_flaws()
         self._warned_at_s = float("-inf")
         self._warn()
@@ -156,7 +164,16 @@ class Certificates:
     def warnings(self) -> list[str]:
         """The problems that need an operator's attention."""
         refusal = self._refusal and f"{NOT_RELOADED}: {self._refusal}"
-        return [warning for warning in (refusal, self.warning) if warning]
+        return [warning for warning in (refusal, self._outdated_list, self.warning) if warning]
+
+    @property
+    def _outdated_list(self) -> str:
+        if not (count := self.material.revocations.unlisted):
+            return ""
+        return (
+            f"{NOT_RELOADED}: {self._files.revoked} lacks {count} of the revocations in force, which a "
+            "restart would end; install the current list"
+        )
 
     @property
     def warning(self) -> str:

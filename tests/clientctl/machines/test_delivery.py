@@ -6,7 +6,8 @@ import pytest
 from cryptography import x509
 
 from clientctl.main import run
-from clientctl.tools.machines import delivery, receiver
+from clientctl.tools.machines import delivery
+from clientctl.tools.machines.raftd_python import receiver
 from clientctl.tools.members.survey import Survey
 from raftd.shared.pb.table_pb2 import ServerReport
 from raftd.shared.tls.loader import version_of

@@ -6,7 +6,7 @@ import pytest
 
 from clientctl.main import run
 from clientctl.tools.machines import delivery, remote
-from clientctl.tools.machines.receiver import EMPTY, JOINING, MEMBER
+from clientctl.tools.machines.raftd_python.receiver import EMPTY, JOINING, MEMBER
 from clientctl.tools.machines.ssh.logins import Logins
 from clientctl.tools.members.survey import Survey
 from raftd.shared.pb.table_pb2 import ServerReport

@@ -6,7 +6,8 @@ import tomllib
 import pytest
 
 from clientctl.main import run
-from clientctl.tools.machines import receiver, remote
+from clientctl.tools.machines import remote
+from clientctl.tools.machines.raftd_python import receiver
 
 
 @pytest.fixture

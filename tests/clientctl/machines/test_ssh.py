@@ -7,11 +7,11 @@ from importlib import resources
 
 import pytest
 
-from clientctl.tools.machines import inspection
-from clientctl.tools.machines.host import Refused
 from clientctl.tools.machines.ssh import session
 from clientctl.tools.machines.ssh.command import ssh_command
 from clientctl.tools.machines.ssh.connection import SESSION_MODULES, Connection
+from clientctl.tools.machines.system_python import inspection
+from clientctl.tools.machines.system_python.host import Refused
 from tests.support.waiting import BOUND_S
 
 
@@ -22,6 +22,8 @@ from tests.support.waiting import BOUND_S
         ("echo cause >&2; echo Disconnected >&2; exit 255", "^cause; Disconnected$"),
         ("echo sudo: unable to resolve host a >&2; echo cause; exit 1", "^cause$"),
         ("echo sh: exec: python3: not found >&2; exit 127", "install python3 there"),
+        ("echo sudo: sorry, you must have a tty to run sudo >&2; exit 1", "Defaults requiretty"),
+        ("echo Connection timed out >&2; exit 255", "setup --ssh NAME=ADDRESS"),
         ("exec tar --list", "accepts only renewals"),
         ("exit 0", "there did not answer; ssh exited with status 0"),
     ],
@@ -29,6 +31,18 @@ from tests.support.waiting import BOUND_S
 def test_a_failed_login_is_explained(monkeypatch, script, words):
     monkeypatch.setenv("RAFTD_SSH", f"sh -c '{script}'")
     with ssh_command() as ssh, closing(Connection(ssh, "there")) as made, pytest.raises(Refused, match=words):
+        made.log_in()
+
+
+@pytest.mark.parametrize("may_prompt", [False, True])
+def test_a_login_that_starts_another_shell_is_explained(monkeypatch, may_prompt):
+    monkeypatch.setenv("RAFTD_SSH", "sh -c 'echo Authenticated to there >&2; exec sh'")
+    monkeypatch.setattr("clientctl.tools.machines.ssh.connection.LOGIN_TIMEOUT_S", 0.1)
+    with (
+        ssh_command() as ssh,
+        closing(Connection(ssh, "there", may_prompt=may_prompt)) as made,
+        pytest.raises(Refused, match=r"^there did not answer; .*\.bashrc starts another shell"),
+    ):
         made.log_in()
 
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clientctl.tools.machines.toml_text import with_value
+from clientctl.tools.machines.raftd_python.toml_text import with_value
 
 
 @pytest.mark.parametrize(

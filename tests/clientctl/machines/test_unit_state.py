@@ -2,8 +2,8 @@
 
 import pytest
 
-from clientctl.tools.machines import inspection
-from clientctl.tools.machines.systemd import Systemd
+from clientctl.tools.machines.system_python import inspection
+from clientctl.tools.machines.system_python.systemd import Systemd
 
 
 @pytest.mark.parametrize(

@@ -4,13 +4,14 @@ import os
 import pwd
 import re
 import shlex
+import uuid
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from clientctl.tools.machines.host import Refused
+from clientctl.tools.machines.system_python.host import Refused
 
 CONNECT_TIMEOUT_S: Final = 15
 EXPLANATION_LINES: Final = 6
@@ -39,17 +40,29 @@ _REMEDIES: Final = (
     ('Load key "(.+)": bad permissions', "run `chmod 600 {0}`"),
     ("Too many authentication failures", "name the right key with `clientctl setup --ssh-key FILE`"),
     ("System is booting up", "try again when it has booted"),
-    ("^tar: ", "it accepts only renewals with this SSH key; use one that is not restricted"),
+    (
+        "^tar: |is no archive of certificates",
+        "it accepts only renewals with this SSH key; use one that is not restricted",
+    ),
+    ("must have a tty", "remove `Defaults requiretty` there with visudo, or log in as root"),
     ("sudo: .*not found|^sudo(-rs)?: ", "give the user sudo without a password, or log in as root"),
     ("python3: .*not found", "install python3 there"),
     ("closed by UNKNOWN port", "the jump host is not reached, or does not reach the machine"),
     (r"Permission denied \(", "check `clientctl setup --ssh-user USER --ssh-key FILE`"),
-    ("timed out|No route to host", "check the address, and allow SSH in the security group or firewall"),
+    (
+        "timed out|No route to host",
+        "if this computer reaches it at another address, such as a new public one, run "
+        "`clientctl setup --ssh NAME=ADDRESS`; otherwise allow SSH in the security group or firewall",
+    ),
     ("Connection refused", "check that sshd runs there, and that no firewall rejects or limits connections"),
 )
 """Patterns in what ssh, sudo or the login have printed. The first that matches gives the remedy."""
+_SILENT_LOGIN: Final = (
+    "if `ssh {destination} true` hangs too, a login script such as ~/.bashrc starts another shell or waits "
+    "for input; let it do that only in interactive shells"
+)
 _NOISE: Final = re.compile(
-    "sudo: unable to resolve host|Warning: Permanently added|"
+    "sudo: unable to resolve host|Warning: Permanently added|Transferred: |Bytes per second|"
     "IT IS POSSIBLE|Someone could be|It is also possible|Please contact your"
 )
 
@@ -62,10 +75,15 @@ class SshCommand:
         self._configuration = configuration
         self._key = key
 
-    def argv(self, destination: str, script: str, *, may_prompt: bool = False) -> list[str]:
-        """Return the command line that runs `script` in `sh` on a machine. Raises Refused."""
+    def argv(
+        self, destination: str, script: str, *, may_prompt: bool = False, host_keys: str = ""
+    ) -> list[str]:
+        """Return the command line that runs `script` in `sh` on a machine. `host_keys` are public keys, one
+        per line, of which the machine must have one. Raises Refused."""
         try:
-            program = shlex.split(os.environ.get("RAFTD_SSH", "")) or self._ssh(may_prompt=may_prompt)
+            program = shlex.split(os.environ.get("RAFTD_SSH", "")) or self._ssh(
+                host_keys, may_prompt=may_prompt
+            )
         except ValueError as error:
             raise Refused(f"RAFTD_SSH: {error}") from None
         return [*program, "--", destination, f"sh -c {shlex.quote(script)}"]
@@ -74,10 +92,16 @@ class SshCommand:
         """Return the command with which a person logs in to a machine."""
         return shlex.join(["ssh", *(["-i", self._key] if self._key else []), *options, destination])
 
-    def _ssh(self, *, may_prompt: bool) -> list[str]:
+    def _ssh(self, host_keys: str, *, may_prompt: bool) -> list[str]:
         key = ["-i", self._key, "-o", "IdentitiesOnly=yes"] if self._key else []
-        batch_mode = f"BatchMode={'no' if may_prompt else 'yes'}"
-        return ["ssh", "-F", str(self._configuration), "-o", "ControlPath=none", "-o", batch_mode, *key]
+        # At the level VERBOSE, ssh says when its questions are over.
+        options = ["BatchMode=no", "LogLevel=VERBOSE"] if may_prompt else ["BatchMode=yes"]
+        if host_keys:
+            file = self._configuration.with_name(uuid.uuid4().hex)
+            file.write_text("".join(f"* {line}\n" for line in host_keys.splitlines()))
+            options += [f'UserKnownHostsFile="{file}"', "StrictHostKeyChecking=yes", "UpdateHostKeys=no"]
+        flags = [f"-o{option}" for option in ("ControlPath=none", *options)]
+        return ["ssh", "-F", str(self._configuration), *flags, *key]
 
 
 @contextmanager
@@ -104,5 +128,6 @@ def explain(destination: str, status: int | None, printed: Iterable[str]) -> str
         if found := re.search(pattern, "\n".join(lines), re.MULTILINE):
             return f"{said}; {remedy.format(*found.groups(), destination=destination)}"
     if status is None:
-        return "; ".join(filter(None, (said, f"{destination} did not answer")))
+        remedy = _SILENT_LOGIN.format(destination=destination)
+        return "; ".join(filter(None, (said, f"{destination} did not answer", remedy)))
     return said or f"{destination} did not answer; ssh exited with status {status}"

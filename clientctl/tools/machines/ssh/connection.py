@@ -15,24 +15,25 @@ from importlib import resources
 from itertools import count
 from typing import IO, Any, Final
 
-from clientctl.tools.machines.host import Refused
 from clientctl.tools.machines.ssh import session
 from clientctl.tools.machines.ssh.command import AS_ROOT, SshCommand, explain
+from clientctl.tools.machines.system_python.host import Refused
 
-LOGIN_TIMEOUT_S: Final = 60.0
-"""ssh itself gives up much earlier on a machine that does not answer at all."""
+LOGIN_TIMEOUT_S: Final = 25.0
+"""ssh itself gives up earlier on a machine that does not answer at all."""
 PROMPT_TIMEOUT_S: Final = 10 * 60.0
 REQUEST_TIMEOUT_S: Final = 2 * 60.0
 EXIT_TIMEOUT_S: Final = 1.0
 STILL_RUNNING_S: Final = 30.0
 """A call that has reported progress, and then is silent for this long, reports it again."""
 PRINTED_LINES: Final = 50
-SESSION_MODULES: Final = tuple(
-    f"machines/{name}"
-    for name in ("host", "systemd", "ssh/session", "inspection", "installer", "renewer", "faults")
+SESSION_MODULES: Final = (
+    *(f"machines/system_python/{name}" for name in ("host", "systemd")),
+    "machines/ssh/session",
+    *(f"machines/system_python/{name}" for name in ("inspection", "installer", "renewer", "faults")),
 )
 """The modules whose functions can be called on a machine, in the order of their imports."""
-_BOOTSTRAP: Final = "import sys; exec(eval(sys.stdin.buffer.readline()))"
+_BOOTSTRAP: Final = "import sys; exec(bytes.fromhex(sys.stdin.buffer.readline()[1:].decode()))"
 _SCRIPT: Final = f'{AS_ROOT} python3 -I -c "{_BOOTSTRAP}" "$(id -un)" "$SSH_CONNECTION"'
 _LOADER: Final = """
 import sys, types
@@ -57,10 +58,13 @@ def loader_of(paths: Iterable[str]) -> str:
 class Connection:
     """Starts ssh; call `log_in` next. Any thread may use it. All methods but `close` may raise Refused.
 
-    With `may_prompt`, ssh may ask for a passphrase, or for the confirmation of a host key.
+    With `may_prompt`, ssh may ask for a passphrase, or for the confirmation of a host key. With
+    `host_keys`, it accepts those keys in the place of the person's known hosts.
     """
 
-    def __init__(self, ssh: SshCommand, destination: str, *, may_prompt: bool = False) -> None:
+    def __init__(
+        self, ssh: SshCommand, destination: str, *, may_prompt: bool = False, host_keys: str = ""
+    ) -> None:
         self.destination = destination
         self.printed: deque[str] = deque(maxlen=PRINTED_LINES)
         """The last lines that ssh and the login have printed."""
@@ -74,7 +78,7 @@ class Connection:
         variables = None if may_prompt else {**os.environ, "SSH_ASKPASS_REQUIRE": "never"}
         try:
             self._ssh = subprocess.Popen(
-                ssh.argv(destination, _SCRIPT, may_prompt=may_prompt),
+                ssh.argv(destination, _SCRIPT, may_prompt=may_prompt, host_keys=host_keys),
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.PIPE,
@@ -88,11 +92,14 @@ class Connection:
 
     def log_in(self) -> None:
         """Wait until the machine takes requests."""
-        program = ascii(f"{loader_of(SESSION_MODULES)}sys.modules[{session.__name__!r}].serve()\n")
-        # In a thread, because ssh reads nothing until it has logged in.
-        _start(lambda: self._write(program))
+        program = f"{loader_of(SESSION_MODULES)}sys.modules[{session.__name__!r}].serve()\n"
+        # In a thread, because ssh reads nothing until it has logged in. As a comment, because a login script
+        # may have started a shell that reads it in Python's place.
+        _start(lambda: self._write(f"#{program.encode().hex()}"))
         try:
             reply = self._replies[0].get(timeout=PROMPT_TIMEOUT_S if self._may_prompt else LOGIN_TIMEOUT_S)
+            while "progress" in reply:  # the person has answered all questions
+                reply = self._replies[0].get(timeout=LOGIN_TIMEOUT_S)
         except queue.Empty:
             reply = {"error": explain(self.destination, None, list(self.printed))}
         if "error" in reply:
@@ -173,6 +180,9 @@ class Connection:
     def _read_errors(self) -> None:
         with _pipe(self._ssh.stderr) as errors:
             for line in errors:
+                if line.startswith(b"Authenticated to "):
+                    self._replies[0].put({"progress": "authenticated"})
+                    continue
                 self.printed.append(line.decode(errors="replace"))
                 if line.startswith(b"tar: "):  # the forced command of a renewal's key, which reads to the end
                     self._end_input()

@@ -11,9 +11,9 @@ import trio
 from clientctl.connection.link import Dial, Link
 from clientctl.tls import Credentials, Tls
 from clientctl.tools.machines.description import Machine, canonical
-from clientctl.tools.machines.host import Refused
 from clientctl.tools.machines.ssh.command import CHANGED_HOST_KEY, UNKNOWN_HOST_KEY, SshCommand, ssh_command
 from clientctl.tools.machines.ssh.connection import Connection
+from clientctl.tools.machines.system_python.host import Refused
 from raftd.shared.tls.identity import Role
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.options import CLIENT_OPTIONS

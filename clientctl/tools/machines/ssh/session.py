@@ -25,7 +25,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
-from clientctl.tools.machines.host import Refused
+from clientctl.tools.machines.system_python.host import Refused
 
 MARK: Final = b"\x1eraftd "
 TUNNEL_TIMEOUT_S: Final = 4.0

@@ -20,9 +20,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from clientctl.tools.machines.host import Refused, run, write_text
-from clientctl.tools.machines.inspection import CURRENT_RELEASE, SOURCE_FILE
 from clientctl.tools.machines.ssh.session import at_hangup, hung_up, progress
+from clientctl.tools.machines.system_python.host import Refused, run, write_text
+from clientctl.tools.machines.system_python.inspection import CURRENT_RELEASE, SOURCE_FILE
 
 WORKSPACE: Final = Path("/var/cache/raftd-delivery")
 """Not in /tmp, which may be in memory, or forbid running programs."""
@@ -31,7 +31,12 @@ BUSY_WAIT_S: Final = 15 * 60
 BUSY_PAUSE_S: Final = 3.0
 KEPT_LINES: Final = 200
 REASON_LINES: Final = 3
-_BUSY: Final = re.compile(r"Could not get lock|Unable to lock|lock was locked|is locked by|transaction lock")
+_DNF_LOCKED: Final = 200
+"""The exit status of dnf. That of apt-get does not tell a lock from other failures."""
+_BUSY: Final = re.compile(
+    "Could not get lock|Unable to lock|lock was locked|(is|already) locked by|transaction lock|"
+    "is currently holding"
+)
 _ERROR: Final = re.compile(r"E: |ERROR|[Ee]rror:|install\.sh: ")
 _APT_VARIABLES: Final = {"DEBIAN_FRONTEND": "noninteractive", "NEEDRESTART_SUSPEND": "1"}
 _APT_INSTALL: Final = (
@@ -42,12 +47,18 @@ _HAS_VENV: Final = "import sys, venv, ensurepip; assert (3, 11) <= sys.version_i
 _HAS_HEADERS: Final = "import os, sysconfig; os.stat(sysconfig.get_path('include') + '/Python.h')"
 
 
+class _Busy(Refused):
+    """Another package manager holds the lock."""
+
+
 def prepare() -> str:
     """Install a Python that can run raftd, unless there is one. Returns its command."""
     if not _python() and shutil.which("dnf"):
         try:
             _install_packages("python3.14")
-        except Refused:  # older images do not offer it
+        except Refused as refused:
+            if "Unable to find a match" not in str(refused):  # older images do not offer it
+                raise
             _install_packages("python3.11")
     elif not _python():
         _install_packages("python3-venv")
@@ -135,9 +146,8 @@ def _when_free(*argv: str) -> None:
     while True:
         try:
             return _run(*argv)
-        except Refused as refused:
-            is_busy = _BUSY.search(str(refused)) or "is currently holding" in str(refused)
-            if not is_busy or time.monotonic() > deadline or hung_up.wait(BUSY_PAUSE_S):
+        except _Busy as refused:
+            if time.monotonic() > deadline or hung_up.wait(BUSY_PAUSE_S):
                 raise
             if holder != (holder := str(refused).partition("; ")[0]):
                 progress(f"waiting for another package manager ({holder})")
@@ -189,11 +199,13 @@ def _run(*argv: str, may_abandon: bool = False) -> None:
             lines.append(line)
             if line.startswith("install.sh: waiting"):
                 progress(line.removeprefix("install.sh: "))
+    if process.returncode == -signal.SIGKILL:
+        raise Refused(f"{argv[0]} was killed, probably for lack of memory; add swap, or use a larger machine")
     if process.returncode:
         errors = [line for line in lines if _ERROR.match(line) or _BUSY.search(line)] or list(lines)
-        raise Refused(
-            "; ".join(errors[-REASON_LINES:]) or f"{argv[0]} ended with status {process.returncode}"
-        )
+        reason = "; ".join(errors[-REASON_LINES:]) or f"{argv[0]} ended with status {process.returncode}"
+        is_busy = (argv[0], process.returncode) == ("dnf", _DNF_LOCKED) or _BUSY.search(reason)
+        raise _Busy(reason) if is_busy else Refused(reason)
 
 
 def _kill(process: subprocess.Popen[str]) -> None:

@@ -7,7 +7,7 @@ import re
 import tomllib
 from typing import Final
 
-from clientctl.tools.machines.toml_text import with_value
+from clientctl.tools.machines.raftd_python.toml_text import with_value
 
 BACKUP_FILE: Final = "backup.env"
 _STATE: Final = "initial-cluster-state"

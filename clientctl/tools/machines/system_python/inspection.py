@@ -19,9 +19,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypedDict
 
-from clientctl.tools.machines.host import Refused, read_text, run
 from clientctl.tools.machines.ssh.session import login_user, ssh_port
-from clientctl.tools.machines.systemd import Systemd
+from clientctl.tools.machines.system_python.host import Refused, read_text, run
+from clientctl.tools.machines.system_python.systemd import Systemd
 
 CURRENT_RELEASE: Final = Path("/opt/raftd/venv")
 SOURCE_FILE: Final = "delivered-from"

@@ -21,8 +21,7 @@ from typing import Any, Final
 from cryptography import x509
 
 from clientctl.tools.certificates.revocation_lists import drops_revocations
-from clientctl.tools.machines.host import PEM_SUFFIXES, Refused, entries_of, read_text, run, write_text
-from clientctl.tools.machines.settings_files import (
+from clientctl.tools.machines.raftd_python.settings_files import (
     BACKUP_FILE,
     adds_members,
     backup_url,
@@ -31,7 +30,15 @@ from clientctl.tools.machines.settings_files import (
     merged,
     without_founding,
 )
-from clientctl.tools.machines.systemd import Systemd
+from clientctl.tools.machines.system_python.host import (
+    PEM_SUFFIXES,
+    Refused,
+    entries_of,
+    read_text,
+    run,
+    write_text,
+)
+from clientctl.tools.machines.system_python.systemd import Systemd
 
 BACKUP_UNIT: Final = "raftd-backup"
 EMPTY, FORMING, JOINING, MEMBER = "empty", "forming", "joining", "member"

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from clientctl.tools.machines.host import Refused, read_text, run, write_text
+from clientctl.tools.machines.system_python.host import Refused, read_text, run, write_text
 
 JOURNAL_LINES: Final = 30
 _OF_SYSTEMD: Final = re.compile(

@@ -15,10 +15,10 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
-from clientctl.tools.machines.host import Refused, read_text, run, write_text
-from clientctl.tools.machines.inspection import RENEWAL_RESULT, RENEWAL_UNIT, renewal
 from clientctl.tools.machines.ssh.session import login_user
-from clientctl.tools.machines.systemd import Systemd
+from clientctl.tools.machines.system_python.host import Refused, read_text, run, write_text
+from clientctl.tools.machines.system_python.inspection import RENEWAL_RESULT, RENEWAL_UNIT, renewal
+from clientctl.tools.machines.system_python.systemd import Systemd
 
 DIRECTORY: Final = Path("/etc/raftd/renewal")
 """A certificate directory with the authorities' keys, but with no holder's."""
