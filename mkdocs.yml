@@ -46,8 +46,7 @@ nav:
       - Helm: guides/helm.md
       - EC2: guides/ec2.md
       - Zones and regions: guides/distance.md
-      - Proxies: guides/proxy.md
-      - nginx: guides/nginx.md
+      - Proxies and NGINX: guides/proxy.md
   - Run:
       - Operation: guides/operate.md
       - Measuring: guides/measure.md

@@ -5,7 +5,7 @@
 #   install.sh                       install or upgrade; running services keep their release until rolling-restart.sh
 #   install.sh FOLDER                the same, and configure and start this machine from its folder, without `clientctl deliver`
 #   install.sh --uninstall           stop the services and remove the programs; keep data, configuration and user
-#   install.sh --uninstall --purge   remove data, configuration and user as well
+#   install.sh --uninstall --purge   remove data, configuration, the renewal's SSH key and user as well; keep the backup
 #   install.sh --build DIR           only build the wheel, into DIR, for --wheel on other machines; needs no root
 #
 #   --compiled        compile the modules that every call passes through, which takes minutes; the wheel then fits machines
@@ -205,13 +205,39 @@ install_files() {
         # A file of that name that is no link belongs to somebody else and is kept.
         [[ -e $links/$name && ! -L $links/$name ]] || ln -sfn "/opt/raftd/venv/bin/$name" "$links/$name"
     done
+    mkdir -p "${link_for_sudo%/*}"
+    [[ -e $link_for_sudo || -L $link_for_sudo ]] || ln -s /opt/raftd/venv/bin/clientctl "$link_for_sudo"
     systemd daemon-reload
+}
+
+# Removes the key with which `clientctl setup --renew-on` lets another machine log in, or without --purge names its files.
+remove_renewal_key() {
+    local user home line='renew-certificates.sh receive.* raftd-renewal$'
+    while IFS=: read -r user _ _ _ _ home _; do
+        grep -qs "$line" "$home/.ssh/authorized_keys" || continue
+        # As the user, who could have replaced the file by a link.
+        if [[ $purge ]] && runuser -u "$user" -- sed -i --follow-symlinks "/$line/d" "$home/.ssh/authorized_keys"; then
+            echo "install.sh: removed the renewal's SSH key from $home/.ssh/authorized_keys"
+        else
+            echo "install.sh: kept the renewal's SSH key in $home/.ssh/authorized_keys"
+        fi
+    done < <(getent passwd)
+}
+
+name_backup() {
+    local url=''
+    [[ ! -e $configuration/backup.env ]] || url=$(sed -n 's/^ *BACKUP_URL *= *//p' "$configuration/backup.env" | tr -d '\r' | tail -n 1)
+    [[ $url || ! -d $root/var/lib/raftd-backup ]] || url=/var/lib/raftd-backup
+    [[ ! $url ]] || echo "install.sh: kept the backup in $url; delete it yourself if you no longer need it"
 }
 
 remove_everything() {
     remove_programs
     remove_installer_files
     rm -f "$root$needrestart"
+    [[ $(readlink "$link_for_sudo" || true) != /opt/raftd/* ]] || rm "$link_for_sudo"
+    [[ $root ]] || remove_renewal_key
+    name_backup
     systemd daemon-reload
     if [[ $purge ]]; then
         rm -rf "$configuration" "$root/var/lib/raftd-renewal" "$units"/{raftd@,raftd-backup,raftd-renewal,proxyd@,proxyd.}*.service.d

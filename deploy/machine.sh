@@ -34,6 +34,8 @@ locate() {
     users=$root/etc/sysusers.d/raftd.conf
     profile=$root/etc/profile.d/raftd-clientctl.sh
     links=$root/usr/local/bin
+    # Some distributions leave /usr/local/bin out of sudo's path.
+    link_for_sudo=$root/usr/bin/clientctl
     # Exists while the Debian package manages the releases.
     packaged=$base/packaged
 }
@@ -82,8 +84,8 @@ configure() {
 # Stops and disables the services, and removes all releases. Data and configuration stay.
 remove_programs() {
     local unit name
-    for unit in $(systemd list-units --state=loaded --plain --no-legend 'raftd@*.service' 'proxyd*.service' raftd-backup.service | cut -d' ' -f1) \
-        $(systemd list-unit-files --plain --no-legend --state=enabled 'raftd@*.service' 'proxyd*.service' raftd-backup.service | cut -d' ' -f1); do
+    for unit in $(systemd list-units --state=loaded --plain --no-legend 'raftd@*.service' 'proxyd*.service' raftd-{backup,nginx}.service | cut -d' ' -f1) \
+        $(systemd list-unit-files --plain --no-legend --state=enabled 'raftd@*.service' 'proxyd*.service' raftd-{backup,nginx}.service | cut -d' ' -f1); do
         [[ $unit == *@.service ]] || systemd disable --quiet --now "$unit"
     done
     if systemd cat raftd-renewal.timer >/dev/null 2>&1; then
@@ -92,7 +94,7 @@ remove_programs() {
     for name in "${commands[@]}"; do
         [[ $(readlink "$links/$name" || true) != /opt/raftd/* ]] || rm "$links/$name"
     done
-    rm -rf "$base" "$profile"
+    rm -rf "$base" "$profile" "$units/raftd-nginx.service"
 }
 
 # Removes the files that install.sh puts into /etc. The package has its own elsewhere, which they would override; only

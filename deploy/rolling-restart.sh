@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Restarts this machine's nodes and proxies one after another, so that no request is lost: before and after each node it waits
-# until all members have applied the entries that the leader has committed. Run it as root, on one machine at a time.
+# until all members have applied the entries that the leader has committed. Run it as root, on one machine at a time,
+# and on the leader's last.
 #
 #   rolling-restart.sh [UNIT...]      by default all running raftd@ and proxyd services of this machine
 #

@@ -31,7 +31,7 @@ _SUBJECTS = {
     "Diagnosis": ("doctor", "endpoint", "top", "du", "check"),
     "Maintenance": ("member", "move-leader", "alarm", "compaction", "defrag", "downgrade"),
     "Backup": ("backup", "snapshot", "make-mirror"),
-    "Machines": ("setup", "deliver"),
+    "Machines": ("setup", "deliver", "teardown"),
     "Security": ("certs", "auth", "user", "role"),
     "This program": ("help", "version", "completion", "etcdctl"),
 }

@@ -1,5 +1,6 @@
 """Adds the global flags to click commands, and collects their values."""
 
+import os
 from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeVar
@@ -7,7 +8,14 @@ from typing import Any, TypeVar
 import click
 from click.core import ParameterSource
 
-from clientctl.arguments.flags_and_toml import FLAGS, merged, read_config_file, variables_of, with_files
+from clientctl.arguments.flags_and_toml import (
+    FLAGS,
+    INSTALLED_FILE,
+    merged,
+    read_config_file,
+    variables_of,
+    with_files,
+)
 from clientctl.cli.settings import ETCDCTL, Settings, settings_from
 
 _Decorated = TypeVar("_Decorated", bound=Callable[..., Any] | click.Command)
@@ -75,7 +83,10 @@ def settings_of(context: click.Context, default_file: str = "") -> Settings:
 
 
 def names_cluster(context: click.Context) -> bool:
-    """True if a flag or a variable gives endpoints, certificates or a file."""
+    """True if a flag or a variable gives endpoints, certificates or another file than the machine's own."""
     meta = context.find_root().meta
-    names = {*meta.get(_VARIABLES, ()), *meta.get(_GIVEN, ())}
+    names = set(meta.get(_VARIABLES, ()))
+    if os.environ.get("CLIENTCTL_CONFIG_FILE") == INSTALLED_FILE:  # a delivery sets it for all login shells
+        names.discard("config_file")
+    names.update(meta.get(_GIVEN, ()))
     return not names.isdisjoint(("endpoints", "cacert", "cert", "config_file"))

@@ -3,7 +3,7 @@
 # wrote.
 #
 #   certificates.sh install SECRET [yes]   download them now and, by a systemd timer, every day; with yes, renew before
-#   certificates.sh fetch SECRET           download them now; running services are reloaded if there are new ones
+#   certificates.sh fetch SECRET           download them now; running services notice new ones
 #   certificates.sh renew PREFIX           extend the certificates in the secrets of all instances, with PREFIX/authorities
 set -Eeuo pipefail
 # By default, the AWS CLI asks for the instance's credentials once, and waits one second.
@@ -48,30 +48,11 @@ renew() {
 }
 
 fetch() {
-    mkdir -p "${tls%/*}"
-    new=$(mktemp -d "$tls.XXXXXX")
+    new=$(mktemp -d /run/raftd-certificates.XXXXXX)
     trap 'rm -rf "$new"' EXIT
     download "$1" "$new"
-    find "$new" -type d -exec chmod 755 {} + -o -name '*.cr?' -exec chmod 644 {} +
-    # Services can read the keys, and so load new ones without a restart.
-    find "$new" -name '*.key' -exec chgrp raftd {} + -exec chmod 640 {} +
-    if diff --recursive --brief "$new" "$tls" >/dev/null 2>&1; then
-        return
-    fi
-    # Renamed as a whole, so that no service reads a certificate without its key.
-    rm -rf "$tls.old"
-    [[ ! -d $tls ]] || mv "$tls" "$tls.old"
-    mv "$new" "$tls"
-    rm -rf "$tls.old"
-    echo "certificates.sh: stored new certificates in $tls"
-    local unit
-    for unit in $(systemctl list-units --plain --no-legend --state=active 'raftd@*' 'proxyd*' 2>/dev/null | cut -d' ' -f1); do
-        systemctl reload "$unit"
-    done
-    # A service that started with expired certificates has stopped for good.
-    for unit in $(systemctl list-units --plain --no-legend --state=failed 'raftd@*' 'proxyd*' 'raftd-backup*' 2>/dev/null | cut -d' ' -f1); do
-        [[ $(systemctl show --value --property=ExecMainStatus "$unit") != 2 ]] || systemctl restart --no-block "$unit"
-    done
+    tar --create --directory "$new" . |
+        /opt/raftd/venv/bin/python -I -m clientctl.tools.machines.raftd_python.certificate_files "$tls" "$tls/operator" raftd
 }
 
 install_timer() {

@@ -62,7 +62,13 @@ tar -xzf /root/release.tar.gz; deploy/ec2/install-release.sh"
 done
 # Runs on a proxy instance, which the security groups let connect to all nodes.
 readonly caught_up="/opt/raftd/venv/bin/clientctl --config-file /etc/raftd/clientctl.toml --timeout 5m endpoint caught-up --cluster"
+# The leader goes last, as with `clientctl deliver`.
+order=()
 for name in Node1 Node2 Node3; do
+    status=$(on "${instances[$name]}" "systemctl show --value --property=StatusText 'raftd@*'")
+    if [[ $status == leader* ]]; then order+=("$name"); else order=("$name" ${order[@]+"${order[@]}"}); fi
+done
+for name in "${order[@]}"; do
     on "${instances[Proxy1]}" "$caught_up"
     echo "upgrade.sh: restarting the service of $name"
     on "${instances[$name]}" "systemctl restart 'raftd@*'"

@@ -159,8 +159,8 @@ class Site:
         return self[name].shell("journalctl --unit ssh").count(f"Accepted publickey for {USER} from {LAPTOP}")
 
     def in_terminal(self, line, answers):
-        """Type a line on the laptop, and answer each question that is a key of `answers`. Returns the exit
-        status and all that was shown."""
+        """Type a line on the laptop, and answer each question that is a key of `answers`, by a text or by a
+        function that returns one. Returns the exit status and all that was shown."""
         ours, theirs = pty.openpty()
         argv = self.laptop.argv("setsid", "--ctty", "--wait", "setpriv", f"--reuid={USER}", f"--regid={USER}")
         argv += ["--init-groups", "env", f"HOME={HOME}", "bash", "--login", "-c", f"cd /checkout; {line}"]
@@ -171,7 +171,8 @@ class Site:
                 shown += data.decode(errors="replace")
                 if question := re.search("|".join(map(re.escape, answers)), shown[answered:]):
                     answered = len(shown)
-                    os.write(ours, answers[question[0]].encode())
+                    answer = answers[question[0]]
+                    os.write(ours, (answer() if callable(answer) else answer).encode())
         os.close(ours)
         return process.returncode, shown
 

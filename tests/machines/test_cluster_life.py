@@ -158,7 +158,8 @@ def test_two_nodes_and_a_proxy_are_added(site):
     for name in LATER:  # which takes a fraction of the time
         site[name].write("/etc/sudoers.d/quick", "Defaults env_file=/etc/quick\n", 0o440)
         site[name].write("/etc/quick", "MYPYC_OPT_LEVEL=0\n")
-    *steps, doctor = INSTALL["Add machines"]
+    setup, deliver, doctor = INSTALL["Add machines"]
+    steps = [setup, replace(deliver, command=f"{deliver.command} --software .")]
     assert site.follow(steps).count("installed raftd (compiled)") == len(LATER)
     assert [name for name in LATER if site[name].path("/usr/bin/gcc").is_symlink()] == ["p2"]
     assert "(compiled)" in site["n4"].shell("raftd --version")

@@ -103,7 +103,7 @@ def test_the_package_and_the_installer_set_a_machine_up_alike(machine, fleet, im
         units = it.shell("systemctl list-unit-files --no-legend 'raftd*' 'proxyd*' | cut -d' ' -f1").split()
         files = "find /etc/needrestart /etc/sysusers.d /usr/lib/sysusers.d -name 'raftd*' | sort | xargs cat"
         shared = f"cd {SHARE} && find . -type f -printf '%p %m\\n' | sort"
-        commands = "ls /usr/bin /usr/local/bin | grep -E 'raftd|proxyd|clientctl'"
+        commands = "ls /usr/bin /usr/local/bin | grep -E 'raftd|proxyd|clientctl' | sort -u"
         lines = (f"systemctl cat {' '.join(units)} | grep -v '^# /'", "id -nG raftd", shared, commands)
         return [*(it.shell(line) for line in lines), it.attempt(files).stdout]
 

@@ -227,3 +227,10 @@ def test_lazy_expressions_are_found():
     )
     source = "\n".join(lines)
     assert list(lazy_expressions(ast.parse(source))) == [2]
+
+
+@pytest.mark.parametrize(("available_mib", "jobs"), [(100, 1), (280, 1), (800, 3), (64_000, 8)])
+def test_no_more_compilers_run_than_fit_into_memory(tmp_path, monkeypatch, available_mib, jobs):
+    monkeypatch.setattr("os.cpu_count", lambda: 8)
+    (tmp_path / "meminfo").write_text(f"MemFree: 1 kB\nMemAvailable:   {available_mib * 1024} kB\n")
+    assert setup_script()["compile_jobs"](tmp_path / "meminfo") == jobs

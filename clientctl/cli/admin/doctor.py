@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.cli.admin.deliver import DIRECTORIES
+from clientctl.cli.admin.plans import DIRECTORIES
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.global_flags import names_cluster, settings_of
 from clientctl.cli.output.formats import refuse_formats
@@ -59,7 +59,11 @@ def _doctor(settings: Settings, no_backup: bool, directory: Path | None) -> int:
         found = _survey_directly(settings)
     found.own_warning = _own_certificate_warning(settings.cert)
     found.own_lists = _own_revocation_lists(settings.cert)
-    diagnosis = diagnose(found, expects_backup=not no_backup)
+    is_described = not IS_WINDOWS and (directory is not None or not names_cluster(context))
+    has_none = not no_backup and is_described and _has_no_backup(found, directory)
+    diagnosis = diagnose(found, expects_backup=not (no_backup or has_none))
+    if has_none:
+        diagnosis = diagnosis._replace(summary=f"{diagnosis.summary} No backup is set up.")
     if settings.write_out == "json":
         problems = [problem._asdict() for problem in diagnosis.problems]
         write(replies.json_line(diagnosis._asdict() | {"problems": problems}))
@@ -69,6 +73,14 @@ def _doctor(settings: Settings, no_backup: bool, directory: Path | None) -> int:
         printable = ("".join(it if it.isprintable() else "?" for it in line) for line in lines)
         write("".join(f"{line}\n" for line in printable).encode())
     return NEGATIVE if diagnosis.problems else DONE
+
+
+def _has_no_backup(found: "Survey", directory: Path | None) -> bool:
+    """True if `setup` was given no backup, and nobody runs one by other means."""
+    from clientctl.tools.machines.examination import is_set_up_without_backup
+
+    is_reported = any(report.HasField("backup_age_ms") for _, report in found.servers())
+    return not is_reported and is_set_up_without_backup(directory)
 
 
 def _survey_over_ssh(directory: Path) -> "Survey":

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.cli.admin import deliver
+from clientctl.cli.admin import deliver, teardown
 from clientctl.cli.auth.certs import print_changes, run_in_directory
 from clientctl.cli.command import subcommand
 from clientctl.cli.options import DAYS
@@ -20,9 +20,10 @@ if TYPE_CHECKING:
 
 
 def add_commands(group: click.Group) -> None:
-    """Add `setup` and `deliver` to the root command."""
+    """Add `setup`, `deliver` and `teardown` to the root command."""
     subcommand(group, "setup")(_setup)
     deliver.add_commands(group)
+    teardown.add_commands(group)
 
 
 @click.option("--node", multiple=True, metavar="NAME=HOST[,HOST]", help="A raftd node. May be repeated.")
@@ -36,6 +37,14 @@ def add_commands(group: click.Group) -> None:
 @click.option("--admin", multiple=True, metavar="NAME", help="A person who may administer. May be repeated.")
 @click.option("--remove", multiple=True, metavar="NAME", help="Retire a machine or person. May be repeated.")
 @click.option("--backup", metavar="URL", help="Where the first proxy, or else node, keeps a backup.")
+@click.option(
+    "--nginx",
+    type=int,
+    is_flag=False,
+    flag_value=2,
+    metavar="[COUNT]",
+    help="Run NGINX on each proxy's machine, in front of COUNT proxyd, or two. 0 turns it off.",
+)
 @click.option("--cluster", help="The name of a new cluster.  Default: raftd-cluster.")
 @click.option("--ssh-user", metavar="USER", help="Who logs in to the machines, and may sudo.  Default: root.")
 @click.option(
@@ -70,6 +79,7 @@ def _setup(
     settings: Settings,
     remove: tuple[str, ...],
     backup: str | None,
+    nginx: int | None,
     cluster: str | None,
     ssh_user: str | None,
     ssh_key: str | None,
@@ -80,10 +90,10 @@ def _setup(
     days: float | None,
     **added: tuple[str, ...],
 ) -> int:
-    """Make the folder of each machine and person match DIR/cluster.toml. The flags edit that file first.
+    """Describe a cluster to install, and write its certificates and configuration.
 
-    New ones get certificates and configuration, and those that have left are revoked. Machines are dialled at
-    their first HOST. This changes no machine: run `deliver` next.
+    The flags edit DIR/cluster.toml. New machines and people in that file get a folder, and those that have
+    left are revoked. Machines are dialled at their first HOST. This changes no machine: run `deliver` next.
     """
     from clientctl.tools.machines.preparation import MachineFolders, set_up
 
@@ -93,6 +103,8 @@ def _setup(
     def write(certificates: "CertificateDirectory") -> None:
         is_new = not certificates.exists
         file = _edited(certificates, _holders(added), remove, values)
+        if nginx is not None:
+            file.set("nginx", nginx or None)
         for name, destination in map(_split_destination, ssh):
             file.set_ssh(name, destination)
         description = file.description()

@@ -41,6 +41,7 @@ AUTHORITY_DAYS: Final = 5 * 365
 
 DESCRIPTION_FILE: Final = "cluster.toml"
 REGISTER_FILE: Final = "register.json"
+EDITION_FILE: Final = "edition.json"
 OPERATOR: Final = "root"
 """The user that operators' certificates name, and the holder whose key stays with the authorities. That user
 exists, with all rights, whenever authentication is on."""
@@ -109,6 +110,25 @@ class CertificateDirectory:
             for name, known in self._load()["holders"].items()
             if known["revoked"] == revoked
         ]
+
+    def serials(self) -> dict[str, list[int]]:
+        """Return the serial numbers that each valid holder was issued."""
+        return {
+            name: sorted(serial for serials in known["serials"].values() for serial in serials)
+            for name, known in self._load()["holders"].items()
+            if not known["revoked"]
+        }
+
+    def revoked_serials(self) -> list[int]:
+        return sorted(serial for serials in self._load()["revoked"].values() for serial in serials)
+
+    def fingerprint(self) -> str:
+        """Return what tells these authorities from all others."""
+        certificate = _read_certificate(self._authority_path(CLIENT, "crt"), "restore it from a backup")
+        return x509.SubjectKeyIdentifier.from_public_key(certificate.public_key()).digest.hex()
+
+    def authorities_pem(self) -> str:
+        return "".join(_read_pem(self._authority_path(kind, "crt")).decode() for kind in AUTHORITIES)
 
     def init(
         self, cluster: str, holders: Sequence[Holder], days: float, authority_days: float = AUTHORITY_DAYS
@@ -516,7 +536,7 @@ def check_holders(holders: Sequence[Holder]) -> None:
             raise CertificatesRefused(f"{holder.name} is named twice; every holder needs a name of its own")
         if (
             not holder.name.isprintable()
-            or holder.name in ("", "authorities", REGISTER_FILE, DESCRIPTION_FILE)
+            or holder.name in ("", "authorities", REGISTER_FILE, DESCRIPTION_FILE, EDITION_FILE)
             or holder.name.startswith(".")
             or "/" in holder.name
         ):

@@ -1,4 +1,4 @@
-"""Compares the revocation lists in PEM texts.
+"""Compares the authorities and the revocation lists in PEM texts.
 
 `clientctl.tools.machines.remote` sends this module to machines with other releases, so it imports nothing of
 ours.
@@ -33,3 +33,17 @@ def revoked_by(authorities: str, text: str) -> set[int]:
 def drops_revocations(authorities: str, installed: str, text: str) -> bool:
     """True if the lists `text` lack a revocation of `installed` by an authority that remains trusted."""
     return not revoked_by(authorities, installed) <= revoked_by(authorities, text)
+
+
+def are_foreign(installed: str, authorities: str) -> bool:
+    """True if there are `installed` authorities, and `authorities` has the key of none of them."""
+    own, other = _keys(installed), _keys(authorities)
+    return bool(own) and not any(key in other for key in own)
+
+
+def _keys(authorities: str) -> list[object]:
+    keys: list[object] = []
+    for pem in _PEM.findall(authorities):
+        with suppress(ValueError, TypeError):  # a damaged part vouches for nobody
+            keys.append(x509.load_pem_x509_certificate(pem.encode()).public_key())
+    return keys

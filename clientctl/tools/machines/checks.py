@@ -9,11 +9,12 @@ from typing import Final, NamedTuple
 
 from clientctl.tools.machines.configuration import CLIENT_PORT, PEER_PORT, PROXY_PORT, listening_host
 from clientctl.tools.machines.description import Description, Machine
-from clientctl.tools.machines.raftd_python.receiver import BACKUP_UNIT
+from clientctl.tools.machines.raftd_python.nginx import instances
 from clientctl.tools.machines.ssh.logins import Logins
-from clientctl.tools.machines.system_python import inspection
+from clientctl.tools.machines.system_python import inspection, renewer
 from clientctl.tools.machines.system_python.host import Refused
 from clientctl.tools.machines.system_python.inspection import OPEN, REFUSED, Facts
+from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT
 from clientctl.tools.members.survey import Problem
 from raftd.shared.tls.identity import Role
 
@@ -41,6 +42,7 @@ class Inspection:
     """What was found, by machine name. A machine with SSH is either in `facts` or in `unreachable`."""
 
     facts: dict[str, Facts] = field(default_factory=dict)
+    renewals: dict[str, renewer.Part] = field(default_factory=dict)
     unreachable: dict[str, str] = field(default_factory=dict)
     problems: list[Problem] = field(default_factory=list)
     cut_off: set[str] = field(default_factory=set)
@@ -52,6 +54,15 @@ def server_unit(machine: Machine) -> str:
     return {Role.NODE: f"raftd@{machine.name}", Role.PROXY: "proxyd"}.get(machine.role, "")
 
 
+def expected_units(machine: Machine, description: Description) -> list[str]:
+    """Return the services that a machine should run, in the order of their start."""
+    if machine.role is Role.PROXY and description.nginx:
+        units = [*instances(description.nginx).values(), NGINX_UNIT]
+    else:
+        units = [] if machine.role is Role.CLIENT else [server_unit(machine)]
+    return [*units, BACKUP_UNIT] if description.backup and machine.name == description.backup_on else units
+
+
 def inspect(description: Description, logins: Logins, *, stands_in: bool) -> Inspection:
     """Inspect the machines that `logins` has opened. With `stands_in`, listen for a moment in the place of
     the servers that do not run, so that their ports can be tried too."""
@@ -59,17 +70,17 @@ def inspect(description: Description, logins: Logins, *, stands_in: bool) -> Ins
     skews_s: dict[str, float] = {}
 
     def look_at(machine: Machine) -> None:
-        has_backup = bool(description.backup) and machine.name == description.backup_on
-        units = [unit for unit in (server_unit(machine), BACKUP_UNIT if has_backup else "") if unit]
+        units = expected_units(machine, description)
         try:
             connection = logins.to(machine)
             facts: Facts = connection.call(inspection.facts, units=units)
             skews_s[machine.name] = _skew_s(time.time(), connection.call(inspection.now), time.time())
             if unit := server_unit(machine):
-                is_stopped = facts["units"][unit]["state"] != "active"
+                is_stopped = {unit, NGINX_UNIT}.isdisjoint(facts["running"])
                 ports = _PORTS[machine.role] if stands_in and is_stopped else ()
                 texts = connection.call(inspection.listen, host=listening_host(machine), ports=ports)
                 found.problems += [Problem(machine.name, *text.split("; ", 1)) for text in texts]
+            found.renewals[machine.name] = connection.call(renewer.part)
             found.facts[machine.name] = facts
         except Refused as refused:
             found.unreachable[machine.name] = str(refused)

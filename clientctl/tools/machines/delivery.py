@@ -1,39 +1,39 @@
-"""Delivers the folders to their machines, and changes the running cluster to match the description.
+"""Makes the machines and the running cluster match the description: observe, plan, apply, verify.
 
-Each stage begins with what the machines and the cluster report, so running it again resumes it.
+Each run begins with what the machines and the cluster report, so running it again resumes it.
 """
 
-from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 import trio
 
 from clientctl.connection.administration import Administration
-from clientctl.tools.certificates.issuing import OPERATOR
-from clientctl.tools.machines import remote, renewal
-from clientctl.tools.machines.checks import Inspection, inspect, shared_destinations
-from clientctl.tools.machines.configuration import peer_url, proxy_url
+from clientctl.tools.machines import claims, editions, observation, remote, renewal, verification
+from clientctl.tools.machines.configuration import peer_url
 from clientctl.tools.machines.description import Machine
 from clientctl.tools.machines.errors import InvalidSetup
-from clientctl.tools.machines.installation import Choice, Installation
+from clientctl.tools.machines.installation import STEP_TIMEOUT_S, Installation
 from clientctl.tools.machines.operator_client import operator_client
-from clientctl.tools.machines.outcomes import CLUSTER, Outcome
-from clientctl.tools.machines.preparation import MachineFolders
-from clientctl.tools.machines.raftd_python.receiver import (
-    BACKUP_UNIT,
-    JOINING,
-    LEFT_ALONE,
-    MEMBER,
-    read_folder,
+from clientctl.tools.machines.outcomes import CLUSTER
+from clientctl.tools.machines.planning import (
+    Options,
+    Phase,
+    missing_founders,
+    plan_delivery,
+    revoked_elsewhere,
 )
+from clientctl.tools.machines.preparation import MachineFolders
+from clientctl.tools.machines.raftd_python.folder import read_folder
+from clientctl.tools.machines.raftd_python.receiver import LEFT_ALONE, Request
 from clientctl.tools.machines.ssh.logins import Logins
-from clientctl.tools.machines.system_python import installer
+from clientctl.tools.machines.system_python import claim, installer
 from clientctl.tools.machines.system_python.host import Refused, read_text
+from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT
 from clientctl.tools.machines.users import enable_auth
 from clientctl.tools.members.reconciliation import (
-    POLL_S,
     Action,
     Blocked,
     Step,
@@ -42,22 +42,19 @@ from clientctl.tools.members.reconciliation import (
     reconcile,
     until_healthy,
 )
-from clientctl.tools.members.survey import Problem, survey
-from raftd.shared.lineage import differ
+from clientctl.tools.members.survey import survey
 from raftd.shared.tls.identity import Role
 
-PROXY_FOLLOWS_S: Final = 5.0
-"""How long a proxy may take to find the cluster's leader by itself."""
 _DONE: Final = {Action.ADD: "joined the cluster", Action.REMOVE: "removed from the cluster"}
-_CONFIGURE: Final = "/opt/raftd/venv/share/raftd/configure.sh"
-_ONLY_MISSING: Final = Choice()
+_BY_HAND: Final = "not delivered: copy its folder, and run /opt/raftd/venv/share/raftd/configure.sh FOLDER"
 
 
 class Delivery:
-    """`wait_s` bounds each wait for the cluster. `progress` gets a line whenever a slow step begins. With
-    `founds_again`, empty nodes may found a cluster although there has been one. The nodes named in
-    `replaced` get new members, and their data is moved aside. With `enables_auth`, the client machines get
-    users, and authentication is turned on."""
+    """The constructor locks and observes the machines, and computes `plan`. Only `apply` changes them.
+
+    `wait_s` bounds each wait for the cluster, or for another delivery. `progress` gets a line whenever a slow
+    step begins. Both calls may raise CertificatesRefused or OSError.
+    """
 
     def __init__(
         self,
@@ -65,233 +62,195 @@ class Delivery:
         logins: Logins,
         wait_s: float,
         progress: Callable[[str], None],
-        *,
-        founds_again: bool = False,
-        replaced: Sequence[str] = (),
-        software: Choice = _ONLY_MISSING,
-        enables_auth: bool = False,
+        options: Options,
     ) -> None:
-        self._founds_again = founds_again
-        self._replaced = replaced
-        self._software = software
-        self._enables_auth = enables_auth
-        self._folders = folders
-        self._description = folders.description
+        self._folders, self._description = folders, folders.description
+        self._directory = folders.certificates.directory
         self._logins = logins
         self._wait_s = wait_s
         self._progress = progress
-        self._outcomes: defaultdict[str, Outcome] = defaultdict(Outcome)
-        self._inspection = Inspection()
-
-    def run(self) -> dict[str, Outcome]:
-        """Deliver, and return the outcomes by machine. Raises CertificatesRefused or OSError.
-
-        The checks come first, so that an invalid configuration changes no machine. The folders are installed
-        before the cluster is looked at, so that revocations take effect whatever its state. No node is
-        started until it is known whether a cluster exists, because empty nodes would found a second one. A
-        step that is blocked skips the later steps that concern the cluster, but not the restarts of the
-        other services.
-        """
+        self._options = options
         self._check_directory()
-        if not self._prepare_machines():
-            return dict(self._outcomes)
-        in_use = {machine.hosts[0] for machine in self._description.machines}
-        revoked = self._folders.revoked()
-        self._stop_revoked(
-            machine for machine in revoked if machine.role is not Role.NODE and machine.hosts[0] in in_use
-        )
-        self._install()
-        self._stop_revoked(machine for machine in self._folders.revoked() if machine.role is not Role.NODE)
-        if self._software.upgrades:
-            self._ask_all("outdate", self._description.machines)
-        try:
-            self._change_cluster()
-        except Blocked as blocked:
-            self._outcomes[CLUSTER].error = str(blocked)
-        self._restart_others()
-        self._admit_login_users()
-        directory = self._folders.certificates.directory
-        renewal.arrange(
-            self._folders.in_service(), directory, self._logins, self._inspection.facts, self._outcomes
-        )
-        with suppress(Blocked):  # the cluster's outcome has it already
-            self._check_undelivered_lists()
-        return dict(self._outcomes)
+        machines = folders.in_service().machines
+        progress("checking the machines")
+        logins.open(machines)
+        claims.lock(machines, logins, self._directory, wait_s, progress)
+        self._seen = observation.observe(folders, logins, options.software)
+        self._stale = {name: preview.stale for name, preview in self._seen.previews.items()}
+        """Each machine's services with outdated settings, as of its last reply."""
+        self.plan = plan_delivery(self._seen, options)
+        self.outcomes = self.plan.begin([machine.name for machine in machines])
+
+    def apply(self) -> None:
+        """Run each phase of the plan for the machines that it names, except those that have failed."""
+        phases: dict[Phase, Callable[[Sequence[Machine]], None]] = {
+            Phase.RECOVER_REVOCATIONS: lambda _: self._recover_revocations(),
+            Phase.INSTALL_SOFTWARE: self._install_software,
+            Phase.VACATE: self._stop_revoked,
+            Phase.INSTALL_FOLDERS: self._install_folders,
+            Phase.RETIRE_OTHERS: self._stop_revoked,
+            Phase.INSTALL_NGINX: lambda proxies: self._each(self._install_nginx, proxies),
+            Phase.FOUND: self._found,
+            Phase.REPLACE: self._replace,
+            Phase.START: self._start,
+            Phase.CHANGE_MEMBERS: lambda _: self._change_members(),
+            Phase.RESTART_NODES: self._restart_nodes,
+            Phase.CHECK_SERVERS: lambda _: self._check_servers(),
+            Phase.ENABLE_AUTH: lambda _: self._enable_auth(),
+            Phase.RESTART_OTHERS: self._restart_others,
+            Phase.ADMIT_USERS: lambda clients: self._each(self._admit_user, clients),
+            Phase.ARRANGE_RENEWAL: self._arrange_renewal,
+            Phase.CHECK_CLIENTS: lambda clients: self._each(self._check_client, clients),
+        }
+        self._remember()
+        for phase in sorted(phases):
+            names = self.plan.names_in(phase)
+            if not names or (phase.needs_cluster and CLUSTER in self.outcomes.dropped):
+                continue
+            try:
+                phases[phase](
+                    [it for it in (*self._seen.in_service, *self._seen.revoked) if it.name in names]
+                )
+            except Blocked as blocked:
+                self.outcomes.drop(CLUSTER, str(blocked))
+                if phase is Phase.INSTALL_SOFTWARE:
+                    return
+        self._conclude()
+
+    # The directory
 
     def _check_directory(self) -> None:
-        certificates = self._folders.certificates
         # The operator may have added the lists of a machine without SSH to its folder.
-        lists = (read_text(path) or "" for path in certificates.directory.glob("*/*.crl"))
-        certificates.recover_revocations("".join(lists))
+        lists = (read_text(path) or "" for path in self._directory.glob("*/*.crl"))
+        self._folders.certificates.recover_revocations("".join(lists))
         if changes := self._folders.changes():
             names = ", ".join(dict.fromkeys(change.name for change in changes))
             raise InvalidSetup(f"the folders of {names} are out of date; run `clientctl setup` first")
         nodes = [machine.name for machine in self._description.of(Role.NODE) if machine.ssh]
-        if unknown := [name for name in self._replaced if name not in nodes]:
+        if unknown := [name for name in self._options.replaced if name not in nodes]:
             raise InvalidSetup(f"--replace {unknown[0]}: the nodes with SSH are {', '.join(nodes)}")
 
-    def _prepare_machines(self) -> bool:
-        """Check all machines, and install the software. Returns False if the delivery must end here."""
-        in_service = self._folders.in_service()
-        for machine in in_service.machines:
-            self._outcomes[machine.name] = Outcome(
-                [] if machine.ssh else [f"not delivered: copy its folder, and run {_CONFIGURE} FOLDER"]
-            )
-        self._progress("checking the machines")
-        self._logins.open(in_service.machines)
-        found = self._inspection = inspect(in_service, self._logins, stands_in=True)
-        directory = self._folders.certificates.directory
-        installation = Installation(
-            self._software, self._description.machines, found.facts, self._logins, directory, self._progress
-        )
-        for name, reason in found.unreachable.items():
-            self._outcomes[name].error = reason
-        self._record(shared_destinations(self._description.machines), found)
-        self._record(found.problems, found)
-        self._record(installation.problems(), Inspection())
-        retiring = {machine.name for machine in self._folders.retiring()}
-        has_problems = any(it.failures for name, it in self._outcomes.items() if name not in retiring)
-        is_running = any(
-            it["state"] == "active" for own in found.facts.values() for it in own["units"].values()
-        )
-        if has_problems and (self._software.upgrades or not (self._folders.is_founded or is_running)):
-            self._outcomes[CLUSTER].error = "nothing was changed; correct the problems, and deliver again"
-            return False
-        installation.run(self._outcomes)
-        if self._software.upgrades and any(self._outcomes[it.name].error for it in installation.machines):
-            self._outcomes[CLUSTER].error = "nothing was restarted; correct the problems, and deliver again"
-            return False
-        return True
-
-    def _record(self, problems: Iterable[Problem], found: Inspection) -> None:
-        """A problem ends a machine's delivery, unless `found` shows that it has been set up: it must still
-        get its certificates and revocation lists."""
-        for problem in problems:
-            outcome = self._outcomes[problem.subject]
-            if problem.subject in found.facts and found.facts[problem.subject]["is_configured"]:
-                outcome.problems.append(str(problem))
-            else:
-                outcome.problems, outcome.error = outcome.failures, str(problem)
-
-    def _change_cluster(self) -> None:
-        """Raises Blocked."""
-        is_new = not self._cluster_exists()
-        if is_new:
-            self._prepare_founding()
-        for node in self._description.of(Role.NODE):
-            if node.name in self._replaced:
-                self._replace(node)
-        self._start(needs_all=is_new)
-        self._change_members()
-        self._restart_nodes()
-        self._reconnect_proxies()
-        if self._enables_auth:
-            names = [machine.name for machine in self._description.of(Role.CLIENT)]
-            if changes := trio.run(enable_auth, self._client(), names, self._wait_s):
-                self._outcomes[CLUSTER].changes += changes
-
-    def _start(self, *, needs_all: bool) -> None:
-        """Start all services. Raises Blocked if it is plain that no leader can be elected."""
-        nodes, unreached = self._folders.in_service().of(Role.NODE), self._failed_nodes()
-        self._ask_all("start", self._description.machines)
-        # A node that SSH does not reach may be running well.
-        missing = (set(self._failed_nodes()) - set(unreached)) | self._inspection.cut_off
-        if missing and (needs_all or len(nodes) - len(missing) <= len(nodes) // 2):
-            raise Blocked(f"it cannot serve without {', '.join(sorted(missing))}")
-
-    def _admit_login_users(self) -> None:
-        """Let whoever delivers to a client machine use `clientctl` there."""
-        for machine in self._description.of(Role.CLIENT):
-            outcome, facts = self._outcomes[machine.name], self._inspection.facts.get(machine.name)
-            if facts and not outcome.error:
-                with outcome.catching():
-                    if self._logins.to(machine).call(installer.join_group, user=facts["user"]):
-                        outcome.changes.append(f"added {facts['user']} to the group raftd")
-
-    def _install(self) -> None:
-        """Install the folders. If machines know of more revocations, recover those and install again."""
-        certificates, machines = self._folders.certificates, self._folders.in_service().machines
-        self._fail_revoked_holders()
-        self._ask_all("install", machines)
-        ahead = [outcome for outcome in self._outcomes.values() if outcome.lists]
-        if certificates.recover_revocations("".join(text for outcome in ahead for text in outcome.lists)):
-            for outcome in ahead:
-                outcome.error = ""
-                outcome.changes.append("recovered its revocations, which this directory lacked")
-            self._fail_revoked_holders()
-            self._ask_all("install", machines)
-
-    def _fail_revoked_holders(self) -> None:
-        """Only the operator knows whether such a holder has left, or has newer keys."""
-        listed = {OPERATOR, *(holder.name for holder in self._description.holders)}
-        for name in sorted(listed.intersection(self._folders.certificates.revoked_elsewhere())):
-            self._outcomes[name].error = (
-                f"revoked after this directory was copied; run `clientctl setup --remove {name}`, "
-                f"or `clientctl certs renew {name}` for new keys"
-            )
-
-    def _cluster_exists(self) -> bool:
-        """True if a listed node has the cluster's data. Raises Blocked if none does although there has been a
-        cluster, because the nodes would found a second one when they start."""
-        found = trio.run(survey, self._client())
-        if found.members:
+    def _remember(self) -> None:
+        """Record in the directory what the machines have told."""
+        if self._folders.edition() != self._seen.edition:
+            raise InvalidSetup(f"{self._directory} has changed since the plan was made; deliver again")
+        delivered = (editions.Edition.parse(it["edition"]) for it in self._seen.claims.values())
+        editions.save(self._directory, self._seen.edition.following(delivered))
+        if self._seen.cluster.members:
             self._folders.note_founded()
-        listed = {peer_url(machine) for machine in self._folders.in_service().of(Role.NODE)}
-        running = [member for member in found.members if member.id in found.nodes]
-        has_data = any(outcome.node == MEMBER for outcome in self._outcomes.values())
-        if has_data or any(listed.intersection(member.peer_urls) for member in running):
-            return True
-        if running:
-            raise Blocked(
-                f"not started, because the cluster runs at {running[0].peer_urls[0]}, and no listed node has "
-                "its data; keep its nodes in the description, and add the new machines under other names"
-            )
-        if self._folders.is_founded and not self._founds_again:
-            raise Blocked(
-                "not started, because no listed node that answers has the cluster's data; correct the "
-                "addresses, restore a backup, or give --new-cluster to begin without data"
-            )
-        return False
+        for name, facts in self._seen.inspection.facts.items():
+            if name not in self.plan.excluded:
+                self._folders.remember_host_keys(name, facts["host_keys"])
 
-    def _prepare_founding(self) -> None:
-        """Leave all nodes with the same list of founders, and let each found the cluster once. Raises
-        Blocked."""
-        # A node that was not reached may have the data of a cluster.
-        if failed := self._failed_nodes():
-            gone = [machine.name for machine in self._folders.retiring() if machine.name in failed]
-            hint = f"; if {gone[0]} has no data, run `clientctl certs revoke {gone[0]}`" if gone else ""
-            raise Blocked(f"not started, because a new cluster needs {', '.join(failed)}{hint}")
-        # A node without SSH may have such data too, and cannot be asked, so then no node is retired.
+    def _recover_revocations(self) -> None:
+        for name, preview in self._seen.previews.items():
+            if preview.lists:
+                self._folders.certificates.recover_revocations("".join(preview.lists))
+                self.outcomes.note(name, "recovered its revocations, which this directory lacked")
+        for name in self._folders.revoked_elsewhere():
+            self.outcomes.drop(name, revoked_elsewhere(name))
+
+    # Programs and files
+
+    def _install_software(self, machines: Sequence[Machine]) -> None:
+        offer, choice, facts = self._seen.software, self._options.software, self._seen.inspection.facts
+        assert offer.software is not None
+        self._progress(f"installing {offer.title} on {', '.join(it.name for it in machines)}")
+        installation = Installation(
+            offer.software, choice, facts, self._logins, self._directory, self._progress
+        )
+        installation.run(self._remaining(machines), self.outcomes)
+        if choice.upgrades and self._remaining(machines) != machines:
+            raise Blocked("nothing was restarted; correct the problems, and deliver again")
+
+    def _install_folders(self, machines: Sequence[Machine]) -> None:
+        editions.save(self._directory, edition := self._folders.edition())
+        record = replace(edition, author=claims.signature(self._directory)).as_json()
+        request = Request.TAKE_OVER if self.plan.names_in(Phase.TAKE_OVER) else Request.INSTALL
+
+        def install(machine: Machine) -> None:
+            # First, so that even half an installation is safe from older directories.
+            self._logins.to(machine).call(claim.record, edition=record)
+            self._send(request, machine)
+
+        self._each(install, machines)
+
+    def _install_nginx(self, proxy: Machine) -> None:
+        self._logins.to(proxy).call(
+            installer.install_nginx,
+            timeout_s=STEP_TIMEOUT_S,
+            progress=lambda text: self._progress(f"{proxy.name}: {text}"),
+        )
+        self.outcomes.note(proxy.name, "installed NGINX")
+
+    def _stop_revoked(self, machines: Iterable[Machine]) -> None:
+        """Each is tried once only, because it may be gone for good."""
+
+        def stop(machine: Machine) -> None:
+            try:
+                if LEFT_ALONE not in self._send(Request.RETIRE, machine).changes:
+                    renewal.withdraw(machine, self._logins, self.outcomes)
+            except Refused as refused:
+                text = f"revoked, but not stopped, so switch it off yourself: {refused}"
+                self.outcomes.by_name[machine.name].failures = [text]
+
+        running = [machine for machine in machines if machine.ssh]
+        self._logins.open(running)
+        self._logins.each(stop, running)
+        for machine in running:
+            self._folders.forget_destination(machine.name)
+
+    def _admit_user(self, client: Machine) -> None:
+        """Let whoever delivers to a client machine use `clientctl` there."""
+        user = self._seen.inspection.facts[client.name]["user"]
+        self._logins.to(client).call(installer.join_group, user=user)
+        self.outcomes.note(client.name, f"added {user} to the group raftd")
+
+    def _arrange_renewal(self, machines: Sequence[Machine]) -> None:
+        in_service = self._folders.in_service()
+        files = renewal.files_to_renew(in_service, self._directory, self._seen.inspection.facts)
+        staying = [machine for machine in self._remaining(machines) if machine in in_service.machines]
+        renewal.arrange(staying, in_service, files, self._logins, self.outcomes)
+
+    # The cluster. These methods may raise Blocked.
+
+    def _found(self, nodes: Sequence[Machine]) -> None:
+        """Leave all nodes with the same list of founders, and let each found the cluster once."""
+        if obstacle := missing_founders(self._seen, self.outcomes.dropped):
+            raise Blocked(obstacle)
+        # A node without SSH may have the data of a cluster, and cannot be asked, so then no node is retired.
         if all(machine.ssh for machine in self._folders.in_service().of(Role.NODE)):
             self._retire_nodes(members=())
-        self._ask_all(
-            "stop",
-            [machine for machine in self._description.of(Role.NODE) if self._outcomes[machine.name].stale],
-        )
-        if waiting := [name for name, outcome in self._outcomes.items() if outcome.node == JOINING]:
-            raise Blocked(
-                f"not started, because {waiting[0]} waits to join an earlier cluster; stop it, and empty its "
-                "data directory"
-            )
-        self._ask_all("found", self._description.of(Role.NODE))
+        self._ask(Request.STOP, [node for node in nodes if self._stale.get(node.name)])
+        self._ask(Request.FOUND, nodes)
 
-    def _replace(self, node: Machine) -> None:
-        """Start a node without its data, once the cluster has agreed to do without its member. Raises
-        Blocked."""
-        if self._outcomes[node.name].error:
-            raise Blocked(f"{node.name} is not replaced, because the delivery to it has failed")
-        self._progress(f"replacing {node.name}")
-        trio.run(expel, self._client(), node.name, self._wait_s)
-        self._ask("join", node)
+    def _replace(self, nodes: Sequence[Machine]) -> None:
+        """Start each node without its data, once the cluster has agreed to do without its member."""
+        for node in nodes:
+            if node.name in self.outcomes.dropped:
+                raise Blocked(f"{node.name} is not replaced, because the delivery to it has failed")
+            self._progress(f"replacing {node.name}")
+            trio.run(expel, self._client(), node.name, self._wait_s)
+            self._ask(Request.JOIN, [node])
+
+    def _start(self, machines: Sequence[Machine]) -> None:
+        """Give up at once if it is plain that no leader can be elected."""
+        nodes, unreached = self._folders.in_service().of(Role.NODE), self._failed_nodes()
+        # A proxy that gets or loses NGINX closes its port for a moment, so the others must serve then.
+        switching = [it for it in machines if self._seen.previews.get(it.name, remote.Reply()).surplus]
+        self._ask(Request.START, [machine for machine in machines if machine not in switching])
+        for machine in switching:
+            self._ask(Request.START, [machine])
+        # A node that SSH does not reach may be running well.
+        missing = (set(self._failed_nodes()) - set(unreached)) | self._seen.inspection.cut_off
+        if missing and (self.plan.names_in(Phase.FOUND) or len(nodes) - len(missing) <= len(nodes) // 2):
+            raise Blocked(f"it cannot serve without {', '.join(sorted(missing))}")
 
     def _change_members(self) -> None:
-        """Raises Blocked, after it has retired the nodes whose members are gone."""
+        """Even if this is blocked, it retires the nodes whose members are gone."""
         declared = {machine.name: peer_url(machine) for machine in self._description.of(Role.NODE)}
-        former = (
-            *self._folders.retiring(),
-            *(machine for machine in self._folders.revoked() if machine.role is Role.NODE),
-        )
-        retired = {machine.name: peer_url(machine) for machine in former}
+        former = (*self._seen.retiring, *self._seen.revoked)
+        retired = {machine.name: peer_url(machine) for machine in former if machine.role is Role.NODE}
 
         async def change() -> None:
             await reconcile(
@@ -314,16 +273,20 @@ class Delivery:
         self._retire_nodes(members=())
 
     async def _before_step(self, step: Step) -> None:
+        known = {machine.name: machine for machine in (*self._seen.in_service, *self._seen.revoked)}
+        planned = (*self.plan.names_in(Phase.CHANGE_MEMBERS), *self.plan.names_in(Phase.FOUND))
+        if step.action in (*_DONE, Action.MOVE) and step.name in known and step.name not in planned:
+            raise Blocked(f"the plan did not foresee {step}; deliver again")
         self._progress(f"{step}")
         if step.action in (Action.ADD, Action.MOVE):
-            (node,) = (machine for machine in self._description.machines if machine.name == step.name)
-            await trio.to_thread.run_sync(self._ask, "join" if step.action is Action.ADD else "restart", node)
-            if self._outcomes[node.name].error:
-                raise Blocked(f"the members stay as they are until {node.name} runs")
+            request = Request.JOIN if step.action is Action.ADD else Request.RESTART
+            await trio.to_thread.run_sync(self._ask, request, [known[step.name]])
+            if step.name in self.outcomes.dropped:
+                raise Blocked(f"the members stay as they are until {step.name} runs")
 
     def _after_step(self, step: Step) -> None:
         if step.action in _DONE:
-            self._outcomes[step.name].changes.append(_DONE[step.action])
+            self.outcomes.note(step.name, _DONE[step.action])
 
     def _retire_nodes(self, members: Iterable[str]) -> None:
         """Revoke and stop the former nodes that are not among `members`, and tell the other machines."""
@@ -331,114 +294,40 @@ class Delivery:
         if gone := [machine for machine in self._folders.retiring() if machine.name not in remaining]:
             for node in gone:
                 self._folders.certificates.revoke(node.name)
-                self._outcomes[node.name].changes.append("revoked")
+                self.outcomes.note(node.name, "revoked")
             self._folders.update()
-            self._ask_all("install", self._folders.in_service().machines)
+            self._install_folders(self._folders.in_service().machines)
         revoked = self._folders.revoked()
-        self._stop_revoked(
-            machine for machine in revoked if machine.role is Role.NODE and machine.name not in remaining
-        )
+        self._stop_revoked(it for it in revoked if it.role is Role.NODE and it.name not in remaining)
 
-    def _stop_revoked(self, machines: Iterable[Machine]) -> None:
-        """Each is tried once only, because it may be gone for good."""
-        running = [machine for machine in machines if machine.ssh]
-        self._logins.open(running)
-        self._ask_all("retire", running)
-        for machine in running:
-            self._folders.forget_destination(machine.name)
-            outcome = self._outcomes[machine.name]
-            if not outcome.error and LEFT_ALONE not in outcome.changes:
-                with outcome.catching():
-                    renewal.withdraw(machine, self._logins, outcome)
-            if outcome.error:
-                outcome.error = f"revoked, but not stopped, so switch it off yourself: {outcome.error}"
-
-    def _restart_nodes(self) -> None:
-        """Restart the nodes with outdated settings, each while all others are healthy. Raises Blocked."""
-        nodes = self._description.of(Role.NODE)
-        stale = [machine for machine in nodes if self._outcomes[machine.name].stale]
-        if failed := self._failed_nodes():
-            if stale:
-                names = ", ".join(machine.name for machine in stale)
-                raise Blocked(f"{names} must restart, which waits until {', '.join(failed)} can be reached")
+    def _restart_nodes(self, nodes: Sequence[Machine]) -> None:
+        """Restart each while all others are healthy, and the leader last."""
+        if not (stale := self._still_stale(nodes)):
             return
+        if failed := self._failed_nodes():
+            names = ", ".join(machine.name for machine in stale)
+            raise Blocked(f"{names} must restart, which waits until {', '.join(failed)} can be reached")
         leader = trio.run(until_healthy, self._client(), self._wait_s).leader
         for node in sorted(stale, key=lambda machine: machine.name == leader):
             self._progress(f"restarting {node.name}")
-            self._ask("restart", node)
-            if self._outcomes[node.name].error:
+            self._ask(Request.RESTART, [node])
+            if node.name in self.outcomes.dropped:
                 raise Blocked(f"no other node restarts until {node.name} runs again")
             trio.run(until_healthy, self._client(), self._wait_s)
 
-    def _reconnect_proxies(self) -> None:
-        """Restart the proxies that do not find the cluster, as after all nodes have moved. Raises Blocked."""
-        for proxy in trio.run(self._lost_proxies):
-            self._ask("reconnect", proxy)
+    def _check_servers(self) -> None:
+        """Proxies lose the cluster when all nodes have moved, for example."""
+        if not self._failed_nodes():
+            trio.run(until_healthy, self._client(), self._wait_s)
+        for proxy in trio.run(verification.lost_proxies, self._client(), self._description.of(Role.PROXY)):
+            self._ask(Request.RECONNECT, [proxy])
             if not proxy.ssh:
-                self._outcomes[proxy.name].error = "it does not find the cluster; restart proxyd there"
+                self.outcomes.fail(proxy.name, "it does not find the cluster; restart proxyd there")
 
-    async def _lost_proxies(self) -> list[Machine]:
-        """Return the proxies that answer, but follow no leader of the nodes' cluster."""
-        proxies = {proxy_url(proxy): proxy for proxy in self._description.of(Role.PROXY)}
-        deadline = trio.current_time() + PROXY_FOLLOWS_S
-        while proxies:
-            found = await survey(self._client())
-            if (leader := found.leader) is None:
-                break
-            lost = [
-                proxies[url]
-                for url, report in found.proxies.items()
-                if url in proxies
-                and (not report.table.leader or differ(report.table.cluster_id, leader.table.cluster_id))
-            ]
-            if not lost or trio.current_time() >= deadline:
-                return lost
-            await trio.sleep(POLL_S)
-        return []
-
-    def _restart_others(self) -> None:
-        """Restart proxies and the uploader where their settings have changed, until one fails."""
-        for machine in self._description.machines:
-            outcome = self._outcomes[machine.name]
-            if outcome.stale and (machine.role is Role.PROXY or outcome.stale == [BACKUP_UNIT]):
-                had_failed = bool(outcome.error)
-                self._ask("restart", machine)
-                if outcome.error and not had_failed:
-                    return
-
-    def _check_undelivered_lists(self) -> None:
-        """Fail the servers without SSH that report another revocation list than the directory's."""
-        machines = self._folders.in_service().machines
-        if not (
-            servers := [
-                machine for machine in machines if not machine.ssh and machine.role is not Role.CLIENT
-            ]
-        ):
-            return
-        found = trio.run(survey, self._client())
-        reports = {found.name_of(member): report for member, report in found.nodes.items()}
-        own = {version.issuer: version for version in self._folders.certificates.list_versions()}
-        for server in servers:
-            is_node, outcome = server.role is Role.NODE, self._outcomes[server.name]
-            report = reports.get(server.name) if is_node else found.proxies.get(proxy_url(server))
-            for listed in report.revocation_lists if report else ():
-                if outcome.error or (current := own.get(listed.issuer)) is None:
-                    continue
-                if listed.entries > current.entries:
-                    outcome.error = (
-                        "it has more revocations; append its .crl files to its folder's, and deliver again"
-                    )
-                elif (listed.issued_s, listed.entries) < (current.issued_s, current.entries):
-                    outcome.error = (
-                        "its revocation list is out of date, so it may accept revoked certificates"
-                    )
-
-    def _failed_nodes(self) -> list[str]:
-        return [
-            machine.name
-            for machine in self._folders.in_service().of(Role.NODE)
-            if self._outcomes[machine.name].error
-        ]
+    def _enable_auth(self) -> None:
+        names = [machine.name for machine in self._description.of(Role.CLIENT)]
+        if changes := trio.run(enable_auth, self._client(), names, self._wait_s):
+            self.outcomes.note(CLUSTER, *changes)
 
     def _client(self) -> Administration:
         try:
@@ -446,21 +335,74 @@ class Delivery:
         except ValueError as error:
             raise Blocked(str(error)) from None
 
-    def _ask_all(self, action: str, machines: Iterable[Machine]) -> None:
-        self._logins.each(lambda machine: self._ask(action, machine), machines)
+    # The end
 
-    def _ask(self, action: str, machine: Machine) -> None:
-        """Have a machine carry out an action, unless an earlier one has failed."""
-        outcome = self._outcomes[machine.name]
-        if outcome.error or not machine.ssh:
-            return
-        files = read_folder(self._folders.certificates.directory / machine.name)
-        try:
-            connection = self._logins.to(machine)
-        except Refused as refused:
-            outcome.error = str(refused)
-            return
-        reply = remote.ask(connection, action, f"{machine.name} of {self._description.cluster}", files)
-        outcome.changes += [change for change in reply.changes if change not in outcome.changes]
-        outcome.error, outcome.node, outcome.stale = reply.error, reply.node, list(reply.stale)
-        outcome.lists = list(reply.lists)
+    def _restart_others(self, machines: Sequence[Machine]) -> None:
+        """Restart proxies and the uploader, until one fails."""
+        for machine in self._still_stale(machines):
+            if machine.role is Role.NODE and list(self._stale[machine.name]) != [BACKUP_UNIT]:
+                continue  # a node restarts only in its own phase
+            self._ask(Request.RESTART, [machine])
+            if machine.name in self.outcomes.dropped:
+                return
+
+    def _check_client(self, client: Machine) -> None:
+        verification.check_client(client.name, self._logins.to(client), self._wait_s, self._progress)
+
+    def _conclude(self) -> None:
+        """Report what is left to do."""
+        machines = self._folders.in_service().machines
+        for machine in machines:
+            self.outcomes.by_name[machine.name].summary = "up to date"
+            if not machine.ssh:
+                self.outcomes.note(machine.name, _BY_HAND)
+            elif stale := self._stale.get(machine.name):
+                text = f"{', '.join(stale)} must still restart"
+                if self.outcomes.dropped:
+                    self.outcomes.note(machine.name, text)
+                else:
+                    self.outcomes.fail(machine.name, f"{text}; deliver again")
+        if servers := [it for it in machines if not it.ssh and it.role is not Role.CLIENT]:
+            with suppress(Blocked):  # the cluster's outcome has it already
+                found, versions = trio.run(survey, self._client()), self._folders.certificates.list_versions()
+                for server in servers:
+                    for problem in verification.list_problems(server, found, versions):
+                        self.outcomes.fail(server.name, problem)
+
+    # Requests
+
+    def _still_stale(self, machines: Sequence[Machine]) -> list[Machine]:
+        """Return those of the machines that no earlier phase has restarted."""
+        if self._options.software.upgrades:
+            self._ask(Request.OUTDATE, machines)
+        return [machine for machine in self._remaining(machines) if self._stale.get(machine.name)]
+
+    def _failed_nodes(self) -> list[str]:
+        return [
+            it.name for it in self._folders.in_service().of(Role.NODE) if it.name in self.outcomes.dropped
+        ]
+
+    def _remaining(self, machines: Iterable[Machine]) -> list[Machine]:
+        return [machine for machine in machines if machine.ssh and machine.name not in self.outcomes.dropped]
+
+    def _each(self, function: Callable[[Machine], object], machines: Iterable[Machine]) -> None:
+        """Call a function for all remaining machines at once, and drop those that refuse."""
+
+        def call(machine: Machine) -> None:
+            with self.outcomes.catching(machine.name):
+                function(machine)
+
+        self._logins.each(call, self._remaining(machines))
+
+    def _ask(self, request: Request, machines: Iterable[Machine]) -> None:
+        self._each(lambda machine: self._send(request, machine), machines)
+
+    def _send(self, request: Request, machine: Machine) -> remote.Reply:
+        """Raises Refused."""
+        files = read_folder(self._directory / machine.name)
+        reply = remote.ask(self._logins.to(machine), request, self._description.identity_of(machine), files)
+        self.outcomes.note(machine.name, *reply.changes)
+        self._stale[machine.name] = reply.stale
+        if reply.error:
+            raise Refused(reply.error)
+        return reply

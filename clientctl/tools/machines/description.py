@@ -5,7 +5,7 @@ import os
 import re
 import tomllib
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,15 +19,19 @@ from clientctl.tools.certificates.issuing import (
     check_holders,
 )
 from clientctl.tools.machines.errors import InvalidSetup
+from clientctl.tools.machines.raftd_python.nginx import COUNTS
 from clientctl.tools.machines.raftd_python.toml_text import as_toml, with_value
+from clientctl.tools.machines.system_python.host import read_text
 from raftd.shared.encoding.text_files import decode_text
 from raftd.shared.settings.units import parse_duration
 from raftd.shared.tls.identity import Role
 
 DEFAULT_CLUSTER: Final = "raftd-cluster"
+HOST_KEYS_FILE: Final = "known-host-keys"
+"""In a machine's folder: its `host_keys`."""
 _TABLES: Final = {Role.NODE: "nodes", Role.PROXY: "proxies", Role.CLIENT: "clients"}
 _PEOPLE: Final = "people"
-_SETTINGS: Final = ("cluster", "backup", "backup-on", "ssh-user", "ssh-key", "renew-on", "lifetime")
+_SETTINGS: Final = ("cluster", "backup", "backup-on", "ssh-user", "ssh-key", "renew-on", "lifetime", "nginx")
 _TEMPLATE: Final = """\
 # The machines and people of a raftd cluster. After a change, run `clientctl setup` and `clientctl deliver`.
 #
@@ -65,6 +69,8 @@ class Machine:
     role: Role
     hosts: tuple[str, ...]
     ssh: str
+    host_keys: str = field(default="", compare=False)
+    """Its public SSH keys as of the last delivery, by which it is recognized at a new address."""
 
     @property
     def holder(self) -> Holder:
@@ -85,9 +91,14 @@ class Description:
     ssh_key: str = ""
     renew_on: str = ""
     lifetime_days: float = 0
+    nginx: int = 0
+    """How many proxyd run behind NGINX on each proxy's machine; 0 without NGINX."""
 
     def of(self, role: Role) -> list[Machine]:
         return [machine for machine in self.machines if machine.role is role]
+
+    def identity_of(self, machine: Machine) -> str:
+        return f"{machine.name} of {self.cluster}"
 
     @property
     def certificate_days(self) -> float:
@@ -118,11 +129,16 @@ class DescriptionFile:
         """Return what the text describes, after checking it."""
         document = self._document()
         try:
-            return _checked(_parsed(document))
+            description = _checked(_parsed(document))
         except CertificatesRefused as refused:
             raise InvalidSetup(f"{self.path}: {refused}" if self.exists else str(refused)) from None
+        machines = [
+            replace(machine, host_keys=host_keys_in(self.path.parent / machine.name))
+            for machine in description.machines
+        ]
+        return replace(description, machines=machines)
 
-    def set(self, setting: str, value: str | None) -> None:
+    def set(self, setting: str, value: str | int | None) -> None:
         """Change a setting, or remove it with None."""
         self._change((setting,), value)
 
@@ -182,7 +198,7 @@ class DescriptionFile:
                 raise InvalidSetup(
                     f"{self.path}: {misplaced[0]} is in [{key}]; move it above the first table"
                 )
-            if key != "lifetime" and not isinstance(value, dict if key in tables else str):
+            if key not in ("lifetime", "nginx") and not isinstance(value, dict if key in tables else str):
                 form = f"a table, [{key}]" if key in tables else "a string in quotes"
                 raise InvalidSetup(f"{self.path}: {key} must be {form}")
         return document
@@ -196,6 +212,10 @@ class DescriptionFile:
             raise InvalidSetup(f"{path[-1]!r} or its value is not UTF-8 text") from None
         except ValueError:
             raise InvalidSetup(f"{self.path}: cannot change {path[-1]} there; edit the file") from None
+
+
+def host_keys_in(folder: Path) -> str:
+    return (read_text(folder / HOST_KEYS_FILE) or "") if folder.is_dir() else ""
 
 
 def is_address(host: str) -> bool:
@@ -230,6 +250,15 @@ def _days(value: object) -> float:
     return days
 
 
+def _proxyd_count(value: object) -> int:
+    text = str(min(COUNTS) if value is True else value or 0)
+    if text not in map(str, (0, *COUNTS)):
+        raise InvalidSetup(
+            f"nginx: {value!r} is no number of proxyd; give {min(COUNTS)} to {max(COUNTS)}, or 0 for no NGINX"
+        )
+    return int(text)
+
+
 def _parsed(document: Mapping[str, Any]) -> Description:
     machines = [
         _machine(name, role, entry, document.get("ssh-user", ""))
@@ -258,6 +287,7 @@ def _parsed(document: Mapping[str, Any]) -> Description:
         ssh_key=os.path.expanduser(document.get("ssh-key", "")),
         renew_on=renew_on,
         lifetime_days=_days(document["lifetime"]) if "lifetime" in document else 0,
+        nginx=_proxyd_count(document.get("nginx")),
     )
 
 
@@ -281,6 +311,8 @@ def _checked(description: Description) -> Description:
     if not description.of(Role.NODE):
         raise InvalidSetup("a cluster needs nodes; give --node NAME=HOST for each, usually three")
     _check_backup(description.backup)
+    if description.nginx and not description.of(Role.PROXY):
+        raise InvalidSetup("NGINX runs on the proxies' machines; give --proxy NAME=HOST, or --nginx 0")
     seen: dict[str, str] = {}
     for machine in description.machines:
         if not _NAME.fullmatch(machine.name) or _RESERVED.fullmatch(machine.name):

@@ -11,20 +11,27 @@ from typing import Final
 import trio
 
 from clientctl.connection.administration import Administration
+from clientctl.tools.certificates.authority import CertificatesRefused
 from clientctl.tools.certificates.issuing import CertificateDirectory
+from clientctl.tools.machines import claims
 from clientctl.tools.machines.checks import THIS_COMPUTER, Inspection, inspect, server_unit
 from clientctl.tools.machines.description import Description, DescriptionFile
+from clientctl.tools.machines.editions import BACKUP, Edition, explain_conflicts
 from clientctl.tools.machines.operator_client import operator_client, refresh_operator
 from clientctl.tools.machines.preparation import MachineFolders
-from clientctl.tools.machines.raftd_python.receiver import unit_of
+from clientctl.tools.machines.raftd_python.folder import units_of
+from clientctl.tools.machines.raftd_python.nginx import COUNT_FILE
 from clientctl.tools.machines.ssh.logins import logins
 from clientctl.tools.machines.system_python import inspection, renewer
-from clientctl.tools.machines.system_python.host import Refused
+from clientctl.tools.machines.system_python.claim import EDITION_FILE
+from clientctl.tools.machines.system_python.host import Refused, read_text
 from clientctl.tools.machines.system_python.inspection import RENEWAL_UNIT, Renewal, Unit
+from clientctl.tools.machines.system_python.systemd import NGINX_UNIT
 from clientctl.tools.members.survey import Problem, Survey
 from raftd.shared.tls.identity import Role
 
 MONTH: Final = timedelta(days=31)
+_DELIVERED: Final = Path("/etc/raftd/delivered")
 _DELIVER: Final = "run `clientctl deliver`"
 
 
@@ -39,8 +46,13 @@ def examine(
     with logins(description.ssh_key, progress) as made:
         made.open(description.machines)
         inspected = inspect(description, made, stands_in=False)
+        claimed, _ = claims.read(description.machines, made)
         found = trio.run(survey, operator_client(folders, made))
-    found.machine_problems = list(_of_machines(description, certificates, inspected))
+    problems = list(_of_machines(description, certificates, inspected))
+    if conflict := explain_conflicts(claimed, folders.edition(), certificates.authorities_pem()):
+        remedy = "get the directory of the last delivery before you act on any other line"
+        problems.insert(0, Problem(THIS_COMPUTER, conflict, remedy))
+    found.machine_problems = problems
     found.running = {
         node.name
         for node in description.of(Role.NODE)
@@ -53,10 +65,21 @@ def examine(
 def examine_this_machine() -> Iterator[Problem]:
     """Yield the problems of the services that a delivery has configured here."""
     with suppress(OSError, Refused):  # there are none, or systemd does not answer this user
-        files = os.listdir("/etc/raftd/delivered")
-        units = {unit: inspection.state_of(unit) for unit in sorted(filter(None, map(unit_of, files)))}
+        files = dict.fromkeys(sorted(os.listdir(_DELIVERED)), "")
+        files[COUNT_FILE] = read_text(_DELIVERED / COUNT_FILE) or "0"
+        units = {unit: inspection.state_of(unit) for unit in units_of(files).values()}
         yield from _of_units("this machine", units)
         yield from _of_renewal("this machine", inspection.renewal())
+
+
+def is_set_up_without_backup(directory: Path | None) -> bool:
+    """True if the description in this directory, or else the one that this machine runs, has no backup."""
+    with suppress(OSError, CertificatesRefused):  # then it is unknown
+        if directory is not None:
+            return not DescriptionFile(directory).description().backup
+        edition = Edition.parse(read_text(Path(EDITION_FILE)) or "")
+        return bool(edition.id) and BACKUP not in edition.described
+    return False
 
 
 def _of_machines(
@@ -81,6 +104,7 @@ def _of_machines(
         else:
             yield from _of_renewal(name, facts["renewal"])
     if description.renew_on:
+        yield from _not_renewed(description, found)
         return
     own = inspection.renewal()
     if own["directory"] and Path(own["directory"]).resolve() == certificates.directory.resolve():
@@ -89,10 +113,28 @@ def _of_machines(
         yield from _of_lifetimes(description, certificates)
 
 
+def _not_renewed(description: Description, found: Inspection) -> Iterator[Problem]:
+    chosen = description.renew_on
+    if not (renewing := found.renewals.get(chosen)) or not renewing["key"]:
+        return  # that is reported already
+    for name, own in sorted(found.renewals.items()):
+        if not found.facts[name]["is_configured"]:
+            continue
+        if name not in renewing["renewed"]:
+            yield Problem(
+                name, f"its certificates will expire, because {chosen} does not renew them", _DELIVER
+            )
+        elif renewing["key"] not in own["accepted_keys"]:
+            yield Problem(name, f"its certificates will expire, because {chosen} may not log in", _DELIVER)
+
+
 def _of_units(name: str, units: Mapping[str, Unit]) -> Iterator[Problem]:
     for unit, found in units.items():
         if found["last_words"]:
             yield Problem(name, f"{unit} has failed: {found['last_words']}", "correct that, and start it")
+        elif found["state"] == "inactive" and unit.startswith(("proxyd@", NGINX_UNIT)):
+            # NGINX hides that from the survey.
+            yield Problem(name, f"{unit} is not running", _DELIVER)
         if found["state"] and not found["is_enabled"]:
             yield Problem(name, f"{unit} is not enabled, so a reboot ends it", _DELIVER)
 

@@ -2,9 +2,8 @@
 
 import base64
 import shutil
-from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
-from functools import cached_property
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -12,8 +11,8 @@ from clientctl.arguments.output_file import write_output
 from clientctl.tools.certificates.authority import CertificatesRefused
 from clientctl.tools.machines.checks import unfitness
 from clientctl.tools.machines.description import Machine
-from clientctl.tools.machines.outcomes import Outcome
-from clientctl.tools.machines.software import Software, read_software
+from clientctl.tools.machines.outcomes import Outcomes
+from clientctl.tools.machines.software import Software, read_kept, read_software
 from clientctl.tools.machines.ssh.logins import Logins
 from clientctl.tools.machines.system_python import installer
 from clientctl.tools.machines.system_python.host import Refused
@@ -27,6 +26,8 @@ COMPILER_DISK_MIB: Final = 1500
 STEP_TIMEOUT_S: Final = 60 * 60
 WHEELS: Final = ".wheels"
 """In the certificates' directory: compiled wheels, for later machines, a resumed upgrade or a rollback."""
+SOFTWARE: Final = ".software"
+"""Likewise: the software that was installed, so that a later machine gets the same release."""
 KEPT_RELEASES: Final = 2
 
 
@@ -49,60 +50,89 @@ class _Wheel(NamedTuple):
     """Whether it is compiled, and otherwise why not."""
 
 
+class Offer(NamedTuple):
+    """The software for the machines that need any."""
+
+    software: Software | None = None
+    title: str = ""
+    obstacle: str = ""
+    """Why there is none, although it is needed."""
+
+
+def offer_for(choice: Choice, facts: Mapping[str, Facts], directory: Path) -> Offer:
+    """Unless the operator has chosen, take the release that most machines have, if the directory has kept
+    it. Raises CertificatesRefused or OSError for software that was asked for."""
+    if not choice.upgrades and all(own["is_installed"] for own in facts.values()):
+        return Offer()
+    is_chosen = choice.upgrades or choice.source is not None
+    sources = Counter(own["source"] for _, own in sorted(facts.items()) if own["source"].isalnum())
+    for digest, _ in [] if is_chosen else sources.most_common(1):
+        if kept := next((directory / SOFTWARE / digest).glob("[!.]*"), None):
+            return Offer(read_kept(kept, digest), "the release of the other machines")
+    try:
+        software = read_software(choice.source)
+    except CertificatesRefused as refused:
+        if is_chosen:
+            raise
+        return Offer(obstacle=str(refused))
+    return Offer(software, str(software.path))
+
+
+def lacks_software(name: str, facts: Mapping[str, Facts], choice: Choice, offer: Offer) -> bool:
+    own = facts[name]
+    if not own["is_installed"] or not choice.upgrades or offer.software is None:
+        return not own["is_installed"]
+    if own["source"] != offer.software.digest:
+        return True
+    is_final = own["is_compiled"] or choice.is_pure or offer.software.is_package
+    return not is_final and any(_kind(it) == _kind(own) and _can_compile(it) for it in facts.values())
+
+
+def obstacles(machine: Machine, facts: Facts, offer: Offer) -> Iterator[Problem]:
+    """Yield why a machine cannot get the software."""
+    if offer.software is None:
+        yield Problem(machine.name, "raftd is not installed there", offer.obstacle)
+        return
+    is_package = offer.software.is_package
+    yield from unfitness(machine, facts, needs_python=not is_package)
+    if facts["is_packaged"] and not is_package:
+        yield Problem(machine.name, "it has the Debian package", "give --software FILE.deb")
+    if is_package and facts["system"].startswith("amzn"):
+        yield Problem(machine.name, "it takes no Debian package", "install a checkout")
+
+
 class Installation:
-    """`machines` are those that are to get the software, among the ones that have `facts`. `directory` is
-    that of the certificates. The constructor may raise InvalidSetup or OSError."""
+    """`directory` is that of the certificates."""
 
     def __init__(
         self,
+        software: Software,
         choice: Choice,
-        machines: Sequence[Machine],
         facts: Mapping[str, Facts],
         logins: Logins,
         directory: Path,
         progress: Callable[[str], None],
     ) -> None:
+        self._software = software
         self._choice = choice
         self._facts = facts
         self._logins = logins
-        self._wheels = directory / WHEELS
+        self._wheels, self._sources = directory / WHEELS, directory / SOFTWARE
         self._progress = progress
-        self.machines = [it for it in machines if it.name in facts and self._lacks_software(facts[it.name])]
 
-    def problems(self) -> list[Problem]:
-        """Return what is in the way. Raises CertificatesRefused or OSError for a source that was named."""
-        try:
-            is_package = bool(self.machines) and self._software.is_package
-        except CertificatesRefused as refused:
-            if self._choice.source:
-                raise
-            return [Problem(it.name, "raftd is not installed there", str(refused)) for it in self.machines]
-        problems: list[Problem] = []
-        for machine in self.machines:
-            facts = self._facts[machine.name]
-            problems += unfitness(machine, facts, needs_python=not is_package)
-            if facts["is_packaged"] and not is_package:
-                problems.append(
-                    Problem(machine.name, "it has the Debian package", "give --software FILE.deb")
-                )
-            if is_package and facts["system"].startswith("amzn"):
-                problems.append(Problem(machine.name, "it takes no Debian package", "install a checkout"))
-        return problems
-
-    def run(self, outcomes: Mapping[str, Outcome]) -> None:
-        """Install on the machines that have not failed. Running services keep their release."""
-        if not (machines := [it for it in self.machines if not outcomes[it.name].error]):
-            return
-        self._progress(f"installing {self._software.path} on {', '.join(it.name for it in machines)}")
+    def run(self, machines: Sequence[Machine], outcomes: Outcomes) -> None:
+        """Install on these machines. Running services keep their release."""
+        name = self._software.path.name if self._software.is_package else "source.tar.gz"
+        self._keep(self._sources, self._sources / self._software.digest / name, self._software.content)
         content = base64.b64encode(self._software.content).decode()
         alike: defaultdict[tuple[str, str], list[Machine]] = defaultdict(list)
 
         def begin(machine: Machine) -> str:
-            with outcomes[machine.name].catching():
+            with outcomes.catching(machine.name):
                 if not self._software.is_package:
                     return str(self._call(machine, installer.prepare))
                 self._call(machine, installer.install_package, content=content, source=self._software.digest)
-                outcomes[machine.name].changes.append(f"installed {self._software.path.name}")
+                outcomes.note(machine.name, f"installed {self._software.path.name}")
             return ""
 
         for machine, python in zip(machines, self._logins.each(begin, machines), strict=True):
@@ -110,22 +140,8 @@ class Installation:
                 alike[_kind(self._facts[machine.name]), python].append(machine)
         self._logins.each(lambda kind: self._install_alike(alike[kind], kind[1], content, outcomes), alike)
 
-    @cached_property
-    def _software(self) -> Software:
-        return read_software(self._choice.source)
-
-    def _lacks_software(self, facts: Facts) -> bool:
-        if not facts["is_installed"] or not self._choice.upgrades:
-            return not facts["is_installed"]
-        if facts["source"] != self._software.digest:
-            return True
-        is_final = facts["is_compiled"] or self._choice.is_pure or self._software.is_package
-        return not is_final and any(
-            _kind(it) == _kind(facts) and _can_compile(it) for it in self._facts.values()
-        )
-
     def _install_alike(
-        self, machines: Sequence[Machine], python: str, archive: str, outcomes: Mapping[str, Outcome]
+        self, machines: Sequence[Machine], python: str, archive: str, outcomes: Outcomes
     ) -> None:
         """Build one wheel for these machines, and install it on all."""
         # Compiling slows a machine down, which harms a node most.
@@ -135,16 +151,16 @@ class Installation:
         except Refused as refused:
             for machine in machines:
                 reason = refused if machine == builder else f"raftd could not be built on {builder.name}"
-                outcomes[machine.name].error = str(reason)
+                outcomes.drop(machine.name, str(reason))
             return
 
         def install(machine: Machine) -> None:
             files = {"archive": archive, "name": wheel.name, "content": wheel.content}
-            with outcomes[machine.name].catching():
+            with outcomes.catching(machine.name):
                 self._call(
                     machine, installer.install_wheel, python=python, source=self._software.digest, **files
                 )
-                outcomes[machine.name].changes.append(f"installed raftd ({wheel.note})")
+                outcomes.note(machine.name, f"installed raftd ({wheel.note})")
 
         self._logins.each(install, machines)
 
@@ -167,16 +183,18 @@ class Installation:
             except Refused as refused:
                 note = f"plain Python, which is slower: compiling has failed with {refused}"
             else:
-                self._keep(kept / Path(built["name"]).name, base64.b64decode(built["content"]))
+                self._keep(self._wheels, kept / Path(built["name"]).name, base64.b64decode(built["content"]))
                 return _Wheel(**built, note="compiled")
         built = self._call(builder, installer.build, archive=archive, python=python, compiled=False)
         return _Wheel(**built, note=note)
 
-    def _keep(self, path: Path, content: bytes) -> None:
+    def _keep(self, cache: Path, path: Path, content: bytes) -> None:
+        """Add a file to a cache, and drop the older releases that no machine has."""
         path.parent.mkdir(parents=True, exist_ok=True)
         write_output(path, content, 0o644)
-        for old in sorted(self._wheels.iterdir(), key=lambda it: it.stat().st_mtime)[:-KEPT_RELEASES]:
-            shutil.rmtree(old, ignore_errors=True)
+        for old in sorted(cache.iterdir(), key=lambda it: it.stat().st_mtime)[:-KEPT_RELEASES]:
+            if not any(facts["source"].startswith(old.name) for facts in self._facts.values()):
+                shutil.rmtree(old, ignore_errors=True)
 
     def _call(self, machine: Machine, function: Callable[..., object], **arguments: Any) -> Any:
         def progress(text: str) -> None:

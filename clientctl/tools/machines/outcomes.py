@@ -1,6 +1,7 @@
-"""What a delivery has done for each machine, and what has failed."""
+"""What a delivery or a teardown has done for each machine, and what has failed."""
 
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Final
@@ -13,25 +14,37 @@ CLUSTER: Final = "(cluster)"
 
 @dataclass
 class Outcome:
-    """A machine with an `error` gets no further requests. `problems` are failures too, but do not end its
-    delivery."""
+    """The report on one machine. `summary` is what to say if it has neither changes nor failures."""
 
     changes: list[str] = field(default_factory=list)
-    error: str = ""
-    node: str = ""
-    """The state of its node, or `EMPTY` without one; nothing until its folder has been delivered."""
-    stale: list[str] = field(default_factory=list)
-    lists: list[str] = field(default_factory=list)
-    problems: list[str] = field(default_factory=list)
+    failures: list[str] = field(default_factory=list)
+    summary: str = "no problem found"
 
-    @property
-    def failures(self) -> list[str]:
-        return [*self.problems, *([self.error] if self.error else [])]
+
+class Outcomes:
+    """Collects the reports, and knows which machines get no further requests."""
+
+    def __init__(self, names: Iterable[str]) -> None:
+        self.by_name = defaultdict(Outcome, {name: Outcome() for name in names})
+        self.dropped: set[str] = set()
+
+    def note(self, name: str, *changes: str) -> None:
+        known = self.by_name[name].changes
+        known += [change for change in changes if change not in known]
+
+    def fail(self, name: str, reason: str) -> None:
+        """Report a failure after which the machine still gets requests."""
+        if reason not in self.by_name[name].failures:
+            self.by_name[name].failures.append(reason)
+
+    def drop(self, name: str, reason: str) -> None:
+        self.fail(name, reason)
+        self.dropped.add(name)
 
     @contextmanager
-    def catching(self) -> Iterator[None]:
-        """Record a refusal within the block as the error."""
+    def catching(self, name: str) -> Iterator[None]:
+        """Drop a machine that refuses within the block."""
         try:
             yield
         except Refused as refused:
-            self.error = str(refused)
+            self.drop(name, str(refused))

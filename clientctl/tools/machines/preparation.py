@@ -6,6 +6,8 @@ Besides its certificates, a machine's folder has:
     clientctl.toml             the settings of `clientctl` on that machine
     operator/                  on servers: an administrator's certificate that only this machine has
     backup.env                 on the machine that runs the continuous backup
+    proxyd-count               on proxies with NGINX: how many proxyd run behind it
+    known-host-keys            its SSH host keys, as of the last delivery
     founded                    on nodes: the cluster exists, so `configure.sh` lets this node found none
     ssh-destination            where it is delivered; a revoked machine keeps it until it has been stopped
 
@@ -15,7 +17,7 @@ lists, until `delivery` has removed its member, because the cluster may need its
 
 import re
 import shutil
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -29,9 +31,18 @@ from clientctl.tools.certificates.issuing import (
     CertificateDirectory,
     Holder,
 )
+from clientctl.tools.machines import editions
 from clientctl.tools.machines.configuration import ADDRESS_SETTINGS, operator_settings, settings_of
-from clientctl.tools.machines.description import Description, DescriptionFile, Machine, canonical
+from clientctl.tools.machines.description import (
+    HOST_KEYS_FILE,
+    Description,
+    DescriptionFile,
+    Machine,
+    canonical,
+    host_keys_in,
+)
 from clientctl.tools.machines.errors import InvalidSetup
+from clientctl.tools.machines.raftd_python.nginx import COUNT_FILE
 from clientctl.tools.machines.raftd_python.receiver import FOUNDED_FILE
 from clientctl.tools.machines.raftd_python.settings_files import BACKUP_FILE, backup_url, with_backup_url
 from clientctl.tools.machines.raftd_python.toml_text import as_toml, with_value
@@ -68,7 +79,12 @@ class MachineFolders:
             change.make()
         if self.is_founded:
             self.note_founded()
+        editions.save(self._directory, self.edition())
         return changes
+
+    def edition(self) -> editions.Edition:
+        """Return what the directory describes now, and its history."""
+        return editions.of_directory(self.certificates, self.description)
 
     @property
     def is_founded(self) -> bool:
@@ -79,6 +95,11 @@ class MachineFolders:
         for folder in ("", *(node.name for node in self.description.of(Role.NODE))):
             if not (path := self._directory / folder / FOUNDED_FILE).exists():
                 write_output(path, b"", 0o644)
+
+    def forget_founding(self) -> None:
+        """Let the next delivery found a cluster."""
+        for folder in ("", *(node.name for node in self.description.of(Role.NODE))):
+            (self._directory / folder / FOUNDED_FILE).unlink(missing_ok=True)
 
     def changes(self) -> list[Change]:
         """Return what `update` would do in a directory that has authorities."""
@@ -104,6 +125,16 @@ class MachineFolders:
         """Return the revoked machines. Those whose services may still run have an `ssh`."""
         return [self._machine(holder) for holder in self.certificates.holders(revoked=True) if holder.hosts]
 
+    def revoked_elsewhere(self) -> list[str]:
+        """Return the listed holders that another copy of this directory has revoked."""
+        listed = {OPERATOR, *(holder.name for holder in self.description.holders)}
+        return sorted(listed.intersection(self.certificates.revoked_elsewhere()))
+
+    def remember_host_keys(self, name: str, keys: Sequence[str]) -> None:
+        text = "".join(f"{' '.join(key.split()[:2])}\n" for key in keys)
+        if text != host_keys_in(self._directory / name):
+            write_output(self._directory / name / HOST_KEYS_FILE, text.encode(), 0o644)
+
     def forget_destination(self, name: str) -> None:
         (self._directory / name / SSH_FILE).unlink(missing_ok=True)
 
@@ -124,7 +155,9 @@ class MachineFolders:
 
     def _machine(self, holder: Holder) -> Machine:
         ssh = _read(self._directory / holder.name / SSH_FILE) or ""
-        return Machine(holder.name, holder.role, holder.hosts, ssh.strip())
+        return Machine(
+            holder.name, holder.role, holder.hosts, ssh.strip(), host_keys_in(self._directory / holder.name)
+        )
 
     def _revocations(self) -> Iterator[Change]:
         if self.certificates.premature_authorities():
@@ -190,6 +223,8 @@ class MachineFolders:
                 folder / name: content for name, content in settings_of(machine, description).items()
             }
             wanted[folder / SSH_FILE] = f"{machine.ssh}\n" if machine.ssh else None
+            has_nginx = description.nginx and machine.role is Role.PROXY
+            wanted[folder / COUNT_FILE] = f"{description.nginx}\n" if has_nginx else None
             wanted[folder / BACKUP_FILE] = None
             if description.backup and machine.name == description.backup_on:
                 text = _read(folder / BACKUP_FILE) or ""

@@ -4,6 +4,7 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
+from clientctl.tools.machines.raftd_python.receiver import Request
 from clientctl.tools.machines.ssh import session
 from clientctl.tools.machines.ssh.connection import REQUEST_TIMEOUT_S, Connection, loader_of
 from clientctl.tools.machines.system_python.host import Refused
@@ -13,28 +14,42 @@ START_TIMEOUT_S: Final = 15 * 60
 SENT: Final = (
     "certificates/revocation_lists",
     *(f"machines/system_python/{name}" for name in ("host", "systemd")),
-    *(f"machines/raftd_python/{name}" for name in ("toml_text", "settings_files", "receiver")),
+    *(
+        f"machines/raftd_python/{name}"
+        for name in ("toml_text", "settings_files", "certificate_files", "nginx", "folder", "receiver")
+    ),
 )
 """The modules that travel with each request, in the order of their imports."""
+_STARTING: Final = (Request.START, Request.RESTART, Request.RECONNECT, Request.JOIN)
 PYTHON: Final = "/opt/raftd/venv/bin/python"
 
 
 class Reply(NamedTuple):
     """What a machine did, its node's state, and its services that run with outdated settings. If there is an
-    `error`, only `changes` is known, and `lists`: its revocation lists with entries that the folder lacks."""
+    `error`, only `changes` is known. A preview does nothing: it tells what an installation would make
+    `stale`, and has the fields from `lists` on."""
 
     changes: Sequence[str] = ()
     node: str = ""
     stale: Sequence[str] = ()
     error: str = ""
     lists: Sequence[str] = ()
+    """Its revocation lists with entries that the folder lacks."""
+    files: Sequence[str] = ()
+    """The names of the files that would change."""
+    outdated: Sequence[str] = ()
+    """The services that run another release than the installed one."""
+    stopped: Sequence[str] = ()
+    """The folder's services that are not running, or not enabled."""
+    surplus: Sequence[str] = ()
+    """The services that the folder no longer has."""
 
 
-def ask(connection: Connection, action: str, identity: str, files: Mapping[str, str]) -> Reply:
-    """Have a machine carry out an action of `Receiver` with its folder's files."""
+def ask(connection: Connection, action: Request, identity: str, files: Mapping[str, str]) -> Reply:
+    """Have a machine carry out a request with its folder's files."""
     # The keys travel on standard input, where other users cannot see them.
-    program = f"{loader_of(SENT)}module.serve(*{(action, identity, dict(files))!a}, *sys.argv[1:])\n"
-    timeout_s = START_TIMEOUT_S if action in ("start", "restart", "reconnect", "join") else REQUEST_TIMEOUT_S
+    program = f"{loader_of(SENT)}module.serve(*{(str(action), identity, dict(files))!a}, *sys.argv[1:])\n"
+    timeout_s = START_TIMEOUT_S if action in _STARTING else REQUEST_TIMEOUT_S
     try:
         done = connection.call(
             session.run_program, timeout_s=timeout_s, argv=[PYTHON, "-I", "-"], text=program

@@ -17,10 +17,11 @@ from typing import Final
 
 from clientctl.tools.certificates.authority import CertificatesRefused
 from clientctl.tools.certificates.issuing import REGISTER_FILE
-from clientctl.tools.machines.description import Description, DescriptionFile, Machine
-from clientctl.tools.machines.outcomes import Outcome
+from clientctl.tools.machines.description import Description, DescriptionFile, Machine, host_keys_in
+from clientctl.tools.machines.outcomes import Outcomes
 from clientctl.tools.machines.preparation import SSH_FILE
-from clientctl.tools.machines.ssh.command import AS_ROOT, SshCommand, explain, ssh_command
+from clientctl.tools.machines.raftd_python.certificate_files import NAMES
+from clientctl.tools.machines.ssh.command import AS_ROOT, UNKNOWN_HOST_KEY, SshCommand, explain, ssh_command
 from clientctl.tools.machines.ssh.logins import PARALLEL_MACHINES, Logins
 from clientctl.tools.machines.system_python import renewer
 from clientctl.tools.machines.system_python.host import Refused, read_text
@@ -28,59 +29,54 @@ from clientctl.tools.machines.system_python.inspection import Facts
 
 DELIVERY_TIMEOUT_S: Final = 60
 FIRST_RENEWAL_TIMEOUT_S: Final = 10 * 60
-_PUBLIC: Final = ("*.cr[tl]", "operator/*.crt")
 _PROGRAM: Final = "renew-certificates.sh"
 
 
 def arrange(
+    machines: Sequence[Machine],
     description: Description,
-    directory: Path,
+    files: Mapping[str, str],
     logins: Logins,
-    facts: Mapping[str, Facts],
-    outcomes: Mapping[str, Outcome],
+    outcomes: Outcomes,
 ) -> None:
-    """Have the machine `renew_on` renew the certificates, and no other of the cluster."""
-    machines = [it for it in description.machines if it.name in facts and not outcomes[it.name].error]
-    chosen = next((machine for machine in machines if machine.name == description.renew_on), None)
+    """Give these machines their parts: `renew_on` renews with the `files_to_renew`, and no other does."""
+    chosen = next((it for it in description.machines if it.name == description.renew_on), None)
     key = ""
-    if chosen is not None:
-        with outcomes[chosen.name].catching():
+    if chosen is not None and chosen.name not in outcomes.dropped:
+        with outcomes.catching(chosen.name):
             key = logins.to(chosen).call(renewer.create_key)
 
     def prepare(machine: Machine) -> None:
-        with outcomes[machine.name].catching():
+        with outcomes.catching(machine.name):
             if machine != chosen:
-                _resign(machine, logins, outcomes[machine.name])
+                _resign(machine, logins, outcomes)
             # While the chosen machine cannot be asked, its key stays authorized.
             if key or not description.renew_on:
                 logins.to(machine).call(renewer.authorize, key=key)
 
     logins.each(prepare, machines)
-    if chosen is not None and key:
-        files = _files_to_renew(description, directory, facts)
-        with outcomes[chosen.name].catching():
+    if chosen is not None and chosen in machines and key:
+        with outcomes.catching(chosen.name):
             if logins.to(chosen).call(renewer.take_over, timeout_s=FIRST_RENEWAL_TIMEOUT_S, files=files):
-                outcomes[chosen.name].changes.append(
-                    "renews the certificates daily, with the authorities' keys"
-                )
+                outcomes.note(chosen.name, "renews the certificates daily, with the authorities' keys")
 
 
-def withdraw(machine: Machine, logins: Logins, outcome: Outcome) -> None:
+def withdraw(machine: Machine, logins: Logins, outcomes: Outcomes) -> None:
     """Let a retired machine neither make nor take renewals. Raises Refused."""
-    _resign(machine, logins, outcome)
+    _resign(machine, logins, outcomes)
     logins.to(machine).call(renewer.authorize, key="")
 
 
-def _resign(machine: Machine, logins: Logins, outcome: Outcome) -> None:
+def _resign(machine: Machine, logins: Logins, outcomes: Outcomes) -> None:
     if logins.to(machine).call(renewer.resign):
-        outcome.changes.append("stopped renewing, and deleted the authorities' keys")
+        outcomes.note(machine.name, "stopped renewing, and deleted the authorities' keys")
 
 
-def _files_to_renew(description: Description, directory: Path, facts: Mapping[str, Facts]) -> dict[str, str]:
+def files_to_renew(description: Description, directory: Path, facts: Mapping[str, Facts]) -> dict[str, str]:
     """Return the renewing machine's certificate directory. It reaches the others at the cluster's addresses,
     which outlast their SSH addresses. For one that has not been inspected, it keeps how it logs in."""
     machines = [machine for machine in description.machines if machine.ssh]
-    paths = [*directory.glob("authorities/*.cr[tl]"), *directory.glob("authorities/*.key")]
+    paths = [*directory.glob("authorities/[!.]*.cr[tl]"), *directory.glob("authorities/[!.]*-ca.key")]
     paths += [path for machine in machines for path in _public_files(directory / machine.name)]
     files = {path.relative_to(directory).as_posix(): read_text(path) or "" for path in paths}
     register = json.loads((directory / REGISTER_FILE).read_text())
@@ -99,7 +95,7 @@ def _files_to_renew(description: Description, directory: Path, facts: Mapping[st
 
 
 def _public_files(folder: Path) -> list[Path]:
-    return [path for pattern in _PUBLIC for path in sorted(folder.glob(pattern))]
+    return [folder / name for name in NAMES if not name.endswith(".key") and (folder / name).exists()]
 
 
 def _send(ssh: SshCommand, folder: Path, directory: Path) -> str:
@@ -118,10 +114,13 @@ def _send(ssh: SshCommand, folder: Path, directory: Path) -> str:
         for path in _public_files(folder):
             archive.add(path, path.relative_to(folder))
     try:
-        argv = ssh.argv(destination, f"{AS_ROOT} {renewer.RECEIVE}")
-        done = subprocess.run(
-            argv, input=packed.getvalue(), capture_output=True, timeout=DELIVERY_TIMEOUT_S, check=False
-        )
+        for host_keys in dict.fromkeys(("", host_keys_in(folder))):  # as `Logins` does
+            argv = ssh.argv(destination, f"{AS_ROOT} {renewer.RECEIVE}", host_keys=host_keys)
+            done = subprocess.run(
+                argv, input=packed.getvalue(), capture_output=True, timeout=DELIVERY_TIMEOUT_S, check=False
+            )
+            if UNKNOWN_HOST_KEY.encode() not in done.stderr:
+                break
         printed = (done.stdout + b"\n" + done.stderr).decode(errors="replace").splitlines()
         reason = explain(destination, done.returncode, printed) if done.returncode else ""
     except subprocess.TimeoutExpired:

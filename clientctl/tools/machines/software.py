@@ -46,6 +46,12 @@ def read_software(path: Path | None) -> Software:
     raise InvalidSetup(f"--software {path}: give a checkout of raftd, or its Debian package")
 
 
+def read_kept(path: Path, digest: str) -> Software:
+    """Read a file with the `content` of the software that has this digest. Raises OSError."""
+    content = path.read_bytes()
+    return Software(path, content.startswith(_DEBIAN_PACKAGE), content, digest)
+
+
 def _own_checkout() -> Path:
     candidates = [Path(__file__).resolve().parents[3]]
     with suppress(metadata.PackageNotFoundError, ValueError, KeyError):

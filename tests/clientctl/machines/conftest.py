@@ -6,10 +6,11 @@ import pytest
 from cryptography import x509
 
 from clientctl.main import run
-from clientctl.tools.machines import delivery, remote, renewal
+from clientctl.tools.machines import observation, remote, renewal
 from clientctl.tools.machines.checks import Inspection
 from clientctl.tools.machines.ssh.command import ssh_command
 from clientctl.tools.machines.ssh.connection import Connection
+from clientctl.tools.members.survey import Survey
 
 NODES = ("--node", "n1=10.0.0.1", "--node", "n2=n2.example.org,10.0.0.2", "--node", "n3=[fd00::3]")
 
@@ -32,6 +33,10 @@ ROOT=${0%/bin/ssh}/$2 PATH=${0%/ssh}:$PATH exec sh -c "$3"
 """
 
 
+async def nobody_answers(_client):
+    return Survey()
+
+
 @pytest.fixture
 def directories(tmp_path, monkeypatch):
     """Makes each SSH destination a directory in `tmp_path`. The checks, which need real machines, are left
@@ -39,7 +44,7 @@ def directories(tmp_path, monkeypatch):
     programs = {
         "ssh": SSH,
         "sudo": '#!/bin/sh\nshift; exec "$@"',
-        "python3": f'#!/bin/sh\nexec {sys.executable} "$@"',
+        "python3": f'#!/bin/sh\nexec {sys.executable} "$@" "$ROOT"',
         "receiver": f'#!/bin/sh\nexec {sys.executable} "$@" "$ROOT"',
     }
     (tmp_path / "bin").mkdir()
@@ -48,7 +53,8 @@ def directories(tmp_path, monkeypatch):
         (tmp_path / "bin" / name).chmod(0o755)
     monkeypatch.setenv("RAFTD_SSH", str(tmp_path / "bin/ssh"))
     monkeypatch.setattr(remote, "PYTHON", str(tmp_path / "bin/receiver"))
-    monkeypatch.setattr(delivery, "inspect", lambda *_, **__: Inspection())
+    monkeypatch.setattr(observation, "survey", nobody_answers)
+    monkeypatch.setattr(observation, "inspect", lambda *_, **__: Inspection())
     monkeypatch.setattr(renewal, "withdraw", lambda *_: None)
 
 

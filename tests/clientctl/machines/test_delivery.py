@@ -17,14 +17,13 @@ from tests.clientctl.machines.conftest import certificate
 @pytest.fixture
 def deliver(made, directories, monkeypatch, capsys):
     """Returns the exit status, and the lines by machine."""
-    monkeypatch.setattr(delivery.Delivery, "_cluster_exists", lambda _: True)
-    for stage in ("_change_members", "_restart_nodes", "_reconnect_proxies"):
-        monkeypatch.setattr(delivery.Delivery, stage, lambda _: None)
+    for stage in ("_found", "_start", "_change_members", "_check_servers"):
+        monkeypatch.setattr(delivery.Delivery, stage, lambda *_: None)
 
-    def deliver():
+    def deliver(*flags):
         capsys.readouterr()
-        status = run(["deliver", f"--dir={made}"])
-        return status, dict(it.split(": ", 1) for it in capsys.readouterr().out.splitlines())
+        status = run(["deliver", f"--dir={made}", *flags])
+        return status, dict(it.split(": ", 1) for it in capsys.readouterr().out.splitlines() if ": " in it)
 
     return deliver
 
@@ -50,7 +49,7 @@ def restore(copy, directory):
 def test_two_machines_with_one_ssh_address_change_nothing(made, tmp_path, deliver, name):
     assert run(["setup", f"--dir={made}", f"--ssh={name}=root@10.0.0.1"]) == 0
     status, said = deliver()
-    assert not list(tmp_path.glob("root@*"))
+    assert not list(tmp_path.glob("root@*/etc"))
     assert status == 3
     assert f"FAILED: it shares the SSH address root@10.0.0.1 with {name}" in said["n1"]
     assert "FAILED: it shares the SSH address root@10.0.0.1 with n1" in said[name]
@@ -64,7 +63,7 @@ def test_an_older_directory_recovers_the_servers_revocations(made, tmp_path, del
     assert deliver()[0] == 0
     restore(copy, made)
     revoked |= {revoke_newcomer(made, it) for it in later}
-    status, said = deliver()
+    status, said = deliver("--take-over")
     assert (status, "recovered its revocations" in said["n1"]) == (0, True)
     lists = [*tmp_path.glob("root@*/etc/raftd/tls/client.crl"), made / "authorities/client.crl"]
     assert [serials(it) for it in lists] == [revoked] * 5
@@ -76,7 +75,7 @@ def test_an_older_directory_does_not_serve_a_revoked_machine(made, tmp_path, del
     assert run(["setup", f"--dir={made}", "--remove=p1"]) == deliver()[0] == 0
     restore(copy, made)
     for _ in range(2):
-        status, said = deliver()
+        status, said = deliver("--take-over")
         assert (status, [name for name in said if "FAILED" in said[name]]) == (3, ["p1"])
         assert "setup --remove p1" in said["p1"]
     assert run(["setup", f"--dir={made}", "--remove=p1"]) == deliver()[0] == 0
@@ -124,3 +123,19 @@ def test_a_server_without_ssh_fails_while_it_has_another_list(made, deliver, mon
     assert "FAILED: its revocation list is out of date" in line_with(before)
     assert "FAILED: it has more revocations" in line_with(version()._replace(entries=2))
     assert "FAILED" not in line_with(version())
+
+
+@pytest.mark.slow
+def test_neither_a_dry_run_nor_an_older_copy_changes_a_machine(made, tmp_path, deliver):
+    def installed():
+        return {path: path.read_bytes() for path in tmp_path.glob("root@*/etc/**/*") if path.is_file()}
+
+    copy = shutil.copytree(made, tmp_path / "copy")
+    assert run(["setup", f"--dir={made}", "--proxy=p1=10.0.0.9"]) == 0
+    assert (deliver("--dry-run")[0], installed()) == (0, {})
+    assert deliver()[0] == 0
+    before = installed()
+    restore(copy, made)
+    status, said = deliver()
+    assert (status, installed()) == (3, before)
+    assert "p1 is a proxy at 10.0.0.9 there, and a proxy at 10.0.0.4 here" in said["(cluster)"]

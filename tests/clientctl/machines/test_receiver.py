@@ -187,3 +187,29 @@ def test_a_restored_node_that_waits_for_the_others_has_data(made, tmp_path, monk
     assert machine.answer("stop", "n1")["node"] == receiver.MEMBER
     (data / "NO-DATA").touch()
     assert machine.answer("stop", "n1")["node"] == receiver.EMPTY
+
+
+@pytest.mark.parametrize("name", ["n1", "p1", "app"])
+def test_only_the_expected_names_count_whatever_the_folder_is_called(made, tmp_path, name):
+    folder = shutil.copytree(made / name, tmp_path / "n1.old")
+    for stray in ("n1.old.toml", "n2.toml", "._clientctl.toml", "._client.key", "client-ca.key", "old.crl"):
+        (folder / stray).write_text("")
+    assert receiver.read_folder(folder) == receiver.read_folder(made / name)
+
+
+def test_the_proxyd_behind_nginx_follow_the_machines_own_settings(made, tmp_path, etc):
+    def deliver(flag):
+        assert run(["setup", f"--dir={made}", flag, "--backup="]) == 0
+        machine = receiver.Receiver(receiver.read_folder(made / "p1"), str(tmp_path / "machine"))
+        machine.install(updates=True)
+        machine.start()
+        return [tomllib.loads(path.read_text()) for path in sorted(etc.glob("proxyd-*.toml"))]
+
+    assert [it["listen-addr"] for it in deliver("--nginx=3")] == [f"127.0.0.1:540{n}" for n in (1, 2, 3)]
+    assert "listen 10.0.0.4:5379 " in (etc / "raftd-nginx.conf").read_text()
+    edit(etc / "proxyd.toml", "127.0.0.1:5381", "[::1]:9000")
+    assert [it["listen-metrics-urls"] for it in deliver("--nginx")] == [
+        "http://[::1]:9000",
+        "http://[::1]:9001",
+    ]
+    assert deliver("--nginx=0") == list(etc.parent.rglob("*nginx*")) == []

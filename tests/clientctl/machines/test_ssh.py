@@ -1,7 +1,9 @@
 """The connection to a machine, through a stand-in for ssh. `tests/machines` has the real one."""
 
 import ast
+import shutil
 import socket
+import subprocess
 from contextlib import closing
 from importlib import resources
 
@@ -10,7 +12,7 @@ import pytest
 from clientctl.tools.machines.ssh import session
 from clientctl.tools.machines.ssh.command import ssh_command
 from clientctl.tools.machines.ssh.connection import SESSION_MODULES, Connection
-from clientctl.tools.machines.system_python import inspection
+from clientctl.tools.machines.system_python import claim, inspection, removal
 from clientctl.tools.machines.system_python.host import Refused
 from tests.support.waiting import BOUND_S
 
@@ -95,3 +97,20 @@ def test_what_is_sent_to_the_systems_python_needs_only_what_was_sent_before(path
     own = {name for name in imported if name.startswith(("clientctl", "raftd"))}
     assert own <= {f"clientctl.tools.{it.replace('/', '.')}" for it in earlier}
     assert "__future__" in imported or " | None" not in source
+
+
+@pytest.mark.processes
+@pytest.mark.on_demand
+@pytest.mark.skipif(not shutil.which("micromamba"), reason="needs micromamba, for Python 3.9")
+def test_what_is_sent_to_the_systems_python_runs_on_3_9(directories, tmp_path):
+    create = ("micromamba", "create", "--quiet", "--yes", "--channel=conda-forge", "python=3.9")
+    subprocess.run([*create, f"--prefix={tmp_path}/python"], check=True)
+    (tmp_path / "bin/python3").write_text(f'#!/bin/sh\nexec {tmp_path}/python/bin/python3.9 "$@" "$ROOT"')
+    with ssh_command() as ssh, closing(Connection(ssh, "machine")) as made:
+        made.log_in()
+        assert made.call(inspection.facts, units=[])["memory_mib"]
+        assert made.call(inspection.listen, host="127.0.0.1", ports=[0]) == []
+        assert made.call(claim.lock, holder="a test", wait_s=0) == ""
+        made.call(claim.record, edition="{}")
+        assert made.call(claim.read, name="n1")["edition"] == "{}"
+        assert "python3" in made.call(removal.leftovers, backup="")[-1]

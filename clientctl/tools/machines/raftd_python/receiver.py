@@ -1,7 +1,5 @@
 """Runs on a machine, as root: installs its folder in /etc/raftd, and starts and stops its services.
 
-`remote` sends this module along with each request, so a machine may have an earlier release. It may import
-only the other modules in `remote.SENT`, the standard library and `cryptography`.
 `deploy/machine.sh` runs it too:
 
     python -m clientctl.machines.receiver ROOT [FOLDER]
@@ -12,15 +10,29 @@ import os
 import shutil
 import sys
 import time
-from collections.abc import Mapping
+import tomllib
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from enum import StrEnum
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from cryptography import x509
-
-from clientctl.tools.certificates.revocation_lists import drops_revocations
+from clientctl.tools.certificates.revocation_lists import drops_revocations as drops_revocations
+from clientctl.tools.machines.raftd_python.certificate_files import NAMES, CertificateFiles
+from clientctl.tools.machines.raftd_python.folder import PROXY_FILE, proxyd_count, units_of
+from clientctl.tools.machines.raftd_python.folder import read_folder as read_folder
+from clientctl.tools.machines.raftd_python.folder import unit_of as unit_of
+from clientctl.tools.machines.raftd_python.nginx import (
+    CONFIGURATION_FILE,
+    COUNT_FILE,
+    COUNTS,
+    HEADER,
+    UNIT,
+    configuration,
+    instance_settings,
+    instances,
+)
 from clientctl.tools.machines.raftd_python.settings_files import (
     BACKUP_FILE,
     adds_members,
@@ -31,33 +43,50 @@ from clientctl.tools.machines.raftd_python.settings_files import (
     without_founding,
 )
 from clientctl.tools.machines.system_python.host import (
-    PEM_SUFFIXES,
+    NEW_CLUSTER,
     Refused,
     entries_of,
+    has_data,
     read_text,
     run,
     write_text,
 )
-from clientctl.tools.machines.system_python.systemd import Systemd
+from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT, Systemd
 
-BACKUP_UNIT: Final = "raftd-backup"
 EMPTY, FORMING, JOINING, MEMBER = "empty", "forming", "joining", "member"
 """The states of a node. The middle ones begin its status text in systemd."""
 FOUNDED_FILE: Final = "founded"
 """This file exists in the authorities' directory, and in each node's folder, once a delivery has seen the
 cluster run."""
 LEFT_ALONE: Final = "left alone: the machine at its address has other keys"
-_NEW_CLUSTER, _NO_DATA, _FORMER_MEMBER = "NEW-CLUSTER", "NO-DATA", "FORMER-MEMBER"
-"""Files of a data directory (docs/reference/formats.md)."""
 _SERVICE_CHECK: Final = "clientctl.backup.service_check"
 """The path that earlier releases know too."""
 
 
-def read_folder(folder: Path) -> dict[str, str]:
-    """Return the files that a machine gets of its folder, by relative path."""
-    patterns = ("*.key", "*.cr[tl]", "operator/*.key", "operator/*.crt", "*.toml", BACKUP_FILE)
-    paths = [path for pattern in patterns for path in sorted(folder.glob(pattern))]
-    return {str(path.relative_to(folder)): read_text(path) or "" for path in paths}
+class Request(StrEnum):
+    """What `deliver` can ask of a machine. Most are methods of `Receiver`."""
+
+    PREVIEW = "preview"
+    INSTALL = "install"
+    TAKE_OVER = "take-over"
+    """Install, even over other authorities."""
+    START = "start"
+    STOP = "stop"
+    RESTART = "restart"
+    OUTDATE = "outdate"
+    RECONNECT = "reconnect"
+    FOUND = "found"
+    JOIN = "join"
+    RETIRE = "retire"
+
+
+class _Edit(NamedTuple):
+    path: Path
+    text: str
+    mode: int | None = 0o644
+    report: str = ""
+    outdates: str = ""
+    """The running service that needs a restart for it, if any."""
 
 
 class Receiver:
@@ -68,61 +97,111 @@ class Receiver:
 
     def __init__(self, files: Mapping[str, str], root: str = "") -> None:
         self.changes: list[str] = []
-        self.lists: dict[str, str] = {}
-        """The installed revocation lists that have entries which the folder's lack, by file name."""
         self._files = files
         self._root = root
         self._systemd = Systemd(root)
         self._configuration = Path(f"{root}/etc/raftd")
         self._delivered = self._configuration / "delivered"
         """The folder's settings as of the last delivery, by which local edits are recognized."""
-        self._units = {name: unit for name in files if (unit := unit_of(name))}
+        self._units = units_of(files)
         self._node = next((unit for unit in self._units.values() if unit.startswith("raftd@")), "")
         self._data = Path(f"{root}/var/lib/raftd/{self._node.removeprefix('raftd@')}")
+        self._nginx_unit = Path(f"{root}/etc/systemd/system/{NGINX_UNIT}.service")
+        self._certificates = CertificateFiles(
+            files, self._configuration / "tls", self._configuration / "operator"
+        )
 
     def answer(self, action: str, identity: str) -> dict[str, Any]:
-        """Carry out a request of `delivery` for the machine with this identity, and return the reply."""
-        known = read_text(self._delivered / "identity")
+        """Carry out a `Request` for the machine with this identity, and return the reply."""
+        request, known = Request(action), read_text(self._delivered / "identity")
         has_its_keys = any(
-            read_text(self._target(name)) == text for name, text in self._files.items() if ".key" in name
+            self._certificates.installed[name] == text
+            for name, text in self._files.items()
+            if name.endswith(".key")
         )
-        if action == "retire" and not (known == identity if known else has_its_keys):
+        is_ours = (known == identity and not self._certificates.foreign) if known else has_its_keys
+        if request is Request.RETIRE and not is_ours:
             return {"changes": [LEFT_ALONE]}
         if known not in (None, identity):
             raise Refused(
                 f"this machine is {known}; correct the address, or delete {self._delivered} there to reuse it"
             )
-        if action == "install":
-            self.install(updates=True)
+        if request is Request.PREVIEW:
+            return self.preview()
+        if request in (Request.INSTALL, Request.TAKE_OVER):
+            self.install(updates=True, takes_over=request is Request.TAKE_OVER)
             write_text(self._delivered / "identity", identity)
         else:
-            services = (self.start, self.stop, self.restart, self.reconnect, self.outdate)
-            {step.__name__: step for step in (*services, self.found, self.join, self.retire)}[action]()
+            {
+                Request.START: self.start,
+                Request.STOP: self.stop,
+                Request.RESTART: self.restart,
+                Request.OUTDATE: self.outdate,
+                Request.RECONNECT: self.reconnect,
+                Request.FOUND: self.found,
+                Request.JOIN: self.join,
+                Request.RETIRE: self.retire,
+            }[request]()
         return {"changes": self.changes, "node": self._node_state(), "stale": self._stale()}
 
-    def install(self, *, updates: bool) -> None:
+    def preview(self) -> dict[str, Any]:
+        """Return what `install` and `start` would change, as the fields of `remote.Reply`."""
+        certificates, systemd, error = self._certificates, self._systemd, ""
+        try:
+            self._check_keys()
+            edits = self._edits(updates=True)
+        except Refused as refused:
+            edits, error = [], str(refused)
+        units = self._units.values() if systemd.is_present else ()
+        stale = {*self._stale(), *(edit.outdates for edit in edits)}
+        return {
+            "error": error,
+            "node": self._node_state(),
+            "files": [*certificates.changed, *dict.fromkeys(edit.path.name for edit in edits)],
+            "lists": [certificates.installed[name] for name in certificates.shrinking],
+            "stale": [unit for unit in units if unit in stale],
+            "outdated": self._outdated(),
+            "stopped": [
+                unit for unit in units if not (systemd.is_running(unit) and systemd.is_enabled(unit))
+            ],
+            "surplus": [*self._surplus_proxies().values(), *([BACKUP_UNIT] if self._ends_backup() else [])],
+        }
+
+    def install(self, *, updates: bool, takes_over: bool = False) -> None:
         """Install the certificates and the missing settings. With `updates`, also change existing ones."""
-        self._check_lists(updates=updates)
-        self._install_certificates(updates=updates)
-        for name in (file for file in self._files if file.endswith((".toml", ".env"))):
-            self._install_settings(name, updates=updates)
-        profile = Path(f"{self._root}/etc/profile.d/raftd-clientctl.sh")
-        write_text(profile, "export CLIENTCTL_CONFIG_FILE=/etc/raftd/clientctl.toml\n")
-        if updates and BACKUP_FILE not in self._files and (self._delivered / BACKUP_FILE).exists():
+        self._install_certificates(updates=updates, takes_over=takes_over)
+        for edit in self._edits(updates=updates):
+            if edit.outdates:
+                self._systemd.mark_stale(edit.outdates)
+            write_text(edit.path, edit.text, edit.mode)
+            if edit.path == self._nginx_unit:
+                self._systemd.control("daemon-reload")
+            if edit.report:
+                self.changes.append(edit.report)
+        if updates and self._ends_backup():
             self._systemd.control("disable", "--now", BACKUP_UNIT)
             (self._delivered / BACKUP_FILE).unlink()
             self.changes.append(f"stopped {BACKUP_UNIT}")
 
     def start(self) -> None:
-        """Enable the services, and start those that are not running."""
+        """Enable the services, and start those that are not running. Then remove the proxyd and the NGINX
+        whose place they take."""
+        surplus = self._surplus_proxies()
+        # The first proxyd behind NGINX has the metrics port of the single one, so the others serve meanwhile.
+        first, *others = instances(proxyd_count(self._files) or 1).values()
+        if "proxyd" in surplus.values():
+            for unit in others:
+                self._start(unit)
+            self._hand_port_over("proxyd", NGINX_UNIT)
+        elif NGINX_UNIT in surplus.values():
+            self._systemd.control("stop", first)
+            self._hand_port_over(NGINX_UNIT, "proxyd")
         for unit in self._units.values():
-            # First, because systemd may still succeed with a start that fails now.
-            if self._systemd.show(unit, "UnitFileState") != "enabled":
-                self._systemd.control("enable", unit)
-                if self._systemd.is_running(unit):
-                    self.changes.append(f"enabled {unit}")
-            if not self._systemd.is_running(unit):
-                self._run_unit("start", unit)
+            self._start(unit)
+        if NGINX_UNIT in self._stale():
+            self._systemd.reload(NGINX_UNIT)
+            self.changes.append(f"reloaded {NGINX_UNIT}")
+        self._remove_proxies(surplus)
 
     def stop(self) -> None:
         """Stop the services that run with outdated settings."""
@@ -136,15 +215,14 @@ class Receiver:
 
     def outdate(self) -> None:
         """Mark the services that run another release than the installed one for `restart`."""
-        release = os.path.realpath(f"{self._root}/opt/raftd/venv")
-        for unit in filter(self._systemd.is_running, self._units.values()):
-            command = read_text(Path(f"/proc/{self._systemd.show(unit, 'MainPID')}/cmdline")) or ""
-            if f"{release}/" not in command:
-                self._systemd.mark_stale(unit)
+        for unit in self._outdated():
+            self._systemd.mark_stale(unit)
 
     def reconnect(self) -> None:
-        """Restart the proxy, so that it looks for its cluster at its endpoints."""
-        self._run_unit("restart", "proxyd")
+        """Restart each proxyd, so that it looks for its cluster at its endpoints."""
+        for unit in self._units.values():
+            if unit.startswith("proxyd"):
+                self._run_unit("restart", unit)
 
     def found(self) -> None:
         """Let the node found a cluster at its next start. The caller knows that there is none."""
@@ -154,7 +232,7 @@ class Receiver:
         if self._node_state() != EMPTY:
             raise Refused(f"{self._data} has data, so it cannot found a new cluster; move it aside")
         self._data.mkdir(mode=0o700, parents=True, exist_ok=True)
-        write_text(self._data / _NEW_CLUSTER, "")
+        write_text(self._data / NEW_CLUSTER, "")
 
     def is_new_node(self) -> bool:
         """True if the folder is a node's, and this machine has neither its settings nor its data."""
@@ -171,8 +249,9 @@ class Receiver:
 
     def retire(self) -> None:
         """Stop the services for good, and delete their keys and settings. A node's data is set aside."""
-        for name, unit in self._units.items():
-            if (self._configuration / name).exists():
+        self._remove_proxies(self._nginx_setup())
+        for name in self._files:
+            if (unit := unit_of(name)) and (self._configuration / name).exists():
                 self._systemd.control("disable", "--now", unit)
                 self.changes.append(f"stopped {unit}")
         if (self._delivered / BACKUP_FILE).exists():
@@ -180,7 +259,8 @@ class Receiver:
         if self._node:
             self._set_data_aside()
         for name in self._files:
-            self._target(name).unlink(missing_ok=True)
+            path = self._certificates.path(name) if name in NAMES else self._configuration / name
+            path.unlink(missing_ok=True)
         shutil.rmtree(self._delivered, ignore_errors=True)
         self.changes.append("deleted its keys and settings")
 
@@ -206,72 +286,68 @@ class Receiver:
 
     # Files
 
-    def _target(self, name: str) -> Path:
-        is_certificate = "/" not in name and name.endswith(PEM_SUFFIXES)
-        return self._configuration / "tls" / name if is_certificate else self._configuration / name
+    def _check_keys(self) -> None:
+        if mismatches := self._certificates.mismatches():
+            raise Refused(f"the folder's {mismatches[0]}; give it new ones with `clientctl certs renew`")
 
-    def _check_lists(self, *, updates: bool) -> None:
-        """Fill `lists`, and refuse a folder that would take a revocation back.
-
-        Somebody may install an old copy of a folder by hand, which is without `updates`. That does no harm,
-        because the machine keeps its own lists.
-        """
-        for name in (file for file in self._files if file.endswith(".crl")):
-            installed = read_text(self._target(name)) or ""
-            if drops_revocations(self._files.get(_authorities_of(name), ""), installed, self._files[name]):
-                self.lists[name] = installed
-        if self.lists and (updates or not all(map(self._is_old_copy, self.lists))):
+    def _install_certificates(self, *, updates: bool, takes_over: bool) -> None:
+        """Somebody may install an old copy of a folder by hand, which is without `updates`. That does no
+        harm, because the machine keeps its own lists."""
+        files = self._certificates
+        if files.shrinking and (updates or not all(map(files.is_old_copy, files.shrinking))):
             raise Refused(
-                f"{self._target(min(self.lists))} has revocations that the folder lacks; append it to the "
+                f"{files.path(files.shrinking[0])} has revocations that the folder lacks; append it to the "
                 "folder's list in the authorities' directory, and run `clientctl deliver`"
             )
+        files.install("" if self._root else "raftd", takes_over=takes_over)
+        kinds = ("revocation lists" if name.endswith(".crl") else "certificates" for name in files.changed)
+        self.changes += [f"installed {kind}" for kind in dict.fromkeys(kinds)]
+        if not updates:  # a delivery expects newer ones, because a machine may renew them
+            self.changes += [
+                f"kept {files.path(it)}, which is newer" for it in (*files.shrinking, *files.newer)
+            ]
+        self._check_keys()
 
-    def _is_old_copy(self, name: str) -> bool:
-        """True if the installed list `name` is of the same authorities as the folder's, and has all its
-        revocations."""
-        authorities = self._files.get(_authorities_of(name), "")
-        is_of_same = read_text(self._target(_authorities_of(name))) == authorities
-        return is_of_same and not drops_revocations(authorities, self._files[name], self.lists[name])
+    def _edits(self, *, updates: bool) -> list[_Edit]:
+        """Return the settings to write, without changing any."""
+        profile = Path(f"{self._root}/etc/profile.d/raftd-clientctl.sh")
+        edits = [_Edit(profile, "export CLIENTCTL_CONFIG_FILE=/etc/raftd/clientctl.toml\n")]
+        for name in (file for file in self._files if file.endswith((".toml", ".env"))):
+            try:
+                edits += self._edits_of(name, updates=updates)
+            except ValueError as error:
+                raise Refused(f"{self._configuration / name}: {error}; correct or delete the file") from None
+        return [edit for edit in edits if read_text(edit.path) != edit.text]
 
-    def _install_certificates(self, *, updates: bool) -> None:
-        # Each key precedes its certificate. A program that reads between the two retries.
-        for name in sorted(
-            self._files, key=lambda file: (Path(file).with_suffix(""), not file.endswith(".key"))
-        ):
-            target, text = self._target(name), self._files[name]
-            if not name.endswith(PEM_SUFFIXES) or (installed := read_text(target)) == text:
-                continue
-            if name in self.lists or (installed is not None and _is_newer(name, installed, text)):
-                if not updates:  # a delivery expects that, because a machine may renew them
-                    self.changes.append(f"kept {target}, which is newer")
-                continue
-            is_key = name.endswith(".key")
-            write_text(target, text, 0o640 if is_key else 0o644, "raftd" if is_key and not self._root else "")
-            change = f"installed {'revocation lists' if name.endswith('.crl') else 'certificates'}"
-            if change not in self.changes:
-                self.changes.append(change)
-
-    def _install_settings(self, name: str, *, updates: bool) -> None:
-        target, wanted = self._target(name), self._wanted(name)
+    def _edits_of(self, name: str, *, updates: bool) -> Iterator[_Edit]:
+        """Raises ValueError for invalid settings."""
+        target, wanted = self._configuration / name, self._wanted(name)
         installed, delivered = read_text(target), read_text(self._delivered / name)
         if installed is not None and not updates:
+            text = installed
             if installed != wanted:
                 self.changes.append(f"kept {target}, which differs; delete it to take the folder's")
-            return
-        try:
+        else:
             text = wanted if installed is None else merged(name, installed, delivered or wanted, wanted)
-        except ValueError as error:
-            raise Refused(f"{target}: {error}; correct or delete the file") from None
-        mode = 0o600 if name == BACKUP_FILE else 0o644
-        if text != installed:
-            self._note_restart(name, installed, text)
-            write_text(target, text, mode if installed is None else None)
-            self.changes.append(f"{'wrote' if installed is None else 'updated'} {name}")
-        # Before the first delivery, an edit of the folder cannot be told from one on this machine.
-        if delivered is None and (kept := ", ".join(differences(name, text, wanted))):
-            self.changes.append(f"kept its own {kept}; to take the folder's, edit {target} there")
-        if wanted != delivered:
-            write_text(self._delivered / name, wanted, 0o600)
+            yield self._edit(name, text)
+            # Before the first delivery, an edit of the folder cannot be told from one on this machine.
+            kept = ", ".join(differences(name, text, wanted)) if delivered is None else ""
+            report = kept and f"kept its own {kept}; to take the folder's, edit {target} there"
+            yield _Edit(self._delivered / name, wanted, 0o600, report)
+        if name == PROXY_FILE and (count := proxyd_count(self._files)):
+            for index, file in enumerate(instances(count)):
+                yield self._edit(file, instance_settings(text, index))
+            yield _Edit(self._nginx_unit, UNIT)
+            yield self._edit(CONFIGURATION_FILE, configuration(tomllib.loads(wanted)["listen-addr"], count))
+            yield _Edit(self._delivered / COUNT_FILE, self._files[COUNT_FILE])
+
+    def _edit(self, name: str, text: str) -> _Edit:
+        target = self._configuration / name
+        installed = read_text(target)
+        outdates = self._outdated_by(name, installed, text) if text != installed else ""
+        if installed is None:
+            return _Edit(target, text, 0o600 if name == BACKUP_FILE else 0o644, f"wrote {name}", outdates)
+        return _Edit(target, text, None, f"updated {name}", outdates)
 
     def _wanted(self, name: str) -> str:
         """Return a file of the folder as this machine is to have it."""
@@ -295,27 +371,90 @@ class Receiver:
 
     # Services
 
-    def _note_restart(self, name: str, installed: str | None, text: str) -> None:
-        """Record that a running service needs a restart for the new text of the file `name`."""
+    def _outdated_by(self, name: str, installed: str | None, text: str) -> str:
+        """Return the running service that needs a restart for the new text of the file `name`, if any."""
         unit = self._units.get(BACKUP_FILE if name == "clientctl.toml" else name)
         if not unit or not self._systemd.is_running(unit):
-            return
-        if unit != BACKUP_UNIT and installed is not None and differs_only_in_machines(installed, text):
-            # A proxy follows the members, or else is told to `reconnect`.
-            # A member is not harmed by listing former ones.
-            is_harmless = unit == "proxyd" or (
-                not adds_members(installed, text) and self._node_state() == MEMBER
-            )
-            if is_harmless:
-                return
-        self._systemd.mark_stale(unit)
+            return ""
+        if (
+            unit in (BACKUP_UNIT, NGINX_UNIT)
+            or installed is None
+            or not differs_only_in_machines(installed, text)
+        ):
+            return unit
+        # A proxy follows the members, or else is told to `reconnect`.
+        # A member is not harmed by listing former ones.
+        is_harmless = unit != self._node or (
+            not adds_members(installed, text) and self._node_state() == MEMBER
+        )
+        return "" if is_harmless else unit
+
+    def _outdated(self) -> list[str]:
+        """Return the services that run another release than the installed one."""
+        release, outdated = os.path.realpath(f"{self._root}/opt/raftd/venv"), []
+        for unit in filter(self._systemd.is_running, self._units.values()):
+            command = read_text(Path(f"/proc/{self._systemd.show(unit, 'MainPID')}/cmdline")) or ""
+            if unit != NGINX_UNIT and f"{release}/" not in command:
+                outdated.append(unit)
+        return outdated
+
+    def _ends_backup(self) -> bool:
+        return BACKUP_FILE not in self._files and (self._delivered / BACKUP_FILE).exists()
+
+    def _start(self, unit: str) -> None:
+        # First, because systemd may still succeed with a start that fails now.
+        if not self._systemd.is_enabled(unit):
+            self._systemd.control("enable", unit)
+            if self._systemd.is_running(unit):
+                self.changes.append(f"enabled {unit}")
+        if not self._systemd.is_running(unit):
+            self._run_unit("start", unit)
+
+    def _hand_port_over(self, former: str, unit: str) -> None:
+        """Start `unit` in the place of `former`, which returns if that fails."""
+        # Enabling and disabling are slow, so they come before the port closes.
+        self._systemd.control("enable", unit)
+        self._systemd.control("disable", former)
+        self._systemd.control("stop", former)
+        try:
+            self._start(unit)
+        except Refused:
+            self._systemd.control("disable", "--now", unit)
+            self._systemd.control("enable", "--now", former)
+            raise
+
+    def _nginx_setup(self) -> dict[str, str]:
+        """Return the NGINX that a delivery has set up here and its proxyd, by their files."""
+        units = {CONFIGURATION_FILE: NGINX_UNIT, **instances(max(COUNTS))}
+        texts = {name: read_text(self._configuration / name) or "" for name in units}
+        return {name: unit for name, unit in units.items() if texts[name].startswith(HEADER)}
+
+    def _surplus_proxies(self) -> dict[str, str]:
+        """Return the services that this proxy's folder no longer has, by their files."""
+        if PROXY_FILE not in self._files:
+            return {}
+        present = self._nginx_setup()
+        if self._systemd.is_running("proxyd") or self._systemd.is_enabled("proxyd"):
+            present[PROXY_FILE] = "proxyd"
+        return {name: unit for name, unit in present.items() if name not in self._units}
+
+    def _remove_proxies(self, units: Mapping[str, str]) -> None:
+        for name, unit in units.items():
+            if unit != NGINX_UNIT or self._nginx_unit.exists():
+                self._systemd.control("disable", "--now", unit)
+            if unit == NGINX_UNIT:
+                self._nginx_unit.unlink(missing_ok=True)
+                (self._delivered / COUNT_FILE).unlink(missing_ok=True)
+                self._systemd.control("daemon-reload")
+            if name != PROXY_FILE:
+                (self._configuration / name).unlink()
+            self.changes.append(f"stopped {unit}")
 
     def _stale(self) -> list[str]:
         return list(filter(self._systemd.is_stale, self._units.values()))
 
     def _node_state(self) -> str:
-        files = {entry.name for entry in entries_of(self._data)} - {_NEW_CLUSTER}
-        if not self._node or not files or (_NO_DATA in files and _FORMER_MEMBER not in files):
+        if not self._node or not has_data(self._data):
             return EMPTY
         status = self._systemd.show(self._node, "StatusText") if self._systemd.is_running(self._node) else ""
         state = next((state for state in (FORMING, JOINING) if status.startswith(state)), MEMBER)
@@ -333,33 +472,12 @@ class Receiver:
             self.changes.append(f"{verb}ed {unit}")
 
 
-def unit_of(file: str) -> str:
-    """Return the service that a file of the folder configures, if any."""
-    units = {"clientctl.toml": "", "proxyd.toml": "proxyd", BACKUP_FILE: BACKUP_UNIT}
-    return units.get(file, f"raftd@{file.removesuffix('.toml')}" if file.endswith(".toml") else "")
-
-
-def _authorities_of(revocation_list: str) -> str:
-    return revocation_list.replace(".crl", "-ca.crt")
-
-
 def _knows_new_cluster_file() -> bool:
     """False for an earlier release, whose nodes could never found a cluster with `without_founding`."""
     try:
         return find_spec("raftd.lifecycle.founding") is not None
     except ImportError:
         return False
-
-
-def _is_newer(name: str, installed: str, text: str) -> bool:
-    """True if the installed file is a later version of the same certificate."""
-    with suppress(ValueError):
-        if name.endswith(".crt") and not name.endswith("-ca.crt"):
-            old, new = (x509.load_pem_x509_certificate(pem.encode()) for pem in (installed, text))
-            is_later = old.not_valid_after_utc > new.not_valid_after_utc
-            is_valid_yet = old.not_valid_before_utc.timestamp() <= time.time()
-            return old.public_key() == new.public_key() and is_later and is_valid_yet
-    return False
 
 
 def _hand_over(directory: Path) -> None:
@@ -380,7 +498,7 @@ def serve(action: str, identity: str, files: Mapping[str, str], root: str = "") 
     try:
         reply = receiver.answer(action, identity)
     except (Refused, OSError) as error:
-        reply = {"changes": receiver.changes, "error": str(error), "lists": list(receiver.lists.values())}
+        reply = {"changes": receiver.changes, "error": str(error)}
     print(json.dumps(reply))
 
 

@@ -1,7 +1,4 @@
-"""Merges a folder's settings into the files on a machine, which may have been edited there.
-
-`remote` sends this module to machines with other releases, so it imports only what it sends too.
-"""
+"""Merges a folder's settings into the files on a machine, which may have been edited there."""
 
 import re
 import tomllib

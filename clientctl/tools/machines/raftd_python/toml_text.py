@@ -1,7 +1,4 @@
-"""Writes TOML, and changes single values in a TOML text without disturbing its comments or other values.
-
-`receiver` takes this module to machines with other releases, so it imports only the standard library.
-"""
+"""Writes TOML, and changes single values in a TOML text without disturbing its comments or other values."""
 
 import json
 import re

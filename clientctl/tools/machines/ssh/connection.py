@@ -30,7 +30,10 @@ PRINTED_LINES: Final = 50
 SESSION_MODULES: Final = (
     *(f"machines/system_python/{name}" for name in ("host", "systemd")),
     "machines/ssh/session",
-    *(f"machines/system_python/{name}" for name in ("inspection", "installer", "renewer", "faults")),
+    *(
+        f"machines/system_python/{name}"
+        for name in ("inspection", "installer", "renewer", "claim", "removal", "faults")
+    ),
 )
 """The modules whose functions can be called on a machine, in the order of their imports."""
 _BOOTSTRAP: Final = "import sys; exec(bytes.fromhex(sys.stdin.buffer.readline()[1:].decode()))"

@@ -32,6 +32,8 @@ class Logins:
         self._progress = progress
         self._connections: dict[str, Connection] = {}
         self._failures: dict[str, str] = {}
+        self._recognized: dict[str, str] = {}
+        """The host keys of the machines that ssh knows by those only, by destination."""
         self._servers: list[Machine] = []
 
     def open(self, machines: Iterable[Machine]) -> None:
@@ -40,10 +42,12 @@ class Logins:
         self._servers += [machine for machine in with_ssh if machine.role is not Role.CLIENT]
         tried = self._connections.keys() | self._failures.keys()
         destinations = [it for it in dict.fromkeys(machine.ssh for machine in with_ssh) if it not in tried]
-        self.each(self._log_in, destinations)
+        host_keys = {machine.ssh: machine.host_keys for machine in with_ssh}
+        self.each(
+            lambda destination: self._log_in_silently(destination, host_keys[destination]), destinations
+        )
         for destination in destinations:
             if _needs_prompt(self._failures.get(destination, "")) and _has_terminal():
-                del self._failures[destination]
                 self._log_in(destination, may_prompt=True)
 
     def to(self, machine: Machine) -> Connection:
@@ -51,6 +55,10 @@ class Logins:
         if machine.ssh in self._failures:
             raise Refused(self._failures[machine.ssh])
         return self._connections[machine.ssh]
+
+    def give_up(self, machine: Machine, reason: str) -> None:
+        """Have `to` refuse a machine from now on."""
+        self._failures[machine.ssh] = reason
 
     def each(self, function: Callable[[_Item], _Result], items: Iterable[_Item]) -> list[_Result]:
         """Call a function for all items at once, and return the results."""
@@ -76,10 +84,21 @@ class Logins:
         for connection in list(self._connections.values()):
             connection.close()
 
+    def _log_in_silently(self, destination: str, host_keys: str) -> None:
+        """If ssh does not know the address, accept the keys that the machine had at its former one."""
+        self._log_in(destination)
+        if host_keys and UNKNOWN_HOST_KEY in (failure := self._failures.get(destination, "")):
+            self._recognized[destination] = host_keys
+            self._log_in(destination)
+            if UNKNOWN_HOST_KEY in self._failures.get(destination, ""):
+                del self._recognized[destination]
+                self._failures[destination] = failure
+
     def _log_in(self, destination: str, *, may_prompt: bool = False) -> None:
+        self._failures.pop(destination, None)
         try:
             connection = self._connections[destination] = Connection(
-                self.ssh, destination, may_prompt=may_prompt
+                self.ssh, destination, may_prompt=may_prompt, host_keys=self._recognized.get(destination, "")
             )
             connection.log_in()
         except Refused as refused:

@@ -63,6 +63,11 @@ def login_user() -> str:
     return sys.argv[1]
 
 
+def root() -> str:
+    """Return the directory that stands for / in a test; nothing on a real machine."""
+    return "".join(sys.argv[3:])
+
+
 def ssh_port() -> int:
     """Return the port at which this machine's sshd has taken the connection."""
     return int(["22", *sys.argv[2].split()][-1])

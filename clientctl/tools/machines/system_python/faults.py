@@ -1,7 +1,6 @@
 """Runs on a machine, as root, for `bench`: fails a node and brings it back, or runs the load.
 
-`ssh.connection` sends this module to the system's Python, so it must run on Python 3.9, and import only what
-is sent too. Functions may raise Refused or OSError.
+Functions may raise Refused or OSError.
 """
 
 import subprocess

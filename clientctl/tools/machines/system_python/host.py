@@ -1,8 +1,4 @@
-"""A machine's files and programs, as a delivery uses them there.
-
-This module is sent to machines with other releases, and to their system's Python, so it must run on Python
-3.9, and import only the standard library.
-"""
+"""A machine's files and programs, as a delivery uses them there."""
 
 from __future__ import annotations
 
@@ -15,6 +11,10 @@ from pathlib import Path
 from typing import Final
 
 PEM_SUFFIXES: Final = (".key", ".crt", ".crl")
+STREAM_MODULES: Final = ("/etc/nginx/modules-enabled/*stream.conf", "/usr/share/nginx/modules/*stream.conf")
+"""The files that load NGINX's stream module, on Debian and on Amazon Linux."""
+NEW_CLUSTER, _NO_DATA, _FORMER_MEMBER = "NEW-CLUSTER", "NO-DATA", "FORMER-MEMBER"
+"""Files of a data directory (docs/reference/formats.md)."""
 
 
 class Refused(Exception):
@@ -27,7 +27,11 @@ def read_text(path: Path) -> str | None:
         content = path.read_bytes()
     except FileNotFoundError:
         return None
-    if path.suffix in PEM_SUFFIXES and b"\0" in content:
+    return decoded(content, is_pem=path.suffix in PEM_SUFFIXES)
+
+
+def decoded(content: bytes, *, is_pem: bool) -> str:
+    if is_pem and b"\0" in content:
         # Such files are often concatenated, and only some of their parts may be in UTF-16.
         content = re.sub(b"\0|\xff\xfe|\xfe\xff", b"", content)
     is_wide = content.startswith((b"\xff\xfe", b"\xfe\xff"))
@@ -64,6 +68,12 @@ def entries_of(directory: Path) -> list[Path]:
     return (
         [entry for entry in directory.iterdir() if entry.name != "lost+found"] if directory.is_dir() else []
     )
+
+
+def has_data(directory: Path) -> bool:
+    """True if a node's directory holds the data of a member, or of a former one."""
+    files = {entry.name for entry in entries_of(directory)} - {NEW_CLUSTER}
+    return bool(files) and (_NO_DATA not in files or _FORMER_MEMBER in files)
 
 
 def run(*argv: str) -> str:

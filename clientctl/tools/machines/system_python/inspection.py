@@ -1,17 +1,15 @@
-"""Runs on a machine: finds the facts that `checks` and `doctor` judge, and tries its ports.
-
-`ssh.connection` sends this module to the system's Python, so it must run on Python 3.9, and import only what
-is sent too.
-"""
+"""Runs on a machine: finds the facts that `checks` and `doctor` judge, and tries its ports."""
 
 from __future__ import annotations
 
 import errno
+import glob
 import os
 import platform
 import re
 import shutil
 import socket
+import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -20,7 +18,7 @@ from pathlib import Path
 from typing import Final, TypedDict
 
 from clientctl.tools.machines.ssh.session import login_user, ssh_port
-from clientctl.tools.machines.system_python.host import Refused, read_text, run
+from clientctl.tools.machines.system_python.host import STREAM_MODULES, Refused, read_text, run
 from clientctl.tools.machines.system_python.systemd import Systemd
 
 CURRENT_RELEASE: Final = Path("/opt/raftd/venv")
@@ -29,6 +27,8 @@ SOURCE_FILE: Final = "delivered-from"
 RENEWAL_UNIT: Final = "raftd-renewal"
 RENEWAL_RESULT: Final = Path("/var/lib/raftd-renewal/result")
 """The unit writes it, because systemd forgets its result at a reboot."""
+NGINX: Final = "/usr/sbin/nginx"
+CALL_TIMEOUT_S: Final = 5
 PROBE_TIMEOUT_S: Final = 4.0
 SETTLING_POLLS: Final = 100
 SETTLING_POLL_S: Final = 0.2
@@ -68,6 +68,8 @@ class Facts(TypedDict):
     """The free space for programs."""
     user: str
     """Who has logged in."""
+    may_read_keys: bool
+    """Whether that user may."""
     ssh_port: int
     host_keys: list[str]
     is_installed: bool
@@ -76,6 +78,10 @@ class Facts(TypedDict):
     is_configured: bool
     source: str
     """The content of `SOURCE_FILE`."""
+    has_nginx: bool
+    """With its stream module."""
+    running: list[str]
+    """All of raftd's services that run, whether or not they are among `units`."""
     units: dict[str, Unit]
     renewal: Renewal
 
@@ -94,6 +100,7 @@ def facts(units: list[str]) -> Facts:
         available_mib=int(memory_kib.get("MemAvailable", 0)) // 1024,
         disk_mib=min(shutil.disk_usage(it).free for it in ("/opt", "/var") if os.path.isdir(it)) // _MIB,
         user=login_user(),
+        may_read_keys=login_user() == "root" or "raftd" in run("id", "-nG", login_user()).split(),
         ssh_port=ssh_port(),
         host_keys=[read_text(path) or "" for path in sorted(Path("/etc/ssh").glob("ssh_host_*_key.pub"))],
         is_installed=(CURRENT_RELEASE / "bin/python").exists(),
@@ -102,8 +109,28 @@ def facts(units: list[str]) -> Facts:
         is_configured=os.path.exists("/etc/raftd/clientctl.toml"),
         source=read_text(CURRENT_RELEASE / SOURCE_FILE) or "",
         units={unit: state_of(unit) for unit in units},
+        running=systemd.services("active"),
+        has_nginx=has_nginx(),
         renewal=renewal(),
     )
+
+
+def has_nginx() -> bool:
+    if not os.path.exists(NGINX):
+        return False
+    built_in = subprocess.run([NGINX, "-V"], capture_output=True, check=False).stderr.split()
+    return b"--with-stream" in built_in or any(map(glob.glob, STREAM_MODULES))
+
+
+def call_cluster(key: str) -> str:
+    """Read a key with this machine's own settings. Returns why the cluster has not answered, or nothing."""
+    settings = ("--config-file=/etc/raftd/clientctl.toml", f"--timeout={CALL_TIMEOUT_S}s")
+    argv = [str(CURRENT_RELEASE / "bin/clientctl"), *settings, "get", key, "--keys-only", "--write-out=json"]
+    done = subprocess.run(argv, input="", capture_output=True, text=True, errors="replace", check=False)
+    # The cluster itself says this, to a machine whose user may read other keys only, or does not exist yet.
+    if '"header"' in done.stdout or "etcdserver: permission denied" in done.stderr:
+        return ""
+    return " ".join(done.stderr.split()) or f"clientctl ended with status {done.returncode}"
 
 
 def now() -> float:
@@ -122,7 +149,7 @@ def state_of(unit: str) -> Unit:
     has_failed = state != "active" and systemd.show(unit, "Result") not in ("", "success")
     return Unit(
         state=state,
-        is_enabled=systemd.show(unit, "UnitFileState") == "enabled",
+        is_enabled=systemd.is_enabled(unit),
         last_words=systemd.last_words(unit) if has_failed else "",
     )
 

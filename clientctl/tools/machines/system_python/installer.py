@@ -1,7 +1,6 @@
 """Runs on a machine, as root: installs what `install.sh` needs, and runs it, or installs the Debian package.
 
-`ssh.connection` sends this module to the system's Python, so it must run on Python 3.9, and import only what
-is sent too. Files come and go in Base64. Functions may raise Refused or OSError.
+Files come and go in Base64. Functions may raise Refused or OSError.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from typing import Final
 
 from clientctl.tools.machines.ssh.session import at_hangup, hung_up, progress
 from clientctl.tools.machines.system_python.host import Refused, run, write_text
-from clientctl.tools.machines.system_python.inspection import CURRENT_RELEASE, SOURCE_FILE
+from clientctl.tools.machines.system_python.inspection import CURRENT_RELEASE, NGINX, SOURCE_FILE, has_nginx
 
 WORKSPACE: Final = Path("/var/cache/raftd-delivery")
 """Not in /tmp, which may be in memory, or forbid running programs."""
@@ -98,12 +97,30 @@ def install_package(content: str, source: str) -> None:
         write_text(CURRENT_RELEASE / SOURCE_FILE, source)
 
 
-def join_group(user: str) -> bool:
-    """Let a user read this machine's key. Returns False if they could already."""
-    if user == "root" or "raftd" in run("id", "-nG", user).split():
-        return False
+def remove_package() -> None:
+    _when_free("dpkg", "--purge", "raftd")
+
+
+def install_nginx() -> None:
+    """Install NGINX with its stream module. The distribution's own service stays as it is, or off."""
+    module = "nginx-mod-stream" if shutil.which("dnf") else "libnginx-mod-stream"
+    if os.path.exists(NGINX):
+        _install_packages(module)
+    else:
+        # Debian would start a web server on port 80.
+        run("systemctl", "mask", "--runtime", "nginx")
+        try:
+            _install_packages("nginx", module)
+        finally:
+            run("systemctl", "unmask", "--runtime", "nginx")
+        run("systemctl", "disable", "nginx")
+    if not has_nginx():
+        raise Refused("its NGINX does not load the stream module; enable that in /etc/nginx/modules-enabled")
+
+
+def join_group(user: str) -> None:
+    """Let a user read this machine's key."""
     run("gpasswd", "--add", user, "raftd")
-    return True
 
 
 def _python() -> str:

@@ -1,7 +1,6 @@
 """Runs on a machine, as root: makes it the one that renews the certificates, or lets that one log in.
 
-`ssh.connection` sends this module to the system's Python, so it must run on Python 3.9, and import only what
-is sent too. Functions may raise Refused or OSError.
+Functions may raise Refused or OSError.
 """
 
 from __future__ import annotations
@@ -12,8 +11,9 @@ import os
 import pwd
 import shutil
 import subprocess
+from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, TypedDict
 
 from clientctl.tools.machines.ssh.session import login_user
 from clientctl.tools.machines.system_python.host import Refused, read_text, run, write_text
@@ -43,6 +43,52 @@ ReadWritePaths={DIRECTORY}
 """
 
 
+class Part(TypedDict):
+    """A machine's part in the renewal."""
+
+    accepted_keys: list[str]
+    """The public SSH keys with which renewals may arrive, for any user."""
+    login_keys: list[str]
+    """Those of the user who has logged in."""
+    has_authorities: bool
+    key: str
+    """The public SSH key with which it delivers renewals."""
+    renewed: list[str]
+    """The names of the machines to which it delivers them."""
+    working_with: str
+    """The `digest_of` the files with which its timer works; empty if it does not."""
+
+
+def part() -> Part:
+    is_scheduled = Systemd("").is_running(f"{RENEWAL_UNIT}.timer")
+    is_working = is_scheduled and renewal() == {"directory": str(DIRECTORY), "failure": ""}
+    renewed = DIRECTORY.glob("*/ssh-destination") if is_scheduled else ()
+    return Part(
+        accepted_keys=sorted({key for keys in accepted_keys().values() for key in keys}),
+        login_keys=accepted_keys().get(login_user(), []),
+        has_authorities=DIRECTORY.exists(),
+        key=(read_text(_KEY.with_suffix(".pub")) or "").strip(),
+        renewed=[path.parent.name for path in renewed],
+        working_with=(read_text(_TRIED) or "") if is_working else "",
+    )
+
+
+def accepted_keys() -> dict[str, list[str]]:
+    """Return the keys that `authorize` has admitted, by user. Colleagues may log in as different ones."""
+    found = {}
+    for account in (*pwd.getpwall(), pwd.getpwnam(login_user())):
+        with suppress(OSError):  # root may be unable to read a home on NFS
+            path = Path(account.pw_dir, ".ssh/authorized_keys")
+            lines = (read_text(path) or "").splitlines() if path.is_file() else []
+            if keys := [line.rpartition('" ')[2] for line in lines if _is_of_renewal(line)]:
+                found[account.pw_name] = keys
+    return found
+
+
+def digest_of(files: dict[str, str]) -> str:
+    return hashlib.sha256(json.dumps([files, _SETTINGS], sort_keys=True).encode()).hexdigest()
+
+
 def create_key() -> str:
     """Return the public SSH key with which this machine delivers renewals."""
     DIRECTORY.mkdir(mode=0o700, exist_ok=True)
@@ -56,7 +102,17 @@ def create_key() -> str:
 def authorize(key: str) -> None:
     """Let this key deliver renewals as the user who has logged in, and do nothing else. It replaces any
     earlier one; an empty one only removes that."""
-    user = login_user()
+    for user, keys in accepted_keys().items():
+        if keys != [key]:
+            _authorize(user, "")
+    _authorize(login_user(), key)
+
+
+def _is_of_renewal(line: str) -> bool:
+    return line.endswith(f" {_COMMENT}") and RECEIVE in line
+
+
+def _authorize(user: str, key: str) -> None:
     account = pwd.getpwnam(user)
 
     def as_user(script: str, text: str = "") -> str:
@@ -73,7 +129,7 @@ def authorize(key: str) -> None:
         return
     lines = as_user("[ ! -e .ssh/authorized_keys ] || cat .ssh/authorized_keys").splitlines()
     command = RECEIVE if account.pw_uid == 0 else f"sudo -n {RECEIVE}"
-    wanted = [line for line in lines if not (line.endswith(f" {_COMMENT}") and RECEIVE in line)]
+    wanted = [line for line in lines if not _is_of_renewal(line)]
     wanted += [f'restrict,command="{command}" {key}'] if key else []
     if sorted(wanted) != sorted(lines):
         replace = "mkdir -p .ssh; cd .ssh; cat >keys.$$; sync keys.$$; mv keys.$$ authorized_keys"
@@ -84,8 +140,8 @@ def take_over(files: dict[str, str]) -> bool:
     """Store the directory's files, enable the timer, and renew once to see that it works. Returns False if
     that has been done with the same files before."""
     systemd = Systemd("")
-    digest = hashlib.sha256(json.dumps([files, _SETTINGS], sort_keys=True).encode()).hexdigest()
-    if read_text(_TRIED) == digest and renewal() == {"directory": str(DIRECTORY), "failure": ""}:
+    digest = digest_of(files)
+    if part()["working_with"] == digest and all((DIRECTORY / name).exists() for name in files):
         return False
     _TRIED.unlink(missing_ok=True)
     systemd.control("stop", RENEWAL_UNIT)

@@ -1,8 +1,4 @@
-"""Controls a machine's services, and remembers which of them run with outdated settings.
-
-This module is sent to machines with other releases, and to their system's Python, so it must run on Python
-3.9, and import only what is sent too.
-"""
+"""Controls a machine's services, and remembers which of them run with outdated settings."""
 
 import json
 import os
@@ -13,10 +9,14 @@ from typing import Final
 
 from clientctl.tools.machines.system_python.host import Refused, read_text, run, write_text
 
+BACKUP_UNIT: Final = "raftd-backup"
+NGINX_UNIT: Final = "raftd-nginx"
 JOURNAL_LINES: Final = 30
 _OF_SYSTEMD: Final = re.compile(
     r"\S+\.service: |(Starting|Started|Stopping|Stopped|Finished|Failed to start) |-- "
 )
+_FAREWELL: Final = re.compile(r'"event": ?"stopped"')
+"""A server logs this after the line that says why."""
 
 
 class Systemd:
@@ -41,6 +41,15 @@ class Systemd:
     def is_running(self, unit: str) -> bool:
         return self.show(unit, "ActiveState") == "active"
 
+    def is_enabled(self, unit: str) -> bool:
+        return self.show(unit, "UnitFileState") == "enabled"
+
+    def services(self, state: str) -> list[str]:
+        """Return the nodes, the proxies, their NGINX and the backup, as far as they are in this state."""
+        patterns = (f"{name}.service" for name in ("raftd@*", "proxyd", "proxyd@*", NGINX_UNIT, BACKUP_UNIT))
+        lines = self.control("list-units", "--plain", "--no-legend", f"--state={state}", *patterns)
+        return re.findall(r"^\W*(\S+)\.service ", lines, re.MULTILINE)
+
     def last_words(self, unit: str) -> str:
         """Return the last line that a service itself has logged, or else systemd's; nothing if the journal
         cannot be read."""
@@ -51,7 +60,7 @@ class Systemd:
             lines = run("journalctl", *flags).splitlines()
         except (Refused, OSError):
             return ""
-        own = [line for line in lines if not _OF_SYSTEMD.match(line)]
+        own = [line for line in lines if not (_OF_SYSTEMD.match(line) or _FAREWELL.search(line))]
         last = ["", *(own or lines[:-1])][-1]
         with suppress(ValueError, TypeError, KeyError):
             event = json.loads(last)
@@ -61,6 +70,11 @@ class Systemd:
     def mark_stale(self, unit: str) -> None:
         """Record that a running service needs a restart."""
         write_text(self._restarts / unit, self.show(unit, "InvocationID"))
+
+    def reload(self, unit: str) -> None:
+        """Have a service read its settings again, after which it is not stale."""
+        self.control("reload", unit)
+        (self._restarts / unit).unlink(missing_ok=True)
 
     def is_stale(self, unit: str) -> bool:
         """True if a service is running, and has not been restarted since `mark_stale`."""

@@ -1,0 +1,96 @@
+"""What `deliver` and `teardown` share: they find the directory, show their plan, ask, and report."""
+
+import os
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from clientctl.cli.output.streams import say, write_line
+
+if TYPE_CHECKING:
+    from clientctl.tools.certificates.issuing import CertificateDirectory
+    from clientctl.tools.machines.outcomes import Outcomes
+    from clientctl.tools.machines.plan import Plan
+    from clientctl.tools.machines.preparation import MachineFolders
+
+DIRECTORIES: Final = ("certs", "/etc/raftd/certs")
+"""Where a cluster's directory is looked for: on a laptop, and on a machine that administers the cluster."""
+
+directory_option: Final = click.option(
+    "--dir",
+    "given",
+    type=click.Path(file_okay=False, path_type=Path),
+    metavar="DIR",
+    help="The directory of `setup`.  Default: certs, or else /etc/raftd/certs.",
+)
+dry_run_option: Final = click.option("--dry-run", is_flag=True, help="Print the plan, and change nothing.")
+yes_option: Final = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+
+
+def find_directory(given: Path | None) -> Path:
+    return given or Path(next(filter(os.path.isdir, DIRECTORIES), DIRECTORIES[0]))
+
+
+def folders_of(certificates: "CertificateDirectory") -> "MachineFolders":
+    """Raises CertificatesRefused or OSError."""
+    from clientctl.tools.machines.description import DescriptionFile
+    from clientctl.tools.machines.errors import InvalidSetup
+    from clientctl.tools.machines.preparation import MachineFolders
+
+    file = DescriptionFile(certificates.directory)
+    if not file.exists:
+        raise InvalidSetup(f"{file.path} does not exist; give --dir, or run `clientctl setup`")
+    description = file.description()
+    return MachineFolders(certificates, description, description.certificate_days)
+
+
+def is_interactive() -> bool:
+    return all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))
+
+
+def approve(plan: "Plan", *, dry_run: bool, asks: bool) -> bool:
+    """Show a plan, and return whether to apply it. Raises CertificatesRefused if the person declines."""
+    from clientctl.tools.machines.errors import InvalidSetup
+
+    if plan.refusal:
+        return False
+    is_final = any(step.is_final for step in plan.steps)
+    lines = [f"The plan{' (! is for good)' if is_final else ''}:"] if plan.steps else []
+    lines += [f"{'! ' if step.is_final else ''}{step.name}: {step.text}" for step in plan.steps]
+    lines += [f"Warning: {warning}." for warning in plan.warnings]
+    lines += [] if dry_run else [f"Problem: {name}: {text}." for name, text in plan.problems]
+    for line in lines:
+        (print_line if dry_run else progress)(line)
+    if dry_run:
+        return False
+    if is_final and asks:
+        if not is_interactive():
+            raise InvalidSetup("nothing was changed; confirm this plan in a terminal, or with --yes")
+        if not click.confirm("Continue?", err=True):
+            raise InvalidSetup("nothing was changed")
+    return True
+
+
+def report(outcomes: "Outcomes", *, only_failures: bool) -> list[str]:
+    """Print one line for each machine, and one more for each further failure. Returns the failed ones."""
+    for name, outcome in outcomes.by_name.items():
+        failures = [f"FAILED: {it}" for it in outcome.failures]
+        if failures or not only_failures:
+            print_line(f"{name}: {'; '.join([*outcome.changes, *failures[:1]]) or outcome.summary}")
+        for failure in failures[1:]:
+            print_line(f"{name}: {failure}")
+    return [name for name, outcome in outcomes.by_name.items() if outcome.failures]
+
+
+def print_line(line: str) -> None:
+    write_line(_printable(line))
+
+
+def progress(line: str) -> None:
+    say(_printable(line))
+
+
+def _printable(line: str) -> str:
+    return "".join(it if it.isprintable() else "?" for it in line)

@@ -1,0 +1,60 @@
+"""The `teardown` command, which takes a cluster off its machines."""
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from clientctl.cli.admin import plans
+from clientctl.cli.auth.certs import run_in_directory
+from clientctl.cli.command import subcommand
+from clientctl.cli.output.streams import NOT_DONE, say_error
+from clientctl.cli.settings import Settings
+
+if TYPE_CHECKING:
+    from clientctl.tools.certificates.issuing import CertificateDirectory
+
+LOCK_WAIT_S: Final = 120.0
+
+
+def add_commands(group: click.Group) -> None:
+    """Add `teardown` to the root command."""
+    subcommand(group, "teardown")(_teardown)
+
+
+@plans.directory_option
+@plans.dry_run_option
+@plans.yes_option
+@click.option("--delete-data", is_flag=True, help="Delete the nodes' data too.")
+@click.option("--delete-backup", is_flag=True, help="Delete the backup too, unless it is in S3.")
+def _teardown(
+    settings: Settings, given: Path | None, dry_run: bool, yes: bool, delete_data: bool, delete_backup: bool
+) -> int:
+    """Stop the cluster of DIR/cluster.toml, and uninstall it from its machines.
+
+    This shows its plan, and asks. It removes the services, programs, keys and settings, keeps the data and
+    the backup, and lists all that it leaves. While the data exists, `deliver` brings the cluster back. Exits
+    with 3 if a machine failed; run it again to resume.
+    """
+    from clientctl.tools.machines.ssh.logins import logins
+    from clientctl.tools.machines.teardown import Deletions, Teardown
+
+    failed: list[str] = []
+
+    def tear_down(certificates: "CertificateDirectory") -> None:
+        folders, left = plans.folders_of(certificates), []
+        with logins(folders.description.ssh_key, plans.progress) as made:
+            teardown = Teardown(
+                folders, made, LOCK_WAIT_S, plans.progress, Deletions(delete_data, delete_backup)
+            )
+            if plans.approve(teardown.plan, dry_run=dry_run, asks=not yes):
+                teardown.apply()
+                left = ["What is left:", *(f"  {line}" for line in teardown.leftovers())]
+        failed.extend(plans.report(teardown.outcomes, only_failures=dry_run))
+        for line in left:
+            plans.print_line(line)
+
+    status = run_in_directory(plans.find_directory(given), tear_down)
+    if failed:
+        say_error(f"the teardown {'would fail' if dry_run else 'failed'} for {', '.join(failed)}")
+    return NOT_DONE if failed else status

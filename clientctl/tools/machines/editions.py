@@ -1,0 +1,153 @@
+"""Tells whether a directory may change a machine, as git tells whether a push may change a branch.
+
+An *edition* is one state of a cluster's directory. The directory keeps the ids of its earlier editions, and
+each machine the edition that it was last given. A directory that has never had that one would undo somebody's
+changes. `clientctl/FORMATS.md` describes the records.
+"""
+
+import hashlib
+import json
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field, replace
+from enum import Enum
+from pathlib import Path
+from typing import Final
+
+from clientctl.arguments.output_file import write_output
+from clientctl.tools.certificates.issuing import EDITION_FILE, CertificateDirectory
+from clientctl.tools.certificates.revocation_lists import are_foreign
+from clientctl.tools.machines.description import Description
+from clientctl.tools.machines.raftd_python.folder import read_folder
+from clientctl.tools.machines.raftd_python.settings_files import BACKUP_FILE
+from clientctl.tools.machines.system_python.claim import Claim
+from clientctl.tools.machines.system_python.host import read_text
+
+HISTORY_MAX: Final = 1000
+"""A machine that has missed more editions than this passes for diverged."""
+BACKUP: Final = "the backup"
+"""A key of `Edition.described`."""
+
+
+@dataclass(frozen=True)
+class Edition:
+    authorities: str = ""
+    """Their fingerprint."""
+    described: Mapping[str, str] = field(default_factory=dict)
+    """The description, without how somebody logs in, which may differ between colleagues."""
+    digests: Mapping[str, str] = field(default_factory=dict)
+    """Of the keys, the settings and the revocations."""
+    history: tuple[str, ...] = ()
+    """The ids of its predecessors, and last its own."""
+    author: str = ""
+    """On a machine: who has delivered it, and when."""
+
+    @classmethod
+    def parse(cls, text: str) -> "Edition":
+        """A missing or damaged record gives an edition without `id`."""
+        with suppress(ValueError, TypeError, KeyError):
+            record = json.loads(text)
+            content = str(record["authorities"]), dict(record["described"]), dict(record["digests"])
+            return cls(*content, tuple(map(str, record["history"])), str(record["author"]))
+        return cls()
+
+    @property
+    def id(self) -> str:
+        return self.history[-1] if self.history else ""
+
+    def as_json(self) -> str:
+        return json.dumps(asdict(self), indent=2) + "\n"
+
+    def has_content_of(self, other: "Edition") -> bool:
+        return replace(other, history=self.history, author=self.author) == self
+
+    def following(self, others: Iterable["Edition"]) -> "Edition":
+        """Return this content with a history that includes the `others`."""
+        unknown = {other.id: other for other in others if other.id and other.id not in self.history}
+        if self.id and not unknown:
+            return self
+        ids = [*self.history, *(known for other in unknown.values() for known in other.history)]
+        # Keeping the id of equal content lets the directory that it came from deliver again.
+        equal = (other for other in unknown.values() if self.has_content_of(other))
+        own = next((other.id for other in equal if unknown.keys() <= set(other.history)), "")
+        own = own or _digest([ids, self.authorities, self.described, self.digests])
+        history = (*dict.fromkeys(known for known in ids if known != own), own)
+        return replace(self, history=history[-HISTORY_MAX:])
+
+
+class Conflict(Enum):
+    FOREIGN = "this directory has other authorities than"
+    OLDER = "this directory is older than what runs on"
+    DIVERGED = "this directory has diverged from what runs on"
+
+
+def of_directory(certificates: CertificateDirectory, description: Description) -> Edition:
+    """Return the directory's present edition. Raises CertificatesRefused or OSError."""
+    described = {person.name: f"a person ({person.role})" for person in description.people}
+    digests = {f"the keys of {name}": _digest(serials) for name, serials in certificates.serials().items()}
+    digests["the revocations"] = _digest(certificates.revoked_serials())
+    for machine in description.machines:
+        hosts = ",".join(machine.hosts)
+        described[machine.name] = f"a {machine.role} at {hosts}{'' if machine.ssh else ' without SSH'}"
+        files = read_folder(certificates.directory / machine.name)
+        for name in (file for file in files if file.endswith((".toml", ".env"))):
+            # Any user of a machine can read the digests, and must not be able to guess a password by them.
+            salt = files.get("server.key", "") if name == BACKUP_FILE else ""
+            digests[f"{machine.name}/{name}"] = _digest([*salt.split(), *files[name].strip().splitlines()])
+    settings = {
+        BACKUP: description.backup and f"{description.backup} on {description.backup_on}",
+        "the renewal": description.renew_on and f"on {description.renew_on}",
+        "the lifetime": description.lifetime_days and f"{description.lifetime_days:g} days",
+        "the NGINX": description.nginx and f"in front of {description.nginx} proxyd",
+    }
+    described |= {name: str(value) for name, value in settings.items() if value}
+    saved = Edition.parse(read_text(certificates.directory / EDITION_FILE) or "")
+    return Edition(certificates.fingerprint(), described, digests).following([saved])
+
+
+def save(directory: Path, edition: Edition) -> None:
+    if read_text(directory / EDITION_FILE) != edition.as_json():
+        write_output(directory / EDITION_FILE, edition.as_json().encode(), 0o644)
+
+
+def conflict_with(claim: Claim, own: Edition, authorities: str) -> Conflict | None:
+    """Return why a directory with this edition and these authorities must not change a machine."""
+    theirs = Edition.parse(claim["edition"])
+    if are_foreign(claim["authorities"], authorities):
+        return Conflict.FOREIGN
+    if not theirs.id or theirs.id in own.history or own.has_content_of(theirs):
+        return None
+    if theirs.authorities != own.authorities:
+        # A machine that trusts both is having its authorities replaced.
+        return None if claim["authorities"] else Conflict.FOREIGN
+    return Conflict.OLDER if own.id in theirs.history else Conflict.DIVERGED
+
+
+def explain_conflicts(claims: Mapping[str, Claim], own: Edition, authorities: str) -> str:
+    """Say in one line how the directory conflicts with these machines; nothing if it does not."""
+    found = {name: kind for name, claim in claims.items() if (kind := conflict_with(claim, own, authorities))}
+    if not found:
+        return ""
+    kind = next(kind for kind in Conflict if kind in found.values())
+    names = [name for name in found if found[name] is kind]
+    theirs = max((Edition.parse(claims[name]["edition"]) for name in names), key=lambda it: len(it.history))
+    text = f"{kind.value} {', '.join(names)}"
+    if not theirs.id:
+        return text
+    differences = [
+        f"{name} is {theirs.described.get(name, 'absent')} there, "
+        f"and {own.described.get(name, 'absent')} here"
+        for name in _differing(theirs.described, own.described)
+    ]
+    files = [name for name in _differing(theirs.digests, own.digests) if name in own.digests]
+    if files and kind is not Conflict.FOREIGN:
+        differences.append(f"there are differences in {', '.join(files)}")
+    return "; ".join([f"{text}, delivered by {theirs.author}", *differences])
+
+
+def _differing(first: Mapping[str, str], second: Mapping[str, str]) -> list[str]:
+    return [name for name in {**first, **second} if first.get(name) != second.get(name)]
+
+
+def _digest(value: object) -> str:
+    return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:16]

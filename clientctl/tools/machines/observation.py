@@ -1,0 +1,97 @@
+"""Finds out all that the plan of a delivery depends on. It changes nothing on any machine."""
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+import trio
+
+from clientctl.tools.machines import claims, remote, renewal
+from clientctl.tools.machines.checks import Inspection, inspect
+from clientctl.tools.machines.description import Description, Machine
+from clientctl.tools.machines.editions import Edition
+from clientctl.tools.machines.installation import Choice, Offer, offer_for
+from clientctl.tools.machines.operator_client import operator_client
+from clientctl.tools.machines.preparation import MachineFolders
+from clientctl.tools.machines.raftd_python.folder import read_folder, stray_files
+from clientctl.tools.machines.raftd_python.receiver import Request
+from clientctl.tools.machines.ssh.logins import Logins
+from clientctl.tools.machines.system_python.claim import Claim
+from clientctl.tools.machines.system_python.renewer import digest_of
+from clientctl.tools.members.survey import Survey, survey
+
+
+@dataclass(frozen=True)
+class Observation:
+    """The mappings are by machine name."""
+
+    # The directory
+    description: Description
+    edition: Edition
+    authorities: str = ""
+    """In PEM."""
+    is_founded: bool = False
+    retiring: Sequence[Machine] = ()
+    revoked: Sequence[Machine] = ()
+    revoked_holders: Sequence[str] = ()
+    """The names of those machines, and of the revoked people."""
+    revoked_elsewhere: Sequence[str] = ()
+    """The listed holders that another copy of the directory has revoked."""
+    stray_files: Sequence[str] = ()
+    renewal_digest: str = ""
+    """Of the files that the renewing machine should have."""
+    software: Offer = field(default_factory=Offer)
+
+    # The machines
+    inspection: Inspection = field(default_factory=Inspection)
+    claims: Mapping[str, Claim] = field(default_factory=dict)
+    previews: Mapping[str, remote.Reply] = field(default_factory=dict)
+    """Of those that have raftd, and no other machine's identity."""
+
+    cluster: Survey = field(default_factory=Survey)
+
+    @property
+    def in_service(self) -> list[Machine]:
+        return [*self.description.machines, *self.retiring]
+
+
+def observe(folders: MachineFolders, logins: Logins, choice: Choice) -> Observation:
+    """Look at the directory, at the machines that `logins` has opened, and at the cluster. Raises
+    CertificatesRefused or OSError."""
+    certificates, in_service = folders.certificates, folders.in_service()
+    directory = certificates.directory
+    found = inspect(in_service, logins, stands_in=True)
+    claimed, unreachable = claims.read(in_service.machines, logins)
+    found.unreachable |= unreachable
+    previews = {}
+
+    def preview(machine: Machine) -> None:
+        name, identity = machine.name, in_service.identity_of(machine)
+        is_bare = name in found.facts and not found.facts[name]["is_installed"]
+        if name in claimed and claimed[name]["identity"] in ("", identity) and not is_bare:
+            files = read_folder(directory / name)
+            previews[name] = remote.ask(logins.to(machine), Request.PREVIEW, identity, files)
+
+    logins.each(preview, in_service.machines)
+    cluster = Survey()
+    if claimed or not unreachable:
+        # An invalid key of the operator's must not hold up revocations. A later phase reports it.
+        with suppress(ValueError):
+            cluster = trio.run(survey, operator_client(folders, logins))
+    return Observation(
+        folders.description,
+        folders.edition(),
+        authorities=certificates.authorities_pem(),
+        is_founded=folders.is_founded,
+        retiring=folders.retiring(),
+        revoked=folders.revoked(),
+        revoked_holders=[holder.name for holder in certificates.holders(revoked=True)],
+        revoked_elsewhere=folders.revoked_elsewhere(),
+        stray_files=[str(path) for it in in_service.machines for path in stray_files(directory / it.name)],
+        renewal_digest=digest_of(renewal.files_to_renew(in_service, directory, found.facts)),
+        software=offer_for(choice, found.facts, directory),
+        inspection=found,
+        claims=claimed,
+        previews=previews,
+        cluster=cluster,
+    )

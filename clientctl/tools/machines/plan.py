@@ -1,0 +1,42 @@
+"""What a delivery or a teardown is going to do, as a value."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import Enum
+from typing import NamedTuple
+
+from clientctl.tools.machines.outcomes import CLUSTER, Outcomes
+
+
+class Step(NamedTuple):
+    phase: Enum
+    name: str
+    """That of a machine, or `CLUSTER`."""
+    text: str
+    is_final: bool = False
+    """Whether it removes, revokes or stops something for good."""
+
+
+@dataclass(frozen=True)
+class Plan:
+    """A plan with a `refusal` has no steps."""
+
+    steps: Sequence[Step] = ()
+    """In the order of their phases."""
+    problems: Sequence[tuple[str, str]] = ()
+    """The failures that are known beforehand, each with the name of its machine."""
+    excluded: frozenset[str] = frozenset()
+    """The machines that are left alone because of their problems. `CLUSTER` stands for the members."""
+    refusal: str = ""
+    warnings: Sequence[str] = ()
+
+    def names_in(self, phase: Enum) -> list[str]:
+        return list(dict.fromkeys(step.name for step in self.steps if step.phase is phase))
+
+    def begin(self, names: Sequence[str]) -> Outcomes:
+        """Return the outcomes of these machines before any step."""
+        outcomes = Outcomes(names)
+        for name, text in (*self.problems, *([(CLUSTER, self.refusal)] if self.refusal else [])):
+            outcomes.fail(name, text)
+        outcomes.dropped |= self.excluded
+        return outcomes

@@ -1,0 +1,349 @@
+"""The rules that turn an observation into the plan of a delivery. They do no I/O."""
+
+from collections.abc import Iterator, Sequence, Set
+from enum import IntEnum, auto
+from typing import NamedTuple
+
+from clientctl.tools.machines.checks import expected_units, server_unit, shared_destinations
+from clientctl.tools.machines.configuration import peer_url
+from clientctl.tools.machines.description import Machine
+from clientctl.tools.machines.editions import Edition, explain_conflicts
+from clientctl.tools.machines.installation import Choice, lacks_software, obstacles
+from clientctl.tools.machines.observation import Observation
+from clientctl.tools.machines.outcomes import CLUSTER
+from clientctl.tools.machines.plan import Plan, Step
+from clientctl.tools.machines.raftd_python.receiver import EMPTY, JOINING, MEMBER
+from clientctl.tools.machines.remote import Reply
+from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT
+from raftd.shared.tls.identity import Role
+
+
+class Phase(IntEnum):
+    """The folders come before all that needs the cluster, so that revocations take effect whatever its
+    state."""
+
+    TAKE_OVER = auto()
+    RECOVER_REVOCATIONS = auto()
+    INSTALL_SOFTWARE = auto()
+    VACATE = auto()
+    """Retire the proxies and client machines whose addresses others take."""
+    INSTALL_FOLDERS = auto()
+    RETIRE_OTHERS = auto()
+    INSTALL_NGINX = auto()
+    FOUND = auto()
+    REPLACE = auto()
+    START = auto()
+    CHANGE_MEMBERS = auto()
+    RESTART_NODES = auto()
+    CHECK_SERVERS = auto()
+    ENABLE_AUTH = auto()
+    RESTART_OTHERS = auto()
+    ADMIT_USERS = auto()
+    ARRANGE_RENEWAL = auto()
+    CHECK_CLIENTS = auto()
+
+    @property
+    def needs_cluster(self) -> bool:
+        """If such a phase is blocked, the later ones of this kind are skipped."""
+        return Phase.FOUND <= self <= Phase.ENABLE_AUTH or self is Phase.CHECK_CLIENTS
+
+
+class Options(NamedTuple):
+    """The flags of `deliver`."""
+
+    software: Choice = Choice()
+    founds_again: bool = False
+    """Empty nodes may found a cluster although there has been one."""
+    replaced: Sequence[str] = ()
+    """The nodes that get new members, and whose data is moved aside."""
+    enables_auth: bool = False
+    takes_over: bool = False
+
+
+def plan_delivery(seen: Observation, options: Options) -> Plan:
+    return _Planner(seen, options).plan()
+
+
+def revoked_elsewhere(name: str) -> str:
+    """Only the operator knows whether such a holder has left, or has newer keys."""
+    return (
+        f"revoked after this directory was copied; run `clientctl setup --remove {name}`, "
+        f"or `clientctl certs renew {name}` for new keys"
+    )
+
+
+def missing_founders(seen: Observation, failed: Set[str]) -> str:
+    """Say why no cluster is founded while these machines have failed: such a node may have the data of
+    one."""
+    if not (nodes := [it.name for it in seen.in_service if it.role is Role.NODE and it.name in failed]):
+        return ""
+    gone = [machine.name for machine in seen.retiring if machine.name in failed]
+    hint = f"; if {gone[0]} has no data, run `clientctl certs revoke {gone[0]}`" if gone else ""
+    return f"not started, because a new cluster needs {', '.join(nodes)}{hint}"
+
+
+class _Planner:
+    def __init__(self, seen: Observation, options: Options) -> None:
+        self._seen, self._options = seen, options
+        self._description, self._facts = seen.description, seen.inspection.facts
+        self._problems: list[tuple[str, str]] = []
+        self._excluded: set[str] = set()
+        self._gets_software = [
+            machine
+            for machine in seen.description.machines
+            if machine.name in self._facts
+            and lacks_software(machine.name, self._facts, options.software, seen.software)
+        ]
+        self._recovers = any(preview.lists for preview in seen.previews.values())
+        self._leaving = [machine for machine in seen.revoked if machine.ssh and machine.role is not Role.NODE]
+        self._edition = seen.edition.following(Edition.parse(it["edition"]) for it in seen.claims.values())
+
+    def plan(self) -> Plan:
+        seen = self._seen
+        self._find_problems()
+        conflict = explain_conflicts(seen.claims, seen.edition, seen.authorities)
+        if refusal := self._refusal(conflict):
+            return Plan(problems=self._problems, refusal=refusal)
+        for name in seen.revoked_elsewhere:
+            self._exclude(name, revoked_elsewhere(name))
+        is_new = not self._cluster_exists()
+        if is_new and (obstacle := self._obstacle_to_founding()):
+            self._exclude(CLUSTER, obstacle)
+        steps = [*self._of_cluster(conflict), *self._retirements()]
+        for machine in (it for it in seen.in_service if it.ssh and it.name not in self._excluded):
+            steps += [*self._files(machine), *self._renewal(machine)]
+            if machine not in seen.retiring:
+                steps += self._services(machine, is_new=is_new)
+        steps += () if is_new else self._arrivals()
+        if CLUSTER in self._excluded:
+            steps = [step for step in steps if not Phase(step.phase.value).needs_cluster]
+        leader = seen.cluster.name_of(seen.cluster.leader.table.member_id) if seen.cluster.leader else ""
+        steps.sort(key=lambda it: (it.phase.value, it.phase is Phase.RESTART_NODES and it.name == leader))
+        return Plan(steps, self._problems, frozenset(self._excluded), warnings=list(self._warnings()))
+
+    # What is in the way
+
+    def _exclude(self, name: str, reason: str) -> None:
+        self._problems.append((name, reason))
+        self._excluded.add(name)
+
+    def _find_problems(self) -> None:
+        seen, identity_of = self._seen, self._description.identity_of
+        for name, reason in seen.inspection.unreachable.items():
+            self._exclude(name, reason)
+        for problem in (*shared_destinations(self._description.machines), *seen.inspection.problems):
+            # A machine that has been set up must still get its certificates and revocation lists.
+            if problem.subject in self._facts and self._facts[problem.subject]["is_configured"]:
+                self._problems.append((problem.subject, str(problem)))
+            else:
+                self._exclude(problem.subject, str(problem))
+        for machine in self._gets_software:
+            for problem in obstacles(machine, self._facts[machine.name], seen.software):
+                self._exclude(machine.name, str(problem))
+        for machine in (it for it in seen.in_service if it.name in seen.claims):
+            former = (it for it in self._leaving if it.hosts[0] == machine.hosts[0])
+            known = seen.claims[machine.name]["identity"]
+            if known not in ("", identity_of(machine), *map(identity_of, former)):
+                remedy = "correct the address, or delete /etc/raftd/delivered there to reuse it"
+                self._exclude(machine.name, f"this machine is {known}; {remedy}")
+            elif (preview := self._preview(machine)) and preview.error:
+                self._problems.append((machine.name, preview.error))
+
+    def _refusal(self, conflict: str) -> str:
+        if conflict and not self._options.takes_over:
+            return (
+                f"nothing was changed, because {conflict}. Use the directory of the last delivery, or a "
+                "fresh copy of it, and repeat your changes there; if it is lost, give --take-over"
+            )
+        retiring = {machine.name for machine in self._seen.retiring}
+        is_in_use = self._seen.is_founded or any(facts["running"] for facts in self._facts.values())
+        needs_all = self._options.software.upgrades or not is_in_use
+        if needs_all and any(name not in retiring for name, _ in self._problems):
+            return "nothing was changed; correct the problems, and deliver again"
+        return ""
+
+    def _cluster_exists(self) -> bool:
+        """True if a listed node has the cluster's data."""
+        nodes = [machine for machine in self._seen.in_service if machine.role is Role.NODE]
+        return any(self._state(node) == MEMBER or peer_url(node) in self._running_at() for node in nodes)
+
+    def _obstacle_to_founding(self) -> str:
+        """Empty nodes must not found a second cluster when they start."""
+        seen = self._seen
+        if running := self._running_at():
+            return (
+                f"not started, because the cluster runs at {running[0]}, and no listed node has its data; "
+                "keep its nodes in the description, and add the new machines under other names"
+            )
+        if (seen.is_founded or seen.cluster.members) and not self._options.founds_again:
+            return (
+                "not started, because no listed node that answers has the cluster's data; correct the "
+                "addresses, restore a backup, or give --new-cluster to begin without data"
+            )
+        if waiting := [node.name for node in self._description.of(Role.NODE) if self._state(node) == JOINING]:
+            return (
+                f"not started, because {waiting[0]} waits to join an earlier cluster; stop it, and empty its "
+                "data directory"
+            )
+        return missing_founders(seen, self._excluded)
+
+    def _warnings(self) -> Iterator[str]:
+        for path in self._seen.stray_files:
+            yield f"{path} is not delivered, because no service reads a file of that name"
+        software = self._seen.software.software
+        if software and self._gets_software and not self._options.software.upgrades:
+            sources = {name: facts["source"] for name, facts in self._facts.items() if facts["is_installed"]}
+            if others := sorted(name for name, source in sources.items() if source != software.digest):
+                yield (
+                    f"{', '.join(it.name for it in self._gets_software)} will not get the release that was "
+                    f"installed on {', '.join(others)}; name that with --software, or give all machines this "
+                    "one with --upgrade"
+                )
+
+    # Steps
+
+    def _of_cluster(self, conflict: str) -> Iterator[Step]:
+        if conflict:
+            yield Step(Phase.TAKE_OVER, CLUSTER, f"take over, although {conflict}", is_final=True)
+        if self._recovers:
+            yield Step(
+                Phase.RECOVER_REVOCATIONS, CLUSTER, "recover the revocations that this directory lacks"
+            )
+        nodes = ", ".join(node.name for node in self._description.of(Role.NODE))
+        yield Step(Phase.CHANGE_MEMBERS, CLUSTER, f"declare the members {nodes}")
+        yield Step(Phase.CHECK_SERVERS, CLUSTER, "check the nodes, and restart any proxy that has lost them")
+        if self._options.enables_auth:
+            yield Step(Phase.ENABLE_AUTH, CLUSTER, "create the missing users, and turn authentication on")
+
+    def _retirements(self) -> Iterator[Step]:
+        in_use, members = {machine.hosts[0] for machine in self._description.machines}, self._members()
+        for machine in self._leaving:
+            phase = Phase.VACATE if machine.hosts[0] in in_use else Phase.RETIRE_OTHERS
+            yield Step(phase, machine.name, "stop it, and delete its keys and settings", is_final=True)
+        for node in (it for it in (*self._seen.retiring, *self._seen.revoked) if it.role is Role.NODE):
+            is_valid = node in self._seen.retiring
+            is_member = members is not None and (
+                node.name in members or peer_url(node) in members.get("", ())
+            )
+            parts = ["remove it from the cluster"] if is_member or is_valid or node.ssh else []
+            parts += ["revoke it"] if is_valid else []
+            parts += ["stop it, delete its keys and settings, and move its data aside"] if node.ssh else []
+            if parts:
+                yield Step(Phase.CHANGE_MEMBERS, node.name, "; ".join(parts), is_final=True)
+        if revoked := self._newly_revoked():
+            yield Step(Phase.INSTALL_FOLDERS, CLUSTER, f"revoke {', '.join(revoked)}", is_final=True)
+
+    def _newly_revoked(self) -> list[str]:
+        """Return the holders that `setup` has revoked, and that a machine still takes for valid."""
+        delivered = [Edition.parse(claim["edition"]) for claim in self._seen.claims.values()]
+        return [name for name in self._seen.revoked_holders if any(name in it.described for it in delivered)]
+
+    def _arrivals(self) -> Iterator[Step]:
+        members = self._members()
+        for node in self._description.of(Role.NODE):
+            name, has_data = node.name, self._state(node) == MEMBER
+            is_empty = name in self._seen.claims and not has_data
+            if name in self._options.replaced:
+                yield Step(Phase.REPLACE, name, "remove its member, and move its data aside", is_final=True)
+            if name in self._options.replaced or is_empty:
+                yield Step(Phase.CHANGE_MEMBERS, name, "join the cluster")
+            elif members is None:
+                text = "if it proves to be no member, move its data aside, and join the cluster"
+                yield Step(Phase.CHANGE_MEMBERS, name, text)
+            elif name not in members:
+                text = f"{'move its data aside, and ' if has_data else ''}join the cluster"
+                yield Step(Phase.CHANGE_MEMBERS, name, text, is_final=has_data)
+            elif peer_url(node).lower() not in map(str.lower, members[name]):
+                yield Step(Phase.CHANGE_MEMBERS, name, f"move to {peer_url(node)}")
+
+    def _files(self, machine: Machine) -> Iterator[Step]:
+        name, preview, claim = machine.name, self._preview(machine), self._seen.claims[machine.name]
+        if machine in self._gets_software:
+            yield Step(Phase.INSTALL_SOFTWARE, name, f"install {self._seen.software.title}")
+        if preview is None or preview.error or self._recovers or not claim["identity"]:
+            yield Step(Phase.INSTALL_FOLDERS, name, "install its certificates and settings")
+        elif preview.files:
+            yield Step(Phase.INSTALL_FOLDERS, name, f"write {', '.join(preview.files)}")
+        elif machine in self._gets_software:
+            yield Step(Phase.INSTALL_FOLDERS, name, "adapt its settings to that release")
+        elif Edition.parse(claim["edition"]).id != self._edition.id:
+            yield Step(Phase.INSTALL_FOLDERS, name, "record the description")
+        if preview and BACKUP_UNIT in preview.surplus:
+            yield Step(Phase.INSTALL_FOLDERS, name, f"stop {BACKUP_UNIT}", is_final=True)
+
+    def _services(self, machine: Machine, *, is_new: bool) -> Iterator[Step]:
+        name, facts = machine.name, self._facts.get(machine.name)
+        units = expected_units(machine, self._description)
+        running = [unit for unit in units if facts and unit in facts["running"]]
+        preview = self._preview(machine) or Reply(stopped=units, stale=running)
+        stopped, stale = set(preview.stopped), set(preview.stale)
+        if self._options.software.upgrades:
+            stale |= set(running if machine in self._gets_software else preview.outdated) - {NGINX_UNIT}
+        if self._seen.retiring:
+            stale.add(BACKUP_UNIT)  # its endpoints change when the node has gone
+        if is_new and machine.role is Role.NODE:
+            yield Step(Phase.FOUND, name, "found a new cluster")
+            stopped, stale = set(units), stale - {server_unit(machine)}
+        if facts and NGINX_UNIT in units and not facts["has_nginx"]:
+            yield Step(Phase.INSTALL_NGINX, name, "install the distribution's NGINX")
+        if starting := [unit for unit in units if unit in stopped]:
+            yield Step(Phase.START, name, f"enable and start {', '.join(starting)}")
+        if NGINX_UNIT in stale:
+            yield Step(Phase.START, name, f"reload {NGINX_UNIT}")
+        if surplus := [unit for unit in preview.surplus if unit != BACKUP_UNIT]:
+            yield Step(Phase.START, name, f"stop {', '.join(surplus)}, whose clients then reconnect")
+        if restarting := [unit for unit in units if unit in stale - {NGINX_UNIT}]:
+            is_of_node = machine.role is Role.NODE and restarting != [BACKUP_UNIT]
+            phase = Phase.RESTART_NODES if is_of_node else Phase.RESTART_OTHERS
+            yield Step(phase, name, f"restart {', then '.join(restarting)}")
+        if facts and machine.role is Role.CLIENT:
+            if not facts["may_read_keys"]:
+                yield Step(Phase.ADMIT_USERS, name, f"add {facts['user']} to the group raftd")
+            yield Step(Phase.CHECK_CLIENTS, name, "check that it reaches the cluster")
+
+    def _renewal(self, machine: Machine) -> Iterator[Step]:
+        name, chosen, parts = machine.name, self._description.renew_on, self._seen.inspection.renewals
+        if (own := parts.get(name)) is None:
+            return
+        phase = Phase.ARRANGE_RENEWAL
+        if name != chosen and own["has_authorities"]:
+            yield Step(phase, name, "stop renewing, and delete the authorities' keys", is_final=not chosen)
+        if not chosen and own["accepted_keys"]:
+            yield Step(phase, name, "remove the renewal's SSH key")
+        if chosen not in parts:  # while it cannot be asked, its key stays authorized
+            return
+        will_change = self._seen.retiring or self._recovers
+        is_incomplete = not parts.keys() <= set(parts[chosen]["renewed"])
+        is_outdated = (
+            will_change or is_incomplete or parts[chosen]["working_with"] != self._seen.renewal_digest
+        )
+        if own["login_keys"] != [parts[chosen]["key"]]:
+            yield Step(phase, name, f"accept renewals from {chosen}")
+        if name == chosen and is_outdated:
+            yield Step(phase, name, "renew all certificates now and daily, with the authorities' keys")
+
+    # What was seen
+
+    def _preview(self, machine: Machine) -> Reply | None:
+        """Nothing is known of an installation that does not work, and is about to be replaced."""
+        preview = self._seen.previews.get(machine.name)
+        return None if preview and not preview.node and machine in self._gets_software else preview
+
+    def _state(self, node: Machine) -> str:
+        preview, claim = self._preview(node), self._seen.claims.get(node.name)
+        if preview and preview.node:
+            return preview.node
+        return MEMBER if claim and claim["has_data"] else EMPTY
+
+    def _running_at(self) -> list[str]:
+        found = self._seen.cluster
+        return [url for member in found.members if member.id in found.nodes for url in member.peer_urls]
+
+    def _members(self) -> dict[str, Sequence[str]] | None:
+        """Return the members' peer URLs by name; None unless there is one cluster, and it has a leader."""
+        found = self._seen.cluster
+        if found.leader is None or len({it.table.cluster_id for it in found.nodes.values()} - {0}) > 1:
+            return None
+        return {
+            member.name or member.expected_name: member.peer_urls for member in found.leader.table.members
+        }

@@ -1,0 +1,163 @@
+"""Installs a machine's certificates, keys and revocation lists. Nothing else does.
+
+`receiver` calls this for `deliver` and `configure.sh`. The renewal and the EC2 stack run it, with a tar
+archive of the machine's folder on standard input:
+
+    python -m clientctl.tools.machines.raftd_python.certificate_files TLS_DIRECTORY OPERATOR_DIRECTORY [GROUP]
+
+Keys are taken only if a GROUP is given, which may then read them.
+"""
+
+import io
+import os
+import sys
+import tarfile
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import IO, Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+from clientctl.tools.certificates.revocation_lists import are_foreign, drops_revocations
+from clientctl.tools.machines.system_python.host import Refused, decoded, read_text, write_text
+from clientctl.tools.machines.system_python.systemd import Systemd
+
+_AUTHORITIES: Final = ("client-ca.crt", "peer-ca.crt", "server-ca.crt", "operator/server-ca.crt")
+_LISTS: Final = {"client.crl": "client-ca.crt", "peer.crl": "peer-ca.crt"}
+_PAIRS: Final = {f"{kind}.key": f"{kind}.crt" for kind in ("client", "peer", "server", "operator/client")}
+NAMES: Final = (*_AUTHORITIES, *_LISTS, *(name for pair in _PAIRS.items() for name in pair))
+"""All that is installed, in this order. A program that reads between a key and its certificate retries."""
+ARCHIVE_BYTES_MAX: Final = 16 * 1024 * 1024
+_BAD_CONFIGURATION: Final = "2"
+"""The exit status after which systemd does not restart a service."""
+
+
+class CertificateFiles:
+    """Compares the `offered` texts with the installed files, by their names in a folder. Other names than
+    `NAMES` are ignored. May raise OSError."""
+
+    def __init__(self, offered: Mapping[str, str], tls: Path, operator: Path) -> None:
+        self._tls, self._operator = tls, operator
+        self._offered = {name: offered[name] for name in NAMES if name in offered}
+        self.installed = {name: read_text(self.path(name)) or "" for name in NAMES}
+        old, new = self.installed, self.installed | self._offered
+        self.foreign = [name for name in _AUTHORITIES if are_foreign(old[name], new[name])]
+        """The authorities that have nothing in common with the installed ones."""
+        self.shrinking = [
+            name for name, signer in _LISTS.items() if drops_revocations(new[signer], old[name], new[name])
+        ]
+        """The lists that would take a revocation back. They stay as they are, and so do their authorities."""
+        self.newer = [name for name in _PAIRS.values() if _is_newer(old[name], new[name])]
+        """The certificates that the machine has in a later version, which it keeps."""
+        self._misfits = [
+            key
+            for key, name in _PAIRS.items()
+            if self._offered.keys() & {key, name} and not _fits(new[name], new[key])
+        ]
+        kept = {*self.shrinking, *map(_LISTS.get, self.shrinking), *self.newer}
+        kept |= {*self._misfits, *map(_PAIRS.get, self._misfits)}
+        self.changed = [name for name in self._offered if new[name] != old[name] and name not in kept]
+        """What `install` writes."""
+
+    def path(self, name: str) -> Path:
+        return (self._operator if "/" in name else self._tls) / Path(name).name
+
+    def install(self, group: str, *, takes_over: bool = False) -> None:
+        """Write `changed`. Raises Refused, and writes nothing, for foreign authorities without
+        `takes_over`."""
+        if self.foreign and not takes_over:
+            paths = " ".join(str(self.path(name)) for name in self.foreign)
+            raise Refused(
+                "these certificates are of other authorities than this machine's; use the cluster's own "
+                f"directory, or to replace them on purpose, first delete {paths}"
+            )
+        for name in self.changed:
+            is_key = name in _PAIRS
+            write_text(
+                self.path(name), self._offered[name], 0o640 if is_key else 0o644, group if is_key else ""
+            )
+
+    def mismatches(self) -> list[str]:
+        """Name the certificates that are left out because a service could not start with them."""
+        return [f"{_PAIRS[key]} is not for the key {key}" for key in self._misfits]
+
+    def is_old_copy(self, name: str) -> bool:
+        """True if the installed list is of the same authorities as the offered one, and has all its
+        revocations."""
+        authorities = self._offered.get(_LISTS[name], "")
+        is_of_same = self.installed[_LISTS[name]] == authorities
+        return is_of_same and not drops_revocations(authorities, self._offered[name], self.installed[name])
+
+
+def _fits(certificate: str, key: str) -> bool:
+    try:
+        public = load_pem_private_key(key.encode(), None).public_key()
+        return x509.load_pem_x509_certificate(certificate.encode()).public_key() == public
+    except (ValueError, TypeError):
+        return False
+
+
+def _is_newer(installed: str, offered: str) -> bool:
+    """True if the installed certificate is an extension of the offered one."""
+    with suppress(ValueError):
+        old, new = (x509.load_pem_x509_certificate(pem.encode()) for pem in (installed, offered))
+        is_later = new.not_valid_before_utc.timestamp() <= old.not_valid_before_utc.timestamp() <= time.time()
+        lasts_longer = old.not_valid_after_utc > new.not_valid_after_utc
+        return old.public_key() == new.public_key() and is_later and lasts_longer
+    return False
+
+
+def _unpacked(stream: IO[bytes]) -> dict[str, str]:
+    """Return the expected files of an archive. Raises Refused."""
+    try:
+        # A `deliver` that logs in with the renewal's key sends something else, and never ends its input.
+        tarfile.TarInfo.frombuf(header := stream.read(tarfile.BLOCKSIZE), "utf-8", "replace")
+        content = header + stream.read(ARCHIVE_BYTES_MAX)
+        if len(content) > ARCHIVE_BYTES_MAX:
+            raise Refused(f"the archive has more than {ARCHIVE_BYTES_MAX >> 20} MiB; clean its folder")
+        with tarfile.open(fileobj=io.BytesIO(content), mode="r:") as archive:
+            members = {it.name.removeprefix("./"): it for it in archive if it.type == tarfile.REGTYPE}
+    except tarfile.TarError:
+        raise Refused("the input is no archive of certificates") from None
+    return {
+        name: decoded(content[member.offset_data :][: member.size], is_pem=True)
+        for name, member in members.items()
+        if name in NAMES
+    }
+
+
+def _revive_services() -> None:
+    """Running services notice new files. One that started with expired certificates has stopped for good."""
+    systemd = Systemd("")
+    for unit in systemd.services("failed"):
+        if systemd.show(unit, "ExecMainStatus") == _BAD_CONFIGURATION:
+            systemd.control("restart", "--no-block", unit)
+
+
+def main(tls: str, operator: str, group: str = "") -> int:
+    """Install the archive on standard input. Returns 1 if any of it was refused."""
+    os.umask(0o022)
+    try:
+        offered = {
+            name: it for name, it in _unpacked(sys.stdin.buffer).items() if group or name not in _PAIRS
+        }
+        files = CertificateFiles(offered, Path(tls), Path(operator))
+        files.install(group)
+        if tls == "/etc/raftd/tls":
+            _revive_services()
+    except (Refused, OSError) as error:
+        print(error, file=sys.stderr)
+        return 1
+    refusals = [f"{files.path(name)} has revocations that the new list lacks" for name in files.shrinking]
+    refusals += files.mismatches()
+    remedy = "upload the current directory" if group else "run clientctl deliver"
+    for refusal in refusals:
+        print(f"{refusal}; {remedy}", file=sys.stderr)
+    return 1 if refusals else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))

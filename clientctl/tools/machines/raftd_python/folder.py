@@ -1,0 +1,65 @@
+"""Which files of a machine's folder count, and which services they configure."""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from cryptography import x509
+
+from clientctl.tools.machines.raftd_python.certificate_files import NAMES
+from clientctl.tools.machines.raftd_python.nginx import CONFIGURATION_FILE, COUNT_FILE, COUNTS, instances
+from clientctl.tools.machines.raftd_python.settings_files import BACKUP_FILE
+from clientctl.tools.machines.system_python.host import PEM_SUFFIXES, Refused, read_text
+from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT
+
+PROXY_FILE: Final = "proxyd.toml"
+
+
+def read_folder(folder: Path) -> dict[str, str]:
+    """Return the files that a machine gets of its folder, by relative path. It gets no other names."""
+    names = [*NAMES, "clientctl.toml"]
+    if (folder / "peer.crt").exists():
+        names += [f"{_node_of(folder)}.toml", BACKUP_FILE]
+    elif (folder / "server.crt").exists():
+        names += [PROXY_FILE, COUNT_FILE, BACKUP_FILE]
+    return {name: text for name in names if (text := read_text(folder / name)) is not None}
+
+
+def stray_files(folder: Path) -> list[Path]:
+    """Return the files that look as if the machine would get them, although it does not."""
+    taken, suffixes = read_folder(folder), (".toml", *PEM_SUFFIXES)
+    return [it for it in sorted(folder.glob("[!.]*")) if it.suffix in suffixes and it.name not in taken]
+
+
+def unit_of(file: str) -> str:
+    """Return the service that a file of the folder configures, if any."""
+    units = {"clientctl.toml": "", PROXY_FILE: "proxyd", BACKUP_FILE: BACKUP_UNIT}
+    return units.get(file, f"raftd@{file.removesuffix('.toml')}" if file.endswith(".toml") else "")
+
+
+def proxyd_count(files: Mapping[str, str]) -> int:
+    """Return how many proxyd run behind NGINX; 0 without it. Raises Refused."""
+    text = files.get(COUNT_FILE, "0").strip()
+    if text not in map(str, (0, *COUNTS)):
+        raise Refused(f"the folder's {COUNT_FILE} is damaged; run `clientctl setup`")
+    return int(text)
+
+
+def units_of(files: Mapping[str, str]) -> dict[str, str]:
+    """Return a folder's services in the order of their start, by their files on the machine. Raises
+    Refused."""
+    units = {name: unit for name in files if (unit := unit_of(name))}
+    if not (count := proxyd_count(files)):
+        return units
+    units.pop(PROXY_FILE, None)
+    return {**instances(count), CONFIGURATION_FILE: NGINX_UNIT, **units}
+
+
+def _node_of(folder: Path) -> str:
+    """The certificate tells, because a copy of the folder may have any name."""
+    with suppress(ValueError, IndexError, x509.ExtensionNotFound):
+        certificate = x509.load_pem_x509_certificate((read_text(folder / "peer.crt") or "").encode())
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        return names.get_values_for_type(x509.UniformResourceIdentifier)[0].rpartition("/")[2]
+    return folder.resolve().name

@@ -1,0 +1,67 @@
+"""Whose machine this is, and who may change it now. Functions may raise Refused or OSError."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import time
+from pathlib import Path
+from typing import Final, TypedDict
+
+from clientctl.tools.machines.ssh.session import hung_up, progress, root
+from clientctl.tools.machines.system_python.host import has_data, read_text, write_text
+
+EDITION_FILE: Final = "/etc/raftd/delivered/edition.json"
+LOCK_FILE: Final = "/run/raftd-delivery.lock"
+LOCK_POLL_S: Final = 0.2
+
+
+class Claim(TypedDict):
+    """All is empty on a new machine."""
+
+    identity: str
+    """NAME of CLUSTER."""
+    edition: str
+    """The text of `EDITION_FILE`."""
+    authorities: str
+    """All that it trusts, in PEM."""
+    has_data: bool
+
+
+def read(name: str) -> Claim:
+    """`name` is that of the node whose data is looked for."""
+    configuration = Path(f"{root()}/etc/raftd")
+    authorities = (configuration / f"tls/{kind}-ca.crt" for kind in ("client", "peer", "server"))
+    return Claim(
+        identity=read_text(configuration / "delivered/identity") or "",
+        edition=read_text(Path(root() + EDITION_FILE)) or "",
+        authorities="".join(read_text(path) or "" for path in authorities),
+        has_data=has_data(Path(f"{root()}/var/lib/raftd/{name}")),
+    )
+
+
+def record(edition: str) -> None:
+    write_text(Path(root() + EDITION_FILE), edition)
+
+
+def lock(holder: str, wait_s: float) -> str:
+    """Keep other deliveries out until this connection and its calls have ended. Returns who still has the
+    lock after `wait_s`, or nothing."""
+    path, deadline, is_told = Path(root() + LOCK_FILE), time.monotonic() + wait_s, False
+    path.parent.mkdir(parents=True, exist_ok=True)
+    descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+    while True:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            break
+        except BlockingIOError:
+            other = read_text(path) or "another delivery"
+        if other.startswith(holder):  # it has reached this machine at two addresses
+            return ""
+        if time.monotonic() >= deadline or hung_up.wait(LOCK_POLL_S):
+            return other
+        if not is_told:
+            progress(f"waiting for {other}")
+            is_told = True
+    path.write_text(f"{holder}, process {os.getpid()} there", "utf-8")
+    return ""

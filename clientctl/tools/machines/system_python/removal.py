@@ -1,0 +1,117 @@
+"""Finds what a cluster has on this machine, and removes it. Functions may raise Refused or OSError."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import re
+import shutil
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, TypedDict
+
+from clientctl.tools.machines.system_python.host import entries_of, read_text, run
+from clientctl.tools.machines.system_python.inspection import CURRENT_RELEASE, NGINX
+from clientctl.tools.machines.system_python.installer import remove_package
+from clientctl.tools.machines.system_python.renewer import DIRECTORY, accepted_keys, authorize, resign
+from clientctl.tools.machines.system_python.systemd import Systemd
+
+_CONFIGURATION: Final = Path("/etc/raftd")
+_DATA: Final = Path("/var/lib/raftd")
+_BACKUP: Final = Path("/var/lib/raftd-backup")
+_UNITS: Final = Path("/etc/systemd/system")
+_FUNCTIONS: Final = CURRENT_RELEASE / "share/raftd/machine.sh"
+_UNINSTALL: Final = (
+    f"program=teardown; source {_FUNCTIONS}; locate ''; remove_programs; remove_installer_files"
+)
+_OF_BACKUP: Final = re.compile(r"\d{4,}-[0-9a-f]+|uploaders")
+"""A backup's directory may hold other things too."""
+_CLAIM: Final = ("tls/*-ca.crt", "delivered/identity", "delivered/edition.json")
+_SETTINGS: Final = (
+    *(f"tls/{kind}.{suffix}" for kind in ("client", "peer", "server") for suffix in ("key", "cr[tl]")),
+    *("operator", "clientctl.toml", "proxyd.toml", "proxyd-54??.toml", "raftd-nginx.conf", "backup.env"),
+    *("delivered/*.toml", "delivered/backup.env", "delivered/proxyd-count"),
+)
+_OF_PROGRAMS: Final = (
+    "/var/lib/systemd/timers/stamp-raftd-renewal.timer",
+    *(_UNITS / "raftd-nginx.service", _UNITS / "raftd-backup.service.d/directory.conf"),
+    *("/etc/needrestart/conf.d/raftd.conf", "/var/lib/raftd-renewal", "/var/cache/raftd-delivery.lock"),
+)
+
+
+class Inventory(TypedDict):
+    """All lists but `services` have paths."""
+
+    services: list[str]
+    has_renewal: bool
+    has_programs: bool
+    settings: list[str]
+    data: list[str]
+    backup: list[str]
+    backup_settings: str
+    """The lines of backup.env that say where the backup is."""
+    claim: list[str]
+    """What tells whose data this is."""
+
+
+def inventory(name: str, backup: str) -> Inventory:
+    """`name` is the machine's, and `backup` the directory of its backup, or empty."""
+    data = (it for ending in ("", ".removed-*", ".before-*") for it in _DATA.glob(name + ending))
+    variables = (read_text(_CONFIGURATION / "backup.env") or "").splitlines()
+    return Inventory(
+        services=Systemd("").services("loaded"),
+        has_renewal=DIRECTORY.exists() or bool(accepted_keys()),
+        has_programs=_FUNCTIONS.exists(),
+        settings=[str(it) for pattern in (*_SETTINGS, f"{name}.toml") for it in _CONFIGURATION.glob(pattern)],
+        data=[str(directory) for directory in data if entries_of(directory)],
+        backup=[str(it) for it in entries_of(Path(backup or _BACKUP)) if _OF_BACKUP.fullmatch(it.name)],
+        backup_settings="\n".join(line for line in variables if "BACKUP_URL" in line),
+        claim=[str(it) for pattern in _CLAIM for it in _CONFIGURATION.glob(pattern)],
+    )
+
+
+def stop(services: list[str]) -> None:
+    Systemd("").control("disable", "--now", *services)
+
+
+def end_renewal() -> None:
+    resign()
+    authorize("")
+
+
+def uninstall() -> None:
+    """Remove the programs in the way of the release that is installed."""
+    if os.path.exists("/opt/raftd/packaged"):
+        remove_package()
+    else:
+        run("bash", "-ec", _UNINSTALL)
+    if os.path.realpath("/usr/bin/clientctl").startswith("/opt/raftd/"):
+        os.unlink("/usr/bin/clientctl")
+    delete(list(map(str, _OF_PROGRAMS)))
+    Systemd("").control("daemon-reload")
+
+
+def delete(paths: list[str]) -> None:
+    """Delete files and directories, and then those of raftd's own directories that are empty."""
+    for path in map(Path, paths):
+        # A data directory may be a mount point, or a link to one.
+        for entry in entries_of(path) if path.is_dir() else [path]:
+            if entry.is_dir() and not entry.is_symlink():
+                shutil.rmtree(entry)
+            else:
+                entry.unlink(missing_ok=True)
+    own = (_CONFIGURATION / "tls", _CONFIGURATION / "delivered", _CONFIGURATION, _DATA, _BACKUP)
+    for directory in (*map(Path, paths), *own, *_UNITS.glob("raftd-*.service.d")):
+        with suppress(OSError):  # `leftovers` names it
+            os.rmdir(directory)
+
+
+def leftovers(backup: str) -> list[str]:
+    """Name all that is still here of raftd, and what a delivery may have installed for it."""
+    paths = [*entries_of(_DATA), *entries_of(_CONFIGURATION), *_UNITS.glob("raftd*"), *_UNITS.glob("proxyd*")]
+    paths += filter(entries_of, {Path(backup or _BACKUP), _BACKUP, CURRENT_RELEASE.parent})
+    left = sorted(map(str, paths))
+    with suppress(KeyError):
+        left.append(f"the user {pwd.getpwnam('raftd').pw_name}")
+    packages = [os.path.basename(it) for it in ("python3", "gcc", NGINX) if shutil.which(it)]
+    return [*left, f"the distribution's {' and '.join(packages)}"]

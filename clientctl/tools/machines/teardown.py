@@ -1,0 +1,184 @@
+"""Takes a cluster off its machines. Like a delivery, it observes, plans and applies, and can be repeated."""
+
+from collections.abc import Callable, Iterator, Mapping
+from enum import IntEnum, auto
+from functools import partial
+from typing import Any, NamedTuple
+
+from clientctl.tools.machines import claims
+from clientctl.tools.machines.description import Machine
+from clientctl.tools.machines.editions import explain_conflicts
+from clientctl.tools.machines.installation import STEP_TIMEOUT_S
+from clientctl.tools.machines.plan import Plan, Step
+from clientctl.tools.machines.preparation import MachineFolders
+from clientctl.tools.machines.raftd_python.settings_files import backup_url
+from clientctl.tools.machines.ssh.logins import Logins
+from clientctl.tools.machines.system_python import removal
+from clientctl.tools.machines.system_python.claim import Claim
+from clientctl.tools.machines.system_python.host import Refused
+from clientctl.tools.machines.system_python.removal import Inventory
+from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT
+from raftd.shared.tls.identity import Role
+
+
+class Phase(IntEnum):
+    END_RENEWAL = auto()
+    STOP_BACKUP = auto()
+    """While the nodes still serve it."""
+    STOP = auto()
+    UNINSTALL = auto()
+    DELETE_DATA = auto()
+    DELETE_BACKUP = auto()
+    DELETE_SETTINGS = auto()
+    RELEASE = auto()
+    """Last, so that a repeated teardown still recognizes the machine."""
+
+
+class Deletions(NamedTuple):
+    data: bool = False
+    backup: bool = False
+
+
+def plan_teardown(
+    inventories: Mapping[str, Inventory], failures: Mapping[str, str], conflict: str, deletes: Deletions
+) -> Plan:
+    """`inventories` are those of the cluster's machines, and `failures` tell why others have none."""
+    if conflict:
+        remedy = (
+            "Use the directory of the last delivery; if it is lost, first run `clientctl deliver --take-over`"
+        )
+        return Plan(
+            problems=list(failures.items()), refusal=f"nothing was changed, because {conflict}. {remedy}"
+        )
+    steps = [
+        Step(phase, name, text, is_final=True)
+        for name, found in inventories.items()
+        for phase, text in _steps(found, deletes)
+    ]
+    return Plan(sorted(steps, key=lambda step: step.phase.value), list(failures.items()), frozenset(failures))
+
+
+def _steps(found: Inventory, deletes: Deletions) -> Iterator[tuple[Phase, str]]:
+    if found["has_renewal"]:
+        yield Phase.END_RENEWAL, "end the renewal, and delete its keys"
+    if BACKUP_UNIT in found["services"]:
+        yield Phase.STOP_BACKUP, f"stop {BACKUP_UNIT}"
+    if servers := _servers(found):
+        yield Phase.STOP, f"stop {', '.join(servers)}"
+    if found["has_programs"]:
+        yield Phase.UNINSTALL, "uninstall raftd"
+    if found["data"] and deletes.data:
+        yield Phase.DELETE_DATA, f"delete the data in {', '.join(found['data'])}"
+    if found["backup"] and deletes.backup:
+        yield Phase.DELETE_BACKUP, f"delete the backup in {found['backup'][0].rpartition('/')[0]}"
+    if found["settings"]:
+        yield Phase.DELETE_SETTINGS, "delete its keys and settings"
+    if (deletes.data or not found["data"]) and (deletes.backup or not found["backup"]):
+        yield Phase.RELEASE, "release it for other clusters"
+
+
+def _servers(found: Inventory) -> list[str]:
+    return [unit for unit in found["services"] if unit != BACKUP_UNIT]
+
+
+class Teardown:
+    """The constructor locks and observes the machines, and computes `plan`. Only `apply` changes them. Both
+    may raise CertificatesRefused or OSError."""
+
+    def __init__(
+        self,
+        folders: MachineFolders,
+        logins: Logins,
+        wait_s: float,
+        progress: Callable[[str], None],
+        deletes: Deletions,
+    ) -> None:
+        self._folders, self._logins, self._deletes = folders, logins, deletes
+        self._description = description = folders.in_service()
+        self._machines = [*description.machines, *(it for it in folders.revoked() if it.ssh)]
+        progress("checking the machines")
+        logins.open(self._machines)
+        claims.lock(self._machines, logins, folders.certificates.directory, wait_s, progress)
+        claimed, failures = claims.read(self._machines, logins)
+        self._inventories: dict[str, Inventory] = {}
+        for machine in self._machines:
+            try:
+                self._take_inventory(machine, claimed.get(machine.name))
+            except Refused as refused:
+                failures[machine.name] = str(refused)
+        conflict = explain_conflicts(claimed, folders.edition(), folders.certificates.authorities_pem())
+        self.plan = plan_teardown(self._inventories, failures, conflict, deletes)
+        self.outcomes = self.plan.begin([machine.name for machine in self._machines])
+
+    def apply(self) -> None:
+        for phase in Phase:
+            names = set(self.plan.names_in(phase)) - self.outcomes.dropped
+            self._logins.each(partial(self._run, phase), [it for it in self._machines if it.name in names])
+        for outcome in self.outcomes.by_name.values():
+            outcome.summary = "nothing to remove"
+        nodes = {node.name for node in self._description.of(Role.NODE)}
+        if (
+            self._deletes.data
+            and nodes & self._inventories.keys()
+            and nodes.isdisjoint(self.outcomes.dropped)
+        ):
+            self._folders.forget_founding()
+
+    def leftovers(self) -> Iterator[str]:
+        """Yield a line for each place that still has something of the cluster."""
+        for machine in (it for it in self._machines if it.name not in self.plan.excluded):
+            with self.outcomes.catching(machine.name):
+                left = self._logins.to(machine).call(removal.leftovers, backup=self._backup_on(machine))
+                yield f"{machine.name}: {', '.join(left)}"
+        yield from (f"{name}: everything" for name in sorted(self.plan.excluded))
+        for machine in (it for it in self._folders.revoked() if not it.ssh):
+            yield f"{machine.name}: what remained at {machine.hosts[0]} when it was retired"
+        urls = {
+            self._description.backup,
+            *(backup_url(it["backup_settings"]) for it in self._inventories.values()),
+        }
+        for url in sorted(urls - {"", *map(self._backup_on, self._machines)}):
+            yield f"the backup in {url}"
+        yield f"this computer: {self._folders.certificates.directory}, with the authorities' keys"
+
+    def _take_inventory(self, machine: Machine, claim: Claim | None) -> None:
+        """Skip a machine that no cluster has claimed. Raises Refused."""
+        if not machine.ssh:
+            raise Refused("it has no SSH; run `deploy/install.sh --uninstall` there, or remove the package")
+        if claim is None or not (claim["authorities"] or claim["edition"]):
+            return
+        if claim["identity"] not in ("", self._description.identity_of(machine)):
+            raise Refused(f"this machine is {claim['identity']}; correct the address")
+        self._inventories[machine.name] = self._logins.to(machine).call(
+            removal.inventory, name=machine.name, backup=self._backup_on(machine)
+        )
+
+    def _backup_on(self, machine: Machine) -> str:
+        """Return the directory of the backup, if it is on this machine."""
+        url = self._description.backup
+        return url if url.startswith("/") and machine.name == self._description.backup_on else ""
+
+    def _run(self, phase: Phase, machine: Machine) -> None:
+        found = self._inventories[machine.name]
+        calls: dict[Phase, tuple[Callable[..., None], dict[str, Any], str]] = {
+            Phase.END_RENEWAL: (removal.end_renewal, {}, "ended the renewal"),
+            Phase.STOP_BACKUP: (removal.stop, {"services": [BACKUP_UNIT]}, f"stopped {BACKUP_UNIT}"),
+            Phase.STOP: (
+                removal.stop,
+                {"services": _servers(found)},
+                f"stopped {', '.join(_servers(found))}",
+            ),
+            Phase.UNINSTALL: (removal.uninstall, {}, "uninstalled raftd"),
+            Phase.DELETE_DATA: (removal.delete, {"paths": found["data"]}, "deleted its data"),
+            Phase.DELETE_BACKUP: (removal.delete, {"paths": found["backup"]}, "deleted the backup"),
+            Phase.DELETE_SETTINGS: (
+                removal.delete,
+                {"paths": found["settings"]},
+                "deleted its keys and settings",
+            ),
+            Phase.RELEASE: (removal.delete, {"paths": found["claim"]}, "released"),
+        }
+        function, arguments, change = calls[phase]
+        with self.outcomes.catching(machine.name):
+            self._logins.to(machine).call(function, timeout_s=STEP_TIMEOUT_S, **arguments)
+            self.outcomes.note(machine.name, change)

@@ -1,0 +1,230 @@
+"""What people do to a running cluster after its first day, until they take it down.
+
+The last release delivers it, and a client writes until the authorities are replaced.
+"""
+
+import re
+import subprocess
+
+import pytest
+
+from tests.machines import ON_MACHINES
+from tests.machines.fleet import each
+from tests.machines.load import Load
+from tests.machines.site import ADDRESSES, FIVE, HOME, INSTALL, LAST_RELEASE, Site
+from tests.manual.console import blocks, sections
+
+pytestmark = [*ON_MACHINES, pytest.mark.on_demand]
+
+MAKE, SETUP, _, *USE = INSTALL["Five machines"]
+WITHOUT_BACKUP = SETUP.command.replace("--backup /var/lib/raftd-backup", "")
+DELIVER = "clientctl deliver"
+PROXY = sections("guides/proxy.md")
+UP_TO_DATE = "".join(f"{name}: up to date\n" for name in FIVE)
+INSTANCES = ("proxyd@5401", "proxyd@5402")
+
+
+@pytest.fixture(scope="module")
+def site(fleet, images, tmp_path_factory):
+    made = Site(fleet, images)
+    made.launch(FIVE)
+    made.trust_host_keys()
+    made.load = Load(made["app"], tmp_path_factory.mktemp("site"), "app/load/")
+    yield made
+    made["app"].cut_power()
+    made.load.stop()
+
+
+def state(site):
+    """Return all files of the configuration, and the invocations of the services."""
+    line = "find /etc/raftd -type f | sort | xargs sha256sum; "
+    line += "systemctl show -p InvocationID 'raftd*' 'proxyd*' | sort"
+    return each(lambda name: site[name].shell(line), FIVE)
+
+
+def refusal(site, line):
+    before, done = state(site), site.laptop.attempt(line)
+    assert (done.returncode, state(site)) == (3, before), done
+    return done.stdout + done.stderr
+
+
+def release_of(machine):
+    return machine.shell("cat /opt/raftd/venv/delivered-from")
+
+
+def test_a_cluster_of_the_last_release_is_adopted_without_a_question(site):
+    site.follow([MAKE])
+    last = f"export PYTHONPATH={LAST_RELEASE}"
+    site.laptop.shell(f"{last}; {WITHOUT_BACKUP} && {DELIVER} --enable-auth && ! test -e certs/edition.json")
+    site.load.start()
+    status, shown = site.in_terminal(DELIVER, {"Continue?": "n\n"})
+    assert (status, shown.count("up to date")) == (0, len(FIVE)), shown
+    assert "No backup is set up" in site.follow(USE)
+
+
+def test_an_upgrade_from_the_last_release(site):
+    before = release_of(site["n1"])
+    assert site.follow(sections("guides/operate.md")["Upgrade"]).count("restarted") == 4
+    assert release_of(site["n1"]) != before
+    site["app"].wait_for("clientctl doctor", "All is well")
+    site["n1"].write("/etc/sudoers.d/path", 'Defaults secure_path="/usr/sbin:/usr/bin"\n', 0o440)
+    site["n1"].shell("sudo clientctl member list", as_user=True)
+    site.load.check()
+
+
+def test_the_plan_changes_nothing_and_is_what_runs(site):
+    edit, preview, deliver = INSTALL["See the plan"]
+    before = state(site)
+    site.follow([edit, preview])
+    assert state(site) == before
+    site.follow([deliver])
+
+
+def test_a_second_setup_changes_nothing(site):
+    site.laptop.shell(f"clientctl setup --backup /var/lib/raftd-backup && {DELIVER}")
+    said = refusal(site, f"mkdir -p ~/second && cd ~/second && {WITHOUT_BACKUP} && {DELIVER} --enable-auth")
+    assert "has other authorities" in said
+    assert "the backup is /var/lib/raftd-backup on p1 there, and absent here" in said
+    assert "has other authorities" in refusal(site, "cd ~/second && clientctl teardown --yes")
+
+
+def test_a_spare_copy_of_the_settings_is_not_a_node(site):
+    done = site.laptop.attempt(f"cp certs/n1/n1{{,.old}}.toml && {DELIVER} && rm certs/n1/n1.old.toml")
+    assert (done.stdout, "n1.old.toml is not delivered" in done.stderr) == (UP_TO_DATE, True)
+
+
+def test_an_older_copy_changes_nothing_even_while_another_delivery_runs(site):
+    site.laptop.shell(f"clientctl setup --admin alice && {DELIVER}")
+    site.laptop.shell("cp -aT certs ~/copy && clientctl setup --dir ~/copy && clientctl setup --remove alice")
+    before = state(site)
+    status, shown = site.in_terminal(DELIVER, {"Continue?": "n\n"})
+    assert (status, "! (cluster): revoke alice" in shown, state(site)) == (3, True, before), shown
+
+    def confirm_after_a_colleague_has_tried():
+        assert "is locked by" in refusal(site, f"{DELIVER} --dir ~/copy --wait 1s")
+        return "y\n"
+
+    assert site.in_terminal(DELIVER, {"Continue?": confirm_after_a_colleague_has_tried})[0] == 0
+    assert "this directory is older" in refusal(site, f"{DELIVER} --dir ~/copy")
+    assert "this directory is older" in site.laptop.attempt("clientctl doctor --dir ~/copy").stdout
+
+
+def test_doctor_finds_the_machines_that_are_not_renewed(site):
+    site["p1"].shell("rm -r /etc/raftd/renewal/app")
+    site["n2"].shell("sed -i /raftd-renewal/d ~/.ssh/authorized_keys", as_user=True)
+    # Each login shell of a client machine has this variable.
+    site.laptop.write("/etc/raftd/clientctl.toml", "")
+    said = site.laptop.attempt("CLIENTCTL_CONFIG_FILE=/etc/raftd/clientctl.toml clientctl doctor").stdout
+    site.laptop.run("rm", "-r", "/etc/raftd")
+    assert re.findall(r"(\w+): its certificates will expire", said) == ["app", "n2"], said
+    site.laptop.shell(DELIVER)
+    site.check_that_all_is_well()
+
+
+def test_a_replaced_node_gets_the_release_of_the_others(site):
+    site.laptop.shell("echo '# pulled' >>raftd/main.py")
+    site.launch(["n3"])
+    site.laptop.shell(DELIVER)
+    assert len({site[name].shell("readlink /opt/raftd/venv") for name in FIVE}) == 1
+    site.check_that_all_is_well()
+
+
+def test_a_client_that_is_cut_off_fails_the_delivery(site):
+    site["app"].shell("sed -i s/server-ca.crt/client.crt/ /etc/raftd/clientctl.toml")
+    done = site.laptop.attempt(f"{DELIVER} --wait 10s")
+    site["app"].shell("sed -i /^cacert/s/client.crt/server-ca.crt/ /etc/raftd/clientctl.toml")
+    assert (done.returncode, "app: FAILED: it does not reach the cluster" in done.stdout) == (3, True), done
+
+
+def test_nginx_is_installed_and_outlasts_a_proxyd(site):
+    p1 = site["p1"]
+    p1.shell("dpkg --purge $(dpkg-query --show --showformat '${Package} ' '*nginx*')")
+    assert "installed NGINX" in site.follow(PROXY["Turn NGINX on"])
+    assert (p1.shown("nginx", "ActiveState"), p1.shown("nginx", "UnitFileState")) == ("inactive", "disabled")
+    assert "permission denied" in site["app"].attempt("clientctl put other 1").stderr
+    for unit in INSTANCES:
+        p1.shell(f"systemctl kill --signal=KILL {unit}; systemctl stop {unit}")
+        site.load.check()
+        assert f"p1: {unit} " in site.laptop.attempt("clientctl doctor").stdout
+        assert f"p1: started {unit}\n" in site.laptop.shell(DELIVER)
+    p1.wait_for("journalctl -u raftd-nginx", site["app"].address)
+    site.check_that_all_is_well()
+
+
+def test_the_address_serves_throughout_an_upgrade(site):
+    """Unlike the library, curl does not try again."""
+    curl = "curl -sS --cacert server-ca.crt --cert client.crt --key client.key https://10.0.1.10:5379/version"
+    line = f"cd /etc/raftd/tls; until read -t 0.2; do {curl} >/run/version; echo $?; done"
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with subprocess.Popen(site["app"].typing(line), **pipes) as probes:
+        done = site.laptop.attempt(f"{DELIVER} --upgrade")
+        statuses = probes.communicate("\n")[0].split()
+    assert "restarted proxyd@5401; restarted proxyd@5402; restarted raftd-backup" in done.stdout, done
+    # A proxyd that stops may cut the one handshake that it has begun.
+    assert statuses.count("0") >= max(1, len(statuses) - len(INSTANCES)), statuses
+    site.load.check()
+
+
+def test_nginx_is_turned_off_and_on_beside_another_site(site):
+    p1 = site["p1"]
+    other = "find /etc/nginx -type f | sort | xargs sha256sum; cat /run/nginx.pid; curl -sSf localhost"
+    before = p1.shell(f"systemctl start nginx; {other}")
+    site.follow(PROXY["Turn NGINX off"])
+    assert "started proxyd@5403" in site.laptop.shell(f"clientctl setup --nginx 3 && {DELIVER}")
+    said = site.laptop.shell(f"clientctl setup --nginx 2 && {DELIVER}")
+    assert "reloaded raftd-nginx; stopped proxyd@5403" in said
+    assert p1.shell(other) == before
+    site.reboot(["p1"])
+    site.check_that_all_is_well()
+    assert site.laptop.shell(DELIVER) == UP_TO_DATE
+    site.load.check()
+
+
+def test_a_known_machine_is_recognized_at_a_new_address(site):
+    site.give_public_addresses(offset=30)
+    flags = " ".join(f"--ssh {name}=203.0.113.{ADDRESSES[name] + 30}" for name in FIVE)
+    site.laptop.shell(f"rm ~/.ssh/known_hosts && clientctl setup {flags}")
+    assert site.laptop.shell(DELIVER) == UP_TO_DATE
+    said = site.laptop.attempt(f"cp ~/cluster.pem.pub certs/app/known-host-keys; {DELIVER}").stdout
+    assert re.findall(r"(\w+): FAILED: Host key verification failed", said) == ["app"], said
+    site["app"].shell("sed -i '1i exec sh' ~/.bashrc", as_user=True)
+    status, shown = site.in_terminal(f"{DELIVER} --dry-run", {"continue connecting": "yes\n"})
+    site["app"].shell(f"sed -i 1d {HOME}/.bashrc")
+    assert (status, "starts another shell" in shown) == (3, True), shown
+    site.give_public_addresses()
+    site.trust_host_keys()
+
+
+def test_a_new_directory_takes_over_on_request(site):
+    site.load.stop()
+    site.laptop.shell(f"rm -r certs && {SETUP.command} --nginx && {DELIVER} --take-over")
+    site.follow(USE[1:])
+
+
+def test_the_cluster_is_taken_down_and_returns_with_its_data(site):
+    keeping, _ = blocks("guides/install.md")["Take the cluster down"]
+    assert "--yes" in refusal(site, "clientctl teardown")
+    site.follow(keeping)
+    traces = f"ss -Hltn 'sport != 22'; find /etc/raftd -name '*.key'; grep raftd {HOME}/.ssh/*; ls /opt"
+    assert each(lambda name: site[name].shell(traces), FIVE) == [""] * len(FIVE)
+    site.laptop.shell(DELIVER)
+    site.follow(USE[1:])
+
+
+def test_the_installer_purges_the_renewals_key_and_names_the_backup(site):
+    for name in ("install.sh", "machine.sh"):
+        site["n3"].write(f"/root/{name}", site.laptop.shell(f"cat deploy/{name}"), 0o755)
+    said = site["n3"].shell(
+        "mkdir /var/lib/raftd-backup; /root/install.sh --uninstall --purge; rmdir /var/lib/raftd-backup"
+    )
+    assert "kept the backup in /var/lib/raftd-backup" in said
+    assert "raftd" not in site["n3"].shell(f"cat {HOME}/.ssh/authorized_keys")
+
+
+def test_data_and_backup_are_deleted_on_request(site):
+    site.follow(INSTALL["Take the cluster down"])
+    traces = (
+        "find /etc /opt /usr/bin /usr/local /var/lib -name '*raftd*' -o -name 'proxyd*' -o -name clientctl"
+    )
+    assert each(lambda name: site[name].shell(traces), FIVE) == [""] * len(FIVE)
+    assert "n1: found a new cluster" in site.laptop.shell(f"{DELIVER} --dry-run")
