@@ -21,7 +21,11 @@ send() {
     "$interpreter" -I -m clientctl.machines.renewal "$1" <<<"$extended"
 }
 
-receive() { "$interpreter" -I -m clientctl.tools.machines.raftd_python.certificate_files "$1/tls" "$1/operator"; }
+receive() {
+    # For a wheel that is too old to have this module, install.sh has put its source beside this script.
+    cd "$(dirname "$0")"
+    "$interpreter" -E -s -m clientctl.tools.machines.raftd_python.certificate_files "$1/tls" "$1/operator"
+}
 
 case ${1:-} in
     send) send "${2:?name the directory}" "${@:3}" ;;

@@ -117,6 +117,7 @@ def test_removals_are_found() -> None:
         ("proto.bolt.writer", "raftd.shared.bolt.writer"),
         ("clientctl.certificates", "clientctl.tools.certificates.issuing"),
         ("clientctl.backup.errors", "clientctl.tools.backup.errors"),
+        ("clientctl.tools.machines.host", "clientctl.tools.machines.system_python.host"),
         ("clientctl.members", "clientctl.tools.members"),
     ],
 )
@@ -138,7 +139,9 @@ def test_units_and_scripts_of_earlier_releases_find_their_modules(tmp_path):
 def test_units_and_scripts_name_no_module_that_a_rollback_would_lack():
     deploy = Path(__file__).parents[2] / "deploy"
     files = [*deploy.rglob("*.sh"), *deploy.glob("*.service")]
-    assert not [file for file in files if "clientctl.tools" in file.read_text()]
+    # install.sh supplies this one to an older wheel, and the EC2 stack's scripts come with their own wheel.
+    supplied = "clientctl.tools.machines.raftd_python.certificate_files"
+    assert not [file for file in files if "clientctl.tools" in file.read_text().replace(supplied, "")]
 
 
 def help_of(command: str) -> str:
