@@ -207,7 +207,7 @@ def test_the_cluster_is_taken_down_and_returns_with_its_data(site):
     site.follow(keeping)
     traces = f"ss -Hltn 'sport != 22'; find /etc/raftd -name '*.key'; grep raftd {HOME}/.ssh/*; ls /opt"
     assert each(lambda name: site[name].shell(traces), FIVE) == [""] * len(FIVE)
-    site.laptop.shell(DELIVER)
+    site.laptop.shell(f"{DELIVER} --pure")  # since its reboot, p1 has the memory to compile
     site.follow(USE[1:])
 
 
