@@ -2,6 +2,7 @@
 
 import os
 import pty
+import select
 import signal
 import subprocess
 import sys
@@ -9,6 +10,7 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
+from clientctl.cli.jobs.processes import all_processes, with_descendants
 from clientctl.sync import Client
 from raftd.testing import Cluster
 from tests.support.processes.commands import patient_environment
@@ -89,6 +91,26 @@ def test_a_job_gets_a_signal_once_and_keeps_the_lock_until_it_ends(client, start
     assert client.get("job/", prefix=True).count == 1
     holder.stdin.close()
     assert (holder.wait(BOUND_S), client.get("job/", prefix=True).count) == (130, 0)
+
+
+def kill_each(pid, number):
+    """Signal every process, as systemd does. clientctl is last, so the test's speed does not matter."""
+    for process in reversed(with_descendants({pid}, all_processes())):
+        os.kill(process.pid, number)
+
+
+@pytest.mark.parametrize("send", [os.killpg, kill_each])
+def test_a_job_in_its_own_process_group_gets_a_signal_once(start, send):
+    holder = start(*LOCK, "--", sys.executable, "-c", f"import os; os.setpgrp(){WORKER}")
+    until_started(holder)
+    send(holder.pid, signal.SIGTERM)
+    assert select.select([holder.stderr], [], [], BOUND_S)[0]
+    assert next_signal(holder) == signal.SIGTERM
+    for _ in range(2):
+        holder.send_signal(signal.SIGUSR1)
+        assert next_signal(holder) == signal.SIGUSR1
+    holder.stdin.close()
+    assert holder.wait(BOUND_S) == 130
 
 
 def test_the_loss_of_the_lock_ends_the_whole_job(client, start):

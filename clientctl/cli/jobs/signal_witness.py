@@ -1,7 +1,8 @@
 """Tells a signal that was sent to this program alone from one that its children have got too.
 
 A terminal, `timeout` and systemd signal a whole group of processes, whereas `kill` and `docker stop` signal
-one. The receiver cannot see the difference, so an idle child reports which signals have reached it.
+one. The receiver cannot see the difference, so an idle child reports which signals have reached it. A second
+one, outside this program's process group, tells systemd's signals from those to that group only.
 """
 
 import subprocess
@@ -22,7 +23,8 @@ _ANSWER_EACH_LINE: Final = 'while trapped=; if read line; then echo .; else [ "$
 class SignalWitness:
     """Where there is no shell, it reports no signals."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, in_own_group: bool = False) -> None:
+        self._in_own_group = in_own_group
         self._shell: trio.Process | None = None
 
     @property
@@ -42,6 +44,7 @@ class SignalWitness:
                 stdout=subprocess.PIPE,
                 stderr=subprocess.DEVNULL,
                 env={},
+                start_new_session=self._in_own_group,
             )
         await self.signals()
 

@@ -48,6 +48,7 @@ class Supervisor:
         self.stop_signal = 0
         self._stdin = subprocess.DEVNULL if as_etcdctl else None
         self._witness = SignalWitness()
+        self._outside_witness = SignalWitness(in_own_group=True)
         self._commands: dict[trio.Process, int] = {}
         """The command of each unfinished job, and when it started."""
         self._known: set[tuple[int, int]] = set()
@@ -67,11 +68,13 @@ class Supervisor:
         try:
             processes.adopt_orphans()
             await self._witness.start(numbers)
+            await self._outside_witness.start(numbers)
             return await race(self._until_stopped, operate)
         finally:
             with trio.CancelScope(shield=True):
                 await self._terminate()
             await self._witness.stop()
+            await self._outside_witness.stop()
             for number, handler in handlers.items():
                 signal.signal(number, handler)
 
@@ -116,7 +119,8 @@ class Supervisor:
             async with self._starting:
                 if self.stop_signal and not self._commands:
                     return
-                processes.reap_orphans({it.pid for it in self._commands} | self._witness.pids)
+                witnesses = self._witness.pids | self._outside_witness.pids
+                processes.reap_orphans({it.pid for it in self._commands} | witnesses)
             if self._received:
                 await self._pass_on_signals()
             with trio.move_on_after(REAP_S):
@@ -127,9 +131,12 @@ class Supervisor:
         await trio.sleep(SIGNAL_SPREAD_S)
         # On Windows, Ctrl-C reaches all programs of a console.
         delivered: set[int] = {signal.SIGINT} if IS_WINDOWS else await self._witness.signals()
+        delivered_to_all = delivered if IS_WINDOWS else await self._outside_witness.signals()
         self._received -= received | delivered
         for number in received - delivered:
             await self._send(number)
+        for number in delivered - delivered_to_all:  # programs such as `timeout` leave the process group
+            await self._send(number, except_group=os.getpgrp())
 
     async def _wait_for_the_rest(self) -> None:
         with trio.move_on_after(EXPLAIN_WAIT_AFTER_S):
@@ -156,10 +163,11 @@ class Supervisor:
         if running := await self._running():
             say(f"These processes of the command could not be stopped: {' '.join(map(str, running))}")
 
-    async def _send(self, number: int) -> None:
+    async def _send(self, number: int, *, except_group: int | None = None) -> None:
         for pid in await self._running():
             with suppress(OSError):  # it has ended, or belongs to another user
-                os.kill(pid, number)
+                if except_group is None or os.getpgid(pid) != except_group:
+                    os.kill(pid, number)
 
     async def _running(self) -> list[int]:
         """Return the ids of the jobs' processes, parents first."""
