@@ -12,7 +12,7 @@ from google.protobuf.message import Message
 
 from raftd.kv.auth.policy import ROOT
 from raftd.node.node import Node
-from raftd.services.auth.passwords import matches
+from raftd.services.auth.passwords import Passwords, matches
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import REQUEST_TIMEOUT_S, RETRY_S
@@ -30,9 +30,11 @@ Change = Callable[[str, Message, float], Awaitable[object]]
 async def enable_authentication(node: Node, change: Change, password: str) -> None:
     """Return once authentication is enabled on this node. If it is not yet, that needs a quorum."""
     warn_at = trio.current_time() + REQUEST_TIMEOUT_S
+    # Outside the calls' deadlines, which hashing alone can use up under a tight CPU limit.
+    hashed = "" if node.policy.enabled else await Passwords().hashed(password)
     while not node.policy.enabled:
         try:
-            await _enable(change, password)
+            await _enable(node, change, hashed)
             log.info("authentication is enabled, with the given password for root")
         except Status as failed:
             if trio.current_time() >= warn_at:
@@ -44,16 +46,23 @@ async def enable_authentication(node: Node, change: Change, password: str) -> No
         log.warning("an option has no effect", option="root-password", reason=reason)
 
 
-async def _enable(change: Change, password: str) -> None:
+async def _enable(node: Node, change: Change, hashed: str) -> None:
     async def call(method: str, request: Message) -> None:
         await change(method, request, trio.current_time() + REQUEST_TIMEOUT_S)
 
+    add_root = auth_pb2.AuthUserAddRequest(name=ROOT, hashedPassword=hashed)
     try:
-        await call("UserAdd", auth_pb2.AuthUserAddRequest(name=ROOT, password=password))
+        await call("UserAdd", add_root)
     except Status as failed:
         if not errors.USER_EXISTS.matches(failed):
             raise
         # Anybody may have added that user while authentication was disabled.
-        await call("UserChangePassword", auth_pb2.AuthUserChangePasswordRequest(name=ROOT, password=password))
+        await call(
+            "UserChangePassword", auth_pb2.AuthUserChangePasswordRequest(name=ROOT, hashedPassword=hashed)
+        )
+        if (root := node.policy.users.get(ROOT)) is None or not root.password:
+            # As in etcd, a user who was added without a password cannot be given one.
+            await call("UserDelete", auth_pb2.AuthUserDeleteRequest(name=ROOT))
+            await call("UserAdd", add_root)
     await call("UserGrantRole", auth_pb2.AuthUserGrantRoleRequest(user=ROOT, role=ROOT))
     await call("AuthEnable", auth_pb2.AuthEnableRequest())

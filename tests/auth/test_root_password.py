@@ -1,12 +1,14 @@
 """With --root-password, no client is ever served without authentication."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 import trio
 
 from clientctl import Client
-from raftd.shared.errors import Status
+from raftd.lifecycle.root_password import enable_authentication
+from raftd.shared.errors import UNAVAILABLE, Status
 from raftd.shared.pb import auth_pb2
 from tests.support.nodes.serving import serving
 from tests.support.waiting import BOUND_S, until
@@ -29,10 +31,11 @@ async def test_the_first_call_to_each_founder_needs_the_password(tmp_path):
                 callers.start_soon(assert_protected, member, "secret")
 
 
-async def test_it_protects_existing_data_but_never_replaces_a_password_in_force(tmp_path):
+@pytest.mark.parametrize("root", [{"password": "anybody's"}, {"options": {"no_password": True}}])
+async def test_it_protects_existing_data_but_never_replaces_a_password_in_force(tmp_path, root):
     async with serving(tmp_path, 1) as members:
         (member,) = members.all
-        await member.call(AUTH["UserAdd"], auth_pb2.AuthUserAddRequest(name="root", password="anybody's"))
+        await member.call(AUTH["UserAdd"], auth_pb2.AuthUserAddRequest(name="root", **root))
         for password in "first", "second":
             await member.flush_tables()
             await member.stop()
@@ -40,6 +43,22 @@ async def test_it_protects_existing_data_but_never_replaces_a_password_in_force(
             members.start(member)
             await member.process.is_ready.wait()
             await assert_protected(member, "first")
+
+
+async def test_no_attempt_spends_its_deadline_on_hashing(autojump_clock):
+    requests = []
+
+    async def time_out(method, request, deadline):
+        requests.append(request)
+        if len(requests) == 2:
+            attempts.cancel()
+        raise Status(UNAVAILABLE, "timed out")
+
+    with trio.CancelScope() as attempts:
+        await enable_authentication(
+            SimpleNamespace(policy=SimpleNamespace(enabled=False)), time_out, "secret"
+        )
+    assert requests[0].hashedPassword == requests[1].hashedPassword != ""
 
 
 async def test_without_a_quorum_the_port_stays_closed_and_the_node_can_be_stopped(tmp_path):
