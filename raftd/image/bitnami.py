@@ -4,8 +4,10 @@
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from raftd.etcd_options import ETCD
 from raftd.options import NodeConfiguration
 from raftd.shared.settings.configuration import ConfigurationError
+from raftd.shared.settings.sources import SWITCHED_OFF
 from raftd.shared.settings.variables import value_in_file
 
 CONFIGURATION_FILE: Final = "/opt/bitnami/etcd/conf/etcd.yaml"
@@ -15,9 +17,30 @@ CLIENT_URL: Final = "http://0.0.0.0:2379"
 _ALLOW_NONE: Final = "ALLOW_NONE_AUTHENTICATION"
 
 
+def without_file_keys(environ: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables, except those that stand for keys of `CONFIGURATION_FILE`."""
+    return {name: value for name, value in environ.items() if not name.startswith(f"{ETCD.file_prefix}_")}
+
+
+def check_restrictions(node: NodeConfiguration, plain: NodeConfiguration) -> None:
+    """Raise ConfigurationError if `CONFIGURATION_FILE` lifts a restriction merely by being there. `plain` is
+    the configuration without that file."""
+    lifted = [
+        setting.name
+        for flag, setting in plain.given.items()
+        if flag in ETCD.restrictions and flag not in node.given
+        if (setting.value.lower() in SWITCHED_OFF) == (flag == "enable-grpc-gateway")  # it restricts when off
+    ]
+    if lifted:
+        raise ConfigurationError(
+            f"{', '.join(lifted)} would be ignored because {CONFIGURATION_FILE} exists: move the settings "
+            "into that file, or do not mount it"
+        )
+
+
 def check_password(node: NodeConfiguration, environ: Mapping[str, str]) -> None:
     """Raise ConfigurationError if the variables ask for a password, but give none."""
-    is_asked_for = not environ.keys().isdisjoint((_ALLOW_NONE, f"{_ALLOW_NONE}_FILE", "ETCD_ROOT_PASSWORD"))
+    is_asked_for = any(name.removesuffix("_FILE") in (_ALLOW_NONE, "ETCD_ROOT_PASSWORD") for name in environ)
     if is_asked_for and "root-password" not in node.given and not _allows_anybody(environ):
         raise ConfigurationError(
             f"ETCD_ROOT_PASSWORD is empty or not set: set it, or let anybody in with {_ALLOW_NONE}=yes"

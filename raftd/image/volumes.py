@@ -19,21 +19,27 @@ _ETCD_WORKING_DIRECTORIES: Final = (Path("/"), Path("/var/lib/etcd"))
 _CUSTOMARY: Final = (_BITNAMI_DATA, Path("/default.etcd"), Path("/etcd-data"))
 
 
-def data_directory(node: NodeConfiguration, warn: Callable[[str], None]) -> Path:
+def data_directory(node: NodeConfiguration, plain: NodeConfiguration, warn: Callable[[str], None]) -> Path:
     """Return the directory that has the node's data, or else the one on a volume, or else the configured
-    one. Raises ConfigurationError if there are several."""
+    one. Raises ConfigurationError if there are several.
+
+    `plain` is the configuration without Bitnami's file and its keys, which our earlier images did not read.
+    """
     configured = node.directory.absolute()
     others = _other_places(node)
-    with_data = [it for it in (configured, *others) if has_data(it)]
+    earlier = (plain.directory.absolute(), *_other_places(plain))
+    with_data = [it for it in dict.fromkeys((configured, *others, *earlier)) if has_data(it)]
     mounted = [it for it in others if is_on_volume(it)]
     candidates = with_data or mounted or [configured]
     if len(candidates) > 1:
         raise ConfigurationError(
             f"{' and '.join(map(str, candidates))} each {'have data' if with_data else 'lie on a volume'}: "
-            "name the right one with --data-dir or ETCD_DATA_DIR"
+            "name the right one with --data-dir or RAFTD_DATA_DIR"
         )
     (found,) = candidates
-    if mounted and found not in mounted:
+    if found not in (configured, *others):
+        warn(f"the data is in {found}, so that is used instead of {configured}")
+    elif mounted and found not in mounted:
         warn(
             f"the data is in {found}, and may be lost with this container: stop the node, and move it to "
             f"the volume at {mounted[0]}"
@@ -65,4 +71,4 @@ def has_data(directory: Path) -> bool:
 
 def is_on_volume(directory: Path) -> bool:
     """True if the directory, which need not exist, lies outside the container's own file system."""
-    return any(map(os.path.ismount, (directory, *directory.parents[:-1])))
+    return any(map(os.path.ismount, (directory, *directory.parents)[:-1]))

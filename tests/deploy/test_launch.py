@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftd.image import volumes
+from raftd.image import bitnami, volumes
 from raftd.options import NodeConfiguration
 from raftd.shared.settings.configuration import ConfigurationError, load
 from tests.deploy.containerfile import OF_IMAGE
@@ -19,7 +19,7 @@ PRIVATE = {"RAFTD_PLAINTEXT_NETWORKS": "private"}
 
 @pytest.fixture
 def launch(tmp_path):
-    def launch(*flags, mounts=(), data=(), **variables):
+    def launch(*flags, mounts=(), data=(), yaml="", **variables):
         """Return the configuration with which the node would start."""
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(sys, "argv", ["etcd", *flags])
@@ -28,6 +28,9 @@ def launch(tmp_path):
             patch.setattr(os, "getcwd", lambda: str(volumes.HOME))
             patch.setattr(os.path, "ismount", lambda path: str(path) in ("/", str(volumes.HOME), *mounts))
             patch.setattr(volumes, "has_data", lambda path: str(path) in data)
+            if yaml:
+                (tmp_path / "etcd.yaml").write_text(yaml)
+                patch.setattr(bitnami, "CONFIGURATION_FILE", f"{tmp_path}/etcd.yaml")
             runpy.run_path(str(DEPLOY / "container/launch"))["prepare_node"]()
             return load(NodeConfiguration, "raftd", "0", "", sys.argv[1:], os.environ)
 
@@ -44,6 +47,7 @@ def launch(tmp_path):
         ("--name=n1", "/bitnami", "/bitnami/etcd/data"),
         ("--name=n1", "/bitnami/etcd/data", "/bitnami/etcd/data"),
         ("--data-dir=data.etcd", "/data.etcd", "/data.etcd"),
+        ("--data-dir=.", "/certificates", "."),
         ("--data-dir=/elsewhere", "/default.etcd", "/elsewhere"),
     ],
 )
@@ -54,6 +58,32 @@ def test_data_goes_to_its_volume(launch, flag, mount, directory):
 def test_the_data_of_an_earlier_image_is_found(launch, capsys):
     assert launch(mounts=["/default.etcd"], data=[OWN]).directory == Path(OWN)
     assert "move it to the volume at /default.etcd" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("settings", "earlier"),
+    [
+        ({"yaml": "name: n1", "ETCD_DATA_DIR": "/data"}, "/data"),
+        ({"yaml": "data-dir: /bitnami/etcd/new"}, "/bitnami/etcd/data"),
+        ({"ETCD_CFG_DATA_DIR": "/bitnami/etcd/new"}, "/bitnami/etcd/data"),
+    ],
+)
+def test_settings_that_an_earlier_image_ignored_do_not_hide_its_data(launch, capsys, settings, earlier):
+    assert launch(mounts=["/bitnami/etcd"], data=[earlier], **settings).directory == Path(earlier)
+    assert f"the data is in {earlier}" in capsys.readouterr().err
+
+
+def test_bitnamis_file_applies_beside_the_password(launch):
+    node = launch(yaml="name: n1", ETCD_ROOT_PASSWORD="secret", ETCD_CLIENT_CERT_AUTH="false", **PRIVATE)
+    assert (node.name, node.root_password, node.listen_client_urls) == ("n1", "secret", (bitnami.CLIENT_URL,))
+
+
+@pytest.mark.parametrize(
+    ("name", "value"), [("ETCD_CLIENT_CERT_AUTH", "true"), ("ETCD_ENABLE_GRPC_GATEWAY", "false")]
+)
+def test_bitnamis_file_does_not_lift_a_restriction(launch, name, value):
+    with pytest.raises(ConfigurationError, match=f"{name} would be ignored"):
+        launch(yaml="name: n1", **{name: value})
 
 
 def test_two_candidates_are_both_named(launch):
@@ -79,7 +109,10 @@ def test_bitnamis_files_are_reachable_within_the_named_networks(launch, variable
     assert launch(**variables).listen_client_urls == (f"http://{host}:2379",)
 
 
-@pytest.mark.parametrize("variables", [{"ALLOW_NONE_AUTHENTICATION": "no"}, {"ETCD_ROOT_PASSWORD": ""}])
+@pytest.mark.parametrize(
+    "variables",
+    [{"ALLOW_NONE_AUTHENTICATION": "no"}, {"ETCD_ROOT_PASSWORD": ""}, {"ETCD_ROOT_PASSWORD_FILE": ""}],
+)
 def test_a_missing_password_stops_the_start(launch, variables):
     with pytest.raises(ConfigurationError, match="ETCD_ROOT_PASSWORD is empty"):
         launch(**variables)
