@@ -1,5 +1,6 @@
 """Brings about the rows of `tests.service.table` on a real cluster, one after the other."""
 
+import signal
 import ssl
 from collections.abc import Sequence
 from contextlib import asynccontextmanager
@@ -17,6 +18,7 @@ from tests.service.waits import judge
 from tests.support.http import get
 from tests.torture.cluster import Cluster, patience
 from tests.torture.faults.fault import Fault, Scene, Target
+from tests.torture.machine import stop
 from tests.torture.nemesis import named
 from tests.torture.report import Span
 from tests.torture.saturation import saturate
@@ -28,6 +30,7 @@ SAME_AS_A_KILL = ("power-loss", "power-loss-in-recovery", "lying-disk")
 WINDOW_S = RENEWAL_WINDOW_MS / 1000
 CATCH_UP_S = 2.0
 """The time after a fault is watched for this long at least, and until all clients are served."""
+ROLLING_RESTART_MS = 1000
 DAY_S = 86_400
 
 
@@ -41,14 +44,38 @@ async def check_service(cluster: Cluster, faults: Sequence[str], seed: int, load
     )
     async with trio.open_nursery() as nursery:
         await nursery.start(clients.run)
-        await trio.sleep(WINDOW_S - CATCH_UP_S)  # from now on, renewing the long leases takes checkpoints
+        aged_at = trio.current_time() + WINDOW_S  # from then on, renewing the long leases takes checkpoints
         if load_program:
+            await _restart_in_turn(cluster, load_program)
             nursery.start_soon(saturate, cluster, load_program, DAY_S)
-        await trio.sleep(CATCH_UP_S)
+        await trio.sleep_until(max(aged_at, trio.current_time() + CATCH_UP_S))
         for fault, target in (row for name in faults for row in named(name)):
             if target in TARGETS and fault.name not in SAME_AS_A_KILL:
                 await _check_row(cluster, clients, fault, target, Random(f"{seed} {fault.name}"))
         nursery.cancel_scope.cancel()
+
+
+async def _restart_in_turn(cluster: Cluster, load_program: str) -> None:
+    """A rolling restart at full load must fail none of the load's calls, and delay none for long."""
+
+    async def restart_all() -> None:
+        for node in sorted(cluster.nodes, key=lambda it: it is cluster.leader):
+            await trio.sleep(CATCH_UP_S)
+            await stop([node], signal.SIGTERM)
+            node.start()
+            await cluster.until_whole()
+
+    report = cluster.report
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(restart_all)
+        while nursery.child_tasks:
+            figures = await saturate(cluster, load_program, WINDOW_S)
+            errors, longest_ms = figures["errors"] or "no errors", figures["max_ms"]
+            rate = f"{figures['ops_per_s']:.0f} calls a second"
+            report.remarks.append(f"rolling restart: {rate}, {errors}, the longest took {longest_ms:.0f} ms")
+            report.say(report.remarks[-1])
+            if figures["errors"] or longest_ms > ROLLING_RESTART_MS:
+                report.problems.append(report.remarks[-1])
 
 
 async def _is_ready(context: ssl.SSLContext, address: str) -> bool:

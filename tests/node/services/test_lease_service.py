@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 import trio
 
+from raftd.duties.lease_countdown import RENEWAL_WINDOW_MS
 from raftd.kv.limits import LIMITS
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -195,3 +196,24 @@ async def test_keepalives_that_require_a_leader_end_without_one(tmp_path: Path) 
                         await nursery.start(ends, server, renews)
                 await follower.stop()
                 is_alone.set()
+
+
+@pytest.mark.sample(first=1)
+@pytest.mark.parametrize("route", ["proxy", "follower", "leader"])
+async def test_keepalives_overtake_one_that_waits_for_a_commit(tmp_path, monkeypatch, route):
+    async with serving(tmp_path, 3) as members, proxy_of(members) as proxy:
+        leader, (follower, _) = await members.leader(), await members.followers()
+        await grant(leader, 3600, 1)
+        await keep_alive(follower, 1)
+        leader.node.advance_clock(2 * RENEWAL_WINDOW_MS)
+        await grant(leader, 60, 2)
+        address = {"proxy": proxy, "follower": follower.address, "leader": leader.address}[route]
+        async with (
+            connect(address) as channel,
+            channel.stream(LEASE["LeaseKeepAlive"], wait_for_ready=True) as stream,
+        ):
+            with monkeypatch.context() as hung_disks:
+                hung_disks.setattr(leader.node.proposals, "propose", lambda *_, **__: None)
+                await stream.send_all([rpc_pb2.LeaseKeepAliveRequest(ID=it) for it in (1, 2)])
+                assert [(it.ID, it.TTL) for it in await stream.receive_all()] == [(2, 60)]
+            assert [(it.ID, it.TTL) for it in await stream.receive_all()] == [(1, 3600)]

@@ -37,3 +37,12 @@ async def test_a_busy_systemd_gets_the_latest_notification_of_each_kind_later(tm
             heard = [(await systemd.recv(1024)).decode().partition("\n")[0] for _ in range(3)]
             assert heard == ["RELOADING=1", "STATUS=leader, term 8", "READY=1"]
             nursery.cancel_scope.cancel()
+
+
+async def test_a_process_that_was_paused_pings_as_soon_as_it_works(autojump_clock, monkeypatch):
+    manager, pinged_at = ServiceManager({"WATCHDOG_USEC": "30000000"}), []
+    monkeypatch.setattr(manager, "_notify", lambda _: pinged_at.append(trio.current_time()))
+    reasons = iter(["the node has made no turn for 20 s"])
+    with trio.move_on_after(10):
+        await manager.ping_watchdog(lambda: next(reasons, ""))
+    assert pinged_at == [0.5, 8.0]
