@@ -21,6 +21,7 @@ from raftd.shared.admission.shares import has_share, limit_reached
 from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import Status
 from raftd.shared.frontend.backend import OnRenewed
+from raftd.shared.metadata import TAKES_PENDING
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
 from raftd.shared.transport.call import Call
@@ -123,7 +124,7 @@ class KeepAlives:
         with self._table.as_long_as(lambda: self._table.write_address() in (None, link.address)):
             async with trio.open_nursery() as nursery:
                 try:
-                    async with link.stream(KEEP_ALIVE) as stream:
+                    async with link.stream(KEEP_ALIVE, metadata={TAKES_PENDING: "true"}) as stream:
                         nursery.start_soon(self._send, stream)
                         await self._receive(stream)
                 except Status as status:

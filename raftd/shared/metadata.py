@@ -20,3 +20,5 @@ process id, to detect forwarding loops."""
 CLIENT_API_VERSION: Final = "client-api-version"
 """Metadata key that etcd's Go client sets on each call, with a value such as "3.5". A proxy sets it when it
 fetches the history for such a client's new watch."""
+TAKES_PENDING: Final = "raftd-pending"
+"""On a proxy's stream of keepalives: report a renewal that waits for a commit, instead of holding it."""

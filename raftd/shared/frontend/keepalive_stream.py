@@ -11,6 +11,7 @@ import trio
 
 from raftd.shared.budgets import OPERATIONS
 from raftd.shared.frontend.backend import PENDING_TTL, Backend, Leadership, fail_without_leader
+from raftd.shared.metadata import TAKES_PENDING
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse
 from raftd.shared.transport.call import Call, deadline_exceeded
 from raftd.shared.transport.stream import ServedStream, ends_its_call
@@ -25,7 +26,7 @@ PENDING_MAX: Final = OPERATIONS
 class KeepAliveStream:
     """Answers keepalives in order until the client half-closes. A lease that the caller may not renew ends
     the stream, after all earlier responses are sent. Only a renewal that waits for a slow commit is
-    overtaken, because the stream may be a proxy's, with the leases of many programs.
+    overtaken, or the client's other leases could expire behind it.
 
     One renewal is in flight at a time, and the next begins only when the responses are queued. So a client
     that floods or does not read is held back by flow control.
@@ -79,10 +80,12 @@ class KeepAliveStream:
     @ends_its_call
     def _on_renewed(self, responses: Sequence[LeaseKeepAliveResponse]) -> None:
         repeated = min(len(responses), len(self._pending), KEEPALIVES_AT_ONCE)
-        self._pending[:repeated] = [it.ID for it in responses[:repeated] if it.TTL == PENDING_TTL]
-        self._pending += [it.ID for it in responses[repeated:] if it.TTL == PENDING_TTL]
         del self._leases[: len(responses) - repeated]
-        self._is_renewing, self._responses = False, [it for it in responses if it.TTL != PENDING_TTL]
+        self._is_renewing, self._responses = False, responses
+        if TAKES_PENDING not in self._call.metadata:
+            self._pending[:repeated] = [it.ID for it in responses[:repeated] if it.TTL == PENDING_TTL]
+            self._pending += [it.ID for it in responses[repeated:] if it.TTL == PENDING_TTL]
+            self._responses = [it for it in responses if it.TTL != PENDING_TTL]
         if self._responses:
             self._deadline = math.inf
         self.advance()
