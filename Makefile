@@ -19,7 +19,7 @@ PACKAGES := proto raftd proxyd clientctl bench
 # Allow bytecode caching: otherwise each process would recompile all modules.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: help programs venv demo test test-slow test-processes test-all test-machines test-pods test-oldest test-newest-python test-compiled test-compiled-newest-python test-pythons campaign torture service lint docs reference figures missing-figures wheel release proto requirements clean
+.PHONY: newest-python compiled-newest-python help programs venv demo test test-slow test-processes test-all test-machines test-pods test-oldest test-newest-python test-compiled test-compiled-newest-python test-pythons campaign torture service lint docs reference figures missing-figures wheel release proto requirements clean
 
 help:
 	@echo 'make demo    a cluster on this machine, its leader killed under load'
@@ -159,6 +159,9 @@ $(NEWEST)/compiled/.ready: setup.py $(shell find $(PACKAGES) -name '*.py') | $(N
 	@deploy/install.sh --build $(NEWEST)/dist --compiled --python $$(realpath $|)
 	@deploy/install.sh --root $(@D) --wheel $(NEWEST)/dist/*.whl --python $$(realpath $|)
 	@touch $@
+
+newest-python: $(NEWEST)/python
+compiled-newest-python: $(NEWEST)/compiled/.ready
 
 # The installation comes first on the path, and pytest appends this checkout, for the tests.
 test-compiled: $(NEWEST)/compiled/.ready
