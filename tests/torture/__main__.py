@@ -18,7 +18,7 @@ from tests.support.programs import installed_packages, unpack_release
 from tests.torture.nemesis import FAULTS, named
 from tests.torture.report import Summary
 from tests.torture.run import NEEDS, Plan, interrupt_on_signals, run
-from tests.torture.soak import packages_with_leak
+from tests.torture.soak import copy_servers
 
 EARLIER, LAST = "490e3d1", "129ee3a3"
 MIXED_EVERY = 3
@@ -110,7 +110,7 @@ async def observe(options: argparse.Namespace, summaries: list[Summary]) -> None
         load=str(options.load.resolve()) if options.load else "",
     )
     with tempfile.TemporaryDirectory() as scratch:
-        packages = str(packages_with_leak(Path(scratch))) if options.leak else ""
+        packages = str(copy_servers(Path(scratch), with_leak=options.leak)) if options.soak else ""
         summaries.append(summary := await run(replace(plan, packages=packages), options.folder / check))
         print_findings(summary)
         if options.control:

@@ -1,7 +1,7 @@
 """Mixed work that leaves nothing behind, under which each server's use of resources must level off.
 
-The first third of a run fills the bounded caches; sessions take ten minutes for that. The last third is
-compared with the second.
+The servers are a copy of the checkout with small caches, which the first third of a run fills. The last third
+is compared with the second.
 """
 
 import re
@@ -25,31 +25,35 @@ from tests.torture.machine import Machine
 
 NODE_FLAGS = ("--auto-compaction-retention", "10s", "--snapshot-count", "200")
 SAMPLES = 90
-ROUNDS_PER_CONNECTION, PAUSE_S = 4, 1.0
-FILLING_PUTS, FILLING_BYTES = 1200, 20_000
-"""More than the log's cache and its journal hold."""
-NOISE = {"MiB of memory": 3, "MiB of files": 2, "descriptors": 6, "threads": 4, "tasks": 15}
+ROUNDS_PER_CONNECTION, PAUSE_S = 4, 2.0
+NOISE = {"MiB of memory": 2, "MiB of files": 2, "descriptors": 6, "threads": 4, "tasks": 15}
+SMALL_CACHES = (
+    ("raftd/core/config.py", "log_cache_bytes: int = 20 * 1024 * 1024", "log_cache_bytes: int = 640 * 1024"),
+    ("raftd/store/limits.py", "\nJOURNAL_BYTES: Final = 4 << 20", "\nJOURNAL_BYTES: Final = 128 << 10"),
+    ("raftd/store/limits.py", "MAX_JOURNAL_BYTES: Final = 8 << 20", "MAX_JOURNAL_BYTES: Final = 256 << 10"),
+    ("raftd/store/limits.py", "scaled(65_536)", "256"),
+    ("raftd/kv/limits.py", "session_idle_ms: int = 600_000", "session_idle_ms: int = 60_000"),
+    ("raftd/shared/budgets.py", "CACHE_BYTES: Final = BUFFER_BYTES // 8", "CACHE_BYTES: Final = 1 << 20"),
+)
+"""Each has a file, a text in it, and its replacement."""
 LEAK = (
     "raftd/shared/frontend/keepalive_stream.py",
     "        call.on_ready = self.advance\n",
-    "        call.on_ready = self.advance\n        globals().setdefault('kept', []).append(b'x' * 200_000)\n",
+    "        call.on_ready = self.advance\n        globals().setdefault('kept', []).append(b'x' * 400_000)\n",
 )
 
 
-def packages_with_leak(folder: Path) -> Path:
-    """Return a copy of the servers that keeps some memory for each stream of keepalives."""
+def copy_servers(folder: Path, *, with_leak: bool) -> Path:
+    """Return the copy. The leak keeps some memory for each stream of keepalives."""
     for name in ("raftd", "proxyd"):
-        shutil.copytree(ROOT / name, folder / name)
-    file, before, after = LEAK
-    (folder / file).write_text((ROOT / file).read_text().replace(before, after))
+        shutil.copytree(ROOT / name, folder / name, ignore=shutil.ignore_patterns("__pycache__"))
+    for file, before, after in (*SMALL_CACHES, *[LEAK] * with_leak):
+        (folder / file).write_text((folder / file).read_text().replace(before, after))
     return folder
 
 
 async def soak(cluster: Cluster, seconds: float, seed: int) -> None:
     report, samples = cluster.report, defaultdict(list)
-    for _ in range(FILLING_PUTS):
-        await cluster.operator.put("filler", bytes(FILLING_BYTES), timeout=60)
-    await cluster.operator.delete("filler", timeout=60)
     async with trio.open_nursery() as nursery:
         for machine in cluster.machines:
             nursery.start_soon(_work, cluster, machine, Random(f"{seed} {machine.name}"))

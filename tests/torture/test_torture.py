@@ -12,7 +12,7 @@ from tests.torture.crashes.search import Search
 from tests.torture.hardware import Hardware, build_library
 from tests.torture.nemesis import FAULTS, episodes
 from tests.torture.run import NEEDS, Plan, run
-from tests.torture.soak import LEAK
+from tests.torture.soak import LEAK, SMALL_CACHES
 
 STATES = 200
 SLICE = ("power-loss:all", "partition:leader", "reordering:follower", "kill:proxy")
@@ -34,7 +34,7 @@ def test_the_page_names_each_fault():
 
 def test_each_bug_applies_to_the_source():
     assert not [edit.bug for edit in BUGS if (ROOT / edit.file).read_text().count(edit.before) != 1]
-    assert (ROOT / LEAK[0]).read_text().count(LEAK[1]) == 1
+    assert not [text for file, text, _ in (LEAK, *SMALL_CACHES) if (ROOT / file).read_text().count(text) != 1]
 
 
 @pytest.mark.needs("gcc")
