@@ -89,8 +89,11 @@ class LeaderCheck:
         """Drop a connection on which nothing moves, if another server answers promptly. If this machine's own
         link is merely slow, it is slow to all of them."""
         shared, better = self._link, None
+        answer_due_at = trio.current_time() + LEADER_SEARCH_S  # its server may merely be far away
         with trio.move_on_after(LEADER_CHECK_S):
             better = await find_leader(shared.dial, [it for it in shared.addresses if it != shared.address])
+        if better:
+            await trio.sleep_until(answer_due_at)
         if better and moved_bytes == self._pipeline.moved_bytes():
             shared.failed(link, Status(errors.UNAVAILABLE, NO_ANSWER_TEXT))
 

@@ -130,6 +130,8 @@ class Reads:
         self._waiting_reads = 0
         self._arrived = trio.Event()
         self._flights: dict[_Flight, None] = {}
+        self._gamble: _Flight | None = None
+        """The one flight that may spend the budget, until it ends. Its reads may be costly anywhere."""
         self._idle = trio.lowlevel.ParkingLot()
         self._selector = NodeSelector(table, links)
         self._large_ranges = large_ranges
@@ -266,8 +268,11 @@ class Reads:
         view = next_node(self._selector.in_turn(), tried)
         if view is None or flight.batch.reader.has_left or self._is_slow(view, now):
             return
-        if all(self._is_slow(it, now) for it in flight.sent_at) or self._table.hedging.try_spend(now):
-            self._offer(flight, [read for read in flight.batch.reads if read.id in flight.unanswered], view)
+        if not all(self._is_slow(it, now) for it in flight.sent_at):
+            if (self._gamble or flight) is not flight or not self._table.hedging.try_spend(now):
+                return
+            self._gamble = flight
+        self._offer(flight, [read for read in flight.batch.reads if read.id in flight.unanswered], view)
 
     def _is_slow(self, view: NodeView, now: float) -> bool:
         return view.avoided_until > now or not self._table.is_usable(view, now)
@@ -282,6 +287,8 @@ class Reads:
         flight.unanswered.difference_update([result.id for result in results])
         if not flight.unanswered and flight in self._flights:
             del self._flights[flight]
+            if self._gamble is flight:
+                self._gamble = None
             self._table.hedging.on_answered(trio.current_time() - flight.sent_at[view])
         batch.reader.expected_bytes -= batch.answer_bytes * len(results)
         if batch.reader.has_left:

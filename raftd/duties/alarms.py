@@ -160,6 +160,7 @@ class Alarms:
             self._others_cluster_wide = {}
             if not self._links.knows_vitals(leader):
                 self._node.health.note_leaders_view(reply.healthy, dict(reply.ailments))
+                self._node.health.note_majority_slow(reply.is_quorum_slow)
 
     def _own_alarms(self) -> peer_pb2.AlarmRequest:
         return peer_pb2.AlarmRequest(

@@ -102,7 +102,7 @@ class Health:
         self._others = {member: (ailment, until) for member, ailment in ailments.items()}
 
     def note_majority_slow(self, is_slow: bool) -> None:
-        """On the leader: record whether the majority's work waits too. Raft then gives its disk more time."""
+        """Record whether the majority's work waits too. Raft then gives a leader's disk more time."""
         self.is_majority_slow = is_slow
         self._raft.set_quorum_slow(is_slow)
 

@@ -10,7 +10,6 @@ from proxyd.cluster.node_view import NodeView
 from proxyd.pages.status_page import StatusPage
 from proxyd.watch.upstream import Sources
 from raftd.shared.limits import INTERVAL_S
-from raftd.shared.session.hedging import HEDGES_PER_S
 
 
 async def place(setting, *round_trips_ms):
@@ -100,7 +99,7 @@ async def test_hedging_does_not_double_an_overload(autojump_clock, setting):
         setting.start(setting.get, b"k", 5)
         await trio.sleep(0.01)
     sent = [flight for view in setting.proxy.table.live_nodes() for flight in view.reads_in_flight]
-    assert 0 < len(sent) - len(set(sent)) <= 3 * HEDGES_PER_S < len(set(sent)) / 4
+    assert len(sent) - len(set(sent)) == 2 < len(set(sent)) / 10
 
 
 async def test_an_overloaded_follower_spills_over(autojump_clock, setting):

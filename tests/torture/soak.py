@@ -32,6 +32,7 @@ SMALL_CACHES = (
     ("raftd/store/limits.py", "\nJOURNAL_BYTES: Final = 4 << 20", "\nJOURNAL_BYTES: Final = 128 << 10"),
     ("raftd/store/limits.py", "MAX_JOURNAL_BYTES: Final = 8 << 20", "MAX_JOURNAL_BYTES: Final = 256 << 10"),
     ("raftd/store/limits.py", "scaled(65_536)", "256"),
+    ("raftd/kv/mvcc/version_cache.py", "12 * 1024 * 1024", "128 * 1024"),
     ("raftd/kv/limits.py", "session_idle_ms: int = 600_000", "session_idle_ms: int = 60_000"),
     ("raftd/shared/budgets.py", "CACHE_BYTES: Final = BUFFER_BYTES // 8", "CACHE_BYTES: Final = 1 << 20"),
 )

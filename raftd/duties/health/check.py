@@ -12,6 +12,7 @@ import trio
 
 from raftd import config
 from raftd.core.progress import ProgressState
+from raftd.duties.health.older_members import OlderFollowers
 from raftd.duties.health.reach import keep_probing
 from raftd.duties.health.rule import PATIENCE_S, judge
 from raftd.duties.health.waits import MEMORY_S, RECENT_S, SAMPLE_S, Waits
@@ -43,6 +44,7 @@ class HealthCheck:
         self._priority = priority
         self._patience_s = round(PATIENCE_S + election_timeout_ms / 1000, 3)
         self._waits = Waits(node, links, self._patience_s)
+        self._older = OlderFollowers(links.knows_vitals)
         self._term = self._arrivals = 0
         self._heard: dict[int, tuple[Vitals, float]] = {}
         self._sent: dict[int, tuple[Vitals, float]] = {}
@@ -91,6 +93,8 @@ class HealthCheck:
         oldest = waits.now - config.ALARM_TTL_S
         self._heard = {member: it for member, it in self._heard.items() if it[1] > oldest}
         waits.sample(self._leaders_view(), tasks)
+        if node.is_leader:
+            self._older.sample(node.raft_status(), waits.now)
         node.health.note(Ailment.WRONG_DATA, node.has_wrong_data)
         node.health.note(Ailment.FAILING_DUTY, has_broken_task())
         if waits.is_stalled and self._probing is None:
@@ -112,6 +116,10 @@ class HealthCheck:
                 # An unheard member with no long wait may merely have been paused.
                 is_late = self._waits.longest_ms(RECENT_S) >= self._patience_s * 1000
                 self._set_overdue(view.is_overdue or (view.is_unheard and is_late))
+            elif (leader := self._node.soft_state.leader) and not self._links.knows_vitals(leader):
+                # A leader up to 129ee3a3 judges nobody. Its alarms say whether the majority is slow.
+                is_late = self._waits.longest_ms(RECENT_S) >= (self._patience_s + GRACE_S) * 1000
+                self._set_overdue(is_late and not health.is_majority_slow)
         health.note_overdue(self._waits.cause if self._is_overdue else None)
         if is_stalled and not health.is_stalled:
             log.warning("work is stalled", reason=f"this member {Ailment.BROKEN_PATH.value}")
@@ -153,6 +161,7 @@ class HealthCheck:
             return False  # until their next samples, some waits are those for the former leader
         for member, it in vitals.items():
             health.note_report(member, it.ailment)
+        vitals |= {member: it for member, it in self._older.vitals().items() if member in followers}
         found = judge(
             vitals | {node.node_id: self._own_vitals()}, node.voters, node.node_id, self._patience_s
         )
