@@ -85,6 +85,7 @@ def test_a_follower_that_applies_too_slowly_takes_no_more() -> None:
     assert append(last + 1) == last + 1
 
 
+@pytest.mark.interpreted
 def test_a_follower_that_lags_is_not_sent_the_same_without_pause() -> None:
     cluster = Cluster(3, max_uncommitted_bytes=1000, max_append_bytes=400)
     cluster.elect(1)

@@ -1,5 +1,6 @@
 """However TCP splits the bytes, they yield the same events and the same answers."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -48,6 +49,7 @@ def cut(whole: bytes, sizes: list[int]) -> list[bytes]:
 
 
 @given(received, cuts)
+@pytest.mark.interpreted
 def test_server(received: bytes, cuts: list[int]) -> None:
     whole = frames.PREFACE + SETTINGS + received
     expected = outcome(ServerConnection(100, 2), [whole])
@@ -63,6 +65,7 @@ def client() -> ClientConnection:
 
 
 @given(received, cuts)
+@pytest.mark.interpreted
 def test_client(received: bytes, cuts: list[int]) -> None:
     whole = SETTINGS + received
     expected = outcome(client(), [whole])

@@ -387,6 +387,7 @@ def test_the_log_does_not_carry_earlier_values_without_bound() -> None:
 
 
 @pytest.mark.parametrize(("commands_per_group", "evaluated", "waiting"), [(1, 9, 41), (50, 17, 0)])
+@pytest.mark.interpreted
 def test_the_lookups_of_a_turn_are_bounded(commands_per_group, evaluated, waiting) -> None:
     """Each of these small commands reads a large value, on the leader's event loop."""
     large = bytes(TURN_READ_BYTES_MAX // 16)

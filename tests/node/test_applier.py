@@ -174,6 +174,7 @@ async def test_an_entry_over_budget_is_undone_and_applied_by_a_worker(
         ({"range_end": b"", "revision": 5}, False),
     ],
 )
+@pytest.mark.interpreted
 def test_a_proxys_stream_does_not_wait_for_a_worker_that_may_take_long(fields, is_refused):
     request = RangeRequest(**{**PREFIX, **fields})
     assert range_read(None, request, "", refuses_large=True).is_inline_only == is_refused

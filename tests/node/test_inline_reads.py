@@ -11,6 +11,8 @@ from raftd.shared import errors
 from raftd.store import CorruptRecord, OverBudget
 from tests.node.read_harness import harness
 
+pytestmark = pytest.mark.interpreted
+
 
 async def answered_at_once(test, **options):
     """Return which of the reads are answered immediately."""

@@ -32,6 +32,8 @@ from raftd.shared.transport.stream import StreamEnded
 from raftd.store import Member
 from tests.support.waiting import BOUND_S, until
 
+pytestmark = pytest.mark.interpreted
+
 CLUSTER = 77
 PEER = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name
 

@@ -30,6 +30,8 @@ from raftd.shared.limits import COMMANDS_AT_ONCE
 from raftd.shared.outcomes import Outcome
 from tests.node.measure_leader import measure
 
+pytestmark = pytest.mark.interpreted
+
 
 @dataclass
 class Log:

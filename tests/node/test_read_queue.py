@@ -15,6 +15,8 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from tests.node.read_harness import harness
 
+pytestmark = pytest.mark.interpreted
+
 
 async def test_a_slow_scan_does_not_delay_points(mock_clock: MockClock) -> None:
     release = threading.Event()

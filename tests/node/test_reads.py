@@ -11,6 +11,8 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import RETRY_S
 from tests.node.read_harness import harness
 
+pytestmark = pytest.mark.interpreted
+
 
 async def test_a_round_answers_what_arrived_before_it(mock_clock: MockClock) -> None:
     async with harness() as it:

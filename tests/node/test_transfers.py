@@ -56,6 +56,7 @@ def test_a_broken_stream_still_starts_an_election_at_once(cluster):
 
 
 @pytest.mark.parametrize(("in_flight", "drained"), [(3, 9000), (0, 0)], ids=["thin link", "hung process"])
+@pytest.mark.interpreted
 def test_only_acknowledgements_that_were_awaited_count(in_flight, drained):
     samples = iter([(in_flight, 1000, 0), (in_flight, 10_000, 0)])
     socket = SimpleNamespace(_tcp_info=samples.__next__, _in_flight_from=None, _drained_bytes=0)

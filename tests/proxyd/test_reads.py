@@ -39,6 +39,7 @@ async def test_reads_go_to_followers_in_turn(autojump_clock: MockClock, setting:
     assert setting.proxy.counters()["reads_by_followers"] == 100
 
 
+@pytest.mark.interpreted
 async def test_an_answered_read_is_not_kept(autojump_clock: MockClock, setting: Setting) -> None:
     """Not even until the next garbage collection, with all that shared its message."""
     gc.disable()

@@ -24,6 +24,8 @@ from tests.proxyd.conftest import Setting
 from tests.proxyd.relay_client import FakeClient, put
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.interpreted
+
 
 @pytest.fixture
 async def client(setting: Setting) -> FakeClient:

@@ -153,6 +153,7 @@ class Watcher:
             self.times.append(trio.current_time())
 
 
+@pytest.mark.interpreted
 async def test_clients_watch_the_table_through_the_proxy(autojump_clock: MockClock, setting: Setting) -> None:
     watcher = Watcher(setting)
     await wait_all_tasks_blocked()
@@ -166,12 +167,14 @@ async def test_clients_watch_the_table_through_the_proxy(autojump_clock: MockClo
     assert not watcher.updates[-1].members
 
 
+@pytest.mark.interpreted
 async def test_watchers_get_a_heartbeat(autojump_clock: MockClock, setting: Setting) -> None:
     watcher = Watcher(setting)
     await trio.sleep(1.05)
     assert len(watcher.updates) == 11
 
 
+@pytest.mark.interpreted
 async def test_a_watching_proxy_is_refused(autojump_clock: MockClock, setting: Setting) -> None:
     """Hazard 88: neither another proxy nor this one itself may take it for a node."""
     for proxy_id, text in (

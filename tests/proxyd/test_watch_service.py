@@ -17,6 +17,8 @@ from tests.proxyd.fake_watching import FakeWatchStream
 from tests.proxyd.watching import WatchClient
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.interpreted
+
 NOTIFY_S = 20.0
 
 

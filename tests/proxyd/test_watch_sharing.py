@@ -21,6 +21,8 @@ from tests.proxyd.fake_nodes import FakeNode
 from tests.proxyd.watching import WatchClient
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.interpreted
+
 
 def serving(setting: Setting) -> list[FakeNode]:
     """The nodes that have a watch stream of the proxy."""

@@ -59,6 +59,7 @@ def _commit_or_die(commit, outcomes, environment):
     commit(environment)
 
 
+@pytest.mark.interpreted
 def test_an_interrupted_first_start_starts_over(tmp_path):
     """By a power loss or a kill, wherever it was: nobody has heard of the member yet."""
     commit_for_real = Environment.commit

@@ -482,6 +482,7 @@ def test_a_backlog_of_unindexed_rows_is_worked_off_across_attempts(tmp_path):
 
 
 @pytest.mark.parametrize("count", [10, 3000], ids=["pending", "sorted"])
+@pytest.mark.interpreted
 def test_a_read_that_fails_while_indexing_hides_no_rows_from_later_ones(tmp_path, count):
     def fail(*_):
         raise MemoryError

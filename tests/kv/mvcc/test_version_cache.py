@@ -1,5 +1,7 @@
 """Recently read versions are cached, up to a bound."""
 
+import pytest
+
 from raftd.kv.mvcc.version_cache import VersionCache
 
 TABLE = {b"%d" % number: b"value %d" % number for number in range(100)}
@@ -16,6 +18,7 @@ def recent(kept_bytes=10_000):
     return asked, lambda *revision_keys: versions.get_all(revision_keys, read)
 
 
+@pytest.mark.interpreted
 def test_only_unknown_versions_are_read():
     asked, get_all = recent()
     assert get_all(b"1", b"2") == [TABLE[b"1"], TABLE[b"2"]]
@@ -26,6 +29,7 @@ def test_only_unknown_versions_are_read():
     assert asked.count(b"1") == asked.count(b"2") == 1
 
 
+@pytest.mark.interpreted
 def test_what_is_read_often_stays_and_the_rest_goes():
     asked, get_all = recent(kept_bytes=2500)
     get_all(b"0")

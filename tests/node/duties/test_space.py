@@ -180,7 +180,7 @@ async def test_a_new_leader_knows_who_is_over_quota(tmp_path: Path, disks: dict[
 
 
 def a_follower():
-    raft = SimpleNamespace(node_id=1, voters=(1, 2))
+    raft = SimpleNamespace(set_quorum_slow=bool, node_id=1, voters=(1, 2))
     return SimpleNamespace(
         is_leader=False,
         reserve=Reserve(ClusterClock(0)),
@@ -193,6 +193,7 @@ def a_follower():
     )
 
 
+@pytest.mark.interpreted
 async def test_a_leader_of_an_older_release_is_asked_once(tmp_path: Path) -> None:
     """In each of its terms: it may log every call that it does not know."""
     asked = []
@@ -281,6 +282,7 @@ async def test_an_alarm_without_a_member_is_one_of_its_own(tmp_path: Path, disks
 
 
 @pytest.mark.parametrize("knows_it", [True, False], ids=["this release", "an earlier one"])
+@pytest.mark.interpreted
 async def test_a_leader_of_any_release_learns_of_an_alarm_without_a_member(
     tmp_path: Path, knows_it: bool
 ) -> None:
@@ -300,6 +302,7 @@ async def test_a_leader_of_any_release_learns_of_an_alarm_without_a_member(
     assert node.gates.lacks_space
 
 
+@pytest.mark.interpreted
 async def test_clearing_an_alarm_without_a_member_reaches_the_leader(tmp_path: Path) -> None:
     """The leader knows that it has ended, but may get what this member said before only now."""
     told = []

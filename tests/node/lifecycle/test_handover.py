@@ -46,6 +46,7 @@ async def test_a_leader_that_stops_hands_over(tmp_path, patient):
         assert await old.get(b"k") == b"v"
 
 
+@pytest.mark.interpreted
 async def test_it_retries_if_timeout_now_is_lost(tmp_path, patient):
     async with serving(tmp_path, 3) as members:
         old, followers = await members.leader(), await members.followers()
@@ -55,6 +56,7 @@ async def test_it_retries_if_timeout_now_is_lost(tmp_path, patient):
         assert await successor_of(old) in [it.node.raft.node_id for it in followers]
 
 
+@pytest.mark.interpreted
 async def test_it_retries_if_the_followers_catch_up_late(tmp_path, patient):
     async with serving(tmp_path, 3) as members:
         old, followers = await members.leader(), await members.followers()

@@ -83,6 +83,7 @@ async def test_a_session_is_never_shared_with_a_client_of_the_new_history(tmp_pa
         assert {kv.key: kv.mod_revision for kv in (await client.get("after/", prefix=True)).kvs} == written
 
 
+@pytest.mark.interpreted
 async def test_a_write_in_flight_at_a_fork_is_unknown_and_is_not_repeated(tmp_path):
     async with serving(tmp_path, 2, **FAST) as members:
         leader = await members.leader()

@@ -113,6 +113,7 @@ def test_only_added_members_can_join() -> None:
     assert text.endswith("run `clientctl member add n4 --peer-urls http://10.0.0.4:2380`")
 
 
+@pytest.mark.interpreted
 def test_a_member_is_spoken_to_as_soon_as_the_log_names_it() -> None:
     """After a restart the tables may lack a change that Raft already uses. Without that member, the cluster
     may be unable to elect a leader to commit the change."""

@@ -72,6 +72,7 @@ async def test_a_member_that_only_answers_is_not_relied_on(tmp_path, monkeypatch
         assert len(leader.node.raft.voters) == 3
 
 
+@pytest.mark.interpreted
 async def test_a_member_whose_disk_blocks_all_commits_can_be_removed(tmp_path):
     async with serving(tmp_path, 2) as members:
         leader, (hung,) = await members.leader(), await members.followers()

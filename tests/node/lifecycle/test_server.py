@@ -294,6 +294,7 @@ async def test_a_lone_member_of_three_is_alive(tmp_path: Path, monkeypatch: pyte
         assert "has made no turn" in last.process.why_not_alive()
 
 
+@pytest.mark.interpreted
 async def test_a_sync_that_hangs_stops_the_watchdog_pings(tmp_path: Path) -> None:
     """Hazard 18: nothing else would reveal it, since the process looks idle."""
     async with serving(tmp_path, 3) as members:

@@ -245,6 +245,7 @@ async def test_one_node_left_of_three(tmp_path: Path, early_answers: None) -> No
         assert await survivor.get(b"k") == b"patient"
 
 
+@pytest.mark.interpreted
 async def test_an_unknown_outcome_is_reported_as_unknown(tmp_path: Path, early_answers: None) -> None:
     """Hazards 82, 87: a command that is in a log at its deadline may still be executed."""
     async with serving(tmp_path, 3) as members:
@@ -289,6 +290,7 @@ async def test_too_many_writes_are_refused_and_not_done(
         await followers[0].put(b"after", b"v")
 
 
+@pytest.mark.interpreted
 async def test_a_client_that_vanishes_leaves_nothing(tmp_path: Path) -> None:
     async with serving(tmp_path, 3) as members:
         leader, followers = await members.leader(), await members.followers()
@@ -441,6 +443,7 @@ async def test_health_is_watched(tmp_path: Path) -> None:
                     said += [reply.status for reply in await stream.receive_all()]
 
 
+@pytest.mark.interpreted
 async def test_a_stop_lets_calls_finish_and_ends_streams(tmp_path: Path) -> None:
     async with serving(tmp_path, 3) as members:
         leader, followers = await members.leader(), await members.followers()

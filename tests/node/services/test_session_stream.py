@@ -39,6 +39,8 @@ from tests.support.session_messages import answered
 from tests.support.streams import InMemoryStream, admit, in_memory_pair
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.interpreted
+
 
 class Client:
     """The other end of a session stream: sends batches, collects replies until a condition holds."""

@@ -27,6 +27,7 @@ async def version(member, key):
 @pytest.mark.sample(first=1)
 @pytest.mark.parametrize("size", [1, LIMITS.max_request_bytes // 4])
 @pytest.mark.parametrize("is_replicated", [True, False])
+@pytest.mark.interpreted
 async def test_a_write_at_a_follower_survives_its_leader(tmp_path, size, is_replicated):
     """The leader stops with the write in its log, which the followers either have or lack."""
     async with serving(tmp_path, 3, max_request_bytes=LIMITS.max_request_bytes) as members:

@@ -24,6 +24,8 @@ from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import peer_pb2
 from raftd.shared.session.messages import Kind
 
+pytestmark = pytest.mark.interpreted
+
 Reply = peer_pb2.ForwardReply
 
 

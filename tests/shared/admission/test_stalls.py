@@ -228,6 +228,7 @@ async def upload_in_json(address, way, sizes):
 
 @pytest.mark.parametrize("way", ["unary", "stream", "json", "upload"])
 @pytest.mark.parametrize("passed_bytes", [0, 1, 20_000], ids=["nothing", "the beginning", "a part"])
+@pytest.mark.interpreted
 async def test_a_pause_of_the_process_is_no_stall_of_its_peer(mock_clock, nursery, way, passed_bytes):
     """The link holds back all but the first bytes during the pause, so both sides wait for each other."""
     link, sizes = Link(mock_clock), []

@@ -108,6 +108,7 @@ async def test_what_that_function_leaves_goes_to_the_caller_before_what_comes_la
     assert [it for it in got if it] == [b"0", b"mine", b"1", b"2"]
 
 
+@pytest.mark.interpreted
 async def test_what_a_cancelled_caller_has_not_taken_comes_first() -> None:
     messages = StreamMessages(bytes, bytes)
     messages.carry(Mock(), Mock())
