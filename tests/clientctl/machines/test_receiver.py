@@ -213,3 +213,38 @@ def test_the_proxyd_behind_nginx_follow_the_machines_own_settings(made, tmp_path
         "http://[::1]:9001",
     ]
     assert deliver("--nginx=0") == list(etc.parent.rglob("*nginx*")) == []
+
+
+@pytest.mark.parametrize(("before", "after", "failing"), [(0, 2, "raftd-nginx"), (2, 0, "proxyd")])
+def test_all_that_served_returns_if_turning_nginx_on_or_off_fails(
+    made, tmp_path, monkeypatch, before, after, failing
+):
+    running, enabled = set(), set()
+
+    def control(_self, verb, *arguments):
+        units = set(arguments) - {"--now"}
+        if verb == "start" and failing in units:
+            raise receiver.Refused("it has failed")
+        change = set.update if verb in ("start", "enable") else set.difference_update
+        if verb in ("enable", "disable"):
+            change(enabled, units)
+        if verb in ("start", "stop") or "--now" in arguments:
+            change(running, units)
+        return ""
+
+    def deliver(count):
+        assert run(["setup", f"--dir={made}", f"--nginx={count}", "--backup="]) == 0
+        machine = receiver.Receiver(receiver.read_folder(made / "p1"), str(tmp_path / "machine"))
+        machine.install(updates=True)
+        machine.start()
+
+    monkeypatch.setattr(receiver.Systemd, "control", control)
+    monkeypatch.setattr(receiver.Systemd, "is_running", lambda _self, unit: unit in running)
+    monkeypatch.setattr(receiver.Systemd, "is_enabled", lambda _self, unit: unit in enabled)
+    monkeypatch.setattr(receiver.Systemd, "last_words", lambda _self, _unit: "")
+    deliver(before)
+    serving = set(running)
+    with pytest.raises(receiver.Refused, match=f"{failing} does not start"):
+        deliver(after)
+    assert serving <= running & enabled
+    assert failing not in enabled

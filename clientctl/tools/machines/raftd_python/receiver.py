@@ -192,10 +192,9 @@ class Receiver:
         if "proxyd" in surplus.values():
             for unit in others:
                 self._start(unit)
-            self._hand_port_over("proxyd", NGINX_UNIT)
+            self._hand_ports_over(["proxyd"], NGINX_UNIT)
         elif NGINX_UNIT in surplus.values():
-            self._systemd.control("stop", first)
-            self._hand_port_over(NGINX_UNIT, "proxyd")
+            self._hand_ports_over([first, NGINX_UNIT], "proxyd")
         for unit in self._units.values():
             self._start(unit)
         if NGINX_UNIT in self._stale():
@@ -410,17 +409,18 @@ class Receiver:
         if not self._systemd.is_running(unit):
             self._run_unit("start", unit)
 
-    def _hand_port_over(self, former: str, unit: str) -> None:
-        """Start `unit` in the place of `former`, which returns if that fails."""
+    def _hand_ports_over(self, former: list[str], unit: str) -> None:
+        """Start `unit` in the place of the `former` services, which return if that fails."""
         # Enabling and disabling are slow, so they come before the port closes.
         self._systemd.control("enable", unit)
-        self._systemd.control("disable", former)
-        self._systemd.control("stop", former)
+        self._systemd.control("disable", *former)
+        for service in former:  # in turn, so that the clients' port closes last
+            self._systemd.control("stop", service)
         try:
             self._start(unit)
         except Refused:
             self._systemd.control("disable", "--now", unit)
-            self._systemd.control("enable", "--now", former)
+            self._systemd.control("enable", "--now", *former)
             raise
 
     def _nginx_setup(self) -> dict[str, str]:
