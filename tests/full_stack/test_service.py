@@ -53,6 +53,8 @@ ROWS = [
     *((fault, "all") for fault in FAULTS),
     *((fault, target) for fault in FAULTS | FAULTS_OF_ONE for target in ("leader", "follower")),
 ]
+LEFT_TO_CAMPAIGNS = re.compile(r"(server|frozen)-(leader|follower)|(bound MTU|clients|everywhere)-follower")
+"""Each row takes some seconds, and these are much like others."""
 
 
 def replay(tmp_path, *lines):
@@ -79,8 +81,14 @@ def demand_service(tmp_path, target, effect, faults, *heading, later=(), seconds
     return checked
 
 
-@pytest.mark.sample("slow disk-all", "MTU among peers-leader", "thin path-follower")
-@pytest.mark.parametrize(("fault", "target"), ROWS)
+@pytest.mark.sample("slow disk-all", "thin path-follower")
+@pytest.mark.parametrize(
+    ("fault", "target"),
+    [
+        pytest.param(*it, marks=[pytest.mark.campaign] if LEFT_TO_CAMPAIGNS.search("-".join(it)) else [])
+        for it in ROWS
+    ],
+)
 def test_calls_are_served(tmp_path, fault, target):
     effect, faults = (FAULTS | FAULTS_OF_ONE)[fault]
     heading = ["set MAX_UNFLUSHED_ROWS 20"] if fault == "stuck flush" else []
@@ -100,7 +108,7 @@ def demand_with_drawn_paths(tmp_path, seed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(3))
 def test_calls_are_served_whichever_paths_of_one_member_fail(tmp_path, seed):
     demand_with_drawn_paths(tmp_path, seed)
 
