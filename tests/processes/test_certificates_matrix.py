@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
+from ipaddress import ip_network
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +31,7 @@ from raftd.shared.tls.method_roles import ALLOWED_ROLES
 from raftd.shared.transport.call import NOT_SENT_TEXTS
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.method import path_of
+from raftd.shared.transport.options import CLIENT_OPTIONS
 from raftd.shared.transport.stream import StreamEnded
 from tests.support.processes.cluster import LocalCluster, lasting_cluster
 from tests.support.processes.containers import INSIDE, MEMBERS, OUTSIDE, PROXY, composed
@@ -173,7 +175,11 @@ async def outcome(
     shown = TlsCredentials(authorities=authorities)
     if caller.issued is not None:
         shown = shown_of(caller.issued, authorities)
-    async with connect(address, credentials=None if caller.plaintext else shown, isolated=True) as channel:
+    # The server's rule about plaintext is under test, so the client's own allows everything.
+    options = CLIENT_OPTIONS._replace(plaintext_networks=(ip_network("0.0.0.0/0"),))
+    async with connect(
+        address, credentials=None if caller.plaintext else shown, options=options, isolated=True
+    ) as channel:
 
         async def call(method: MethodDescriptor) -> None:
             request = GetMessageClass(method.input_type)()

@@ -58,8 +58,9 @@ async def soak(cluster: Cluster, seconds: float, seed: int) -> None:
     async with trio.open_nursery() as nursery:
         for machine in cluster.machines:
             nursery.start_soon(_work, cluster, machine, Random(f"{seed} {machine.name}"))
-        for _ in range(SAMPLES):
-            await trio.sleep(seconds / SAMPLES)
+        began = trio.current_time()
+        for sample in range(1, SAMPLES + 1):
+            await trio.sleep_until(began + sample * seconds / SAMPLES)
             for machine in cluster.machines:
                 with suppress(OSError, trio.BrokenResourceError):
                     for measure, value in (await _measure(cluster, machine)).items():
