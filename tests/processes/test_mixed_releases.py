@@ -167,6 +167,7 @@ def test_a_rolling_upgrade_with_authentication(mixture: Mixture) -> None:
         mixture.start(mixture.present, name)
         mixture.command(mixture.present, "p2", "--user=root:secret", "put", "key", name)
         assert mixture.command(mixture.earlier, "p1", "--user=root:secret", "get", "key") == f"key\n{name}"
+        assert mixture.command(mixture.present, name, "--user=root:secret", "get", "key") == f"key\n{name}"
 
 
 @pytest.mark.parametrize("mixture", ["bd962956"], indirect=True)
