@@ -12,7 +12,7 @@ are long leases and nothing else is written, empty checkpoints keep the log's cl
 leader prolongs a long lease by at most that window, `CHECKPOINT_INTERVAL_MAX_MS` and an election timeout.
 
 On full disks cluster time stands still (`raftd.node.reserve`), so each lease needs at most one more
-checkpoint. The leader's countdown goes on.
+checkpoint. The leader's countdown continues.
 """
 
 from collections.abc import Sequence

@@ -2,7 +2,7 @@
 never run for that long.
 
 Ages count only the time for which the node has run, so no jump of the clock can shorten the history. Losing
-the file only makes the period begin anew, so it is not synced.
+the file only restarts the period, so it is not synced.
 """
 
 import os

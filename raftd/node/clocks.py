@@ -95,7 +95,7 @@ class ClusterClock:
         return self._reached_ms + int((self._running_s() - self._leading_since) * 1000)
 
     def set_held(self, is_held: bool) -> None:
-        """Make the cluster time stand still, or go on (`raftd.node.reserve`)."""
+        """Pause or resume the cluster time (`raftd.node.reserve`)."""
         now = awake_time()
         if self._held_since is not None:
             self._held_s += now - self._held_since

@@ -28,7 +28,7 @@ print("started", flush=True)
 sys.stdin.read()
 """
 SCRIPT = ("--", "sh", "-c", '"$@"; echo finished', "sh", sys.executable, "-c", WORKER)
-"""A shell that dies of any signal, while the program that it waits for goes on until its input ends."""
+"""A shell that dies of any signal, while the program that it waits for runs until its input ends."""
 LOCK = ("lock", "job", "--ttl=600")
 
 

@@ -21,7 +21,7 @@ from clientctl.cli.output.streams import COMMAND_NOT_RUN, say
 from raftd.shared.systems import IS_WINDOWS
 
 KILL_AFTER_S: Final = 5.0
-"""The time between SIGTERM and SIGKILL for a job that may not go on, as after the loss of its lock."""
+"""The time between SIGTERM and SIGKILL for a job that must stop, as after the loss of its lock."""
 KILLING_S: Final = 30.0
 """How long SIGKILL is repeated; it has no effect on another user's process."""
 SIGNAL_SPREAD_S: Final = 0.1
@@ -91,7 +91,7 @@ class Supervisor:
         except OSError as error:
             return COMMAND_NOT_RUN, f"{command[0]}: {error.strerror}"
         status = await process.wait()
-        # What a command leaves behind when it ends of its own accord is meant to go on.
+        # What a command leaves behind when it exits by itself is meant to keep running.
         if self.stop_signal or status < 0:
             await self._wait_for_the_rest()
         del self._commands[process]
