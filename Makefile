@@ -232,13 +232,13 @@ COMPARE = bench compare --quick --peer-load build/etcdload --peer-load-only --wa
 # A flush comes after ten seconds at the latest, so each run of the main set includes one.
 PRODUCTION = --production --sync-delay 2 --seconds 10
 IN_README = --task 'put, 64 clients' --task 'linearizable get, 64 clients' --task 'put, 200 per second'
-MAIN_ROWS = $(IN_README) --task 'put, 1 client' --task 'free lock' --task 'list of ten keys, 64' --task '100 kB'
+MAIN_ROWS = $(IN_README) --task 'put, 1 client' --task 'free lock' --task 'list of ten keys, 64' --task '20 kB' --task '100 kB'
 PLAINTEXT_ROWS = --task 'put, 1' --task 'put, 64' --task 'put, 256' --task 'get, 1 client' \
   --task 'linearizable get, 256' --task '100 keys' --task 'contended lock' --task 'a watch'
 DISTANT = --rounds 1 --seconds 1 --task '1 client' --task 'put, 64 clients'
 COMPARE_production = $(COMPILED_BIN)/$(COMPARE) $(PRODUCTION) --rounds $(ROUNDS) $(MAIN_ROWS)
 COMPARE_plaintext = $(COMPILED_BIN)/$(COMPARE) --rounds $(ROUNDS) --seconds 1 --trials 5 $(PLAINTEXT_ROWS)
-COMPARE_uncompiled = $(BIN)/$(COMPARE) $(PRODUCTION) --rounds 1 $(IN_README)
+COMPARE_uncompiled = $(BIN)/$(COMPARE) $(PRODUCTION) --rounds $(ROUNDS) $(IN_README)
 COMPARE_regions = $(COMPILED_BIN)/$(COMPARE) $(DISTANT) --round-trip 40 --trials 3
 COMPARE_zones = $(COMPILED_BIN)/$(COMPARE) $(DISTANT) --round-trip 2 --trials 0
 

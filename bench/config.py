@@ -142,7 +142,7 @@ client."""
 COMPARE_STEADY_CLIENTS: Final = 8
 """The clients that share a steady rate in --production, each with its own connection."""
 COMPARE_LARGE_VALUES_S: Final = 3.0
-"""The longest run with large values, which fill the disk at 100 MB/s and more."""
+"""The longest closed loop with large values, which fill the disk at 100 MB/s and more."""
 COMPARE_RUN_EXTRA_S: Final = 1.5
 COMPARE_TRIAL_S: Final = 4.0
 """Rough durations of a run's process startup and teardown, and of one failover trial. Only used to estimate

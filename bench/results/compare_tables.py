@@ -69,7 +69,7 @@ class Cell:
 
 @dataclass(frozen=True, slots=True)
 class Ratio:
-    """The per-round ratio of a figure between two access paths: median, minimum and maximum."""
+    """The ratio of two access paths' medians, and the least and greatest ratio within a round."""
 
     median: float
     least: float
@@ -111,7 +111,7 @@ def _merit(runs: Sequence[Run]) -> tuple[float, float]:
 
 
 def ratio(ours: Cell | None, other: Cell | None, figure: Figure = rate_of) -> Ratio | None:
-    """Compute the ratio within each round, so that a temporary slowdown of the machine affects both sides."""
+    """Divide our figure by the other's. None if no round has both."""
     if ours is None or other is None:
         return None
     ratios = []
@@ -119,7 +119,8 @@ def ratio(ours: Cell | None, other: Cell | None, figure: Figure = rate_of) -> Ra
         mine, its = figure(ours.by_round[number_of_round]), figure(other.by_round[number_of_round])
         if mine is not None and its:
             ratios.append(mine / its)
-    return Ratio(median(ratios), min(ratios), max(ratios)) if ratios else None
+    mine, its = ours.median(figure), other.median(figure)
+    return Ratio(mine / its, min(ratios), max(ratios)) if ratios and mine is not None and its else None
 
 
 def ratio_text(ours: Cell | None, other: Cell | None, figure: Figure = rate_of, mark: str = "") -> str:
@@ -176,7 +177,7 @@ def tables(document: Mapping[str, Any], draw: Draw) -> list[tuple[str, str]]:
     ]
     found += [
         (
-            f"{title} : {titles[PEER]}, within each round: median (least–greatest)",
+            f"{title} : {titles[PEER]}, ratio of the medians (least–greatest within a round)",
             draw(_RATIO_HEADER, _ratio_rows(runs, access_path)),
         )
         for access_path, title in titles.items()

@@ -25,7 +25,7 @@ def tables(document: Mapping[str, Any], draw: Draw) -> list[tuple[str, str]]:
             rows.append([f"{operation}, {what}", *shown, ratio_text(its_many, its_few, figure)])
     title = (
         f"{flags['clients']:,} clients through proxyd, session: medians of the rounds, "
-        "and many : few within each (least–greatest)"
+        "and their ratio (least–greatest within a round)"
     )
     found = [(title, draw(["", few, many, "many : few"], rows))] if rows else []
     if document["restarts"]:

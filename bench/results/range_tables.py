@@ -57,14 +57,8 @@ def notes(document: Mapping[str, Any]) -> list[str]:
 
 def time_ms(runs: Runs, operation: str, server: str, access_path: str) -> float | None:
     """Return the median over the rounds; None if there is none."""
-    times = _times(runs, operation, server, access_path)
-    return median(list(times.values())) if times else None
-
-
-def _times(runs: Runs, operation: str, server: str, access_path: str) -> dict[int, float]:
-    """Return the times in ms by round."""
-    mine = _cell(runs, operation, server, access_path)
-    return {run["round"]: run["ms"] for run in mine if run["ms"] is not None}
+    times = [run["ms"] for run in _cell(runs, operation, server, access_path) if run["ms"] is not None]
+    return median(times) if times else None
 
 
 def _cell(runs: Runs, operation: str, server: str, access_path: str) -> Runs:
@@ -88,11 +82,8 @@ def _row(runs: Runs, operation: str, servers: Sequence[str]) -> list[str]:
 
 
 def _ratio(runs: Runs, operation: str, access_path: str) -> str:
-    """Return the median of the per-round ratios, so that a temporary slowdown of the machine affects both
-    sides."""
-    ours, peer = (_times(runs, operation, server, access_path) for server in (OURS, PEER))
-    ratios = [ours[each] / peer[each] for each in ours.keys() & peer.keys() if peer[each]]
-    return number(median(ratios) if ratios else None)
+    ours, peer = (time_ms(runs, operation, server, access_path) for server in (OURS, PEER))
+    return number(ours / peer if ours is not None and peer else None)
 
 
 def _memory_row(memory: Runs, name: str, servers: Sequence[str]) -> list[str]:

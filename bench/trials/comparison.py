@@ -81,11 +81,14 @@ class Task:
     def name(self) -> str:
         if self.share_of_peer is not None:
             return f"{self.what} at {self.share_of_peer:.0%} of etcd's maximum"
-        if self.rate is not None:
-            return f"{self.what}, {self.rate:,.0f} per second"
-        size = f" of {self.value_bytes // 1000} kB" if self.has_large_values else ""
-        beside = f", beside {self.busy_loops} busy loops" if self.busy_loops else ""
-        return f"{self.what}{size}, {self.clients:,} client{'s' * (self.clients != 1)}{beside}"
+        clients = f"{self.clients:,} client{'s' * (self.clients != 1)}"
+        parts = (
+            f"{self.what} of {self.value_bytes // 1000} kB" if self.has_large_values else self.what,
+            "" if self.rate and self.clients == config.COMPARE_STEADY_CLIENTS else clients,
+            f"{self.rate:,.0f} per second" if self.rate else "",
+            f"beside {self.busy_loops} busy loops" if self.busy_loops else "",
+        )
+        return ", ".join(filter(None, parts))
 
     @property
     def has_large_values(self) -> bool:
@@ -161,6 +164,7 @@ PRODUCTION: Final = (
     _stock_production("list", 64),
     _stock_production("stm", 64),
     _production("put", "linearizable", 64),
+    _production("put", "linearizable", 32, rate=300, value_bytes=20_000),
     _production("put", "linearizable", 16, value_bytes=100_000),
 )
 """The rows of --production. Those that leave much work for the background come last."""
@@ -308,7 +312,7 @@ class Comparison:
             clients=task.clients,
             connections=connections,
             seconds=min(self.seconds, config.COMPARE_LARGE_VALUES_S)
-            if task.has_large_values
+            if task.has_large_values and rate is None
             else self.seconds,
             rate=rate,
             value_size=task.value_bytes,

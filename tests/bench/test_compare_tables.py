@@ -41,12 +41,11 @@ def document(runs: list[dict[str, Any]]) -> dict[str, Any]:
     }
 
 
-def test_a_ratio_is_taken_round_by_round() -> None:
-    """A machine that was slow for a round was slow for both."""
+def test_a_ratio_is_that_of_the_medians_with_the_spread_of_the_rounds() -> None:
     ours = [run("proxy", 1, 3000), run("proxy", 2, 300), run("proxy", 3, 2000)]
     theirs = [run("etcd", 1, 1500), run("etcd", 2, 100), run("etcd", 3, 2000)]
-    assert ratio_text(cell(ours, TASK, "proxy"), cell(theirs, TASK, "etcd")) == "2.00 (1.00–3.00)"
-    assert ratio_text(cell(ours, TASK, "proxy"), cell(theirs, TASK, "etcd"), cpu_of) == "0.50 (0.33–1.00)"
+    assert ratio_text(cell(ours, TASK, "proxy"), cell(theirs, TASK, "etcd")) == "1.33 (1.00–3.00)"
+    assert ratio_text(cell(ours, TASK, "proxy"), cell(theirs, TASK, "etcd"), cpu_of) == "0.75 (0.33–1.00)"
     assert ratio_text(cell(ours, TASK, "proxy"), cell(theirs, TASK, "etcd"), p99_of) == "–"
 
 

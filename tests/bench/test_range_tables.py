@@ -41,7 +41,7 @@ def test_times_ratios_and_growth() -> None:
                 "etcd, many : few",
             ),
         ],
-        ["count a prefix", "4", "1", "3", "40", "refused", "–", "10", "–"],
+        ["count a prefix", "4", "1", "4", "40", "refused", "–", "10", "–"],
     ]
     assert notes(document) == [
         "count a prefix, etcd, 1,000 keys: UNAVAILABLE: etcdserver: no leader",

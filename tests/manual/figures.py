@@ -13,7 +13,6 @@ from bench.results.compare_tables import (
     p50_of,
     p99_of,
     rate_of,
-    ratio,
     task_names,
 )
 from bench.results.plots import new_figure, save_figure
@@ -37,23 +36,40 @@ BUSY_LISTS, LOCKS = "list of ten keys, 64 clients", "take and release a free loc
 FAILOVER_COLUMNS = {"etcd": "etcd", "stock-nodes": "raftd, at all nodes", "stock": "raftd, through a proxy"}
 FAILOVER_LABELS = {"proxy": "raftd, Python library", **dict(reversed(FAILOVER_COLUMNS.items()))}
 LINE_WIDTH = 130
+LEVEL = 0.03
+"""Two figures that differ by at most this share of the greater one count as level."""
 
 
-def ratio_text(runs, task, path, figure=rate_of):
-    """Return raftd's figure divided by etcd's, in bold if raftd is behind."""
-    found = ratio(cell(runs, task, path), cell(runs, task, "etcd"), figure)
-    if found is None:
-        return ""
-    shown = round(found.median, 1)
-    is_behind = shown < 1 if figure is rate_of else shown > 1
-    return f"**{shown}**" if is_behind else str(shown)
+def marked(values, texts, better=min):
+    """Return the texts for etcd and then for raftd's paths, in bold where they beat the other system. etcd
+    has to beat every path."""
+
+    def beats(one, other):
+        return better(one, other) == one and abs(one - other) > LEVEL * max(one, other)
+
+    theirs, *ours = values
+    wins = [all(beats(theirs, it) for it in ours), *(beats(it, theirs) for it in ours)]
+    return [f"**{shown}**" if won else shown for shown, won in zip(texts, wins, strict=True)]
 
 
-def bold_if_behind(values, texts, is_rate=False):
-    """Return the texts for etcd and raftd, the second in bold if its value is the worse one."""
-    (theirs, ours), (their_text, our_text) = values, texts
-    is_behind = ours < theirs if is_rate else ours > theirs
-    return their_text, f"**{our_text}**" if is_behind else our_text
+def compared(values, decimals=0, better=min, unit="", with_ratios=False):
+    """Return the cells for etcd's value and then raftd's. Bold and ratios follow from the printed numbers."""
+    values = [round(value, decimals) for value in values]
+    texts = [f"{value:,.{decimals}f}{unit}" for value in values]
+    if with_ratios and values[0]:
+        texts[1:] = [
+            f"{it} ({value / values[0]:.2f}×)" for it, value in zip(texts[1:], values[1:], strict=True)
+        ]
+    return marked(values, texts, better)
+
+
+def medians(document, task, figure, paths=("stock",), with_ratios=False):
+    """Return the cells for etcd and these paths; empty for a path on which the task does not run."""
+    paths = ("etcd", *paths)
+    found = {path: its.median(figure) for path in paths if (its := cell(document["runs"], task, path))}
+    decimals, better = int(figure in (p50_of, p99_of)), max if figure is rate_of else min
+    cells = dict(zip(found, compared(found.values(), decimals, better, with_ratios=with_ratios), strict=True))
+    return [cells.get(path, "") for path in paths]
 
 
 def rounds_and_errors(document):
@@ -78,49 +94,29 @@ def machine(document):
 
 def production_tables(document):
     """Return the tables of latencies at a steady rate, and of closed loops."""
-    runs = document["runs"]
-    steady = {run["task"] for run in runs if run["rate"]}
-
-    def ratios(task, figure):
-        return [ratio_text(runs, task, path, figure) for path in PRODUCTION_PATHS]
-
-    places = [PATHS[path] for path in PRODUCTION_PATHS]
-    header = [f"{percentile} {place}" for percentile in ("p50", "p99") for place in places]
-    tasks = task_names(runs)
-    latencies = table(
-        ["latency ÷ etcd's (lower is better)", *header],
-        [[task, *ratios(task, p50_of), *ratios(task, p99_of)] for task in tasks if task in steady],
-    )
-    throughputs = table(
-        ["throughput ÷ etcd's (higher is better)", *places],
-        [[task, *ratios(task, rate_of)] for task in tasks if task not in steady],
-    )
-    return f"{latencies}\n\n{throughputs}\n\n{rounds_and_errors(document)}"
-
-
-def rates(document):
-    """Return the table of the closed loops."""
-    runs = [run for run in document["runs"] if not run["rate"]]
     rows = [
-        [
-            task,
-            f"{cell(runs, task, 'etcd').median(rate_of):,.0f}",
-            *(ratio_text(runs, task, path) for path in PATHS),
-        ]
-        for task in task_names(runs)
+        [f"{task}, {name}", *medians(document, task, figure, PRODUCTION_PATHS, with_ratios=True)]
+        for task in task_names([run for run in document["runs"] if run["rate"]])
+        for name, figure in (("p50", p50_of), ("p99", p99_of))
     ]
-    header = ["operations per second", "etcd", *(f"× {place}" for place in PATHS.values())]
+    latencies = table(["latency in ms", "etcd", *map(PATHS.get, PRODUCTION_PATHS)], rows)
+    return f"{latencies}\n\n{rates(document, PRODUCTION_PATHS)}"
+
+
+def rates(document, paths=tuple(PATHS)):
+    """Return the table of the closed loops."""
+    rows = [
+        [task, *medians(document, task, rate_of, paths, with_ratios=True)]
+        for task in task_names([run for run in document["runs"] if not run["rate"]])
+    ]
+    header = ["operations per second", "etcd", *map(PATHS.get, paths)]
     return f"{table(header, rows)}\n\n{rounds_and_errors(document)}"
 
 
 def busiest(document):
     paths = ("stock-leader", "stock-nodes", "stock")
-
-    def microseconds(task, path):
-        return f"{1000 * cell(document['runs'], task, path).median(busiest_cpu_of):.0f}"
-
     rows = [
-        [task, *(microseconds(task, path) for path in ("etcd", *paths))]
+        [task, *medians(document, task, microseconds, paths)]
         for task in ("put, 256 clients", "linearizable get, 256 clients")
     ]
     return table(["µs of CPU per operation", "etcd", *map(PATHS.get, paths)], rows)
@@ -137,38 +133,20 @@ def failovers(document):
         rows += [
             [
                 f"leader {how}: ms without a write, median / worst",
-                *marked([gap["p50"] for gap in gaps], texts),
+                *marked([round(gap["p50"]) for gap in gaps], texts),
             ],
             [
                 f"leader {how}: longest wait of a call, in s",
-                *marked_numbers([round(ms / 1000, 1) for ms in waits]),
+                *compared([ms / 1000 for ms in waits], 1),
             ],
-            [f"leader {how}: failed writes, at {results[0]['rate']:g} per second", *marked_numbers(errors)],
+            [f"leader {how}: failed writes, at {results[0]['rate']:g} per second", *compared(errors)],
         ]
     return table([f"in {trials} trials", *FAILOVER_COLUMNS.values()], rows)
 
 
-def marked(values, texts):
-    """Return the texts, those in bold whose value is greater than the first, which is etcd's."""
-    return [
-        f"**{shown}**" if value > values[0] else shown for value, shown in zip(values, texts, strict=True)
-    ]
-
-
-def marked_numbers(values):
-    return marked(values, [f"{value:,}" for value in values])
-
-
 def distances(*documents):
-    def medians(runs, task):
-        values = [round(cell(runs, task, path).median(p50_of), 1) for path in COMPARED]
-        return bold_if_behind(values, map(str, values))
-
     rows = [
-        [
-            f"{task}, {document['flags']['round_trip_ms']:g} ms apart",
-            *medians(document["runs"], task),
-        ]
+        [f"{task}, {document['flags']['round_trip_ms']:g} ms apart", *medians(document, task, p50_of)]
         for document in documents
         for task in task_names(document["runs"])
     ]
@@ -179,65 +157,59 @@ def mebibytes(run):
     return run["anonymous_bytes"] / 2**20
 
 
+def microseconds(run):
+    seconds_per_1000 = busiest_cpu_of(run)
+    return seconds_per_1000 and 1000 * seconds_per_1000
+
+
 def summary(document):
     """Return the main figures, through a proxy."""
-
-    def row(title, task, figure, form):
-        values = [cell(document["runs"], task, path).median(figure) for path in COMPARED]
-        return [title, *bold_if_behind(values, [format(it, form) for it in values], figure is rate_of)]
-
-    idle = [document["idle_cpu_share"][path] for path in ("etcd", "proxy")]
+    idle = [100 * document["idle_cpu_share"][path] for path in ("etcd", "proxy")]
     rows = [
-        row("puts per second, 64 clients", BUSY_PUTS, rate_of, ",.0f"),
-        row("linearizable gets per second, 64 clients", BUSY_GETS, rate_of, ",.0f"),
-        row("lists of ten keys per second, 64 clients", BUSY_LISTS, rate_of, ",.0f"),
-        row("free locks taken and released per second, 1 client", LOCKS, rate_of, ",.0f"),
-        row("ms for a put at 200 per second, median", STEADY_PUTS, p50_of, ".1f"),
-        row("ms for a put at 200 per second, p99", STEADY_PUTS, p99_of, ".1f"),
-        row("MiB allocated by all servers, while 64 clients put", BUSY_PUTS, mebibytes, ",.0f"),
-        [
-            "share of a core that all servers use when idle",
-            *bold_if_behind(idle, [f"{it:.0%}" for it in idle]),
-        ],
+        ["puts per second, 64 clients", *medians(document, BUSY_PUTS, rate_of)],
+        ["linearizable gets per second, 64 clients", *medians(document, BUSY_GETS, rate_of)],
+        ["lists of ten keys per second, 64 clients", *medians(document, BUSY_LISTS, rate_of)],
+        ["free locks taken and released per second, 1 client", *medians(document, LOCKS, rate_of)],
+        ["ms for a put at 200 per second, median", *medians(document, STEADY_PUTS, p50_of)],
+        ["ms for a put at 200 per second, p99", *medians(document, STEADY_PUTS, p99_of)],
+        ["MiB allocated by all servers, while 64 clients put", *medians(document, BUSY_PUTS, mebibytes)],
+        ["share of a core that all servers use when idle", *compared(idle, unit="%")],
     ]
     return table(["", "etcd", "raftd, through a proxy"], rows)
 
 
 def headline(production, plaintext):
-    """Return the README's table, with the better figure of each row in bold."""
-
-    def row(title, values, form, better=min):
-        return [title, *(f"**{it:{form}}**" if it == better(values) else f"{it:{form}}" for it in values)]
-
-    def medians(task, figure):
-        return [cell(production["runs"], task, path).median(figure) for path in COMPARED]
+    """Return the README's table."""
 
     def outages(fault):
-        return [plaintext["failover"][fault][path]["summary_ms"]["unavailable"]["p50"] for path in COMPARED]
+        results = plaintext["failover"][fault]
+        return compared([results[path]["summary_ms"]["unavailable"]["p50"] for path in COMPARED])
 
     rows = [
-        row("puts per second, 64 clients", medians(BUSY_PUTS, rate_of), ",.0f", max),
-        row("linearizable gets per second, 64 clients", medians(BUSY_GETS, rate_of), ",.0f", max),
-        row("ms without a write when the leader crashes", outages("kill"), ",.0f"),
-        row("ms without a write when its machine vanishes", outages("pause"), ",.0f"),
-        row("ms for a put at a light load", medians(STEADY_PUTS, p50_of), ".1f"),
-        row("locks per second, 1 client", medians(LOCKS, rate_of), ",.0f", max),
-        row("MiB allocated by all servers, while 64 clients put", medians(BUSY_PUTS, mebibytes), ",.0f"),
+        ["puts per second, 64 clients", *medians(production, BUSY_PUTS, rate_of)],
+        ["linearizable gets per second, 64 clients", *medians(production, BUSY_GETS, rate_of)],
+        ["ms without a write when the leader crashes", *outages("kill")],
+        ["ms without a write when its machine vanishes", *outages("pause")],
+        ["ms for a put at a light load", *medians(production, STEADY_PUTS, p50_of)],
+        ["locks per second, 1 client", *medians(production, LOCKS, rate_of)],
+        ["MiB allocated by all servers, while 64 clients put", *medians(production, BUSY_PUTS, mebibytes)],
     ]
-    return table(["the better figure is bold", "etcd", "raftd"], rows)
+    return table([f"bold: better by over {LEVEL:.0%}", "etcd", "raftd"], rows)
 
 
-def plain_python(document):
-    """Return the sentence about programs that are not compiled."""
-    runs = document["runs"]
-    puts, gets, latency = (
-        ratio(cell(runs, task, "stock"), cell(runs, task, "etcd"), figure).median
-        for task, figure in ((BUSY_PUTS, rate_of), (BUSY_GETS, rate_of), (STEADY_PUTS, p50_of))
-    )
-    return (
-        f"In one round, plain Python reaches {puts:.1f} times etcd's rate of puts and {gets:.1f} times its "
-        f"rate of gets, and its median put takes {latency:.1f} times as long."
-    )
+def plain_python(compiled, plain):
+    """Return the table of both builds, each beside the etcd of its own run."""
+    rows = [
+        [f"{title}: {build}", *medians(document, task, figure, with_ratios=True)]
+        for title, task, figure in (
+            ("puts per second, 64 clients", BUSY_PUTS, rate_of),
+            ("linearizable gets per second, 64 clients", BUSY_GETS, rate_of),
+            ("ms for a put at 200 per second, median", STEADY_PUTS, p50_of),
+        )
+        for build, document in (("compiled", compiled), ("plain Python", plain))
+    ]
+    header = ["", "etcd, in the same run", "raftd, through a proxy"]
+    return f"{table(header, rows)}\n\n{rounds_and_errors(plain)}"
 
 
 BLOCKS = {
@@ -245,7 +217,7 @@ BLOCKS = {
     (PAGE, "summary"): (summary, "production"),
     (PAGE, "machine"): (machine, "production"),
     (PAGE, "production"): (production_tables, "production"),
-    (PAGE, "plain"): (plain_python, "uncompiled"),
+    (PAGE, "plain"): (plain_python, "production", "uncompiled"),
     (PAGE, "rates"): (rates, "plaintext"),
     (PAGE, "busiest"): (busiest, "plaintext"),
     (PAGE, "failovers"): (failovers, "plaintext"),
