@@ -4,7 +4,7 @@ members at once, and the cluster must still serve."""
 import json
 import os
 import signal
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from itertools import pairwise
 
@@ -153,29 +153,38 @@ async def test_servers_outlast_a_bug_in_any_task_or_callback(tmp_path, bugs, set
     assert len(struck) >= expected
 
 
+@contextmanager
+def failing_on_every_entry(node, callback):
+    """Replace one of the node's callbacks for applied entries with a bug, keeping its way to recover."""
+
+    def fail(entry, applied):
+        raise Bug
+
+    position = node.applied.index(callback)
+    node.applied[position] = fail
+    if callback in node.rebuilds:
+        node.rebuilds[fail] = node.rebuilds[callback]
+    yield
+    node.applied[position] = callback
+
+
+async def events_of_an_expiring_key(client, node):
+    """Put a key with a lease, let that expire, and return the types of the events that a watch sees."""
+    async with client.watch("k") as events:
+        put = await client.put("k", "", lease=(await client.lease_grant(600)).ID)
+        await until(lambda: node.advance_clock(600_000) or node.revision > put.header.revision)
+        return [(await anext(events)).type, (await anext(events)).type]
+
+
 @pytest.mark.slow
 async def test_leases_and_watches_work_despite_a_bug_in_any_callback_for_entries(tmp_path):
     """Each of them misses every entry in turn, in a member that has no other to hand over to."""
     async with serving(tmp_path, 1) as members, Client([members.all[0].address]) as client:
         node = members.all[0].node
-
-        def fail(entry, applied):
-            raise Bug
-
         await client.put("k", "")
-        for number, follow in enumerate(list(node.applied)):
-            node.applied[number] = fail
-            node.rebuilds.pop(fail, None)
-            if follow in node.rebuilds:
-                node.rebuilds[fail] = node.rebuilds[follow]
-            async with client.watch("k") as events:
-                put = await client.put("k", "", lease=(await client.lease_grant(600)).ID)
-                await until(
-                    lambda put=put: node.advance_clock(600_000) or node.revision > put.header.revision
-                )
-                seen = [await anext(events), await anext(events)]
-            assert [event.type for event in seen] == [Event.PUT, Event.DELETE], follow
-            node.applied[number] = follow
+        for callback in list(node.applied):
+            with failing_on_every_entry(node, callback):
+                assert await events_of_an_expiring_key(client, node) == [Event.PUT, Event.DELETE], callback
 
 
 async def test_a_watch_loses_its_permission_despite_a_bug_in_following_the_policy(

@@ -1,12 +1,14 @@
 """RangeStream at a node and through a proxy: its chunks, merged, are the reply to Range."""
 
+from itertools import pairwise
+
 import pytest
 import trio
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.frontend import range_stream
-from raftd.shared.frontend.range_stream import PAGE_BYTES
+from raftd.shared.frontend.range_stream import FIRST_PAGE_KEYS, PAGE_BYTES, SHRINK_ABOVE_BYTES
 from raftd.shared.pb.rpc_pb2 import CompactionRequest, PutRequest, RangeRequest, RangeResponse, TxnRequest
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.server.active_calls import Calls
@@ -81,7 +83,11 @@ async def test_a_large_range_is_read_at_one_revision_as_the_client_takes_it(tmp_
             await node.call(KV["Compact"], CompactionRequest(revision=node.node.revision))
 
         chunks = await chunks_of(node.channel, RangeRequest(**ALL), overwrite)
-        assert [len(it.kvs) for it in chunks[:4]] == [10, 5, 2, 2]
+        assert len(chunks[0].kvs) == FIRST_PAGE_KEYS
+        assert chunks[0].ByteSize() > SHRINK_ABOVE_BYTES > chunks[-2].ByteSize()
+        for page, following in pairwise(chunks[:-1]):  # the last one has whatever is left
+            is_too_large = page.ByteSize() > SHRINK_ABOVE_BYTES
+            assert len(following.kvs) == (len(page.kvs) // 2 if is_too_large else len(page.kvs))
         assert (chunks[-1].header.revision, chunks[-1].kvs[-1].mod_revision) == (61, 61)
         with pytest.raises(Status, match="compacted"):
             await chunks_of(node.channel, RangeRequest(**ALL), compact)

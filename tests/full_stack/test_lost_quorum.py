@@ -18,16 +18,23 @@ def story_of(tmp_path, client: str, leader: str, *more: str) -> str:
     return simulate("--replay", tmp_path / "story")
 
 
+def reads_of_own_write(story: str, client: str) -> int:
+    """Count the reads that n1 answered alone, at the revision of the client's put or a later one."""
+    return story.count(f"{client} has read its write without a quorum")
+
+
 @pytest.mark.sample(first=1)
 @pytest.mark.parametrize("link", ["0 n1 has up to 60 ms to nodes for 32 s", ""], ids=["lagging", "prompt"])
 @pytest.mark.parametrize("leader", ["n3", "n1"], ids=["follower", "leader"])
 def test_a_node_serves_what_it_has_acknowledged(tmp_path, leader, link):
-    assert story_of(tmp_path, "plain-at-n1", leader, link).count("without a quorum") == ROUNDS
+    story = story_of(tmp_path, "plain-at-n1", leader, link)
+    assert reads_of_own_write(story, "plain-at-n1") == ROUNDS
 
 
 @pytest.mark.slow
 def test_a_proxy_reads_at_the_member_that_has_the_write(tmp_path):
-    assert story_of(tmp_path, "plain-at-p1", "n1").count("without a quorum") == ROUNDS
+    story = story_of(tmp_path, "plain-at-p1", "n1")
+    assert reads_of_own_write(story, "plain-at-p1") == ROUNDS
 
 
 @pytest.mark.slow

@@ -54,7 +54,8 @@ async def test_a_put_is_applied_on_every_node(tmp_path: Path, autojump_clock: Mo
         answer = await submit(leader, Kind.PUT, put(b"k", b"v"))
         assert not isinstance(answer, Refusal)
         assert answer[0].code == 0
-        await until(lambda: len({node.tables.applied_index for node in nodes.all}) == 1)
+        await until(lambda: all(node.revision == 2 for node in nodes.all))
+        assert [await read(node, b"k", linearizable=False) for node in nodes.all] == [b"v"] * 3
 
 
 async def test_a_put_is_answered_before_it_is_applied(tmp_path: Path, autojump_clock: MockClock) -> None:

@@ -6,7 +6,6 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from proxyd import config
-from proxyd.services.latency import Latencies, StreamSample
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import REQUEST_BYTES_MAX
@@ -379,13 +378,25 @@ async def test_one_message_in_sixteen_is_measured(autojump_clock: MockClock, cli
 
 
 async def test_measuring_continues_after_a_command_without_an_answer(
-    autojump_clock: MockClock, setting: Setting
+    autojump_clock: MockClock, client: FakeClient
 ) -> None:
-    """Its client has resumed the session elsewhere."""
-    durations = Latencies()
-    sample = StreamSample(durations)
-    sample.on_arrived(1, 1, alone=True)
-    for number in range(config.CALLS_PER_SAMPLE):
-        sample.on_arrived(2, number, alone=True)
-    sample.on_answered(2, [config.CALLS_PER_SAMPLE - 1])
+    """The first command is sampled, but its client resumes the session on another stream."""
+    session, leader = await client.register(), client.setting.cluster.nodes[1]
+    durations = client.setting.proxy.write_durations
+    leader.deaf = True
+    await client.send(session, put(1))
+    await wait_all_tasks_blocked()
+    elsewhere = FakeClient(client.setting)
+    await elsewhere.send(session, put(1))
+    await wait_all_tasks_blocked()
+    leader.deaf = False
+    leader.break_sessions()
+    await until(lambda: elsewhere.results)
+    assert list(durations.cumulative())[-1] == ("+Inf", 0)
+
+    session = await client.register()
+    for number in range(1, config.CALLS_PER_SAMPLE + 1):
+        client.results.clear()
+        await client.send(session, put(number))
+        await until(lambda: client.results)
     assert list(durations.cumulative())[-1] == ("+Inf", 1)
