@@ -40,6 +40,7 @@ from clientctl.config import (
     TIMEOUT_S,
     LeaseLimits,
 )
+from clientctl.connection.lifetime import AsyncOnly
 from clientctl.errors import ClientClosed, KeyValueError, WaitTimeout
 from clientctl.job_queue import Job
 from clientctl.recipes.callers import Caller
@@ -218,7 +219,7 @@ async def _block_of(context: HeldContext[_T], lease: Lease | None = None) -> Asy
     await _result(context.leave())
 
 
-class Client:
+class Client(AsyncOnly):
     """An asyncio client for proxyd, raftd nodes or etcd. Use it in an `async with` block, or `close` it. Any
     number of tasks may share it. A forked child reconnects automatically, but does not inherit the parent's
     leases, locks and watches."""

@@ -39,7 +39,7 @@ from clientctl.config import (
 from clientctl.connection import link as links
 from clientctl.connection.administration import Administration
 from clientctl.connection.fork_detection import Seen
-from clientctl.connection.lifetime import CLOSED, Lifetime
+from clientctl.connection.lifetime import CLOSED, AsyncOnly, Lifetime
 from clientctl.connection.operations import CallbackRequest, Operations
 from clientctl.connection.pipeline_driver import PipelineDriver
 from clientctl.connection.shared_link import SharedLink
@@ -112,7 +112,7 @@ _Reply = TypeVar("_Reply", bound=Message)
 _Value = TypeVar("_Value")
 
 
-class Client(Administration, Keys):
+class Client(Administration, Keys, AsyncOnly):
     """A Trio client for proxyd, raftd nodes or etcd. Use it as an async context manager, from any number of
     tasks.
 
@@ -500,7 +500,7 @@ class Client(Administration, Keys):
     async def compact(
         self, revision: int, *, physical: bool = False, timeout: Duration | None = None
     ) -> CompactionResponse:
-        """Compact the history before `revision`. `physical` has an etcd wait for its disk too."""
+        """Compact the history before `revision`. With `physical`, etcd waits until it is erased."""
         request = CompactionRequest(revision=revision, physical=physical)
         return await self._write(Kind.COMPACT, request, CompactionResponse(), timeout)
 

@@ -3,12 +3,13 @@
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import ClassVar, Final
 
 from proxyd.cluster.dial import address_of_url
 from proxyd.cluster.nearest import AUTO, FOLLOWERS, NEAREST
 from proxyd.config import MAX_ENDPOINTS
 from raftd.shared.settings.configuration import (
+    Guide,
     boolean,
     choice,
     host_port,
@@ -37,6 +38,25 @@ from raftd.shared.usage.options import audit_log_option, check_audit_log, slow_r
 SERVER_TLS: Final = CLIENT_PORT_TLS
 CLIENT_TLS: Final = ("cert", "key", "cacert")
 
+_EXAMPLES: Final = """
+# Serve a local node's cluster on port 5379, with a status page at http://127.0.0.1:5379/status
+proxyd --endpoints 127.0.0.1:2379 --listen-addr 127.0.0.1:5379 &
+clientctl --endpoints 127.0.0.1:5379 put greeting hello
+"""
+_GUIDE: Final = Guide(
+    examples=_EXAMPLES,
+    groups={
+        "Common flags": "endpoints listen-addr config-file",
+        "Requests": "read-from max-concurrent-streams watch-progress-notify-interval listen-http-addr",
+        "Monitoring": "log-level listen-metrics-urls audit-log warning-unary-request-duration",
+        "TLS for clients": "cert-file key-file trusted-ca-file client-cert-auth client-crl-file",
+        "TLS to the nodes": "cacert cert key",
+        "Security": """plaintext-networks host-whitelist page-may-change tls-min-version tls-max-version
+            cipher-suites""",
+    },
+    synonyms=dict.fromkeys(("port", "host", "bind", "listen-client-urls"), "listen-addr"),
+)
+
 
 def node_address(value: str) -> str:
     """Parse HOST:PORT, with an optional http:// or https:// prefix, or a Unix socket's URL."""
@@ -47,6 +67,8 @@ def node_address(value: str) -> str:
 @dataclass(frozen=True, kw_only=True)
 class ProxyConfiguration(TlsConfiguration):
     """The configuration of one proxyd."""
+
+    guide: ClassVar = _GUIDE
 
     endpoints: tuple[str, ...] = option(
         "endpoints",

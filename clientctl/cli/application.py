@@ -1,5 +1,6 @@
 """The click application: registers all commands, and turns their errors into messages and exit statuses."""
 
+import inspect
 import os
 from collections.abc import Sequence
 
@@ -22,9 +23,10 @@ from clientctl.cli.output.streams import (
     say_error,
     write_line,
 )
-from clientctl.cli.parsing import CommandGroup, summary
+from clientctl.cli.parsing import CommandGroup, is_etcdctl, summary
 from clientctl.cli.settings import ETCDCTL
 
+_PURPOSE = "Use, install and operate raftd, a replicated key-value store with etcd's API."
 _SUBJECTS = {
     "Keys": ("get", "put", "del", "txn", "watch", "history", "undelete"),
     "Leases and locks": ("lease", "lock", "elect"),
@@ -60,6 +62,21 @@ class _LazyGroup(CommandGroup):
     def list_commands(self, context: click.Context) -> list[str]:
         self._load_all()
         return super().list_commands(context)
+
+    def format_help(self, context: click.Context, formatter: click.HelpFormatter) -> None:
+        """Put the examples and the commands before the flags and the details."""
+        if is_etcdctl(context):
+            super().format_help(context, formatter)
+            return
+        self.format_usage(context, formatter)
+        formatter.write_paragraph()
+        formatter.write_text(_PURPOSE)
+        self.format_examples(context, formatter)
+        self.format_commands(context, formatter)
+        _, _, details = inspect.cleandoc(self.help or "").partition("\n\n")
+        formatter.write_paragraph()
+        formatter.write_text(details)
+        click.Command.format_options(self, context, formatter)  # a group's method would repeat the commands
 
     def format_commands(self, context: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands by subject. They stay in one indented section, as scripts that read the help
@@ -180,11 +197,7 @@ def run(arguments: Sequence[str], session: int | None = None, *, as_etcdctl: boo
     except (Interrupted, NotShown):
         raise
     except Exception as error:
-        status = _report_failure(error)
-        if as_etcdctl:
-            return _etcdctl_status(error)
-        _print_auth_hint(error)
-        return status
+        return _report_failure(error, as_etcdctl=as_etcdctl)
     return status if isinstance(status, int) else 0
 
 
@@ -225,29 +238,18 @@ def _etcdctl_status(error: Exception) -> int:
     return ETCDCTL_BAD_CONNECTION if isinstance(error, SignInFailed) else ETCDCTL_ERROR
 
 
-def _print_auth_hint(error: Exception) -> None:
-    """Add a hint to authentication errors. Servers cannot improve these texts, because etcd's clients match
-    on them."""
-    from raftd.shared import errors
-
-    if str(error).endswith(errors.USER_EMPTY.text):
-        say("Authentication is on: give --user NAME, or a certificate whose common name is a user's.")
-    elif str(error).endswith(errors.PERMISSION_DENIED_ERROR.text):
-        say(
-            "The user (--user, or the certificate's common name) must exist, and needs a role with "
-            "permission for the keys, or the role root to administer. Root runs `clientctl user add NAME` "
-            "and `clientctl user grant-role NAME ROLE` for that."
-        )
-
-
-def _report_failure(error: Exception) -> int:
-    # Imported lazily: it loads protobuf, which usage errors do not need.
+def _report_failure(error: Exception, *, as_etcdctl: bool) -> int:
+    # Imported lazily: they load protobuf, which usage errors do not need.
+    from clientctl.cli.hints import cause_first, hint_for
     from clientctl.errors import NotDone, OutcomeUnknown
 
-    if isinstance(error, OutcomeUnknown):
-        say_error(plain_reason(str(error)))
-        return UNKNOWN
-    if isinstance(error, NotDone):
-        say_error(plain_reason(str(error)))
-        return NOT_DONE
-    raise error
+    if not isinstance(error, NotDone | OutcomeUnknown):
+        raise error
+    reason = plain_reason(str(error))
+    if as_etcdctl:
+        say_error(reason)
+        return _etcdctl_status(error)
+    say_error(cause_first(reason))
+    if hint := hint_for(error):
+        say(hint)
+    return UNKNOWN if isinstance(error, OutcomeUnknown) else NOT_DONE

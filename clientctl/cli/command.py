@@ -92,6 +92,7 @@ def with_client(
 
     from clientctl.cli.connecting import CommandClient
     from clientctl.errors import InvalidRequest, NotDone
+    from raftd.shared.errors import PERMISSION_DENIED_ERROR
 
     session = click.get_current_context().find_root().obj
     if session == 0:
@@ -107,7 +108,14 @@ def with_client(
             except NotDone as error:
                 if not waits or isinstance(error, InvalidRequest):
                     raise
-            return await operate(client)
+            try:
+                return await operate(client)
+            except NotDone as error:
+                if error.text.endswith(PERMISSION_DENIED_ERROR.text) and not settings.as_etcdctl:
+                    from clientctl.cli.own_permissions import explain_denial
+
+                    await explain_denial(error, client, settings)
+                raise
 
     try:
         # Otherwise KeyboardInterrupt could arrive between opening a connection and entering the block that

@@ -5,6 +5,7 @@ import click
 from clientctl.cli.command import subcommand
 from clientctl.cli.output.streams import DONE, write
 from clientctl.cli.settings import Settings
+from raftd.shared.systems import pip_install
 
 PROGRAM = "clientctl"
 
@@ -25,7 +26,9 @@ def _completion(settings: Settings, shell: str) -> int:
 
     found = get_completion_class(shell)
     if found is None:
-        raise click.UsageError(f"for {shell} click 8.5 or later is needed; update it: pip install -U click")
+        raise click.UsageError(
+            f"for {shell} click 8.5 or later is needed; update it: {pip_install('click >= 8.5')}"
+        )
     context = click.get_current_context().find_root()
     program = context.info_name or PROGRAM
     # Not `complete.source()`, which checks the version of the first bash on the PATH. That may not be the

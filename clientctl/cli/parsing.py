@@ -3,12 +3,15 @@ suggestion."""
 
 import difflib
 import re
+import textwrap
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from clientctl.arguments.flags_and_toml import parse_boolean
+from clientctl.cli.examples import EXAMPLES
+from clientctl.cli.settings import ETCDCTL
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -24,6 +27,12 @@ _SYNONYMS = {
 }
 """What people who know other stores mean by a word: the first of these commands that the group has. By
 spelling alone, `delete` and `set` would lead to `undelete` and `setup`."""
+_INSTALLER_SYNONYMS = {
+    **dict.fromkeys(("install", "deploy", "init"), ("setup and deliver",)),
+    **dict.fromkeys(("upgrade", "update"), ("deliver --upgrade",)),
+    **dict.fromkeys(("uninstall", "destroy"), ("teardown",)),
+}
+"""Likewise, for tasks that etcdctl does not have."""
 _FLAG_SYNONYMS = {
     "--json": "--write-out json",
     **dict.fromkeys(("-o", "--output", "--format"), "--write-out"),
@@ -98,6 +107,17 @@ class Command(click.Command):
         of_root = click.Command.shell_complete(root.command, root, incomplete)
         return offered + [item for item in of_root if item.value in accepted]
 
+    def format_help_text(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        super().format_help_text(ctx, formatter)
+        if not is_etcdctl(ctx):
+            self.format_examples(ctx, formatter)
+
+    def format_examples(self, context: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the command's examples without wrapping them, so that they can be pasted."""
+        if examples := EXAMPLES.get(context.command_path.partition(" ")[2]):
+            with formatter.section("Examples"):
+                formatter.write(textwrap.indent(textwrap.dedent(examples).strip(), "  ") + "\n")
+
     def get_short_help_str(self, limit: int = 0) -> str:
         """Return the whole summary, which a list of commands wraps; click would cut it off at `limit`."""
         return summary(self)
@@ -160,7 +180,8 @@ class CommandGroup(Command, click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         if not ctx.resilient_parsing and self.get_command(ctx, args[0]) is None:
             known = self.list_commands(ctx)
-            for meant in _SYNONYMS.get(args[0], ()):
+            synonyms = _SYNONYMS if is_etcdctl(ctx) else _SYNONYMS | _INSTALLER_SYNONYMS
+            for meant in synonyms.get(args[0], ()):
                 if meant.partition(" ")[0] in known and not meant.startswith(args[0]):
                     raise UnknownCommand(args[0], meant, ctx)
             matches = [name for name in known if args[0] and name.startswith(args[0])]
@@ -168,6 +189,11 @@ class CommandGroup(Command, click.Group):
                 raise UnknownCommand(args[0], nearest(args[0], known), ctx)
             args = [*matches, *args[1:]]
         return super().resolve_command(ctx, args)
+
+
+def is_etcdctl(context: click.Context) -> bool:
+    """True if the program was invoked as etcdctl."""
+    return context.find_root().info_name == ETCDCTL
 
 
 def summary(command: click.Command) -> str:

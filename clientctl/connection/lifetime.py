@@ -3,12 +3,26 @@
 Outside it, the client's tasks are not running, and an operation would hang.
 """
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
 CLOSED: Final = "the client is closed"
 NOT_ENTERED: Final = "the client is not entered: use it within `async with Client(…) as client:`"
+
+
+class AsyncOnly:
+    """A base class that answers a plain `with` by naming the blocking client."""
+
+    if not TYPE_CHECKING:  # type checkers should still reject `with`
+
+        def __enter__(self) -> None:
+            raise TypeError(
+                "this client needs `async with`. In blocking code, write `from clientctl.sync import Client`"
+            )
+
+        def __exit__(self, *_: object) -> None:
+            """Python looks this method up before it calls `__enter__`."""
 
 
 class Lifetime:

@@ -12,6 +12,7 @@ from raftd.etcd_options import ETCD, ETCD_TOKEN_TTL_S
 from raftd.kv.auth.policy import PASSWORD_BYTES_MAX
 from raftd.kv.auth.token_renewals import TOKEN_S
 from raftd.kv.limits import ADMITTED, LIMITS, Limits
+from raftd.options.guide import GUIDE
 from raftd.shared.settings.configuration import (
     anything,
     boolean,
@@ -101,9 +102,13 @@ class NodeOptions(TlsConfiguration):
     """The options of one node, and the values that follow from them. URLs are http://HOST:PORT."""
 
     foreign: ClassVar = ETCD
+    guide: ClassVar = GUIDE
 
     corrections: Mapping[str, str] = field(default_factory=dict, compare=False)
     """The flags whose values `completed` has replaced, with the reasons."""
+    config_file: Path | None = option(
+        "config-file", path, "File to read options from: TOML, or etcd's YAML.", default=None
+    )
     name: str = option("name", text, "This member's name in --initial-cluster.", default="default")
     data_dir: Path | None = option(
         "data-dir", path, "Where term, vote, log and data are kept; NAME.raftd if not given.", default=None

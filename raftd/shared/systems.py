@@ -25,7 +25,7 @@ def refuse_without_lmdb(subject: str, error: Callable[[str], BaseException]) -> 
     if find_spec("lmdb") is None:
         raise error(
             f"{subject} needs lmdb, which comes with raftd only on Python 3.11 to 3.14: use one of those, or "
-            "install a C compiler and run: pip install 'lmdb >= 3, < 4'"
+            f"install a C compiler and run: {pip_install('lmdb >= 3, < 4')}"
         )
 
 
@@ -36,3 +36,12 @@ def socket_error_text(number: int) -> str:
 
         return ctypes.FormatError(number).rstrip(".")  # `os.strerror` does not know Winsock's numbers
     return os.strerror(number)
+
+
+def pip_install(requirement: str) -> str:
+    """Return the command that installs a package for this program. A bare `pip` may be another Python's."""
+    import shlex
+    import subprocess
+
+    words = [sys.executable, "-m", "pip", "install", requirement]
+    return subprocess.list2cmdline(words) if IS_WINDOWS else shlex.join(words)

@@ -134,3 +134,9 @@ def test_a_client_needs_no_block_and_can_be_closed() -> None:
 def test_the_trio_client_names_the_one_for_asyncio() -> None:
     with pytest.raises(RuntimeError, match=r"from clientctl\.aio import Client"):
         asyncio.run(clientctl.Client().__aenter__())
+
+
+@pytest.mark.parametrize("kind", [clientctl.Client, clientctl.aio.Client])
+def test_a_plain_with_names_the_blocking_client(kind) -> None:
+    with pytest.raises(TypeError, match=r"from clientctl\.sync import Client"), kind():
+        pass

@@ -97,7 +97,7 @@ async def test_a_client_with_a_certificate_is_served(tmp_path: Path, program: st
             assert page.text.startswith("<!doctype html>")
             assert json.loads((await port.get("/status.json")).text)["leader"] == "n1"
         else:
-            assert page.status == 404
+            assert (page.status, "only proxyd serves this page" in page.text) == (404, True)
 
 
 async def test_an_admins_method_is_refused_to_a_client(tmp_path: Path, program: str) -> None:

@@ -227,4 +227,4 @@ def test_data_and_backup_are_deleted_on_request(site):
         "find /etc /opt /usr/bin /usr/local /var/lib -name '*raftd*' -o -name 'proxyd*' -o -name clientctl"
     )
     assert each(lambda name: site[name].shell(traces), FIVE) == [""] * len(FIVE)
-    assert "n1: found a new cluster" in site.laptop.shell(f"{DELIVER} --dry-run")
+    assert "n1: bootstrap a new cluster" in site.laptop.shell(f"{DELIVER} --dry-run")

@@ -93,7 +93,7 @@ def check_advice(site, diagnosis):
     runbook = (DOCS / "runbook.md").read_text().replace(" --no-pager", "")
     # `doctor` also quotes the last line of a node that has exited, whose commands have placeholders.
     advice = re.sub(r" has failed: .*\. Remedy: ", ". Remedy: ", printed[-1].stdout)
-    for command in re.findall(r"`(.+?)`", advice):
+    for command in re.findall(r"`(?:sudo )?(.+?)`", advice):  # the runbook uses root shells
         assert re.sub(r"'?raftd@(n\d|\*)'?", "raftd@$NODE", command) in runbook.replace(
             "raftd@n1", "raftd@$NODE"
         )

@@ -160,7 +160,7 @@ TROUBLES = {
     "majority-down": Trouble(
         stop_a_majority,
         ("`etcdserver: no leader`",),
-        ("Remedy: start n2, n3;", "on n2, run `systemctl start raftd@n2`"),
+        ("Remedy: start n2, n3;", "on n2, run `sudo systemctl start raftd@n2`"),
     ),
     "majority-lost": Trouble(
         lose_a_majority,

@@ -41,16 +41,19 @@ METRIC_SOURCES = {
 }
 
 
+def daemon_row(field):
+    about, default = field.metadata, field.default
+    value = "" if about["parse"] is configuration.boolean else f" {about['metavar']}"
+    shown = "required" if default is dataclasses.MISSING else ""
+    if not (shown or default in (None, (), "")):
+        shown = f"`{configuration._shown(default)}`"
+    return [f"`--{about['flag']}{value}`", shown, text(about["help"])]
+
+
 def daemon_page(program, about_program, options, further_statuses=""):
-    rows = []
-    for field in dataclasses.fields(options):
-        if "flag" in field.metadata and not field.metadata["retired"]:
-            about, default = field.metadata, field.default
-            value = "" if about["parse"] is configuration.boolean else f" {about['metavar']}"
-            shown = "required" if default is dataclasses.MISSING else ""
-            if not (shown or default in (None, (), "")):
-                shown = f"`{configuration._shown(default)}`"
-            rows.append([f"`--{about['flag']}{value}`", shown, text(about["help"])])
+    sections = []
+    for heading, fields in configuration.grouped_options(options).items():
+        sections += [f"## {heading}", table(["flag", "default", "meaning"], list(map(daemon_row, fields)))]
     return [
         f"# {program}",
         text(about_program),
@@ -58,7 +61,7 @@ def daemon_page(program, about_program, options, further_statuses=""):
         "file (`log-level`). A flag takes precedence over a variable, and a variable over the file.",
         UNITS,
         f"Exit status: 0 stopped, 1 failure, 2 usage or configuration{further_statuses}.",
-        table(["flag", "default", "meaning"], rows),
+        *sections,
     ]
 
 

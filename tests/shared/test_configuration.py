@@ -212,7 +212,7 @@ def test_help_shows_every_flag_with_default_and_variable(flag: str) -> None:
     shown = " ".join(str(answer.value).split())
     assert "--data-dir DIRECTORY Where the data are. [required; RAFTD_DATA_DIR]" in shown
     assert "--election-timeout MS Milliseconds. [default: 300; RAFTD_ELECTION_TIMEOUT]" in shown
-    assert "--config-file FILE TOML file to read options from. [no default; RAFTD_CONFIG_FILE]" in shown
+    assert "--config-file FILE TOML file to read options from. [RAFTD_CONFIG_FILE]" in shown
     assert "--verify Read all of it at the start. [default: false; RAFTD_VERIFY]" in shown
     assert max(map(len, str(answer.value).splitlines())) <= 100
 

@@ -55,7 +55,7 @@ def add_commands(group: click.Group) -> None:
     help="How long to wait for another delivery, for all changes of members, for each restarted node to "
     "catch up, and for the client machines to reach the cluster.",
 )
-@click.option("--new-cluster", is_flag=True, help="Found an empty cluster, although there has been one.")
+@click.option("--new-cluster", is_flag=True, help="Bootstrap an empty cluster in place of an earlier one.")
 @click.option(
     "--replace",
     multiple=True,

@@ -137,7 +137,9 @@ def _mixed_clusters(survey: Survey) -> Iterator[Problem]:
             names[table.cluster_id].append(next(own, name))
     of_nodes = {report.table.cluster_id for report in survey.nodes.values()} - {0}
     if len(names) > 1 and len(of_nodes) == 1:
-        remedy = f"if the nodes have the right data, run `{DELIVER}`, or `systemctl restart proxyd` there"
+        remedy = (
+            f"if the nodes have the right data, run `{DELIVER}`, or `sudo systemctl restart proxyd` there"
+        )
         for cluster_id in names.keys() - of_nodes:
             for name in names[cluster_id]:
                 yield Problem(name, "still serves another cluster than that of the nodes", remedy)
@@ -196,7 +198,8 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
         return  # `_outsiders` has its line
     if not member.name:
         remedy = (
-            f"on {name}, run `systemctl start raftd@{name}`; or run `clientctl member remove {member.id:x}`"
+            f"on {name}, run `sudo systemctl start raftd@{name}`; "
+            f"or run `clientctl member remove {member.id:x}`"
         )
         yield Problem(name, "was added, but has not started", remedy)
     elif member.id in view.joining:
@@ -245,7 +248,7 @@ def _silent(survey: Survey, name: str) -> Problem:
         return Problem(name, "does not answer, and does not refuse connections either", remedy)
     if survey.absent().get(name) != 0:
         remedy = (
-            f"on {name}, run `systemctl start raftd@{name}`; if it does not stay up, see "
+            f"on {name}, run `sudo systemctl start raftd@{name}`; if it does not stay up, see "
             '"Main process exited" in the runbook'
         )
         return Problem(name, "does not answer", remedy)
@@ -380,7 +383,8 @@ def _certificate(name: str, warning: str) -> Problem:
     if warning.startswith("authority"):
         return Problem(name, warning, 'see "Revoke and replace" in the security guide')
     remedy = (
-        f"run `clientctl setup` and `{DELIVER}`; `journalctl -u raftd-renewal` says why a timer has failed"
+        f"run `clientctl setup` and `{DELIVER}`; "
+        "`sudo journalctl -u raftd-renewal` says why a timer has failed"
     )
     return Problem(name, warning, remedy)
 
@@ -418,14 +422,15 @@ def _backup(survey: Survey) -> Iterator[Problem]:
     if not ages_ms:
         yield Problem(
             "backup",
-            "no uploader has reported",
-            "run `systemctl start raftd-backup` on its machine, or give --no-backup",
+            "none is set up, or its uploader has not reported",
+            "set one up by the backup guide, or give --no-backup; if it is installed as a service, run "
+            "`sudo systemctl start raftd-backup` on its machine",
         )
     elif min(ages_ms) > BACKUP_LOST_MS:
         yield Problem(
-            "backup", "is lost or damaged, and not replaced yet", "see `journalctl -u raftd-backup`"
+            "backup", "is lost or damaged, and not replaced yet", "see `sudo journalctl -u raftd-backup`"
         )
     elif min(ages_ms) > BACKUP_AGE_MAX_MS:
         yield Problem(
-            "backup", f"is {min(ages_ms) // 60_000} minutes old", "see `journalctl -u raftd-backup`"
+            "backup", f"is {min(ages_ms) // 60_000} minutes old", "see `sudo journalctl -u raftd-backup`"
         )

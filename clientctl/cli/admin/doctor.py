@@ -6,18 +6,21 @@ from typing import TYPE_CHECKING
 
 import click
 
+from clientctl.arguments.endpoints import host_of
 from clientctl.cli.admin.plans import DIRECTORIES
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.global_flags import names_cluster, settings_of
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.streams import DONE, NEGATIVE, say, write
 from clientctl.cli.settings import Settings
+from raftd.shared.settings.loopback import is_loopback
 from raftd.shared.systems import IS_WINDOWS
 
 if TYPE_CHECKING:
     from clientctl.tools.members.survey import Survey
     from raftd.shared.pb.table_pb2 import RevocationList
 
+_BACKUP_SETTINGS = "/etc/raftd/backup.env"
 _OPERATORS_SETTINGS = "root/clientctl.toml"
 """Within the directory of `setup`."""
 
@@ -60,7 +63,7 @@ def _doctor(settings: Settings, no_backup: bool, directory: Path | None) -> int:
     found.own_warning = _own_certificate_warning(settings.cert)
     found.own_lists = _own_revocation_lists(settings.cert)
     is_described = not IS_WINDOWS and (directory is not None or not names_cluster(context))
-    has_none = not no_backup and is_described and _has_no_backup(found, directory)
+    has_none = not no_backup and _has_no_backup(found, directory, is_described=is_described)
     diagnosis = diagnose(found, expects_backup=not (no_backup or has_none))
     if has_none:
         diagnosis = diagnosis._replace(summary=f"{diagnosis.summary} No backup is set up.")
@@ -75,12 +78,23 @@ def _doctor(settings: Settings, no_backup: bool, directory: Path | None) -> int:
     return NEGATIVE if diagnosis.problems else DONE
 
 
-def _has_no_backup(found: "Survey", directory: Path | None) -> bool:
-    """True if `setup` was given no backup, and nobody runs one by other means."""
+def _has_no_backup(found: "Survey", directory: Path | None, *, is_described: bool) -> bool:
+    """True if no uploader reports, and none is expected."""
+    if any(report.HasField("backup_age_ms") for _, report in found.servers()):
+        return False
+    if directory is None and _is_local(found) and not os.path.exists(_BACKUP_SETTINGS):
+        return True  # somebody is trying raftd out
+    if not is_described:
+        return False
     from clientctl.tools.machines.examination import is_set_up_without_backup
 
-    is_reported = any(report.HasField("backup_age_ms") for _, report in found.servers())
-    return not is_reported and is_set_up_without_backup(directory)
+    return is_set_up_without_backup(directory)
+
+
+def _is_local(found: "Survey") -> bool:
+    """True if the members serve only their own machine."""
+    urls = [url for member in found.members for url in member.client_urls]
+    return bool(urls) and all(is_loopback(host_of(url)) for url in urls)
 
 
 def _survey_over_ssh(directory: Path) -> "Survey":

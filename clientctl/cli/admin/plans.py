@@ -38,8 +38,14 @@ def folders_of(certificates: "CertificateDirectory") -> "MachineFolders":
     from clientctl.tools.machines.description import DescriptionFile
     from clientctl.tools.machines.errors import InvalidSetup
     from clientctl.tools.machines.preparation import MachineFolders
+    from clientctl.tools.machines.system_python.claim import EDITION_FILE
 
     file = DescriptionFile(certificates.directory)
+    if not file.exists and os.path.exists(EDITION_FILE):
+        raise InvalidSetup(
+            f"{file.path} does not exist; give --dir, or run this on the computer "
+            "where you ran `clientctl setup`"
+        )
     if not file.exists:
         raise InvalidSetup(f"{file.path} does not exist; give --dir, or run `clientctl setup`")
     description = file.description()

@@ -1,5 +1,7 @@
 """The `put`, `get` and `del` commands, and the same three as lines of a transaction."""
 
+import re
+import shlex
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
@@ -39,6 +41,8 @@ if TYPE_CHECKING:
     )
 
 _SORT_TARGETS = ("key", "version", "create", "modify", "value")
+_LIKE_SECONDS = r"[1-9]\d{0,6}"
+"""The lease ids that servers choose are much longer."""
 _ORDERS = ("ascend", "descend")
 _CONSISTENCIES = {
     "l": "linearizable",
@@ -209,9 +213,20 @@ def _put(
         raise click.UsageError("--ttl excludes --lease and --ignore-lease")
 
     async def put(client: "Client") -> "PutResponse":
+        from clientctl.errors import NotDone
+        from raftd.shared.errors import LEASE_NOT_FOUND
+
         if ttl:
             request.lease = (await client.lease_grant(ttl)).ID
-        return await client.execute_put(request)
+        try:
+            return await client.execute_put(request)
+        except NotDone as error:
+            typed = f"{parameters['lease']:x}"
+            if LEASE_NOT_FOUND.matches(error) and re.fullmatch(_LIKE_SECONDS, typed):
+                error.add_note(
+                    f"--lease takes a lease's id. To keep the key for {typed} s, give --ttl {typed}."
+                )
+            raise
 
     if ttl:
         reply = with_client(settings, put, writes=True)
@@ -261,10 +276,14 @@ def _get(settings: Settings, **parameters: Any) -> int:
 
 
 async def _suggest_prefix(client: "Client", absent: "RangeRequest") -> None:
-    """Mention --prefix if keys begin with one that does not exist."""
+    """Mention --prefix if keys begin with one that does not exist, or if it looks like a pattern."""
     from clientctl.errors import KeyValueError
     from clientctl.requests import range_request
 
+    if absent.key.endswith(b"*"):
+        prefix = shlex.quote(absent.key.rstrip(b"*").decode(errors="replace"))
+        say(f"There is no such key, and * is not a wildcard. Try: clientctl get {prefix} --prefix")
+        return
     request = range_request(absent.key, prefix=True, count_only=True, revision=absent.revision)
     request.serializable = absent.serializable
     with suppress(KeyValueError):  # for example, the user may read only this one key

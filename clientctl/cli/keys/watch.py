@@ -53,7 +53,7 @@ def add_commands(group: click.Group) -> None:
     interactive = click.option("-i", "--interactive", is_flag=True, help="Read watches from standard input.")
     subcommand(group, "watch", cls=_WithCommand)(interactive(_WATCH(_watch)))
     physical = click.option(
-        "--physical", is_flag=True, help="Have an etcd wait for its disk too; no effect on raftd."
+        "--physical", is_flag=True, help="With etcd, wait until it is erased; no effect on raftd."
     )
     subcommand(group, "compaction")(click.argument("revision", type=INT64)(physical(_compaction)))
 

@@ -141,7 +141,7 @@ def _of_units(name: str, units: Mapping[str, Unit]) -> Iterator[Problem]:
 
 def _of_renewal(name: str, renewal: Renewal) -> Iterator[Problem]:
     if renewal["failure"]:
-        remedy = f"correct that, and run `systemctl start {RENEWAL_UNIT}` there"
+        remedy = f"correct that, and run `sudo systemctl start {RENEWAL_UNIT}` there"
         yield Problem(name, f"its last renewal of the certificates has failed ({renewal['failure']})", remedy)
 
 

@@ -282,7 +282,7 @@ class _Planner:
         if self._seen.retiring:
             stale.add(BACKUP_UNIT)  # its endpoints change when the node has gone
         if is_new and machine.role is Role.NODE:
-            yield Step(Phase.FOUND, name, "found a new cluster")
+            yield Step(Phase.FOUND, name, "bootstrap a new cluster")
             stopped, stale = set(units), stale - {server_unit(machine)}
         if facts and NGINX_UNIT in units and not facts["has_nginx"]:
             yield Step(Phase.INSTALL_NGINX, name, "install the distribution's NGINX")

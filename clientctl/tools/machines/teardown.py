@@ -144,7 +144,10 @@ class Teardown:
     def _take_inventory(self, machine: Machine, claim: Claim | None) -> None:
         """Skip a machine that no cluster has claimed. Raises Refused."""
         if not machine.ssh:
-            raise Refused("it has no SSH; run `deploy/install.sh --uninstall` there, or remove the package")
+            raise Refused(
+                "it has no SSH; remove the package there, or run `sudo deploy/install.sh --uninstall` "
+                "in a checkout"
+            )
         if claim is None or not (claim["authorities"] or claim["edition"]):
             return
         if claim["identity"] not in ("", self._description.identity_of(machine)):

@@ -17,7 +17,7 @@ from raftd.shared.errors import Status, status_for
 from raftd.shared.etcd.version import CLUSTER_VERSION, ETCD_VERSION
 from raftd.shared.gateway.calls import call_stream
 from raftd.shared.gateway.encoding import compact, parse, render
-from raftd.shared.gateway.exchange import ClientLeft, Exchange
+from raftd.shared.gateway.exchange import ClientLeft, Exchange, not_found_text
 from raftd.shared.gateway.rendering import SLICE_BYTES, Renderer, contiguous
 from raftd.shared.gateway.routes import Route
 from raftd.shared.http2.chunks import Serialized
@@ -103,7 +103,7 @@ class Gateway:
     async def _call(self, exchange: Exchange) -> None:
         route = self._routes.get(exchange.path)
         if route is None:
-            raise Status(errors.NOT_FOUND, "Not Found")
+            raise Status(errors.NOT_FOUND, not_found_text(exchange.path))
         if exchange.method != "POST":
             raise _WRONG_METHOD.status()
         exchange.check_site(self._hosts)

@@ -164,3 +164,10 @@ class Exchange:
     async def _start(self, status: int, content_type: bytes = _JSON) -> None:
         headers = [(b"content-type", content_type)]
         await self._send({"type": "http.response.start", "status": status, "headers": headers})
+
+
+def not_found_text(path: str) -> str:
+    """Return the message for a path that this port does not serve."""
+    if path in ("/status", "/status.json", "/keys"):
+        return "Not Found: only proxyd serves this page, on its client port"
+    return "Not Found"

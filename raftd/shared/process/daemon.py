@@ -27,13 +27,16 @@ from raftd.shared.settings.configuration import (
     ConfigurationError,
     Refused,
     changed,
+    listening_flag,
     load,
     without_effect,
 )
 from raftd.shared.settings.installed_version import installed_version
+from raftd.shared.systems import pip_install
 from raftd.shared.tasks import event_loop
 from raftd.shared.tasks.containment import Contained, name_of, start_supervised, supervise
 from raftd.shared.transport.server.descriptors import raise_soft_limit
+from raftd.shared.transport.server.listener import AddressInUse
 
 EXIT_OK: Final = 0
 EXIT_FAILURE: Final = 1
@@ -132,7 +135,7 @@ def run(
     try:
         status = event_loop.run(_supervise, main, configuration, daemon, output)
     except Exception as error:
-        status = _report_error(program, error, known, output)
+        status = _report_error(program, error, known, output, configuration)
     if daemon.shutdown_requested.is_set():
         # Interpreter shutdown resets Python signal handlers to the default, but leaves SIG_IGN in place.
         for number in _STOP_SIGNALS:
@@ -162,7 +165,7 @@ def _log_start(program: str, configuration: Configuration) -> None:
         structlog.get_logger().warning(
             "the fast event loop is off, because it was not tested with this Trio: calls are slower",
             trio=version,
-            remedy=f"pip install trio=={event_loop.TESTED_TRIO_VERSIONS[-1]}",
+            remedy=pip_install(f"trio=={event_loop.TESTED_TRIO_VERSIONS[-1]}"),
         )
 
 
@@ -269,7 +272,11 @@ def _leaves(error: BaseException) -> Iterator[BaseException]:
 
 
 def _report_error(
-    program: str, error: Exception, known: Mapping[type[Exception], int], output: LogOutput
+    program: str,
+    error: Exception,
+    known: Mapping[type[Exception], int],
+    output: LogOutput,
+    configuration: Configuration,
 ) -> int:
     """Print one line per expected error, and return the highest of their exit statuses. An unexpected error
     is logged with its traceback."""
@@ -279,9 +286,17 @@ def _report_error(
         if not kinds:
             structlog.get_logger().critical("unexpected error", exc_info=error)
             return _print_error(program, f"unexpected {type(leaf).__name__}: {leaf}", EXIT_FAILURE, output)
-        problems = str(leaf).splitlines() if isinstance(leaf, ConfigurationError) else [str(leaf)]
+        problems = _problems_in(leaf, configuration)
         statuses += [_print_error(program, problem, known[kinds[0]], output) for problem in problems]
     return max(statuses)
+
+
+def _problems_in(error: BaseException, configuration: Configuration) -> list[str]:
+    if isinstance(error, AddressInUse) and (flag := listening_flag(configuration, error.address)):
+        return [
+            configuration.respelled(f"{error}; stop that process, or choose another address with --{flag}")
+        ]
+    return str(error).splitlines() if isinstance(error, ConfigurationError) else [str(error)]
 
 
 def _print_error(program: str, problem: str, status: int, output: LogOutput | None = None) -> int:

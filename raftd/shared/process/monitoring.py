@@ -18,7 +18,7 @@ from prometheus_client.core import CounterMetricFamily
 
 from raftd.shared.errors import NO_LEADER, Status
 from raftd.shared.gateway.encoding import compact
-from raftd.shared.gateway.exchange import Exchange
+from raftd.shared.gateway.exchange import Exchange, not_found_text
 from raftd.shared.limits import CHECK_S
 from raftd.shared.process.histogram import Histogram
 from raftd.shared.process.http_server import serve_http
@@ -200,7 +200,7 @@ class Monitoring:
         if name:
             checks = {name[0]: checks[name[0]]} if name[0] in checks else {}
         if not checks:
-            return 404, _TEXT, b"Not Found\n"
+            return 404, _TEXT, f"{not_found_text(scope['path'])}\n".encode()
         excluded = () if name else parse_qs(parameters.decode("latin-1")).get("exclude", ())
         checks = {check_name: check for check_name, check in checks.items() if check_name not in excluded}
         failures = await _failures(checks)

@@ -210,11 +210,23 @@ def member_urls(value: str) -> tuple[tuple[str, str], ...]:
     return tuple(member for member in members if member[0])
 
 
+@dataclass(frozen=True)
+class Guide:
+    """What a program's help and messages say beyond the descriptions of its flags."""
+
+    examples: str = ""
+    groups: Mapping[str, str] = field(default_factory=dict)
+    """The headings of the help, each with its flags in order, separated by spaces."""
+    synonyms: Mapping[str, str] = field(default_factory=dict)
+    """Flags that people guess, and the ones to suggest instead."""
+
+
 @dataclass(frozen=True, kw_only=True)
 class Configuration:
     """The options common to all daemons. Each program subclasses it and adds fields."""
 
     foreign: ClassVar[Foreign] = NOTHING_FOREIGN
+    guide: ClassVar[Guide] = Guide()
 
     ignored: Mapping[str, str] = field(default_factory=dict)
     """The other program's options that were given but have no effect here, with the reasons."""
@@ -293,11 +305,13 @@ def load(
     """Load and validate the configuration. Raises `ConfigurationError` with all of its problems, or
     `Answered` for --help and --version."""
     fields = _fields_of(kind)
-    sources = Sources(program, {flag: _as_option(fields[flag]) for flag in fields}, kind.foreign)
+    sources = Sources(
+        program, {flag: _as_option(fields[flag]) for flag in fields}, kind.foreign, kind.guide.synonyms
+    )
     sources.read(arguments, environ)
     given, problems = sources.given, sources.problems
     if "help" in given:
-        raise Answered(_help(program, about, fields))
+        raise Answered(_help(program, about, kind))
     if "version" in given:
         raise Answered(f"{program} {version}")
     values: dict[str, Any] = {}
@@ -339,6 +353,24 @@ def without_effect(configuration: Configuration) -> dict[str, str]:
     return {**retired, **configuration.ignored}
 
 
+def listening_flag(configuration: Configuration, address: str) -> str | None:
+    """Return the flag that makes the program listen on `address`, or None if no flag names it."""
+    for flag, declared in _fields_of(configuration).items():
+        values = _shown(getattr(configuration, declared.name)).split(",")
+        if flag.startswith("listen-") and any(value.endswith(address) for value in values):
+            return flag
+    return None
+
+
+def grouped_options(kind: type[Configuration]) -> "dict[str, list[dataclasses.Field[Any]]]":
+    """Return the options that the help lists, by heading."""
+    fields = dict(_without_retired(_fields_of(kind)))
+    groups = {
+        heading: [fields.pop(flag) for flag in flags.split()] for heading, flags in kind.guide.groups.items()
+    }
+    return groups | ({"Other flags": list(fields.values())} if fields else {})
+
+
 def _options_of(configuration: Configuration | type[Configuration]) -> "list[dataclasses.Field[Any]]":
     return [declared for declared in dataclasses.fields(configuration) if "flag" in declared.metadata]
 
@@ -372,24 +404,34 @@ def _shown(value: Any) -> str:
     return ",".join("=".join(part) if isinstance(part, tuple) else str(part) for part in value)
 
 
-def _help(program: str, about: str, fields: _Fields) -> str:
-    lines = [f"Usage: {program} [--FLAG VALUE]...", "", *textwrap.wrap(about, HELP_WIDTH), ""]
-    for flag, declared in _without_retired(fields).items():
-        is_boolean = declared.metadata["parse"] is boolean
-        lines.append(f"  --{flag}" if is_boolean else f"  --{flag} {declared.metadata['metavar']}")
-        ending = f"default: {_shown(declared.default)}"
-        if _is_required(declared):
-            ending = "required"
-        elif declared.default in (None, (), ""):
-            ending = "no default"
-        description = f"{declared.metadata['help']} [{ending}; {variable(program, flag)}]"
-        lines += textwrap.wrap(description, HELP_WIDTH, initial_indent=" " * 6, subsequent_indent=" " * 6)
-    lines += ["  -h, --help", "      Show this.", "  --version", "      Show the version.", ""]
-    alternatives = (
-        "Each flag may also be an environment variable, or a key (without dashes) in the TOML file."
-    )
-    precedence = (
-        "A flag takes precedence over a variable, a variable over the file, the file over the default. "
+def _help(program: str, about: str, kind: type[Configuration]) -> str:
+    parts = [f"Usage: {program} [--FLAG VALUE]...", _wrapped(about)]
+    if kind.guide.examples:
+        parts.append(f"Examples:\n{textwrap.indent(kind.guide.examples.strip(), '  ')}")
+    for heading, options in grouped_options(kind).items():
+        parts.append("\n".join([f"{heading}:", *(_option_help(program, declared) for declared in options)]))
+    parts.append("This program:\n  -h, --help\n      Show this help.\n  --version\n      Show the version.")
+    sources = (
+        "Each flag may also be an environment variable or, without its leading dashes, a key in the TOML "
+        "file. A flag takes precedence over a variable, a variable over the file, the file over the default. "
         f"A variable such as {variable(program, 'default-log-level')} changes only the default."
     )
-    return "\n".join([*lines, *textwrap.wrap(f"{alternatives} {precedence}", HELP_WIDTH)])
+    return "\n\n".join([*parts, _wrapped(sources)])
+
+
+def _option_help(program: str, declared: "dataclasses.Field[Any]") -> str:
+    about = declared.metadata
+    usage = about["flag"] if about["parse"] is boolean else f"{about['flag']} {about['metavar']}"
+    default = ""
+    if _is_required(declared):
+        default = "required; "
+    elif declared.default not in (None, (), ""):
+        default = f"default: {_shown(declared.default)}; "
+    description = f"{about['help']} [{default}{variable(program, about['flag'])}]"
+    return f"  --{usage}\n{_wrapped(description, indent=' ' * 6)}"
+
+
+def _wrapped(paragraph: str, indent: str = "") -> str:
+    return textwrap.fill(
+        paragraph, HELP_WIDTH, initial_indent=indent, subsequent_indent=indent, break_on_hyphens=False
+    )

@@ -131,7 +131,14 @@ class Sources:
     """Reads the sources of one start. `given` has the text of each option by its flag, `ignored` the reason
     for each setting without effect, and `problems` a line for each one that is refused."""
 
-    def __init__(self, program: str, options: Mapping[str, Option], foreign: Foreign) -> None:
+    def __init__(
+        self,
+        program: str,
+        options: Mapping[str, Option],
+        foreign: Foreign,
+        synonyms: Mapping[str, str] | None = None,
+    ) -> None:
+        self._synonyms = synonyms or {}
         self._program = program
         self._options = options
         self._foreign = foreign
@@ -311,7 +318,7 @@ class Sources:
 
     def _suggestion(self, name: str, dashes: str) -> str:
         current = [flag for flag, option in self._options.items() if not option.is_retired]
-        close = difflib.get_close_matches(name, current, n=1)
+        close = difflib.get_close_matches(self._synonyms.get(name, name), current, n=1)
         return f" (did you mean {dashes}{close[0]}?)" if close else ""
 
 

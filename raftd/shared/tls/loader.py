@@ -315,8 +315,8 @@ def _check_time(path: Path, certificate: x509.Certificate, now: datetime) -> Non
         if now < certificate.not_valid_before_utc:
             raise NotValidYet(f"{path}: {why}; is this machine's clock behind?")
         raise CertificateRefused(
-            f"{path}: {why}; renew it (if clientctl issued it: systemctl start raftd-renewal, on the machine "
-            "that has the authorities)"
+            f"{path}: {why}; renew it (if clientctl issued it: sudo systemctl start raftd-renewal, on the "
+            "machine that has the authorities)"
         )
 
 

@@ -1,6 +1,7 @@
 """A person's first guesses lead to the command that works."""
 
 import re
+import shlex
 
 import click
 import pytest
@@ -15,6 +16,9 @@ from clientctl.main import run
     [
         ("ls", "get --prefix --keys-only"),
         ("member ls", "did you mean list?"),
+        ("upgrade", "deliver --upgrade"),
+        ("install", "setup and deliver"),
+        ("uninstall", "teardown"),
         ("status", "endpoint status"),
         ("health", "endpoint health"),
         ("get a --json", "--write-out json"),
@@ -65,3 +69,12 @@ def test_an_absent_key_mentions_the_keys_below_it(clientctl):
 def test_a_script_gets_no_hint(clientctl):
     clientctl("put", "config/a", "1")
     assert (*clientctl("get", "config/"), clientctl.stderr) == (1, b"", "")
+    assert (*clientctl("get", "config*"), clientctl.stderr) == (1, b"", "")
+
+
+@pytest.mark.usefixtures("on_terminal")
+def test_a_wildcard_leads_to_a_command_that_lists_the_keys(clientctl):
+    clientctl("put", "my config/a", "1")
+    assert clientctl("get", "my config*") == (1, b"")
+    suggested = shlex.split(clientctl.stderr.partition("Try: clientctl")[2])
+    assert clientctl(*suggested) == (0, b"my config/a\n1\n")

@@ -32,8 +32,9 @@ import structlog
 import trio
 from dataclasses import dataclass
 from raftd.shared.settings.configuration import Configuration, choice, option
+from raftd.shared.transport.server.listener import listen
 
-DEEDS = ("serve", "return", "fail", "refuse", "group", "bug", "stick", "shield", "drain", "linger", "ail")
+DEEDS = "serve return fail refuse group bug stick shield drain linger ail listen".split()
 
 class Refused(Exception):
     pass
@@ -50,6 +51,8 @@ async def main(configuration, process):
             return 7
         case "fail":
             open("/nonexistent")
+        case "listen":
+            await listen(configuration.listen_metrics_urls[0].removeprefix("http://"))
         case "refuse":
             raise Refused("data of another\\nnode")
         case "group":
@@ -243,6 +246,15 @@ def test_wrong_options_end_it_before_it_begins(program: Path) -> None:
     assert (ended.returncode, ended.stdout) == (2, "")
     [line] = ended.stderr.splitlines()
     assert line.startswith("demo: --deed must be one of serve, ")
+
+
+def test_a_port_in_use_names_the_setting_that_moves_it(program: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        url = f"http://127.0.0.1:{taken.getsockname()[1]}"
+        by_flag = run(program, "--deed", "listen", "--listen-metrics-urls", url)
+        by_variable = run(program, "--deed", "listen", DEMO_LISTEN_METRICS_URLS=url)
+    assert "another address with --listen-metrics-urls" in by_flag.stderr
+    assert "another address with DEMO_LISTEN_METRICS_URLS" in by_variable.stderr
 
 
 def test_help_and_version_go_to_standard_output(program: Path) -> None:

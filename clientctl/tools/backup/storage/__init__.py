@@ -7,6 +7,7 @@ from typing import IO, Final, Protocol
 
 from clientctl.tools.backup.errors import BackupError
 from clientctl.tools.backup.storage.directory import Directory
+from raftd.shared.systems import pip_install
 
 _REMOTE: Final = re.compile(r"[^/]*:|s3//|\\\\|\s|$|.*://", re.IGNORECASE)
 """How places on other machines begin: s3:/bucket, s3:bucket, s3//bucket, user@host:/path, \\\\host\\share."""
@@ -38,7 +39,7 @@ def open_storage(url: str, s3_endpoint: str | None = None) -> Storage:
         try:
             from clientctl.tools.backup.storage.s3 import Bucket
         except ImportError:
-            raise BackupError("s3:// needs boto3: pip install boto3") from None
+            raise BackupError(f"s3:// needs boto3: {pip_install('boto3')}") from None
         return Bucket(url, s3_endpoint)
     if _REMOTE.match(url):
         raise BackupError(

@@ -229,7 +229,7 @@ class Receiver:
             return
         self._systemd.control("stop", self._node)
         if self._node_state() != EMPTY:
-            raise Refused(f"{self._data} has data, so it cannot found a new cluster; move it aside")
+            raise Refused(f"{self._data} has data, so it cannot bootstrap a cluster; move it aside")
         self._data.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_text(self._data / NEW_CLUSTER, "")
 

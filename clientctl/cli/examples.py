@@ -1,0 +1,44 @@
+"""The examples in the help, by command. Those of the program itself are under the empty name."""
+
+from collections.abc import Mapping
+from typing import Final
+
+EXAMPLES: Final[Mapping[str, str]] = {
+    "": """
+        clientctl put greeting hello --ttl 60   # store a key for a minute
+        clientctl get greeting                  # `raftd` starts a local node
+        clientctl setup --node n1=10.0.1.11     # describe your machines,
+        clientctl deliver                       # install raftd on them,
+        clientctl deliver --upgrade             # and upgrade them later
+        raftd-bench measure                     # measure latency and throughput
+    """,
+    "put": """
+        clientctl put app/greeting hello
+        clientctl put app/session alive --ttl 60
+    """,
+    "get": """
+        clientctl get app/greeting --print-value-only
+        clientctl get app/ --prefix --keys-only
+    """,
+    "del": "clientctl del app/cache/ --prefix",
+    "watch": "clientctl watch app/ --prefix",
+    "lock": "clientctl lock app/nightly -- ./report.sh",
+    "role grant-permission": "clientctl role grant-permission billing readwrite billing/ --prefix",
+    "setup": r"""
+        # Install three nodes, a proxy and a client machine. The proxy keeps the
+        # backup, and gets the authorities' keys to renew the certificates.
+        clientctl setup --ssh-user ubuntu --ssh-key ~/cluster.pem \
+          --node n1=10.0.1.11 --node n2=10.0.1.12 --node n3=10.0.1.13 \
+          --proxy p1=10.0.1.10 --client app=10.0.1.20 \
+          --backup /var/lib/raftd-backup --renew-on p1
+        clientctl deliver --enable-auth
+
+        # Upgrade them to the release in this program's checkout.
+        clientctl deliver --upgrade
+    """,
+    "deliver": """
+        clientctl deliver --dry-run       # see the plan, after `clientctl setup`
+        clientctl deliver --enable-auth   # install, with a user for each client
+        clientctl deliver --upgrade       # upgrade to this program's checkout
+    """,
+}
