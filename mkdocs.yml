@@ -49,6 +49,7 @@ nav:
       - Proxies and NGINX: guides/proxy.md
   - Run:
       - Operation: guides/operate.md
+      - Members: guides/members.md
       - Measuring: guides/measure.md
       - Misbehaving clients: guides/misbehaving-clients.md
       - Security: guides/security.md

@@ -27,6 +27,7 @@ LATER = ("n4", "n5", "p2")
 CERTS = "/checkout/certs"
 SETUP, DELIVER = "clientctl setup", "clientctl deliver"
 SECURITY, RUNBOOK = sections("guides/security.md"), sections("runbook.md")
+MEMBERS = sections("guides/members.md")
 (UPGRADE,) = sections("guides/operate.md")["Upgrade"]
 OWN_SETTING = 'log-level = "info"  # by hand\n'
 DAY_S = 24 * 3600
@@ -158,7 +159,7 @@ def test_two_nodes_and_a_proxy_are_added(site):
     for name in LATER:  # which takes a fraction of the time
         site[name].write("/etc/sudoers.d/quick", "Defaults env_file=/etc/quick\n", 0o440)
         site[name].write("/etc/quick", "MYPYC_OPT_LEVEL=0\n")
-    setup, deliver, doctor = INSTALL["Add machines"]
+    setup, deliver, doctor = MEMBERS["Add machines"]
     steps = [setup, replace(deliver, command=f"{deliver.command} --software .")]
     assert site.follow(steps).count("installed raftd (compiled)") == len(LATER)
     assert [name for name in LATER if site[name].path("/usr/bin/gcc").is_symlink()] == ["p2"]
@@ -285,7 +286,7 @@ def test_a_node_is_retired(site):
     site.nodes.remove("n4")
     site.will_revoke_node("n4")
     before = site.invocations()
-    site.follow(INSTALL["Retire machines"])
+    site.follow(MEMBERS["Retire machines"])
     assert site.invocations() == before
     site.check_members()
     site.check_revocations()

@@ -243,10 +243,14 @@ def test_a_backup_is_restored(fleet, load):
     load.stop()
     load.wait_for_the_backup(client, url)
     client.shell("systemctl stop raftd-backup && clientctl del '' --from-key && clientctl put later lost")
-    steps = [replace(it, command=it.command.replace("BACKUPS", url.split("/")[2])) for it in GUIDE["Restore"]]
-    follow(fleet, steps[:2])
+    upload, download, check = (
+        [replace(it, command=it.command.replace("BACKUPS", url.split("/")[2])) for it in block]
+        for block in blocks("guides/ec2.md")["Restore"]
+    )
+    fill, start = blocks("runbook.md")["Restore a backup"][2:4]
+    follow(fleet, upload)
     client.shell("systemctl start raftd-backup")
-    follow(fleet, steps[2:])
+    follow(fleet, [*download, *fill, *start, *check])
     assert client.shell("clientctl get hello; clientctl get later || true") == "hello\nworld\n"
     load.start()
     load.check()
