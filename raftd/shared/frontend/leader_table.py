@@ -14,6 +14,7 @@ from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.pb import table_pb2
 from raftd.shared.pb.table_pb2 import CountersReply, CountersRequest, TableUpdate, WatchTableRequest
 from raftd.shared.settings.installed_version import installed_release
+from raftd.shared.settings.resources import own_resources
 from raftd.shared.tasks.containment import failing_tasks
 from raftd.shared.tasks.event_loop import untested_trio
 from raftd.shared.tls.daemon_certificates import DaemonCertificates
@@ -59,6 +60,7 @@ class TableFrontend(ABC):
     async def report(self, request: table_pb2.ReportRequest, call: Call) -> table_pb2.ReportReply:
         own = table_pb2.ServerReport(
             release=await trio.to_thread.run_sync(installed_release),
+            resources=await trio.to_thread.run_sync(own_resources),
             table=self._view(with_members=True),
             failing_tasks=failing_tasks(),
             untested_trio=untested_trio(),

@@ -406,6 +406,7 @@ class ServerReport(_message.Message):
     UNTESTED_TRIO_FIELD_NUMBER: _builtins.int
     BROKEN_PATHS_FIELD_NUMBER: _builtins.int
     PLAINTEXT_NETWORKS_FIELD_NUMBER: _builtins.int
+    RESOURCES_FIELD_NUMBER: _builtins.int
     release: _builtins.str
     """The version and a digest of the sources. Empty for a node of a release that cannot report."""
     backup_age_ms: _builtins.int
@@ -442,6 +443,10 @@ class ServerReport(_message.Message):
     def plaintext_networks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The value of --plaintext-networks."""
 
+    @_builtins.property
+    def resources(self) -> Global___ServerResources:
+        """Absent from earlier releases."""
+
     def __init__(
         self,
         *,
@@ -456,16 +461,61 @@ class ServerReport(_message.Message):
         untested_trio: _builtins.str = ...,
         broken_paths: _abc.Iterable[Global___BrokenPath] | None = ...,
         plaintext_networks: _abc.Iterable[_builtins.str] | None = ...,
+        resources: Global___ServerResources | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "node", b"node", "table", b"table"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "node", b"node", "resources", b"resources", "table", b"table"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_report_age_ms", b"backup_report_age_ms", "broken_paths", b"broken_paths", "failing_tasks", b"failing_tasks", "node", b"node", "plaintext_networks", b"plaintext_networks", "release", b"release", "revocation_lists", b"revocation_lists", "table", b"table", "untested_trio", b"untested_trio", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_report_age_ms", b"backup_report_age_ms", "broken_paths", b"broken_paths", "failing_tasks", b"failing_tasks", "node", b"node", "plaintext_networks", b"plaintext_networks", "release", b"release", "resources", b"resources", "revocation_lists", b"revocation_lists", "table", b"table", "untested_trio", b"untested_trio", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__backup_age_ms: _TypeAlias = _typing.Literal["backup_age_ms"]  # noqa: Y015
     _WhichOneofArgType__backup_age_ms: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__backup_age_ms) -> _WhichOneofReturnType__backup_age_ms | None: ...
 
 Global___ServerReport: _TypeAlias = ServerReport  # noqa: Y015
+
+@_typing.final
+class ServerResources(_message.Message):
+    """What a server runs on, for the conditions of a measurement."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IS_COMPILED_FIELD_NUMBER: _builtins.int
+    CORES_FIELD_NUMBER: _builtins.int
+    MEMORY_BYTES_FIELD_NUMBER: _builtins.int
+    MACHINE_FIELD_NUMBER: _builtins.int
+    MACHINE_BUSY_S_FIELD_NUMBER: _builtins.int
+    MACHINE_TOTAL_S_FIELD_NUMBER: _builtins.int
+    PROCESS_CPU_S_FIELD_NUMBER: _builtins.int
+    is_compiled: _builtins.bool
+    cores: _builtins.int
+    """The cores that it may run on."""
+    memory_bytes: _builtins.int
+    """The machine's memory, or the cgroup's limit if that is lower."""
+    machine: _builtins.str
+    """The same for all processes under one running kernel. Empty if unknown, and the times are then 0."""
+    machine_busy_s: _builtins.float
+    """The machine's CPU time since it started, over all of its cores: in use, and in all."""
+    machine_total_s: _builtins.float
+    process_cpu_s: _builtins.float
+    """This process's CPU time since it started."""
+    def __init__(
+        self,
+        *,
+        is_compiled: _builtins.bool = ...,
+        cores: _builtins.int = ...,
+        memory_bytes: _builtins.int = ...,
+        machine: _builtins.str = ...,
+        machine_busy_s: _builtins.float = ...,
+        machine_total_s: _builtins.float = ...,
+        process_cpu_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cores", b"cores", "is_compiled", b"is_compiled", "machine", b"machine", "machine_busy_s", b"machine_busy_s", "machine_total_s", b"machine_total_s", "memory_bytes", b"memory_bytes", "process_cpu_s", b"process_cpu_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ServerResources: _TypeAlias = ServerResources  # noqa: Y015
 
 @_typing.final
 class BrokenPath(_message.Message):

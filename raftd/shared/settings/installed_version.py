@@ -11,11 +11,14 @@ from pathlib import Path
 _PACKAGES = Path(__file__).resolve().parents[3]
 
 
+def is_compiled() -> bool:
+    found = find_spec("raftd.shared.http2.frames")
+    return found is not None and str(found.origin).endswith(tuple(EXTENSION_SUFFIXES))
+
+
 def installed_version() -> str:
     """Return the version, followed by "(compiled)" for a compiled build."""
-    found = find_spec("raftd.shared.http2.frames")
-    is_compiled = found is not None and str(found.origin).endswith(tuple(EXTENSION_SUFFIXES))
-    return metadata.version("raftd") + (" (compiled)" if is_compiled else "")
+    return metadata.version("raftd") + (" (compiled)" if is_compiled() else "")
 
 
 @cache

@@ -1,0 +1,28 @@
+"""What this process runs on, and how busy that machine has been."""
+
+import hashlib
+import os
+import time
+from contextlib import suppress
+from pathlib import Path
+
+from raftd.shared.budgets import limit_bytes
+from raftd.shared.pb.table_pb2 import ServerResources
+from raftd.shared.settings.installed_version import is_compiled
+
+
+def own_resources() -> ServerResources:
+    """Return the current figures. Blocks."""
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
+    found = ServerResources(is_compiled=is_compiled(), cores=cores or 1, memory_bytes=limit_bytes())
+    with suppress(OSError, ValueError):  # not Linux, or /proc is hidden
+        boot_id = Path("/proc/sys/kernel/random/boot_id").read_bytes()
+        ticks = Path("/proc/stat").read_text().split(maxsplit=9)[1:9]
+        seconds = [int(count) / os.sysconf("SC_CLK_TCK") for count in ticks]
+        user, nice, system, _idle, _iowait, _irq, _softirq, stolen = seconds
+        found.machine = hashlib.sha256(boot_id).hexdigest()[:16]
+        # Interrupts are left out: they mostly carry the server's own traffic.
+        found.machine_busy_s = user + nice + system + stolen
+        found.machine_total_s = sum(seconds)
+        found.process_cpu_s = time.process_time()
+    return found
