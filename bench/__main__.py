@@ -2,4 +2,4 @@
 
 from bench.main import main
 
-main()
+main(prog_name="raftd-bench")

@@ -199,7 +199,7 @@ def claim(directory: Path) -> Iterator[None]:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise LaunchFailed(f"{directory} is in use by another bench cluster") from None
+            raise LaunchFailed(f"{directory} is in use by another raftd-bench cluster") from None
         yield
     finally:
         os.close(descriptor)
@@ -281,4 +281,4 @@ def cluster(
     try:
         launch(directory, nodes, proxies, tls, round_trip_ms)
     except LaunchFailed as failure:
-        sys.exit(f"bench cluster: {failure}")
+        sys.exit(f"raftd-bench cluster: {failure}")

@@ -3,10 +3,10 @@
 import shlex
 import sys
 import tempfile
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Literal, Unpack
 
 import click
 import trio
@@ -14,13 +14,13 @@ import trio
 from bench import config
 from bench.clusters import etcd
 from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, booted
+from bench.clusters.disk_latency import DiskRefused, measure
 from bench.clusters.layout import open_layout, plan
 from bench.clusters.records import ClusterRecord
+from bench.clusters.scratch import own_directory
 from bench.clusters.sites import relay_ports, spread
 from bench.clusters.slow_syncs import delaying_prefixes
 from bench.clusters.users import enable_users, sign_in_flags
-from bench.disk import DiskRefused, measure
-from bench.failover import failover_run, own_directory
 from bench.flags import (
     ETCD_COMPARISON_OPTIONS,
     ROUND_TRIP_OPTION,
@@ -30,20 +30,29 @@ from bench.flags import (
 from bench.generator.connections import NoServer
 from bench.generator.peer_load import PeerLoad
 from bench.generator.processes import LoadFailed
+from bench.generator.progress import StepProgress
+from bench.model.compare import (
+    CompareDocument,
+    CompareFlags,
+    CompareResults,
+    Delays,
+    Length,
+    PathFailovers,
+    Selection,
+)
 from bench.results.compare_tables import headline, notes, tables
 from bench.results.document import heading
 from bench.results.plots_compare import plot_compare
-from bench.results.progress import StepProgress
 from bench.results.publish import output_options, publish
 from bench.signals import stop_at_signal
 from bench.trials.comparison import PRODUCTION, Comparison, Task, order, run_length_s, tasks, titles
-from bench.trials.faults import Fault, Kill, Pause, Term
+from bench.trials.faults import Fault, Kill, Pause, Term, spoken
 from bench.trials.outages import failover_figures
-from bench.trials.trial import FailoverRun, Trial
+from bench.trials.trial import FailoverRun, Trial, failover_run
 from raftd.shared.process.ports import PortGuard
 
-QUICK = {"rounds": 2, "seconds": 1.5, "warmup": 0.5, "trials": 3}
-FULL = {"rounds": 5, "seconds": 5.0, "warmup": 1.0, "trials": 30}
+QUICK: Length = {"rounds": 2, "seconds": 1.5, "warmup": 0.5, "trials": 3}
+FULL: Length = {"rounds": 5, "seconds": 5.0, "warmup": 1.0, "trials": 30}
 
 FAULTS: dict[str, Fault] = {"kill": Kill(), "pause": Pause(), "term": Term()}
 HEADLINE = ("put, 256 clients", "proxy")
@@ -53,7 +62,7 @@ PRODUCTION_HEADLINE = ("put, 200 per second", "stock")
 FAILOVER_PATHS = ("proxy", "stock", "stock-nodes", "etcd")
 
 
-def _with_defaults(text: str, flag: str) -> str:
+def _with_defaults(text: str, flag: Literal["rounds", "seconds", "warmup", "trials"]) -> str:
     return f"{text}. Default: {FULL[flag]:g}, or {QUICK[flag]:g} with --quick."
 
 
@@ -92,6 +101,7 @@ def _with_defaults(text: str, flag: str) -> str:
 @click.option("--rounds", type=click.IntRange(1, 1000), help=_with_defaults("Runs of each row", "rounds"))
 @click.option(
     "--seconds",
+    "--duration",
     type=duration(0.1, 3600),
     help=_with_defaults("Length of one run", "seconds"),
 )
@@ -116,54 +126,41 @@ def _with_defaults(text: str, flag: str) -> str:
 @ETCD_COMPARISON_OPTIONS
 @output_options
 def compare(
-    peer: str,
-    quick: bool,
+    rounds: int | None,
+    seconds: float | None,
+    warmup: float | None,
+    trials: int | None,
+    sync_delay_ms: int | None,
+    round_trip_ms: float | None,
     peer_load_command: str | None,
-    peer_flags: str,
     directory: Path | None,
     json_path: Path | None,
     markdown_path: Path | None,
     plot_path: Path | None,
-    **given: Any,
+    **selection: Unpack[Selection],
 ) -> None:
-    """Compare raftd with an etcd that this command starts: throughput, latency, cost, failover."""
-    flags = (QUICK if quick else FULL) | {name: value for name, value in given.items() if value is not None}
-    _check_combination(flags, has_peer_load=bool(peer_load_command))
+    """Compare raftd with etcd. It starts both, and measures throughput, latency, cost and failover."""
+    delays = Delays()
+    if sync_delay_ms is not None:
+        delays["sync_delay_ms"] = sync_delay_ms
+    if round_trip_ms is not None:
+        delays["round_trip_ms"] = round_trip_ms
+    default = QUICK if selection["quick"] else FULL
+    flags: CompareFlags = {
+        **selection,
+        **delays,
+        "peer_load": peer_load_command,
+        "rounds": rounds or default["rounds"],
+        "seconds": seconds or default["seconds"],
+        "warmup": default["warmup"] if warmup is None else warmup,
+        "trials": default["trials"] if trials is None else trials,
+    }
     if flags["production"]:
         flags["trials"] = 0
-    base = directory or Path(tempfile.gettempdir())
-    document: dict[str, Any] = {}
-    failed = False
-    try:
-        binary = etcd.find()
-        peer_load = PeerLoad(peer_load_command) if peer_load_command else None
-        kept = {"peer": peer, "quick": quick, "peer_load": peer_load_command, "peer_flags": peer_flags}
-        document = heading("compare", {**kept, **flags}, measure(base))
-        document |= {
-            "ways": dict(titles()),
-            "runs": [],
-            "failover": {name: {} for name in FAULTS},
-            "idle_cpu_share": {},
-            "interrupted": True,
-        }
-        document["versions"]["etcd"] = etcd.version(binary)
-        with own_directory(base, "compare") as made:
-            guard = PortGuard()
-            try:
-                ours, theirs = _planned(made, binary, shlex.split(peer_flags), flags, guard)
-                if flags["production"] and peer_load is not None:
-                    peer_load.add_flags(sign_in_flags(made / "raftd"))
-                trio.run(_run, ours, theirs, peer_load, quick, flags, document)
-            finally:
-                guard.close()
-    except* (ClusterFailed, DiskRefused, LoadFailed, NoServer) as failures:
-        failed = True
-        click.echo(f"Error: {first_error(failures)}", err=True)
-    if failed and not document.get("runs"):
-        sys.exit(1)
-    if not document["runs"]:
-        raise click.ClickException("interrupted before the first run finished")
-    document |= headline(document["runs"], *(PRODUCTION_HEADLINE if flags["production"] else HEADLINE))
+    _check_combination(flags, has_peer_load=bool(peer_load_command))
+    results, failed = _measure(flags, directory or Path(tempfile.gettempdir()))
+    task, access_path = PRODUCTION_HEADLINE if flags["production"] else HEADLINE
+    document: CompareDocument = {**results, **headline(results["runs"], task, access_path)}
     publish(document, partial(tables, document), notes(document), json_path, markdown_path)
     if plot_path is not None:
         plot_compare(document, plot_path)
@@ -173,7 +170,37 @@ def compare(
         sys.exit(1)
 
 
-def _check_combination(flags: dict[str, Any], *, has_peer_load: bool) -> None:
+def _measure(flags: CompareFlags, base: Path) -> tuple[CompareResults, bool]:
+    """Return the results, and whether a failure has cut them short. Raises ClickException without any."""
+    results: CompareResults | None = None
+    failure: str | None = None
+    try:
+        binary = etcd.find()
+        peer_load = PeerLoad(flags["peer_load"]) if flags["peer_load"] else None
+        results = {
+            **heading("compare", flags, measure(base)),
+            "ways": dict(titles()),
+            "runs": [],
+            "failover": {name: {} for name in FAULTS},
+            "idle_cpu_share": {},
+            "interrupted": True,
+        }
+        results["versions"]["etcd"] = etcd.version(binary)
+        with own_directory(base, "compare") as made, closing(PortGuard()) as guard:
+            ours, theirs = _planned(made, binary, shlex.split(flags["peer_flags"]), flags, guard)
+            if flags["production"] and peer_load is not None:
+                peer_load.add_flags(sign_in_flags(made / "raftd"))
+            trio.run(_run, ours, theirs, peer_load, flags, results)
+    except* (ClusterFailed, DiskRefused, LoadFailed, NoServer) as failures:
+        failure = first_error(failures)
+    if results is None or not results["runs"]:
+        raise click.ClickException(failure or "interrupted before the first run finished")
+    if failure is not None:
+        click.echo(f"Error: {failure}", err=True)
+    return results, failure is not None
+
+
+def _check_combination(flags: CompareFlags, *, has_peer_load: bool) -> None:
     if flags["peer_load_only"] and not has_peer_load:
         raise click.UsageError("--peer-load-only needs --peer-load")
     if flags["production"] and (not has_peer_load or flags.get("round_trip_ms")):
@@ -183,7 +210,7 @@ def _check_combination(flags: dict[str, Any], *, has_peer_load: bool) -> None:
 
 
 def _planned(
-    made: Path, binary: str, peer_flags: list[str], flags: dict[str, Any], guard: PortGuard
+    made: Path, binary: str, peer_flags: list[str], flags: CompareFlags, guard: PortGuard
 ) -> tuple[ClusterRecord, ClusterRecord]:
     for name in ("raftd", "etcd"):
         (made / name).mkdir()
@@ -199,13 +226,12 @@ async def _run(
     ours: ClusterRecord,
     theirs: ClusterRecord,
     peer_load: PeerLoad | None,
-    quick: bool,
-    flags: dict[str, Any],
-    document: dict[str, Any],
+    flags: CompareFlags,
+    document: CompareResults,
 ) -> None:
     """Fill in the document step by step, so that an interrupted run keeps the completed steps."""
     stop = trio.Event()
-    rows = PRODUCTION if flags["production"] else tasks(quick, peer_load)
+    rows = PRODUCTION if flags["production"] else tasks(flags["quick"], peer_load)
     chosen = [it for it in rows if any(text in it.name for text in flags["wanted"] or [""])]
     if not chosen:
         raise LoadFailed("--task matches no row; try 'put' or '64 clients'")
@@ -239,7 +265,7 @@ async def _run(
         nursery.cancel_scope.cancel()
 
 
-def _length_s(chosen: list[Task], peer_load: PeerLoad | None, flags: dict[str, Any]) -> float:
+def _length_s(chosen: list[Task], peer_load: PeerLoad | None, flags: CompareFlags) -> float:
     """Estimate the total duration."""
     loads = sum(
         run_length_s(access_path, flags["seconds"], flags["warmup"], peer_load)
@@ -255,7 +281,7 @@ async def _failovers(
     fault_name: str,
     fault: Fault,
     trials: int,
-    found: dict[str, Any],
+    found: dict[str, PathFailovers],
     progress: StepProgress,
     stop: trio.Event,
 ) -> None:
@@ -278,6 +304,8 @@ async def _failovers(
             for name, (path_run, done) in runs.items():
                 if stop.is_set():
                     return
-                progress.step(f"{fault_name} {number}/{trials}: {titles()[name]}", config.COMPARE_TRIAL_S)
+                progress.step(
+                    f"{spoken(fault_name)} {number}/{trials}: {titles()[name]}", config.COMPARE_TRIAL_S
+                )
                 done.append(await path_run.trial(number))
                 found[name] = {"title": titles()[name], "rate": path_run.rate, **failover_figures(done)}

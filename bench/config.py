@@ -5,6 +5,9 @@ The local cluster launcher keeps its own in `bench.cluster`.
 
 from typing import Final
 
+LOOPBACK: Final = ("127.", "localhost:", "[::1]:")
+"""How the addresses of servers on this machine begin."""
+
 CLIENTS_MAX: Final = 100_000
 OPEN_LOOP_CLIENTS_MAX: Final = 10_000
 """The most operations that a fixed rate keeps in flight, unless --clients says otherwise."""
@@ -88,6 +91,7 @@ FAILOVER_STEADY_S: Final = 60.0
 """Timeout for all nodes to rejoin and catch up before the next trial."""
 FAILOVER_ENTRIES_BEHIND: Final = 50
 """A node that lags by at most this many entries counts as caught up, since writes may be continuing."""
+FAILOVER_VOTERS_MIN: Final = 3
 FAILOVER_POLL_S: Final = 0.02
 HISTORY_READERS: Final = 8
 TRIALS_MAX: Final = 10_000
@@ -120,6 +124,10 @@ MEASURE_CLIENTS: Final = (1, 8, 64, 256, 1024)
 MEASURE_KEYS: Final = 1000
 MEASURE_CLIENTS_PER_PROCESS: Final = 32
 MEASURE_PROCESSES_MAX: Final = 8
+MEASURE_RISING_SHARE: Final = 0.1
+"""The rate is still rising if the last step beats all earlier ones by more than this fraction."""
+MEASURE_OTHER_CPU_SHARE: Final = 0.2
+"""A machine counts as busy with something else if other programs took more of its CPU time than this."""
 
 CLUSTER_START_S: Final = 60.0
 CLUSTER_STOP_S: Final = 10.0

@@ -1,35 +1,36 @@
 """`bench failover`: measures how long writes stall when the leader fails, and checks that none is lost or
 duplicated."""
 
-import random
-import secrets
-import shutil
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, cast
+from typing import NamedTuple, Unpack, cast
 
 import click
 import trio
 
 from bench import config
 from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, adopted, booted
+from bench.clusters.disk_latency import DiskRefused, measure
 from bench.clusters.layout import open_layout, plan
 from bench.clusters.netns import Partition, check_possible, network
 from bench.clusters.records import ClusterRecord
-from bench.disk import DiskRefused, measure
+from bench.clusters.scratch import own_directory
 from bench.flags import ROUND_TRIP_OPTION, FiniteRange, directory_option, duration, first_error
-from bench.generator.connections import NoServer, open_connections
+from bench.generator.connections import NoServer
 from bench.generator.workload import PROTOCOLS, Protocol, Workload
+from bench.live.leaders import check_survives_failure
 from bench.live.observation import OBSERVED, Observation
 from bench.live.options import (
     ALL,
     SSH_OPTIONS,
     SYNONYMS,
+    FaultChoice,
+    LiveOptions,
     faults_over_ssh,
     given,
     operator_of,
@@ -37,31 +38,79 @@ from bench.live.options import (
     refuse,
 )
 from bench.live.over_ssh import Order, run_over_ssh
-from bench.live.workspace import announced, below_fresh_prefix, in_workspace
+from bench.live.workspace import announced, in_workspace, placed
+from bench.model.common import Heading
+from bench.model.failover import FailoverDocument, FailoverFlags
 from bench.results.document import heading, write_document
 from bench.results.plots import plot_failover
 from bench.results.publish import output_options, publish
-from bench.server_options import PREFIX_OPTION, SERVER_PARAMETERS, SERVERS, take_credentials
+from bench.server_options import (
+    PREFIX_OPTION,
+    SERVER_PARAMETERS,
+    SERVERS,
+    find_cluster,
+    has_configured_cluster,
+)
 from bench.signals import stop_at_signal
-from bench.trials.faults import FAULTS, Fault, FaultName, Kill, Pause, Term
+from bench.trials.faults import FAULTS, Fault, FaultName, Kill, Pause, Term, check_voters
 from bench.trials.outages import failover_figures, notes, report_trial, tables, totals
-from bench.trials.probe import RoundRobin
-from bench.trials.trial import FailoverRun, Trial
+from bench.trials.trial import Trial, failover_run
 from clientctl.cli.options import combined
 from raftd.shared.process.ports import PortGuard
 
-_OF_OWN_CLUSTER = ("nodes", "proxies", "cluster_directory", "directory", "seed", "tls", "round_trip_ms")
+_OF_OWN_CLUSTER = (
+    "local",
+    "nodes",
+    "proxies",
+    "cluster_directory",
+    "directory",
+    "seed",
+    "tls",
+    "round_trip_ms",
+)
 _TRIALS = 30
 
 
+class _Options(LiveOptions):
+    local: bool
+    observe: bool
+    wanted: str
+    nodes: int
+    proxies: int
+    protocol: Protocol
+    rate: float
+    timeout_s: float
+    cluster_directory: Path | None
+    directory: Path | None
+    seed: int
+    tls: bool
+    round_trip_ms: float | None
+
+
+class _Outcome(NamedTuple):
+    """The results, and the failure that has cut them short, if any."""
+
+    document: FailoverDocument
+    failure: str | None
+
+
 @click.command()
+@click.option("--local", is_flag=True, help="Start a cluster on this machine. --nodes and the like imply it.")
+@click.option(
+    "--observe",
+    is_flag=True,
+    help="Measure a running cluster, whose leader you fail when you are asked to. "
+    "--endpoints and --prefix imply it.",
+)
+@SSH_OPTIONS
 @click.option(
     "--fault",
     "wanted",
-    type=click.Choice((*FAULTS, *SYNONYMS, ALL)),
+    type=FaultChoice(FAULTS),
     default="kill",
     show_default=True,
-    help="stop is term, and freeze is pause. all: each fault that is possible, in turn.",
+    help="kill is SIGKILL, stop is SIGTERM, and freeze is SIGSTOP. partition cuts off the network of a "
+    "local leader, and needs root. all: each fault that is possible, in turn.",
 )
 @click.option(
     "--trials",
@@ -90,7 +139,7 @@ _TRIALS = 30
 @directory_option(
     "--cluster",
     "cluster_directory",
-    "Use the cluster that `bench cluster --data-dir` runs there, instead of starting one.",
+    "Use nodes that `raftd-bench cluster --data-dir` runs there, instead of starting new ones.",
 )
 @directory_option(
     "--data-dir", "directory", "Directory for the data of its own cluster. Default: the temporary directory."
@@ -98,34 +147,24 @@ _TRIALS = 30
 @click.option("--seed", type=int, default=1, show_default=True, help="Seed for the timing of the faults.")
 @click.option("--tls", is_flag=True, help="Use TLS in its own cluster; always on for a partition.")
 @ROUND_TRIP_OPTION
-@click.option(
-    "--observe",
-    is_flag=True,
-    help="Measure a running cluster, whose leader you fail when you are asked to. "
-    "--endpoints and --prefix imply it.",
-)
 @combined(*SERVERS, PREFIX_OPTION)
-@SSH_OPTIONS
 @output_options
 def failover(
-    json_path: Path | None, markdown_path: Path | None, plot_path: Path | None, **flags: Any
+    json_path: Path | None, markdown_path: Path | None, plot_path: Path | None, **flags: Unpack[_Options]
 ) -> None:
-    """Fail the leader repeatedly under write load, and measure each phase of the outage.
+    """Measure how long writes stall when the leader fails. Afterwards, every write is checked.
 
-    By default it starts a cluster of its own. kill is SIGKILL, term is SIGTERM, pause is SIGSTOP. partition
-    cuts off the leader's network: it needs root, and uses network namespaces that this command creates.
+    --local starts a cluster on this machine, and fails its leader repeatedly.
 
-    With --observe, it harms nothing: it writes to a running raftd or etcd, below a prefix that it deletes
-    afterwards, and waits for you to stop the leader. With --dir and --fault, it does that itself, over SSH.
+    --observe harms nothing. It writes to a running raftd or etcd, below a prefix that it deletes afterwards,
+    and waits for you to stop the leader.
+
+    --dir with --fault fails the leader of an installed cluster, over SSH.
+
+    The default is --observe if clientctl's settings name a cluster and you give no --fault, and otherwise
+    --local.
     """
-    if flags["setup_directory"] or given("observe", "prefix", "cues", *SERVER_PARAMETERS):
-        refuse("is for a cluster that bench starts itself", *_OF_OWN_CLUSTER)
-        document, failure = _of_running_cluster(flags)
-    else:
-        refuse("needs --dir", "yes")
-        flags["trials"] = flags["trials"] or _TRIALS
-        names = ("wanted", "trials", "protocol", "rate", "timeout_s", *_OF_OWN_CLUSTER)
-        document, failure = _of_own_cluster(**{name: flags[name] for name in names})
+    document, failure = _mode(flags)(flags)
     if flags["cues"]:  # the caller shows it
         write_document(Path("-"), document)
     else:
@@ -138,38 +177,71 @@ def failover(
         sys.exit(1)
 
 
-def _figures(done: Mapping[str, Sequence[Trial]], planned: int, failure: str | None) -> dict[str, Any]:
-    """Return the figures of the trials of each fault. Raises ClickException if there is none."""
+def _mode(flags: _Options) -> Callable[[_Options], _Outcome]:
+    """Return the kind of run that the command line asks for. Raises UsageError if it asks for two."""
+    if given("setup_directory", "observe", "prefix", "cues", *SERVER_PARAMETERS):
+        refuse("is for a cluster that raftd-bench starts itself", *_OF_OWN_CLUSTER)
+        return _over_ssh if flags["setup_directory"] else _observed
+    if not given("wanted", *_OF_OWN_CLUSTER) and has_configured_cluster():
+        return _observed
+    return _local
+
+
+def _outcome(
+    head: Heading[FailoverFlags], done: Mapping[str, Sequence[Trial]], failure: str | None
+) -> _Outcome:
+    """Summarize the finished trials of each planned fault. Raises ClickException if there is none."""
     if not (every_trial := [trial for trials in done.values() for trial in trials]):
         raise click.ClickException(failure or "interrupted before the first trial finished")
     faults = {fault: failover_figures(done[fault]) for fault in (*FAULTS, OBSERVED) if done.get(fault)}
-    return totals(every_trial) | {"faults": faults, "interrupted": len(every_trial) < planned}
+    interrupted = len(every_trial) < head["flags"]["trials"] * len(done)
+    return _Outcome({**head, **totals(every_trial), "faults": faults, "interrupted": interrupted}, failure)
 
 
-def _of_running_cluster(flags: dict[str, Any]) -> tuple[dict[str, Any], str | None]:
-    """Return the document, and why the run has ended early, if it has failed."""
-    if directory := flags["setup_directory"]:
-        refuse("does not go with --dir, which takes the client machine's settings", *SERVER_PARAMETERS)
-        if flags["observe"]:
-            refuse("does not go with --observe, which harms nothing; give one of them", "wanted")
-        faults = faults_over_ssh(flags["wanted"] if given("wanted") else None)
-        passed = passed_on(flags, "protocol", "rate", "timeout_s", *([] if faults else ["trials"]))
-        trials = flags["trials"] or config.OVER_SSH_TRIALS
-        document = run_over_ssh(
-            Order(directory, ["failover", *passed], flags["prefix"], faults, trials, flags["yes"])
-        )
-        return document, "not all trials have finished" if document["interrupted"] else None
+def _recorded(flags: _Options, fault: str, trials: int) -> FailoverFlags:
+    return {
+        "fault": fault,
+        "trials": trials,
+        "protocol": flags["protocol"],
+        "rate": flags["rate"],
+        "timeout_s": flags["timeout_s"],
+    }
+
+
+def _over_ssh(flags: _Options) -> _Outcome:
+    """Observe from the client machine of an installed cluster, and cause the faults from here."""
+    assert flags["setup_directory"] is not None
+    refuse("does not go with --dir, which takes the client machine's settings", *SERVER_PARAMETERS)
+    if flags["observe"]:
+        refuse("does not go with --observe, which harms nothing; give one of them", "wanted")
+    faults = faults_over_ssh(flags["wanted"] if given("wanted") else None)
+    passed = passed_on(flags, "protocol", "rate", "timeout_s", *([] if faults else ["trials"]))
+    trials = flags["trials"] or config.OVER_SSH_TRIALS
+    order = Order(
+        flags["setup_directory"], ["failover", *passed], flags["prefix"], faults, trials, flags["yes"]
+    )
+    document = cast(FailoverDocument, run_over_ssh(order))
+    return _Outcome(document, "not all trials have finished" if document["interrupted"] else None)
+
+
+def _observed(flags: _Options) -> _Outcome:
+    """Write to a running cluster while somebody else fails its leader."""
     refuse(
         "needs --dir, the directory of `clientctl setup`; without it, you cause the faults", "wanted", "yes"
     )
-    credentials, (operator, faults), trials = (
-        take_credentials(flags),
-        operator_of(flags["cues"]),
-        flags["trials"] or 1,
-    )
-    shown = {name: flags[name] for name in ("endpoints", "protocol", "rate", "timeout_s")}
+    endpoints, credentials = find_cluster(flags)
+    operator, faults = operator_of(flags["cues"])
+    trials = flags["trials"] or 1
+    recorded = _recorded(flags, ",".join(faults), trials)
+    recorded["endpoints"] = endpoints
     workload = Workload(
-        "put", total=1, prefix=flags["prefix"] or Workload.DEFAULT_PREFIX, **shown, **credentials._asdict()
+        "put",
+        endpoints,
+        flags["protocol"],
+        total=1,
+        rate=flags["rate"],
+        timeout_s=flags["timeout_s"],
+        **credentials._asdict(),
     )
     done: dict[str, list[Trial]] = {fault: [] for fault in faults}
 
@@ -178,51 +250,47 @@ def _of_running_cluster(flags: dict[str, Any]) -> tuple[dict[str, Any], str | No
         report_trial(fault, trial, trials)
 
     async def observe() -> None:
-        chosen = await announced(below_fresh_prefix(workload), may_switch_protocol=may_switch_protocol)
-        shown["protocol"] = chosen.protocol
+        chosen = await placed(workload, flags["prefix"])
+        chosen = await announced(chosen, may_switch_protocol=not given("protocol"))
+        recorded["protocol"] = chosen.protocol
+        await check_survives_failure(chosen)
         await in_workspace(chosen, partial(Observation(chosen, operator, on_trial).run, faults, trials))
 
-    failure, may_switch_protocol = None, not given("protocol")
+    failure = None
     try:
         trio.run(observe)
     except* (ClusterFailed, NoServer) as failures:
         failure = first_error(failures)
-    figures = _figures(done, trials * len(faults), failure)
-    return heading("failover", shown | {"fault": ",".join(faults), "trials": trials}, None) | figures, failure
+    return _outcome(heading("failover", recorded, None), done, failure)
 
 
-def _of_own_cluster(
-    wanted: str,
-    cluster_directory: Path | None,
-    directory: Path | None,
-    nodes: int,
-    proxies: int,
-    tls: bool,
-    **flags: Any,
-) -> tuple[dict[str, Any], str | None]:
-    """Like `_of_running_cluster`."""
-    wanted = SYNONYMS.get(wanted, wanted)
-    faults = _faults(wanted, cluster_directory, flags["round_trip_ms"])
-    if cluster_directory is None:
+def _local(flags: _Options) -> _Outcome:
+    """Fail the leader of a cluster on this machine: a new one, or that of --cluster."""
+    refuse("needs --dir", "yes")
+    wanted = SYNONYMS.get(flags["wanted"], flags["wanted"])
+    faults = _faults(wanted, flags["cluster_directory"], flags["round_trip_ms"])
+    if flags["cluster_directory"] is None:
         click.echo("Starting a cluster of its own; to measure a running one, give --observe.", err=True)
-    done: dict[str, list[Trial]] = {}
-    failure: str | None = None
-    base = cluster_directory or directory or Path(tempfile.gettempdir())
+    done: dict[str, list[Trial]] = {fault: [] for fault in faults}
+    disk, failure = None, None
+    base = flags["cluster_directory"] or flags["directory"] or Path(tempfile.gettempdir())
     try:
         disk = measure(base)
         for fault in faults:
-            trials: list[Trial] = []
-            with _prepared(
-                fault, cluster_directory, base, nodes, proxies, flags["round_trip_ms"], tls=tls
-            ) as fault_plan:
-                done[fault] = trials
-                if trio.run(_run, fault_plan, trials, flags):
+            with _prepared(fault, base, flags) as fault_plan:
+                if trio.run(_run, fault_plan, done[fault], flags):
                     break
     except* (ClusterFailed, DiskRefused) as failures:
         failure = first_error(failures)
-    figures = _figures(done, flags["trials"] * len(faults), failure)
-    shown = {"fault": wanted, "nodes": nodes, "proxies": proxies, "tls": tls, **flags}
-    return heading("failover", shown, disk) | figures, failure
+    recorded: FailoverFlags = {
+        **_recorded(flags, wanted, flags["trials"] or _TRIALS),
+        "nodes": flags["nodes"],
+        "proxies": flags["proxies"],
+        "tls": flags["tls"],
+        "seed": flags["seed"],
+        "round_trip_ms": flags["round_trip_ms"],
+    }
+    return _outcome(heading("failover", recorded, disk), done, failure)
 
 
 def _faults(wanted: str, cluster_directory: Path | None, round_trip_ms: float | None) -> list[FaultName]:
@@ -230,7 +298,7 @@ def _faults(wanted: str, cluster_directory: Path | None, round_trip_ms: float | 
     first, because it moves this process to another network namespace, and existing threads would stay
     behind."""
     if cluster_directory is not None and round_trip_ms:
-        raise click.UsageError("with --cluster, give --round-trip to bench cluster instead")
+        raise click.UsageError("with --cluster, give --round-trip to raftd-bench cluster instead")
     obstacle = ""
     if cluster_directory is not None:
         obstacle = "only works on a cluster of its own, without --cluster"
@@ -263,55 +331,30 @@ class FaultPlan:
 
 
 @contextmanager
-def _prepared(
-    fault: FaultName,
-    cluster_directory: Path | None,
-    base: Path,
-    nodes: int,
-    proxies: int,
-    round_trip_ms: float | None,
-    *,
-    tls: bool,
-) -> Iterator[FaultPlan]:
+def _prepared(fault: FaultName, base: Path, flags: _Options) -> Iterator[FaultPlan]:
     """Prepare addresses, directories and, for a partition, the network, before any thread is started. They
     are removed afterwards, but the logs are kept if the benchmark fails. Raises ClusterFailed."""
     simple: dict[str, Callable[[], Fault]] = {"kill": Kill, "term": Term, "pause": Pause}
-    if cluster_directory is not None:
-        yield FaultPlan(fault, simple[fault](), running=adopted(cluster_directory.absolute()))
+    if directory := flags["cluster_directory"]:
+        running = adopted(directory.absolute())
+        check_voters(len(running.record.nodes))
+        yield FaultPlan(fault, simple[fault](), running=running)
         return
+    nodes, proxies = flags["nodes"], flags["proxies"]
     with own_directory(base, "failover") as made:
         if fault == "partition":
             with network(nodes) as its_network:
                 planned = its_network.plan(made, proxies)
                 yield FaultPlan(fault, Partition(its_network), planned=planned, prefixes=its_network.prefixes)
         else:
-            guard = PortGuard()
-            try:
-                planned = plan(
-                    made, open_layout(made, nodes, proxies, guard, tls=tls, round_trip_ms=round_trip_ms)
+            with closing(PortGuard()) as guard:
+                layout = open_layout(
+                    made, nodes, proxies, guard, tls=flags["tls"], round_trip_ms=flags["round_trip_ms"]
                 )
-                yield FaultPlan(fault, simple[fault](), planned=planned)
-            finally:
-                guard.close()
+                yield FaultPlan(fault, simple[fault](), planned=plan(made, layout))
 
 
-@contextmanager
-def own_directory(base: Path, what: str) -> Iterator[Path]:
-    """Create a temporary directory for a cluster. It is removed afterwards, unless the benchmark fails and
-    its logs are needed."""
-    try:
-        made = Path(tempfile.mkdtemp(prefix=f"bench-{what}-", dir=base))
-    except OSError as error:
-        raise ClusterFailed(f"cannot use {base}: {error.strerror}") from None
-    try:
-        yield made
-    except BaseException:
-        click.echo(f"The processes' logs are in {made}", err=True)
-        raise
-    shutil.rmtree(made)
-
-
-async def _run(fault_plan: FaultPlan, trials: list[Trial], flags: dict[str, Any]) -> bool:
+async def _run(fault_plan: FaultPlan, trials: list[Trial], flags: _Options) -> bool:
     """Run all trials of one fault. Ctrl-C stops after the current trial; return True in that case."""
     stop = trio.Event()
     async with trio.open_nursery() as nursery:
@@ -330,7 +373,7 @@ async def _trials(
     cluster: ClusterUnderTest,
     fault_plan: FaultPlan,
     trials: list[Trial],
-    flags: dict[str, Any],
+    flags: _Options,
     stop: trio.Event,
 ) -> None:
     async with failover_run(
@@ -342,43 +385,9 @@ async def _trials(
         seed=flags["seed"],
         with_logs=True,
     ) as run:
-        for index in range(1, flags["trials"] + 1):
+        count = flags["trials"] or _TRIALS
+        for index in range(1, count + 1):
             if stop.is_set():
                 return
             trials.append(await run.trial(index))
-            report_trial(fault_plan.name, trials[-1], flags["trials"])
-
-
-@asynccontextmanager
-async def failover_run(
-    cluster: ClusterUnderTest,
-    fault: Fault,
-    *,
-    protocol: Protocol,
-    rate: float,
-    timeout_s: float,
-    seed: int,
-    with_logs: bool,
-    at_nodes: bool = False,
-) -> AsyncIterator[FailoverRun]:
-    """Set up a series of trials on `cluster`. They write through its first proxy, or with `at_nodes` to all
-    its nodes in turn."""
-    workload = Workload(
-        "put",
-        cluster.endpoints,
-        protocol=protocol,
-        total=1,
-        timeout_s=timeout_s,
-        rate=rate,
-        seed=seed,
-        tls=cluster.record.tls,
-    )
-    keys = b"bench/failover/%b" % secrets.token_hex(4).encode()
-    routes = [(node,) for node in cluster.node_endpoints] if at_nodes else [cluster.endpoints]
-    async with AsyncExitStack() as stack:
-        connections = []
-        for endpoints in routes:
-            connections += await stack.enter_async_context(
-                open_connections(replace(workload, endpoints=endpoints))
-            )
-        yield FailoverRun(cluster, fault, RoundRobin(connections), rate, with_logs, random.Random(seed), keys)
+            report_trial(fault_plan.name, trials[-1], count)

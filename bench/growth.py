@@ -12,7 +12,7 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Unpack
 
 import click
 import trio
@@ -20,27 +20,30 @@ import trio
 from bench import config
 from bench.clusters import etcd
 from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, address, booted
+from bench.clusters.disk_latency import DiskRefused, measure
 from bench.clusters.layout import open_layout, plan
 from bench.clusters.readiness import until_reads_served
 from bench.clusters.records import ClusterRecord
-from bench.disk import DiskRefused, measure
-from bench.failover import own_directory
+from bench.clusters.scratch import own_directory
 from bench.flags import ETCD_COMPARISON_OPTIONS, VALUE_SIZE, duration, first_error
 from bench.generator.connections import NoServer
+from bench.generator.figures import round_figures
 from bench.generator.preload import fill
 from bench.generator.processes import LoadFailed, generate
+from bench.generator.progress import StepProgress
 from bench.generator.recorder import Interval
 from bench.generator.workload import Operation, Workload
+from bench.model.compare import Cost, Round, Run
+from bench.model.growth import GrowthDocument, GrowthFlags, GrowthOptions, GrowthResults, Recovery, Restart
 from bench.ranges import measurement as ranges
 from bench.results import growth_tables, range_tables
 from bench.results.compare_tables import headline
-from bench.results.document import heading, load_figures
+from bench.results.document import heading
 from bench.results.growth_tables import FEW, MANY, OPERATIONS
 from bench.results.plots_growth import plot_growth
-from bench.results.progress import StepProgress
 from bench.results.publish import output_options, publish
-from bench.results.tables import Draw
 from bench.signals import stop_at_signal
+from bench.tables import Draw
 from raftd.shared.process.ports import PortGuard
 
 RESTART = "restart"
@@ -75,7 +78,14 @@ SIDE_BY_SIDE = (*OPERATIONS, RESTART)
 )
 @click.option("--clients", type=click.IntRange(1, config.CLIENTS_MAX), default=256, show_default=True)
 @click.option("--rounds", type=click.IntRange(1, 1000), default=5, show_default=True)
-@click.option("--seconds", type=duration(0.1, 3600), default=5.0, show_default=True, help="Length of a run.")
+@click.option(
+    "--seconds",
+    "--duration",
+    type=duration(0.1, 3600),
+    default=5.0,
+    show_default=True,
+    help="Length of a run.",
+)
 @click.option(
     "--warmup", type=duration(0, 3600), default=1.0, show_default=True, help="Warm-up before each run."
 )
@@ -119,10 +129,13 @@ def growth(
     json_path: Path | None,
     markdown_path: Path | None,
     plot_path: Path | None,
-    **flags: Any,
+    value_size: int | None,
+    **flags: Unpack[GrowthOptions],
 ) -> None:
-    """Compare a cluster with many keys to one with few: throughput, restarts of killed nodes, and operations
-    on all keys, such as lists, pages, a watch from a past revision, a bulk load and a deletion.
+    """Compare a cluster with many keys to one with few.
+
+    It measures throughput, restarts of killed nodes, and operations on all keys, such as lists, pages, a
+    watch from a past revision, a bulk load and a deletion.
 
     For throughput and restarts, both clusters run side by side, with three nodes and a proxy each, and take
     turns. A million keys of 256 bytes need about 2.5 GB of disk, and a minute or more to write.
@@ -135,15 +148,17 @@ def growth(
     if plot_path is not None and not set(chosen) & set(OPERATIONS):
         raise click.UsageError(f"--plot draws {' and '.join(OPERATIONS)}, which --operation leaves out")
     base = directory or Path(tempfile.gettempdir())
-    document: dict[str, Any] = {}
+    recorded_size = config.GROWTH_VALUE_BYTES if value_size is None else value_size
+    results: GrowthResults | None = None
     failure: str | None = None
     try:
-        _measure(base, chosen, flags, document)
+        results = _empty_results({**flags, "value_size": recorded_size, "operation": chosen}, base)
+        _measure(base, config.RANGES_VALUE_BYTES if value_size is None else value_size, results)
     except* (ClusterFailed, DiskRefused, LoadFailed, NoServer) as failures:
         failure = first_error(failures)
-    if not any(document.get(name) for name in ("runs", "restarts", "ranges")):
+    if results is None or not (results["runs"] or results["restarts"] or results["ranges"]):
         raise click.ClickException(failure or "interrupted before the first run finished")
-    document |= headline(document["runs"], "put", MANY)
+    document: GrowthDocument = {**results, **headline(results["runs"], "put", MANY)}
     notes = growth_tables.notes(document) + range_tables.notes(document)
     publish(document, partial(_tables, document), notes, json_path, markdown_path)
     if plot_path is not None:
@@ -152,20 +167,28 @@ def growth(
         raise click.ClickException(failure)
 
 
-def _tables(document: Mapping[str, Any], draw: Draw) -> list[tuple[str, str]]:
+def _tables(document: GrowthDocument, draw: Draw) -> list[tuple[str, str]]:
     return growth_tables.tables(document, draw) + range_tables.tables(document, draw)
 
 
-def _measure(base: Path, chosen: Sequence[str], flags: dict[str, Any], document: dict[str, Any]) -> None:
+def _empty_results(flags: GrowthFlags, base: Path) -> GrowthResults:
+    """Raises DiskRefused."""
+    return {
+        **heading("growth", flags, measure(base)),
+        "runs": [],
+        "restarts": [],
+        "database_bytes": {},
+        "ranges": [],
+        "memory": [],
+        "interrupted": True,
+    }
+
+
+def _measure(base: Path, range_value_size: int, document: GrowthResults) -> None:
     """Fill in the document step by step, so that an interrupted run keeps the completed steps. Raises
-    ClusterFailed, DiskRefused, LoadFailed, NoServer."""
+    ClusterFailed, LoadFailed, NoServer."""
+    flags, chosen = document["flags"], document["flags"]["operation"]
     peer = ranges.Peer(etcd.find(), shlex.split(flags["peer_flags"])) if flags["peer"] else None
-    range_value_size = config.RANGES_VALUE_BYTES if flags["value_size"] is None else flags["value_size"]
-    if flags["value_size"] is None:
-        flags["value_size"] = config.GROWTH_VALUE_BYTES
-    document |= heading("growth", {**flags, "operation": chosen}, measure(base))
-    document |= {"runs": [], "restarts": [], "database_bytes": {}, "ranges": [], "memory": []}
-    document["interrupted"] = True
     if peer is not None:
         document["versions"]["etcd"] = etcd.version(peer.binary)
     if set(chosen) & set(SIDE_BY_SIDE):
@@ -202,8 +225,8 @@ def _planned(directory: Path, guard: PortGuard) -> ClusterRecord:
 async def _run(
     planned: Mapping[str, ClusterRecord],
     chosen: Sequence[str],
-    flags: dict[str, Any],
-    document: dict[str, Any],
+    flags: GrowthFlags,
+    document: GrowthResults,
 ) -> bool:
     """Measure throughput and restarts. Return True if a signal interrupted it."""
     stop = trio.Event()
@@ -232,7 +255,7 @@ async def _run(
     return stop.is_set()
 
 
-def _length_s(flags: Mapping[str, Any], operations: int, restarts: int) -> float:
+def _length_s(flags: GrowthFlags, operations: int, restarts: int) -> float:
     """Estimate the total duration."""
     fill_s = (flags["keys"] + flags["few_keys"]) / config.GROWTH_FILL_PER_S
     run_s = flags["seconds"] + flags["warmup"] + config.COMPARE_RUN_EXTRA_S
@@ -244,7 +267,7 @@ def _length_s(flags: Mapping[str, Any], operations: int, restarts: int) -> float
 class _Measurement:
     """The measurements to run on each cluster. `stop` ends them after the current run."""
 
-    flags: Mapping[str, Any]
+    flags: GrowthFlags
     operations: Sequence[Operation]
     restart_count: int
     stop: trio.Event
@@ -282,7 +305,7 @@ class _Measurement:
                 await fill(workload, lambda keys: self.progress.take(Interval(keys, 0, None)))
                 nursery.cancel_scope.cancel()
 
-    async def rounds(self, clusters: Mapping[str, ClusterUnderTest], runs: list[dict[str, Any]]) -> None:
+    async def rounds(self, clusters: Mapping[str, ClusterUnderTest], runs: list[Run]) -> None:
         """Run the throughput rounds, and append their results to `runs`. Raises LoadFailed."""
         for round_number, operation, name in self._order():
             if self.stop.is_set():
@@ -295,14 +318,8 @@ class _Measurement:
             result = await generate(
                 workload, workload.connections, sample=lambda: None, on_interval=self.progress.take
             )
-            figures = load_figures(result)
-            generator = figures.pop("generator")
-            runs.append(
-                {"round": round_number, "task": operation, "way": name, "keys": workload.key_space}
-                | {"generator": "python", "limited": result.limited_by_generator}
-                | {name: generator[name] for name in ("cpu_shares", "wait_shares")}
-                | figures
-            )
+            which = Round(round=round_number, task=operation, way=name, keys=workload.key_space)
+            runs.append({**which, **round_figures(result), **Cost()})
 
     def _order(self) -> Iterator[tuple[int, Operation, str]]:
         for round_number in range(1, self.flags["rounds"] + 1):
@@ -311,7 +328,7 @@ class _Measurement:
                 for name in (FEW, MANY) if round_number % 2 else (MANY, FEW):
                     yield round_number, operation, name
 
-    async def restarts(self, clusters: Mapping[str, ClusterUnderTest], done: list[dict[str, Any]]) -> None:
+    async def restarts(self, clusters: Mapping[str, ClusterUnderTest], done: list[Restart]) -> None:
         """Restart the nodes in rotation, leaders and followers alike. Raises ClusterFailed."""
         for index in range(self.restart_count):
             for name, cluster in clusters.items():
@@ -325,7 +342,7 @@ class _Measurement:
                 done.append({"way": name, **await restart(cluster, node)})
 
 
-async def restart(cluster: ClusterUnderTest, name: str) -> dict[str, Any]:
+async def restart(cluster: ClusterUnderTest, name: str) -> Recovery:
     """Kill a node, restart it immediately, and wait until it answers a linearizable read, which shows that it
     has recovered, found the leader and caught up. Times are in ms. Raises ClusterFailed."""
     leader = await cluster.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)

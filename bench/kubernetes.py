@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, Unpack
 
 import click
 import trio
@@ -11,11 +11,13 @@ from bench import config
 from bench.flags import FiniteRange, duration, first_error
 from bench.generator.kubernetes import Simulation, Size
 from bench.generator.recorder import Recording
+from bench.model.common import Percentile
+from bench.model.load import KubernetesDocument, KubernetesFlags, KubernetesSize, Outcomes
 from bench.results.document import heading, write_document
 from bench.results.publish import JSON_OPTION
-from bench.results.statistics import summarize_ns
-from bench.results.tables import aligned, number
-from bench.server_options import SERVERS, take_credentials
+from bench.server_options import SERVERS, ServerOptions, find_cluster
+from bench.statistics import summarize_ns
+from bench.tables import aligned, number
 from clientctl.cli.options import combined
 from raftd.shared.errors import Status
 
@@ -24,6 +26,7 @@ def _option(name: str, kind: Any, default: float, about: str) -> Callable[[Any],
     return click.option(f"--{name}", type=kind, default=default, show_default=True, help=about)
 
 
+_SHOWN: tuple[Percentile, ...] = ("p50", "p99", "max")
 _COUNT = click.IntRange(0, config.KEY_SPACE_MAX)
 
 
@@ -35,20 +38,38 @@ _COUNT = click.IntRange(0, config.KEY_SPACE_MAX)
     _option("changes", FiniteRange(0, config.RATE_MAX), 200.0, "Pods changed per second."),
     _option("watchers", _COUNT, 3, "API servers, each of which watches everything."),
     _option("page", click.IntRange(1), 500, "Pods in one page of a list."),
-    _option("seconds", duration(1, config.SECONDS_MAX), 30.0, "Duration of the run."),
+    click.option(
+        "--seconds",
+        "--duration",
+        type=duration(1, config.SECONDS_MAX),
+        default=30.0,
+        show_default=True,
+        help="Duration of the run.",
+    ),
     _option("timeout", duration(0, 3600, min_open=True), 10.0, "Timeout of one operation."),
 )
 @JSON_OPTION
-def kubernetes(json_path: Path | None, timeout: float, **flags: Any) -> None:
+def kubernetes(
+    json_path: Path | None,
+    timeout: float,
+    nodes: int,
+    pods: int,
+    changes: float,
+    watchers: int,
+    page: int,
+    seconds: float,
+    **servers: Unpack[ServerOptions],
+) -> None:
     """Put the load of a large Kubernetes cluster's API servers on raftd or etcd.
 
     Leases are renewed and pods are changed by transactions, everything is watched, and all pods are listed in
     pages. Changes are sent on schedule, regardless of replies.
     """
-    credentials = take_credentials(flags)
-    endpoints = flags["endpoints"]
-    size = Size(**{name: flags[name] for name in Size.__dataclass_fields__})
-    simulation = Simulation(endpoints, credentials, size, timeout)
+    endpoints, credentials = find_cluster(servers)
+    size = KubernetesSize(
+        nodes=nodes, pods=pods, changes=changes, watchers=watchers, page=page, seconds=seconds
+    )
+    simulation = Simulation(endpoints, credentials, Size(**size), timeout)
     click.echo(f"Loading {', '.join(endpoints)}", err=True)
     failure = None
     try:
@@ -60,10 +81,18 @@ def kubernetes(json_path: Path | None, timeout: float, **flags: Any) -> None:
     figures = {name: _figures(recording) for name, recording in simulation.recordings.items()}
     click.echo(_table(figures), err=str(json_path) == "-")
     if json_path is not None:
-        given = {"timeout": timeout, **flags, "user": credentials.user}
-        write_document(
-            json_path, heading("kubernetes", given, None) | {"load_s": load_s, "operations": figures}
-        )
+        flags: KubernetesFlags = {
+            **size,
+            "endpoints": endpoints,
+            "timeout": timeout,
+            "user": credentials.user,
+        }
+        document: KubernetesDocument = {
+            **heading("kubernetes", flags, None),
+            "load_s": load_s,
+            "operations": figures,
+        }
+        write_document(json_path, document)
 
 
 async def _run(simulation: Simulation) -> float:
@@ -77,7 +106,7 @@ async def _run(simulation: Simulation) -> float:
         return load_s
 
 
-def _figures(recording: Recording) -> dict[str, Any]:
+def _figures(recording: Recording) -> Outcomes:
     return {
         "operations": len(recording),
         "latency_ms": summarize_ns(recording.latencies()),
@@ -85,12 +114,12 @@ def _figures(recording: Recording) -> dict[str, Any]:
     }
 
 
-def _table(figures: dict[str, Any]) -> str:
+def _table(figures: dict[str, Outcomes]) -> str:
     rows = [
         (
             name,
             f"{its['operations']:,}",
-            *(number(its["latency_ms"][figure]) for figure in ("p50", "p99", "max")),
+            *(number(its["latency_ms"][figure]) for figure in _SHOWN),
             f"{sum(its['errors'].values()):,}",
         )
         for name, its in figures.items()

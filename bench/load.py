@@ -6,35 +6,41 @@ import tempfile
 from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Unpack
 
 import click
 import trio
 
 from bench import config
-from bench.disk import DiskFigures, DiskRefused, measure
+from bench.clusters.disk_latency import DiskFigures, DiskRefused, measure
+from bench.config import LOOPBACK
 from bench.flags import VALUE_SIZE, FiniteRange, directory_option, duration, first_error
 from bench.generator.connections import NoServer
 from bench.generator.preload import fill
 from bench.generator.processes import LoadFailed, LoadResult, generate
+from bench.generator.progress import Progress
 from bench.generator.recorder import Interval
 from bench.generator.watchers import HEADER
-from bench.generator.workload import CONSISTENCIES, DISTRIBUTIONS, PROTOCOLS, Operation, Workload
+from bench.generator.workload import (
+    CONSISTENCIES,
+    DISTRIBUTIONS,
+    PROTOCOLS,
+    Consistency,
+    Distribution,
+    Operation,
+    Protocol,
+    Workload,
+)
 from bench.live.space import check_space, writes_allowed
-from bench.live.workspace import announced, below_fresh_prefix, how_to_delete, removed_afterwards
-from bench.results.caveats import load_caveats
+from bench.live.workspace import announced, below_fresh_prefix, how_to_delete, own_prefix, removed_afterwards
 from bench.results.document import load_document, write_document
+from bench.results.load_summary import summary
 from bench.results.plots import plot_load
-from bench.results.progress import Progress
 from bench.results.publish import JSON_OPTION, PLOT_OPTION
-from bench.results.tables import number
-from bench.server_options import PREFIX_OPTION, SERVERS, take_credentials
+from bench.server_options import PREFIX_OPTION, SERVERS, ServerOptions, find_cluster
 from bench.signals import stop_at_signal
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.cli.options import combined
-
-LOOPBACK = ("127.", "localhost:", "[::1]:")
-
 
 TOTAL = click.option(
     "--total",
@@ -74,6 +80,7 @@ OPTIONS = (
     ),
     click.option(
         "--seconds",
+        "--duration",
         type=duration(0, config.SECONDS_MAX, min_open=True),
         help="Duration of the run. Default: 10.",
     ),
@@ -90,9 +97,13 @@ OPTIONS = (
         type=FiniteRange(0, config.RATE_MAX, min_open=True),
         help="Operations per second, sent on schedule regardless of replies. Default: a closed loop.",
     ),
-    click.option("--value-size", type=VALUE_SIZE, default=256, show_default=True),
+    click.option("--value-size", type=VALUE_SIZE, default=256, show_default=True, help="Size of each value."),
     click.option(
-        "--key-space", type=click.IntRange(1, config.KEY_SPACE_MAX), default=10_000, show_default=True
+        "--key-space",
+        type=click.IntRange(1, config.KEY_SPACE_MAX),
+        default=10_000,
+        show_default=True,
+        help="Number of distinct keys.",
     ),
     DISTRIBUTION,
     click.option(
@@ -128,18 +139,45 @@ READ_OPTIONS = (
 )
 
 
+class _Options(ServerOptions):
+    """The values of the options that all four commands have."""
+
+    prefix: str | None
+    protocol: Protocol
+    clients: int | None
+    connections: int | None
+    processes: int
+    seconds: float | None
+    warmup: float
+    rate: float | None
+    value_size: int
+    key_space: int
+    timeout: float
+    seed: int
+    disk_directory: Path | None
+    json_path: Path | None
+    plot_path: Path | None
+
+
 @click.command()
 @combined(*OPTIONS)
-def put(**flags: Any) -> None:
+def put(total: int | None, distribution: Distribution, **flags: Unpack[_Options]) -> None:
     """Write keys, and measure throughput and latency."""
-    _run("put", fill_keys=False, **flags)
+    _report(replace(_workload("put", flags, total), distribution=distribution), flags, fill_keys=False)
 
 
 @click.command()
 @combined(*OPTIONS, *READ_OPTIONS)
-def get(fill: bool, **flags: Any) -> None:
+def get(
+    total: int | None,
+    distribution: Distribution,
+    consistency: Consistency,
+    fill: bool,
+    **flags: Unpack[_Options],
+) -> None:
     """Read keys, and measure throughput and latency."""
-    _run("get", fill_keys=fill, **flags)
+    workload = replace(_workload("get", flags, total), distribution=distribution, consistency=consistency)
+    _report(workload, flags, fill_keys=fill)
 
 
 @click.command()
@@ -154,48 +192,39 @@ def get(fill: bool, **flags: Any) -> None:
         help="Share of reads (YCSB: A 0.5, B 0.95, C 1).",
     ),
 )
-def mixed(fill: bool, **flags: Any) -> None:
+def mixed(
+    read_ratio: float,
+    total: int | None,
+    distribution: Distribution,
+    consistency: Consistency,
+    fill: bool,
+    **flags: Unpack[_Options],
+) -> None:
     """Read and write keys, and measure throughput and latency."""
-    _run("mixed", fill_keys=fill, **flags)
+    workload = replace(_workload("mixed", flags, total), distribution=distribution, consistency=consistency)
+    _report(replace(workload, read_ratio=read_ratio), flags, fill_keys=fill)
 
 
 @click.command()
 @combined(*(option for option in OPTIONS if option not in (TOTAL, DISTRIBUTION)))
-def watch(rate: float | None, **flags: Any) -> None:
-    """Watch keys that one writer puts, and measure how long each event takes to reach each watcher.
+def watch(**flags: Unpack[_Options]) -> None:
+    """Measure how fast one writer's events reach watchers.
 
     --clients is the number of watchers, 1 by default, and --rate is the writer's rate, 50 by default. An
     operation is one event delivered to one watcher. A lost, duplicated or reordered event is an error.
     """
     if flags["value_size"] < HEADER.size:
         raise click.UsageError(f"--value-size must be at least {HEADER.size} for a watch")
-    rate = 50.0 if rate is None else rate
-    _run("watch", fill_keys=False, total=None, rate=rate, token=secrets.token_hex(4), **flags)
+    flags["rate"] = flags["rate"] or 50.0
+    _report(replace(_workload("watch", flags, None), token=secrets.token_hex(4)), flags, fill_keys=False)
 
 
-def _run(
-    operation: Operation,
-    *,
-    fill_keys: bool,
-    processes: int,
-    seconds: float | None,
-    total: int | None,
-    connections: int | None,
-    warmup: float,
-    timeout: float,
-    disk_directory: Path | None,
-    json_path: Path | None,
-    plot_path: Path | None,
-    prefix: str | None,
-    **flags: Any,
-) -> None:
-    rate: float | None = flags["rate"]
-    if flags["clients"] is None:
-        is_open_loop = rate is not None and operation != "watch"
-        flags["clients"] = (
-            _clients_for(flags["rate"], timeout, connections or processes) if is_open_loop else 1
-        )
-    clients: int = flags["clients"]
+def _workload(operation: Operation, flags: _Options, total: int | None) -> Workload:
+    """Fill in the defaults that depend on other options. Raises UsageError."""
+    rate, seconds, processes = flags["rate"], flags["seconds"], flags["processes"]
+    connections, clients = flags["connections"] or processes, flags["clients"]
+    if clients is None:
+        clients = _clients_for(rate, flags["timeout"], connections) if rate and operation != "watch" else 1
     if seconds is not None and total is not None:
         raise click.UsageError("--seconds and --total exclude each other")
     if processes > clients:
@@ -205,39 +234,37 @@ def _run(
     seconds = 10.0 if seconds is None and total is None else seconds
     if rate is not None and seconds is not None and rate * seconds < 1:
         raise click.UsageError(f"at --rate {rate:g} nothing is due within {seconds:g} s")
-    connections = processes if connections is None else connections
     if not processes <= connections <= clients:
         raise click.UsageError(
             f"--connections {connections} is not between --processes {processes} and --clients {clients}"
         )
-    credentials = take_credentials(flags)
-    workload = Workload(
-        operation=operation,
-        **credentials._asdict(),
+    endpoints, credentials = find_cluster(flags)
+    return Workload(
+        operation,
+        endpoints,
+        protocol=flags["protocol"],
+        clients=clients,
         connections=connections,
         seconds=seconds,
         total=total,
-        warmup_s=warmup,
-        timeout_s=timeout,
-        **flags,
+        rate=rate,
+        value_size=flags["value_size"],
+        key_space=flags["key_space"],
+        warmup_s=flags["warmup"],
+        timeout_s=flags["timeout"],
+        seed=flags["seed"],
+        **credentials._asdict(),
     )
-    if prefix is not None:
-        workload = below_fresh_prefix(replace(workload, prefix=prefix))
-    _report(workload, processes, disk_directory, json_path, plot_path, fill_keys=fill_keys)
 
 
-def _report(
-    workload: Workload,
-    processes: int,
-    disk_directory: Path | None,
-    json_path: Path | None,
-    plot_path: Path | None,
-    *,
-    fill_keys: bool,
-) -> None:
+def _report(workload: Workload, flags: _Options, *, fill_keys: bool) -> None:
+    processes, json_path, plot_path = flags["processes"], flags["json_path"], flags["plot_path"]
     failure: str | None = None
     try:
-        figures = _disk_figures(disk_directory, workload.endpoints)
+        figures = _disk_figures(flags["disk_directory"], workload.endpoints)
+        prefix = trio.run(own_prefix, workload) if flags["prefix"] is None else flags["prefix"]
+        if prefix is not None:
+            workload = below_fresh_prefix(replace(workload, prefix=prefix))
         result = trio.run(_measure, workload, processes, fill_keys)
     except* (NoServer, LoadFailed, DiskRefused) as failures:
         failure = first_error(failures)
@@ -331,61 +358,3 @@ async def _fill(workload: Workload, stop: trio.Event) -> None:
 
 def _nothing() -> None:
     """Take no resource samples: the servers may be on other machines."""
-
-
-def summary(document: dict[str, Any]) -> str:
-    """Format a load run's results for the terminal."""
-    flags, latency = document["flags"], document["latency_ms"]
-    loop = f"open loop at {flags['rate']:g}/s" if flags["rate"] else "closed loop"
-    who = "watcher" if flags["operation"] == "watch" else "client"
-    lines = [
-        f"{flags['operation']} by {_counted(flags['clients'], who)} on "
-        f"{_counted(flags['connections'], 'connection')} ({flags['protocol']}), {loop}, "
-        f"{document['duration_s']:.2f} s" + (", ended early" if document["interrupted"] else ""),
-        *(f"  {caveat}" for caveat in load_caveats(document)),
-        f"  {document['ops_per_s']:,.1f} operations/s, {document['operations']:,} in all",
-        f"  latency     {_latency_line(latency, document['operations'])}",
-    ]
-    if flags["rate"]:
-        lines.append(f"  of service  {_latency_line(document['service_latency_ms'], document['operations'])}")
-    for name, part in document.get("by_operation", {}).items():
-        lines.append(f"  of {name:8} {_latency_line(part['latency_ms'], part['operations'])}")
-    lines.append(f"  longest time without an answer: {document['longest_gap_ms']:.1f} ms")
-    lines += [f"  {count:,} × {text}" for text, count in document["errors"].items()]
-    if document["unsent"]:
-        lines.append(f"  {document['unsent']:,} operations were due and never sent: all clients were waiting")
-    if document["in_flight_at_end"]:
-        lines.append(f"  {document['in_flight_at_end']:,} operations were cut off by the early end")
-    lines += _generator_lines(document["generator"])
-    if document["disk"]:
-        lines.append(f"  {DiskFigures(**document['disk']).line()}")
-    else:
-        lines.append("  disk: not measured here; run `bench disk DIRECTORY` on the servers")
-    return "\n".join(lines)
-
-
-def _counted(count: int, what: str) -> str:
-    return f"{count:,} {what}{'s' * (count != 1)}"
-
-
-def _latency_line(latency: dict[str, float | None], operations: int) -> str:
-    names = {"p50": "p50", "p90": "p90", "p99": "p99", "p999": "p99.9", "p9999": "p99.99", "max": "max"}
-    line = ", ".join(f"{shown} {number(latency[name])}" for name, shown in names.items()) + " ms"
-    return line + (" (p99.99 of fewer than 10,000 is the max)" if operations < 10_000 else "")
-
-
-def _generator_lines(generator: dict[str, Any]) -> list[str]:
-    used, waited = (
-        ", ".join(f"{share:.0%}" for share in generator[name]) for name in ("cpu_shares", "wait_shares")
-    )
-    lines = [f"  load generation used {used} of a core, and waited for one {waited} of the time"]
-    if generator["limited"]:
-        lines.append(
-            "  LIMITED BY THE GENERATOR: these are figures of bench, not of the server; "
-            "give it more --processes (and cores)"
-        )
-    if generator["space_limit_reached"]:
-        lines.append("  ended early: it has written half of the space that the cluster had left")
-    if generator["operations_limit_reached"]:
-        lines.append("  ended early: the sample limit was reached")
-    return lines

@@ -1,4 +1,4 @@
-"""`bench`, which is also installed as `raftd-bench`: measures clusters, and runs some on this machine."""
+"""`raftd-bench`, which is also installed as `bench`: measures clusters, and runs some on this machine."""
 
 import click
 
@@ -6,8 +6,8 @@ from raftd.shared.crashes import log_stacks_on_crash
 from raftd.shared.systems import refuse_on_windows, refuse_without_lmdb
 
 # ruff: noqa: E402
-refuse_on_windows("bench", SystemExit)  # before the imports that would fail there
-refuse_without_lmdb("bench", SystemExit)
+refuse_on_windows("raftd-bench", SystemExit)  # before the imports that would fail there
+refuse_without_lmdb("raftd-bench", SystemExit)
 
 from bench.cluster import cluster
 from bench.compare import compare
@@ -24,30 +24,39 @@ from bench.report import report
 from clientctl.cli.parsing import summary
 from raftd.shared.settings.installed_version import installed_version
 
+_SUBJECTS = {
+    "On your running cluster": (measure, failover, put, get, mixed, watch, kubernetes),
+    "On a cluster that it starts on this machine": (demo, cluster, compare, growth, profile),
+    "Without a cluster": (report, disk),
+}
+_EXAMPLES = (
+    ("measure", "the cluster of clientctl"),
+    ("measure --dir certs --fault kill", "an installed one, over SSH"),
+    ("put --clients 64 --seconds 30", "one load"),
+    ("failover --local --trials 3", "start a cluster, kill leaders"),
+)
 
-@click.group(context_settings={"help_option_names": ["-h", "--help"]})
-@click.version_option(installed_version(), prog_name="bench")
+
+class _Commands(click.Group):
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the examples, the commands by subject, and the options. The commands stay in one indented
+        section, as scripts that read the help expect."""
+        with formatter.section("Examples"):
+            for arguments, purpose in _EXAMPLES:
+                formatter.write(f"  raftd-bench {arguments:33} # {purpose}\n")
+        with formatter.section("Commands"):
+            for subject, commands in _SUBJECTS.items():
+                formatter.write_text(f"[{subject}]")
+                formatter.write_dl([(f"{command.name:10}", summary(command)) for command in commands])
+        click.Command.format_options(self, ctx, formatter)
+
+
+@click.group(
+    cls=_Commands,
+    commands=[worker, *(command for commands in _SUBJECTS.values() for command in commands)],
+    context_settings={"help_option_names": ["-h", "--help"]},
+)
+@click.version_option(installed_version(), prog_name="raftd-bench")
 def main() -> None:
-    """Measure a running cluster, or run, show and measure one on this machine."""
+    """Measure the latency, throughput and failover time of raftd or etcd."""
     log_stacks_on_crash()
-
-
-for command in (
-    cluster,
-    demo,
-    measure,
-    put,
-    get,
-    mixed,
-    watch,
-    failover,
-    compare,
-    growth,
-    kubernetes,
-    profile,
-    report,
-    disk,
-    worker,
-):
-    command.short_help = summary(command)
-    main.add_command(command)

@@ -7,7 +7,7 @@ from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Unpack, cast
 
 import click
 import trio
@@ -16,15 +16,19 @@ from bench import config
 from bench.clusters.cluster_under_test import ClusterFailed
 from bench.flags import VALUE_SIZE, duration, first_error
 from bench.generator.connections import NoServer
+from bench.generator.figures import load_figures
 from bench.generator.preload import fill
 from bench.generator.processes import LoadFailed, generate
-from bench.generator.workload import PROTOCOLS, Operation, Workload
+from bench.generator.progress import StepProgress
+from bench.generator.workload import PROTOCOLS, Operation, Protocol, Workload
+from bench.live.conditions import described, machines, take_reading
+from bench.live.leaders import check_survives_failure
 from bench.live.observation import Observation
 from bench.live.options import (
-    ALL,
     OVER_SSH,
     SSH_OPTIONS,
-    SYNONYMS,
+    FaultChoice,
+    LiveOptions,
     faults_over_ssh,
     given,
     operator_of,
@@ -33,20 +37,28 @@ from bench.live.options import (
 )
 from bench.live.over_ssh import Order, run_over_ssh
 from bench.live.space import check_space, writes_allowed
-from bench.live.workspace import announced, below_fresh_prefix, in_workspace
-from bench.results.document import check_writable, heading, load_figures, now, write_document, write_result
+from bench.live.workspace import announced, in_workspace, placed
+from bench.model.measure import MeasureDocument, MeasureFlags
+from bench.results.document import check_writable, heading, now, write_document, write_result
 from bench.results.measure_page import page
 from bench.results.measure_summary import summary
-from bench.results.progress import StepProgress
-from bench.server_options import PREFIX_OPTION, SERVER_PARAMETERS, SERVERS, take_credentials
+from bench.server_options import PREFIX_OPTION, SERVER_PARAMETERS, SERVERS, find_cluster
+from bench.tables import counted
 from bench.trials.outages import failover_figures, report_trial
 from bench.trials.trial import Trial
 from clientctl.arguments.output_file import names_standard_output
 from clientctl.cli.options import combined
 from clientctl.cli.output.paths import OutputPath
-from clientctl.tools.members.survey import survey
+from clientctl.tools.members.survey import Survey
 
 _OPERATIONS: tuple[Operation, ...] = ("put", "get")
+
+
+class _Options(LiveOptions):
+    protocol: Protocol | None
+    seconds: float
+    value_size: int
+    failover: bool
 
 
 def _output_option(name: str, about: str) -> Callable[[Any], Any]:
@@ -61,19 +73,20 @@ def _output_option(name: str, about: str) -> Callable[[Any], Any]:
 )
 @click.option(
     "--seconds",
+    "--duration",
     type=duration(0, config.SECONDS_MAX, min_open=True),
     default=config.MEASURE_STEP_S,
     show_default=True,
     help="Duration of each step.",
 )
-@click.option("--value-size", type=VALUE_SIZE, default=256, show_default=True)
+@click.option("--value-size", type=VALUE_SIZE, default=256, show_default=True, help="Size of each value.")
 @click.option(
     "--failover", is_flag=True, help="Also measure a failover, which you cause when you are asked to."
 )
 @click.option(
     "--fault",
     "wanted",
-    type=click.Choice((*OVER_SSH, *SYNONYMS, ALL)),
+    type=FaultChoice(OVER_SSH),
     help="Also measure failovers, and cause them; needs --dir.",
 )
 @click.option(
@@ -85,14 +98,9 @@ def _output_option(name: str, about: str) -> Callable[[Any], Any]:
 @_output_option("json", "Write all figures as JSON.")
 @_output_option("html", "Write the report as one page.")
 def measure(
-    setup_directory: Path | None,
-    wanted: str | None,
-    yes: bool,
-    json_path: Path | None,
-    html_path: Path | None,
-    **flags: Any,
+    wanted: str | None, json_path: Path | None, html_path: Path | None, **flags: Unpack[_Options]
 ) -> None:
-    """Measure a running cluster in about two minutes, and write a report that you can hand to others.
+    """Write a report on latency, throughput and failover. It takes about two minutes.
 
     It measures the latency of puts and gets at a light load, and their throughput as clients are added. It
     works below a fresh prefix, which it deletes afterwards, and stops before space runs short.
@@ -101,7 +109,7 @@ def measure(
         stem, context = f"raftd-report-{datetime.now():%Y%m%d-%H%M%S}", click.get_current_context()
         json_path = json_path or check_writable(context, None, Path(f"{stem}.json"))
         html_path = html_path or check_writable(context, None, Path(f"{stem}.html"))
-    if setup_directory is None:
+    if flags["setup_directory"] is None:
         refuse("needs --dir, the directory of `clientctl setup`; or give --failover", "wanted", "yes")
         document = _measure_here(flags)
     else:
@@ -109,7 +117,8 @@ def measure(
         arguments = ["measure", *passed_on(flags, "protocol", "seconds", "value_size"), *given("failover")]
         arguments += [] if wanted else passed_on(flags, "trials")
         faults, trials = faults_over_ssh(wanted), flags["trials"] or config.OVER_SSH_TRIALS
-        document = run_over_ssh(Order(setup_directory, arguments, flags["prefix"], faults, trials, yes))
+        order = Order(flags["setup_directory"], arguments, flags["prefix"], faults, trials, flags["yes"])
+        document = cast(MeasureDocument, run_over_ssh(order))
     to_stderr = (
         json_path is None or html_path is None or any(map(names_standard_output, (json_path, html_path)))
     )
@@ -125,25 +134,39 @@ def measure(
         sys.exit(1)
 
 
-def _measure_here(flags: dict[str, Any]) -> dict[str, Any]:
+def _measure_here(flags: _Options) -> MeasureDocument:
     """Return the document. Raises ClickException if nothing was measured."""
-    credentials = take_credentials(flags)
+    endpoints, credentials = find_cluster(flags)
     workload = Workload(
         "put",
-        flags["endpoints"],
+        endpoints,
         protocol=flags["protocol"] or "session",
         seconds=flags["seconds"],
         warmup_s=min(config.MEASURE_WARMUP_S, flags["seconds"]),
         value_size=flags["value_size"],
         key_space=config.MEASURE_KEYS,
-        prefix=flags["prefix"] or Workload.DEFAULT_PREFIX,
         **credentials._asdict(),
     )
-    shown = {name: flags[name] for name in ("endpoints", "seconds", "value_size")}
-    document = heading("measure", shown | {"tls": bool(workload.tls), "user": workload.user}, None)
-    document |= {"interrupted": True, "failure": "", "runs": [], "faults": {}}
+    recorded = MeasureFlags(
+        endpoints=endpoints,
+        seconds=flags["seconds"],
+        value_size=workload.value_size,
+        tls=bool(workload.tls),
+        user=workload.user,
+        protocol=workload.protocol,
+    )
+    document: MeasureDocument = {
+        **heading("measure", recorded, None),
+        "interrupted": True,
+        "failure": "",
+        "cluster": described(Survey()),
+        "runs": [],
+        "faults": {},
+        "problems": [],
+        "machines": [],
+    }
     try:
-        trio.run(_Measurement(document, flags).run, below_fresh_prefix(workload))
+        trio.run(_Measurement(document, flags).run, workload)
     except* (NoServer, LoadFailed, ClusterFailed) as failures:
         document["failure"] = first_error(failures)
     if not any(run["operations"] for run in document["runs"]):
@@ -158,21 +181,27 @@ def _measure_here(flags: dict[str, Any]) -> dict[str, Any]:
 class _Measurement:
     """Adds each result to `document` as soon as it has it."""
 
-    def __init__(self, document: dict[str, Any], flags: dict[str, Any]) -> None:
+    def __init__(self, document: MeasureDocument, flags: _Options) -> None:
         self._document = document
         self._flags = flags
+        self._has_failovers = flags["failover"] or bool(flags["cues"])
         self._trials: dict[str, list[Trial]] = {}
 
     async def run(self, workload: Workload) -> None:
         """Raises NoServer, LoadFailed or ClusterFailed."""
+        workload = await placed(workload, self._flags["prefix"])
         workload = await announced(workload, may_switch_protocol=self._flags["protocol"] is None)
         self._document["flags"]["protocol"] = workload.protocol
-        self._document["cluster"] = await _described(workload)
+        if self._has_failovers:
+            await check_survives_failure(workload)
         await in_workspace(workload, partial(self._all_steps, workload))
 
     async def _all_steps(self, workload: Workload) -> None:
+        before = await take_reading(workload)
+        self._document["cluster"] = described(before.survey)
         await self._loads(workload)
-        if self._flags["failover"] or self._flags["cues"]:
+        self._document["machines"] = machines(before, await take_reading(workload))
+        if self._has_failovers:
             await self._failovers(workload)
         self._document["interrupted"] = False
 
@@ -188,16 +217,18 @@ class _Measurement:
         progress = StepProgress(step_s * len(steps))
         try:
             for step, processes in steps:
-                load = (
-                    f"{step.rate:g} per second"
-                    if step.rate
-                    else f"{step.clients:,} client{'s' * (step.clients != 1)}"
-                )
+                load = f"{step.rate:g} per second" if step.rate else counted(step.clients, "client")
                 progress.step(f"{step.operation}, {load}", step_s)
                 step = replace(step, writes_max=share)
                 result = await generate(step, processes, sample=lambda: None, on_interval=progress.take)
-                run = {"operation": step.operation, "clients": step.clients, "rate": step.rate}
-                self._document["runs"].append(run | load_figures(result))
+                self._document["runs"].append(
+                    {
+                        "operation": step.operation,
+                        "clients": step.clients,
+                        "rate": step.rate,
+                        **load_figures(result),
+                    }
+                )
         finally:
             progress.close()
 
@@ -226,18 +257,3 @@ def _steps(workload: Workload) -> list[tuple[Workload, int]]:
                 (replace(workload, operation=operation, clients=clients, connections=processes), processes)
             )
     return steps
-
-
-async def _described(workload: Workload) -> dict[str, Any]:
-    """Return what the servers say about the conditions; next to nothing for an etcd."""
-    async with workload.credentials.client(workload.endpoints, workload.timeout_s) as client:
-        found = await survey(client)
-    nodes = [report.node for report in found.nodes.values()]
-    return {
-        "members": [member.name for member in found.members],
-        "proxies": len(found.proxies),
-        "releases": sorted({report.release for _, report in found.servers() if report.release}),
-        "used_bytes": max((node.used_bytes for node in nodes), default=None),
-        "sync_p99_ms": max((node.sync_us / 1000 for node in nodes), default=None),
-        "round_trip_ms": max((node.round_trip_us / 1000 for node in nodes), default=None),
-    }

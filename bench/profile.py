@@ -17,14 +17,14 @@ from bench import config
 from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, booted
 from bench.clusters.layout import open_layout, plan
 from bench.clusters.records import ClusterRecord
-from bench.failover import own_directory
+from bench.clusters.scratch import own_directory
+from bench.clusters.usage import thread_cpu_s
 from bench.flags import duration, first_error
 from bench.generator.connections import NoServer
 from bench.generator.preload import fill
 from bench.generator.processes import LoadFailed, generate
 from bench.generator.workload import Operation, Workload
-from bench.results.tables import aligned, markdown, number
-from bench.results.usage import thread_cpu_s
+from bench.tables import aligned, markdown, number
 from raftd.shared.process.ports import PortGuard
 
 _STAGES = {
@@ -47,7 +47,14 @@ _Times = Mapping[str, Mapping[str, float]]
     show_default=True,
     help="Number of clients; repeat it for more columns.",
 )
-@click.option("--seconds", type=duration(0.1, 3600), default=5.0, show_default=True, help="Length of a run.")
+@click.option(
+    "--seconds",
+    "--duration",
+    type=duration(0.1, 3600),
+    default=5.0,
+    show_default=True,
+    help="Length of a run.",
+)
 @click.option("--markdown", "as_markdown", is_flag=True, help="Print the table as Markdown.")
 def profile(operation: Operation, clients: Sequence[int], seconds: float, as_markdown: bool) -> None:
     """Measure the CPU microseconds per operation of each component, on a temporary cluster."""

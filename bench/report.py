@@ -1,20 +1,27 @@
 """`bench report A.json B.json`: compares two runs, and lists how their setups differed."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import click
 
+from bench.model.common import COMMON_PERCENTILES, SPREAD_COLUMNS, Heading, Kind
+from bench.model.compare import CompareDocument, Run
+from bench.model.failover import FailoverDocument, FaultFigures
+from bench.model.growth import GrowthDocument, RangeRun
+from bench.model.load import LoadDocument
+from bench.model.measure import MeasureDocument
 from bench.ranges.measurement import OURS, PEER, TITLES
 from bench.results.caveats import load_caveats
 from bench.results.compare_tables import cell, p99_of, rate_of, task_names
 from bench.results.document import read_document
 from bench.results.growth_tables import FEW, MANY, OPERATIONS, restart_spread
 from bench.results.range_tables import time_ms
-from bench.results.tables import aligned, number
+from bench.tables import Row, aligned, number
+from bench.trials.faults import spoken
 
-LATENCIES = ("p50", "p90", "p99", "p999", "max")
+_AnyDocument = Heading[Mapping[str, object]]
 
 
 @click.command()
@@ -38,16 +45,16 @@ def report(first: Path, second: Path) -> None:
             click.echo(f"{path.name}: {warning}")
 
 
-def _row(name: str, one: float | None, other: float | None) -> tuple[str, str, str, str]:
+def _row(name: str, one: float | None, other: float | None) -> Row:
     ratio = f"{other / one:.2f}" if one and other is not None else "–"
     return name, number(one), number(other), ratio
 
 
-def _load_rows(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[tuple[str, str, str, str]]:
+def _load_rows(before: LoadDocument, after: LoadDocument) -> list[Row]:
     rows = [_row("operations/s", before["ops_per_s"], after["ops_per_s"])]
     rows += [
         _row(f"latency {name}, ms", before["latency_ms"][name], after["latency_ms"][name])
-        for name in LATENCIES
+        for name in COMMON_PERCENTILES
     ]
     rows.append(_row("never sent", before["unsent"], after["unsent"]))
     rows.append(_row("longest gap, ms", before["longest_gap_ms"], after["longest_gap_ms"]))
@@ -55,26 +62,26 @@ def _load_rows(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[tupl
     return rows
 
 
-def _failover_rows(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[tuple[str, str, str, str]]:
-    rows = []
+def _failover_rows(before: FailoverDocument, after: FailoverDocument) -> list[Row]:
+    rows: list[Row] = []
     for fault, its in before["faults"].items():
         if fault not in after["faults"]:
             continue
         for figure, spread in its["summary_ms"].items():
-            for column in ("p50", "p95", "max"):
-                other = after["faults"][fault]["summary_ms"].get(figure, {}).get(column)
-                title = f"{fault}: {figure.replace('_', ' ')} {column}, ms"
-                rows.append(_row(title, spread[column], other))
+            for column in SPREAD_COLUMNS:
+                other = after["faults"][fault]["summary_ms"].get(figure)
+                title = f"{spoken(fault)}: {figure.replace('_', ' ')} {column}, ms"
+                rows.append(_row(title, spread[column], other[column] if other else None))
     rows.append(_row("errors", sum(before["errors"].values()), sum(after["errors"].values())))
     rows.append(_row("problems", len(before["problems"]), len(after["problems"])))
     return rows
 
 
 def _cell_rows(
-    before: Mapping[str, Any], after: Mapping[str, Any], task: str, access_path: str, title: str
-) -> list[tuple[str, str, str, str]]:
+    before: Sequence[Run], after: Sequence[Run], task: str, access_path: str, title: str
+) -> list[Row]:
     """Return the rows for one task and access path, or none if either run lacks them."""
-    one, other = cell(before["runs"], task, access_path), cell(after["runs"], task, access_path)
+    one, other = cell(before, task, access_path), cell(after, task, access_path)
     if one is None or other is None:
         return []
     figures = {"ops/s": rate_of, "p99 ms": p99_of}
@@ -86,47 +93,43 @@ def _cell_rows(
     return [*rows, _row(f"{task}: {title}, errors", *errors)] if any(errors) else rows
 
 
-def _compare_rows(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[tuple[str, str, str, str]]:
-    rows = []
+def _compare_rows(before: CompareDocument, after: CompareDocument) -> list[Row]:
+    rows: list[Row] = []
     for task in task_names(before["runs"]):
         for access_path, title in before["ways"].items():
-            rows += _cell_rows(before, after, task, access_path, title)
+            rows += _cell_rows(before["runs"], after["runs"], task, access_path, title)
     for fault, access_paths in before["failover"].items():
         for access_path, its in access_paths.items():
             if access_path in after["failover"].get(fault, {}):
-                rows += _outage_rows(f"{fault}: {its['title']}", its, after["failover"][fault][access_path])
+                rows += _outage_rows(
+                    f"{spoken(fault)}: {its['title']}", its, after["failover"][fault][access_path]
+                )
     return rows
 
 
-def _outage_rows(
-    title: str, one: Mapping[str, Any], other: Mapping[str, Any]
-) -> list[tuple[str, str, str, str]]:
+def _outage_rows(title: str, one: FaultFigures, other: FaultFigures) -> list[Row]:
     gaps = [its["summary_ms"]["unavailable"] for its in (one, other)]
     return [
-        *(
-            _row(f"{title}, without a write {name} ms", gaps[0][name], gaps[1][name])
-            for name in ("p50", "max")
-        ),
+        _row(f"{title}, without a write p50 ms", gaps[0]["p50"], gaps[1]["p50"]),
+        _row(f"{title}, without a write max ms", gaps[0]["max"], gaps[1]["max"]),
         _row(f"{title}, errors", sum(one["errors"].values()), sum(other["errors"].values())),
     ]
 
 
-def _growth_rows(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[tuple[str, str, str, str]]:
-    rows = []
+def _growth_rows(before: GrowthDocument, after: GrowthDocument) -> list[Row]:
+    rows: list[Row] = []
     for name in (FEW, MANY):
         for operation in OPERATIONS:
-            rows += _cell_rows(before, after, operation, name, f"{name} keys")
+            rows += _cell_rows(before["runs"], after["runs"], operation, name, f"{name} keys")
         one, other = (restart_spread(document, name, "serving_ms") for document in (before, after))
         for column in ("p50", "p95"):
             rows.append(_row(f"restart: {name} keys, serving {column} ms", one[column], other[column]))
     return rows + _range_rows(before.get("ranges", []), after.get("ranges", []))
 
 
-def _range_rows(
-    before: Sequence[Mapping[str, Any]], after: Sequence[Mapping[str, Any]]
-) -> list[tuple[str, str, str, str]]:
+def _range_rows(before: Sequence[RangeRun], after: Sequence[RangeRun]) -> list[Row]:
     """Return the rows for the operations on all keys that both runs measured."""
-    rows = []
+    rows: list[Row] = []
     for operation, title in TITLES.items():
         for server in (OURS, PEER):
             for name in (FEW, MANY):
@@ -136,8 +139,8 @@ def _range_rows(
     return rows
 
 
-def _measure_rows(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[tuple[str, str, str, str]]:
-    rows = []
+def _measure_rows(before: MeasureDocument, after: MeasureDocument) -> list[Row]:
+    rows: list[Row] = []
     for one, other in zip(before["runs"], after["runs"], strict=False):  # an interrupted run has fewer
         title = f"{one['operation']}, " + (
             f"{one['rate']:g}/s" if one["rate"] else f"{one['clients']} clients"
@@ -145,11 +148,11 @@ def _measure_rows(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[t
         rows.append(_row(f"{title}: ops/s", one["ops_per_s"], other["ops_per_s"]))
         rows.append(_row(f"{title}: p99 ms", one["latency_ms"]["p99"], other["latency_ms"]["p99"]))
     for fault in (fault for fault in before["faults"] if fault in after["faults"]):
-        rows += _outage_rows(fault, before["faults"][fault], after["faults"][fault])
+        rows += _outage_rows(spoken(fault), before["faults"][fault], after["faults"][fault])
     return rows
 
 
-_ROWS = {
+_ROWS: dict[Kind, Callable[[Any, Any], list[Row]]] = {
     "measure": _measure_rows,
     "load": _load_rows,
     "failover": _failover_rows,
@@ -158,9 +161,9 @@ _ROWS = {
 }
 
 
-def differing(before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, tuple[Any, Any]]:
+def differing(before: _AnyDocument, after: _AnyDocument) -> dict[str, tuple[object, object]]:
     """Return the flags, versions and machine properties that differ, ignoring the load average."""
-    different: dict[str, tuple[Any, Any]] = {}
+    different: dict[str, tuple[object, object]] = {}
     for section in ("flags", "versions", "host"):
         one, other = before[section], after[section]
         for name in [*one, *(name for name in other if name not in one)]:
@@ -171,13 +174,14 @@ def differing(before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, 
     return different
 
 
-def warnings(document: Mapping[str, Any]) -> list[str]:
+def warnings(document: _AnyDocument) -> list[str]:
     """Return the circumstances that make a run's figures less reliable."""
-    found = load_caveats(document) if document["kind"] == "load" else []
-    if document.get("interrupted"):
-        found.append("ended early")
-    if document.get("generator", {}).get("limited"):
-        found.append("limited by the generator")
+    found = ["ended early"] if document.get("interrupted") else []
+    if document["kind"] == "load":
+        load = cast(LoadDocument, document)
+        found += load_caveats(load)
+        if load["generator"]["limited"]:
+            found.append("limited by the generator")
     if document["host"]["load_average"][0] > document["host"]["cores"]:
         found.append(f"the machine was busy before: load average {document['host']['load_average'][0]:.1f}")
     return found

@@ -1,7 +1,8 @@
 """The options for the servers' endpoints, TLS and the user."""
 
 import sys
-from typing import Any, Final
+from contextlib import suppress
+from typing import Final, TypedDict
 
 import click
 
@@ -38,7 +39,8 @@ def _prefix(context: click.Context, parameter: click.Parameter, text: str | None
 PREFIX_OPTION: Final = click.option(
     "--prefix",
     callback=_prefix,
-    help="Work below a fresh prefix within this one, and delete that afterwards.",
+    help="Work below a fresh prefix within this one, and delete that afterwards. A user who may not use "
+    "bench/ gets one of their own prefixes by default.",
 )
 SERVER_PARAMETERS: Final = ("endpoints", "cacert", "cert", "key", "user", "config_file", "plaintext_networks")
 SERVERS: Final = (
@@ -75,16 +77,35 @@ SERVERS: Final = (
 )
 
 
-def take_credentials(flags: dict[str, Any]) -> Credentials:
-    """Remove the options for TLS and the user from `flags`, and return them validated. What is not given,
-    including `flags["endpoints"]`, comes from where clientctl takes it. Raises UsageError."""
-    given = {name: value for name in SERVER_PARAMETERS if (value := flags.pop(name, None))}
+class ServerOptions(TypedDict):
+    """The values of `SERVERS`."""
+
+    endpoints: tuple[str, ...] | None
+    config_file: str | None
+    cacert: str | None
+    cert: str | None
+    key: str | None
+    plaintext_networks: str
+    user: str
+
+
+def has_configured_cluster() -> bool:
+    """True if clientctl's variables or files name endpoints."""
+    with suppress(ValueError):  # settings that cannot be read name none
+        return "endpoints" in command_settings({})
+    return False
+
+
+def find_cluster(options: ServerOptions) -> tuple[tuple[str, ...], Credentials]:
+    """Return the endpoints and the validated credentials. What is not given comes from where clientctl takes
+    it. Raises UsageError."""
+    given = {name: value for name, value in options.items() if value and name in SERVER_PARAMETERS}
     try:
         settings = command_settings(given)
-        flags["endpoints"] = settings.get("endpoints", DEFAULT_ENDPOINTS)
+        endpoints = settings.get("endpoints", DEFAULT_ENDPOINTS)
         tls = Tls(*(settings.get(name, "") for name in ("cacert", "cert", "key"))) or None
         networks = settings.get("plaintext_networks", "")
-        check_transport(flags["endpoints"], tls, networks_of(networks))
+        check_transport(endpoints, tls, networks_of(networks))
         dialling(tls)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
@@ -96,4 +117,4 @@ def take_credentials(flags: dict[str, Any]) -> Credentials:
         if not sys.stdin.isatty():
             raise click.UsageError(f"--user {user} needs a password: set CLIENTCTL_PASSWORD")
         password = click.prompt(f"Password of {user}", hide_input=True, err=True)
-    return Credentials(tls, user, password if user else "", networks)
+    return endpoints, Credentials(tls, user, password if user else "", networks)

@@ -169,14 +169,17 @@ def adopted(directory: Path) -> ClusterUnderTest:
     try:
         return ClusterUnderTest(read_record(directory), directory, {}, {})
     except FileNotFoundError:
-        raise ClusterFailed(f"no bench cluster serves in {directory}") from None
+        raise ClusterFailed(f"no raftd-bench cluster serves in {directory}") from None
     except (ValueError, KeyError, TypeError, OSError) as error:
         raise ClusterFailed(f"{directory}/cluster.json cannot be read: {error}") from None
 
 
 @asynccontextmanager
 async def booted(
-    planned: ClusterRecord, prefixes: Mapping[str, Sequence[str]] | None = None
+    planned: ClusterRecord,
+    prefixes: Mapping[str, Sequence[str]] | None = None,
+    *,
+    timeout_s: float = CLUSTER_START_S,
 ) -> AsyncIterator[ClusterUnderTest]:
     """Start all processes, wait until they serve, and stop them after the block. Raises ClusterFailed."""
     cluster = ClusterUnderTest(planned, None, prefixes or {}, {})
@@ -190,7 +193,7 @@ async def booted(
                 raise ClusterFailed(f"cannot start {entry.name}: {error}") from None
         pids = {name: child.pid for name, child in cluster.children.items()}
         cluster.record = planned.with_pids(pids)
-        await _until_all_serve(cluster)
+        await _until_all_serve(cluster, timeout_s)
         yield cluster
     finally:
         with trio.CancelScope(shield=True):
@@ -201,8 +204,8 @@ async def booted(
                     nursery.start_soon(process.stop, child, CLUSTER_STOP_S)
 
 
-async def _until_all_serve(cluster: ClusterUnderTest) -> None:
-    with trio.move_on_after(CLUSTER_START_S):
+async def _until_all_serve(cluster: ClusterUnderTest, timeout_s: float) -> None:
+    with trio.move_on_after(timeout_s):
         async with trio.open_nursery() as watching:
             for entry in cluster.record.processes:
                 watching.start_soon(_fail_on_exit, entry, cluster.children[entry.name])
@@ -213,7 +216,7 @@ async def _until_all_serve(cluster: ClusterUnderTest) -> None:
                     nursery.start_soon(until_healthy, proxy.client_url, cluster.dial)
             watching.cancel_scope.cancel()
         return
-    raise ClusterFailed(f"not all processes are ready after {CLUSTER_START_S:g} s")
+    raise ClusterFailed(f"not all processes are ready after {timeout_s:g} s")
 
 
 async def _fail_on_exit(entry: NodeRecord | ProxyRecord, child: "subprocess.Popen[bytes]") -> None:

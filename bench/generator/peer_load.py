@@ -21,6 +21,7 @@ from bench.config import PEER_LOAD_GRACE_S, PEER_LOAD_HELP_S, PEER_LOAD_TOTAL_MI
 from bench.generator.keys import key_at
 from bench.generator.processes import LoadFailed
 from bench.generator.workload import Consistency, Operation, Workload
+from bench.model.common import COMMON_PERCENTILES, Latencies
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +30,7 @@ class PeerFigures:
 
     operations: int
     ops_per_s: float
-    latency_ms: dict[str, float | None]
+    latency_ms: Latencies
     errors: dict[str, int]
     unsent: int = 0
     keys_not_found: int = 0
@@ -155,9 +156,7 @@ def parse_etcdload(output: str) -> PeerFigures:
     """Parse one line of JSON. Raises LoadFailed."""
     try:
         document: dict[str, Any] = json.loads(output.strip().splitlines()[-1])
-        latency: dict[str, float | None] = {
-            name: document.get(f"{name}_ms") for name in ("p50", "p90", "p99", "p999", "max")
-        }
+        latency: Latencies = {name: document.get(f"{name}_ms") for name in COMMON_PERCENTILES}
         return PeerFigures(
             int(document["ops"]),
             float(document["ops_per_s"]),
@@ -176,11 +175,11 @@ def parse_benchmark(output: str) -> PeerFigures:
     took = re.search(r"Total:\s*([\d.]+) secs", output)
     if rate is None or took is None:
         raise LoadFailed("--peer-load printed no summary as etcd's benchmark does")
-    latency: dict[str, float | None] = dict.fromkeys(("p50", "p90", "p99", "p999", "max"))
+    latency: Latencies = dict.fromkeys(COMMON_PERCENTILES)
     for percent, seconds in re.findall(r"([\d.]+)% in ([\d.]+) secs", output):
-        name = "p" + percent.replace(".", "")
-        if name in latency:
-            latency[name] = float(seconds) * 1000
+        for name in latency:
+            if name == "p" + percent.replace(".", ""):
+                latency[name] = float(seconds) * 1000
     if slowest := re.search(r"Slowest:\s*([\d.]+) secs", output):
         latency["max"] = float(slowest[1]) * 1000
     errors = {

@@ -18,10 +18,11 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import compress, pairwise
-from typing import Any
+from typing import Any, NamedTuple
 
 from bench.config import ERROR_TEXTS_MAX, OTHER_ERRORS
-from bench.results.statistics import Distribution, milliseconds, percentile
+from bench.model.load import Second
+from bench.statistics import Distribution, milliseconds, percentile
 
 READ, WRITE, EVENT = 0, 1, 2
 KIND_NAMES = {READ: "get", WRITE: "put", EVENT: "event"}
@@ -31,7 +32,8 @@ _NS = 1_000_000_000
 
 @dataclass(slots=True)
 class Recording:
-    """The samples of a run, in nanoseconds; operation i is at index i of each array.
+    """The samples of a run, in nanoseconds; operation i is at index i of each array. An object for each would
+    take several times the memory, and a run can have millions.
 
     `ended` is relative to the start of the measured window. `queued` is how long each operation waited for a
     free client, and is empty in a closed loop. `failed` holds the time of each failure. `backlogs` holds, by
@@ -91,7 +93,7 @@ class Recording:
         moments = [0, *sorted(self._answers_in_window()), int(self.window_s * _NS)]
         return max(later - earlier for earlier, later in pairwise(moments)) / _NS
 
-    def series(self) -> list[dict[str, Any]]:
+    def series(self) -> list[Second]:
         """Return a time series: for each second, the answers, the failures, and the response times of the
         operations whose wait ended in it. The last second also has those that ended after the window."""
         seconds: list[list[int]] = [[] for _ in range(max(1, int(-(-self.window_s // 1))))]
@@ -103,14 +105,12 @@ class Recording:
         points = []
         for second, samples in enumerate(seconds):
             ordered = Distribution(samples, (waits for _, waits in self.backlogs) if second == last else ())
-            point: dict[str, Any] = {
-                "second": second,
-                "operations": answers[second],
-                "errors": failures[second],
-            }
-            for name, share in (("p50", 0.5), ("p99", 0.99)):
-                point[f"{name}_ms"] = milliseconds(percentile(ordered, share)) if ordered else None
-            points.append(point)
+            p50, p99 = (milliseconds(percentile(ordered, it)) if ordered else None for it in (0.5, 0.99))
+            points.append(
+                Second(
+                    second=second, operations=answers[second], errors=failures[second], p50_ms=p50, p99_ms=p99
+                )
+            )
         return points
 
     def add(self, other: "Recording") -> None:
@@ -177,6 +177,12 @@ class Interval:
     p99_ms: float | None
 
 
+class _Failure(NamedTuple):
+    due: float
+    sent: float
+    ended: float
+
+
 class Recorder:
     """Records operations as they finish. Times are seconds on one clock. The measured window opens at
     `begin`; operations that end before that are warm-up, and are discarded.
@@ -191,23 +197,23 @@ class Recorder:
         self._open_loop = open_loop
         self._recent: list[int] = []
         self._recent_errors = 0
-        self._awaiting_retry: defaultdict[int, deque[tuple[float, float, float]]] = defaultdict(deque)
-        """By kind, the due, send and failure times of the failed operations that are still counting."""
+        self._awaiting_retry: defaultdict[int, deque[_Failure]] = defaultdict(deque)
+        """By kind, the failed operations that are still counting."""
 
     def done(self, kind: int, due: float, sent: float, ended: float) -> None:
         """Record an answer."""
         self._recent.append(int((ended - sent) * 1e9))
         self._sample(kind, due, sent, ended, True)
         failures = self._awaiting_retry[kind]
-        while failures and failures[0][2] <= sent:
-            first_due, first_sent, _ = failures.popleft()
-            self.unanswered(kind, first_due, first_sent, ended)
+        while failures and failures[0].ended <= sent:
+            failure = failures.popleft()
+            self.unanswered(kind, failure.due, failure.sent, ended)
 
     def failed(self, kind: int, due: float, sent: float, ended: float, text: str) -> None:
         """Record an operation that ended with an error."""
         self.error(ended, text)
         if ended >= self.begin:
-            self._awaiting_retry[kind].append((due, sent, ended))
+            self._awaiting_retry[kind].append(_Failure(due, sent, ended))
 
     def error(self, moment: float, text: str, count: int = 1) -> None:
         """Count errors, without a sample."""

@@ -8,6 +8,7 @@ import trio
 
 from bench import config
 from bench.generator.workload import Workload
+from bench.trials.faults import check_voters
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.client import Client
 from clientctl.connection.link import LEADER_TABLE, MAINTENANCE, Link
@@ -26,6 +27,16 @@ class Leader(NamedTuple):
     name: str
     address: str
     is_raftd: bool
+
+
+async def check_survives_failure(workload: Workload) -> None:
+    """Raise ClusterFailed if the cluster has too few members to replace its leader."""
+    async with workload.credentials.client(workload.endpoints, workload.timeout_s) as client:
+        try:
+            voters = sum(not member.isLearner for member in (await client.member_list()).members)
+        except KeyValueError:
+            return  # the trial waits for the cluster, and says what is missing
+    check_voters(voters)
 
 
 async def leader_of_whole_cluster(client: Client) -> Leader | str:

@@ -39,8 +39,12 @@ class Operator(Protocol):
 
 class Person:
     def fail(self, leader: Leader, fault: str) -> None:
-        how = f" (there: sudo systemctl kill --signal=KILL raftd@{leader.name})" if leader.is_raftd else ""
-        text = f"The leader is {leader.name}, at {leader.address}. Now stop its service or its machine{how}."
+        how = "its service or its machine"
+        if leader.address.partition("://")[2].startswith(config.LOOPBACK):
+            how = "its process"
+        elif leader.is_raftd:
+            how += f" (there: sudo systemctl kill --signal=KILL raftd@{leader.name})"
+        text = f"The leader is {leader.name}, at {leader.address}. Now stop {how}."
         click.echo(text, err=True)
 
     def heal(self, leader: Leader) -> None:
@@ -71,10 +75,9 @@ class Observation:
         """Run this many trials of each fault. Raises ClusterFailed or NoServer."""
         workload = self.workload
         assert workload.rate is not None
-        # etcd's own client uses all endpoints in turn.
-        routes = (
-            [workload.endpoints] if workload.protocol == "session" else zip(workload.endpoints, strict=True)
-        )
+        routes = [workload.endpoints]
+        if workload.protocol != "session":  # etcd's own client uses all endpoints in turn
+            routes = [(endpoint,) for endpoint in workload.endpoints]
         async with AsyncExitStack() as stack:
             client = await stack.enter_async_context(
                 workload.credentials.client(workload.endpoints, workload.timeout_s)
@@ -92,7 +95,8 @@ class Observation:
 
     async def _trial(self, client: Client, probe: Probe, fault: str, number: int) -> Trial:
         leader = await _until_whole(client)
-        affordable_s = (allowed := await writes_allowed(self.workload)) / probe.rate - config.FAILOVER_TRIAL_S
+        allowed = await writes_allowed(self.workload)
+        affordable_s = allowed / probe.rate - config.FAILOVER_TRIAL_S
         check_space(int(2 * config.FAILOVER_TRIAL_S * probe.rate), allowed, "lower --rate")
         succession = Succession(self.workload, leader)
         async with trio.open_nursery() as nursery:

@@ -1,11 +1,14 @@
 """The options of the commands that fail the leader of a running cluster, or watch it fail."""
 
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
 import click
 
 from bench.live.observation import OBSERVED, Cues, Operator, Person
+from bench.server_options import ServerOptions
+from bench.trials.faults import spoken
 from clientctl.cli.options import combined
 
 ALL: Final = "all"
@@ -23,8 +26,33 @@ SSH_OPTIONS = combined(
         "--fault, over SSH.",
     ),
     click.option("--yes", is_flag=True, help="Cause the faults without asking."),
-    click.option("--cues", default="", hidden=True),
+    click.option(
+        "--cues",
+        default="",
+        metavar="FAULT,…",
+        help="What --dir passes to the client machine: request these faults on standard error.",
+    ),
 )
+
+
+class LiveOptions(ServerOptions):
+    """The values of the options that `measure` and `failover` share."""
+
+    prefix: str | None
+    trials: int | None
+    setup_directory: Path | None
+    yes: bool
+    cues: str
+
+
+class FaultChoice(click.Choice):  # type: ignore[type-arg]  # not generic in older versions of click
+    """Offers these faults and `all`. It also accepts the names that documents have for them."""
+
+    def __init__(self, faults: tuple[str, ...]) -> None:
+        super().__init__((*map(spoken, faults), ALL))
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        return super().convert(spoken(value), param, ctx)
 
 
 def faults_over_ssh(wanted: str | None) -> list[str]:
@@ -56,6 +84,6 @@ def refuse(reason: str, *names: str) -> None:
         raise click.UsageError(f"{flags[0]} {reason}")
 
 
-def passed_on(flags: dict[str, Any], *names: str) -> list[str]:
+def passed_on(flags: Mapping[str, object], *names: str) -> list[str]:
     """Return the arguments that give another `bench` those of these parameters that this one was given."""
     return [f"{flag}={flags[name]}" for name in names for flag in given(name)]

@@ -4,13 +4,14 @@ that `clientctl setup` has recorded."""
 import json
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import click
 import trio
 
 from bench import config
 from bench.live.observation import CUE
+from bench.trials.faults import spoken
 from clientctl.tools.certificates.authority import CertificatesRefused
 from clientctl.tools.certificates.issuing import CertificateDirectory
 from clientctl.tools.machines.checks import server_unit
@@ -24,7 +25,6 @@ from clientctl.tools.members.reconciliation import Blocked, until_healthy
 from raftd.shared.tls.identity import Role
 
 _BENCH = "/opt/raftd/venv/bin/bench"
-_VERBS = {"kill": "kill", "term": "stop", "pause": "freeze"}
 
 
 class Order(NamedTuple):
@@ -38,8 +38,8 @@ class Order(NamedTuple):
     is_confirmed: bool
 
 
-def run_over_ssh(order: Order) -> dict[str, Any]:
-    """Return the run's document. Raises ClickException."""
+def run_over_ssh(order: Order) -> object:
+    """Return the document that the command has written there. Raises ClickException."""
     try:
         file = DescriptionFile(order.directory)
         if not file.exists:
@@ -65,7 +65,7 @@ class _Run:
         self._nodes = {node.name: node for node in folders.description.of(Role.NODE)}
         self._harmed: Machine | None = None
 
-    def run(self) -> dict[str, Any]:
+    def run(self) -> object:
         order, description = self._order, self._folders.description
         client = next((machine for machine in description.of(Role.CLIENT) if machine.ssh), None)
         if client is None:
@@ -83,14 +83,13 @@ class _Run:
         finally:
             self._heal()
         if not output.startswith("{"):
-            raise Refused(f"bench has failed on {client.name}; if it is older than this one, upgrade it")
+            raise Refused(f"raftd-bench has failed on {client.name}; upgrade it if it is an older release")
         if order.faults:
             try:
                 self._until_spare_member()
             except Blocked as blocked:  # the report matters all the more
                 _say(f"After the last fault, {blocked}; run `clientctl doctor`.")
-        document: dict[str, Any] = json.loads(output)
-        return document
+        return json.loads(output)
 
     def _confirm(self) -> None:
         for node in self._nodes.values():
@@ -99,7 +98,7 @@ class _Run:
             self._logins.to(node)
         self._until_spare_member(0)
         if not self._order.is_confirmed:
-            verbs = ", then ".join(_VERBS[fault] for fault in self._order.faults)
+            verbs = ", then ".join(spoken(fault) for fault in self._order.faults)
             cluster, times = self._folders.description.cluster, self._order.trials
             question = (
                 f"This will {verbs} the leader of {cluster}, {times} time{'s' * (times != 1)}. Every "
@@ -126,7 +125,7 @@ class _Run:
                 raise Refused(f"the leader {name} is not a node of {self._order.directory}")
             self._until_spare_member()
             self._harmed = node = self._nodes[name]
-            _say(f"{name}: {_VERBS[fault]}")
+            _say(f"{name}: {spoken(fault)}")
             self._logins.to(node).call(faults.harm, unit=server_unit(node), fault=fault)
 
     def _heal(self) -> None:

@@ -3,7 +3,7 @@
 import secrets
 import shlex
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 
 import click
@@ -13,12 +13,54 @@ from bench import config
 from bench.generator.connections import IsEtcd, NoServer, check_endpoints
 from bench.generator.workload import Workload
 from bench.signals import cancel_at_signal
+from clientctl.client import Client
 from clientctl.errors import InvalidRequest, KeyValueError
+from clientctl.requests import prefix_end
+from clientctl.tools.permissions import permissions_of, user_name
+from raftd.shared import errors
+from raftd.shared.pb.auth_pb2 import Permission
 
 
 def below_fresh_prefix(workload: Workload) -> Workload:
     """Return the workload with a prefix below its own, which no other run or program uses."""
     return replace(workload, prefix=f"{workload.prefix}bench-{secrets.token_hex(6)}/")
+
+
+async def own_prefix(workload: Workload) -> str | None:
+    """Return a prefix that the user may read and write, if they may not use the default one. None if they
+    may, if they have no such prefix, or if the servers do not say."""
+    certificate = workload.tls.cert if workload.tls else ""
+    if not (workload.user or certificate):
+        return None
+    async with workload.credentials.client(workload.endpoints, workload.timeout_s) as client:
+        try:
+            if not await _is_denied(client, workload):
+                return None
+            permissions = await permissions_of(client, await user_name(workload.user, certificate))
+        except (KeyValueError, OSError, ValueError):
+            return None  # the run meets the same trouble, and reports it
+    for it in permissions or ():
+        is_prefix = 0 < len(it.key) <= config.PREFIX_BYTES_MAX and it.range_end == prefix_end(it.key)
+        if is_prefix and it.permType == Permission.READWRITE:
+            with suppress(UnicodeDecodeError):
+                return it.key.decode()
+    return None
+
+
+async def _is_denied(client: Client, workload: Workload) -> bool:
+    """Try the workload's kind of access on a key that does not exist. Raises KeyValueError."""
+    key = below_fresh_prefix(workload).key_prefix
+    try:
+        await (client.get(key) if workload.operation == "get" else client.delete(key))
+    except InvalidRequest as error:
+        return error.code == errors.PERMISSION_DENIED
+    return False
+
+
+async def placed(workload: Workload, prefix: str | None) -> Workload:
+    """Return the workload with a fresh prefix within `prefix`, by default within one that the user has."""
+    prefix = prefix or await own_prefix(workload) or Workload.DEFAULT_PREFIX
+    return below_fresh_prefix(replace(workload, prefix=prefix))
 
 
 async def announced(workload: Workload, *, may_switch_protocol: bool = False) -> Workload:

@@ -8,7 +8,7 @@ import trio
 from bench import config
 from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, address
 from bench.clusters.readiness import until_reads_served
-from bench.results.statistics import percentile
+from bench.statistics import percentile
 from clientctl.connection.link import KV
 from raftd.shared.pb.rpc_pb2 import PutRequest
 from raftd.shared.transport.client.channel import Channel

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -16,15 +16,16 @@ from bench.clusters import etcd
 from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, address, booted
 from bench.clusters.layout import open_layout, plan
 from bench.clusters.records import ClusterRecord
+from bench.clusters.usage import memory
+from bench.generator.progress import StepProgress
 from bench.generator.recorder import Interval
+from bench.model.growth import NodeMemory, RangeRun, Subject
 from bench.ranges.catch_up import catch_up, leave_one_behind
 from bench.ranges.database import Database, WrongAnswer, refusal
 from bench.ranges.deletion import delete_all
 from bench.ranges.historical_watch import watch_past
 from bench.ranges.loading import load
 from bench.ranges.reads import READS, Read
-from bench.results.progress import StepProgress
-from bench.results.usage import memory
 from bench.signals import cancel_at_signal
 from raftd.shared.errors import Status
 from raftd.shared.process.ports import PortGuard
@@ -96,8 +97,8 @@ class Measurement:
     value_size: int
     timeout_s: float
     peer: Peer | None
-    runs: list[dict[str, Any]]
-    memory: list[dict[str, Any]]
+    runs: list[RangeRun]
+    memory: list[NodeMemory]
 
     async def run(self, sizes: Sequence[Size], directory: Path) -> bool:
         """Measure with each size. A signal cancels the current operation, which could take minutes; return
@@ -187,8 +188,7 @@ class Measurement:
 
     def _record_memory(self, server: _Server, size: Size) -> None:
         for node in server.cluster.record.nodes:
-            its = {"server": server.name, "way": size.name, "keys": size.keys, "node": node.name}
-            self.memory.append(its | memory(node.pid))
+            self.memory.append({**_subject(server, size), "node": node.name, **memory(node.pid)})
 
     async def _catch_up(self, server: _Server, node: str, size: Size, progress: StepProgress) -> None:
         """Measure a node's catch-up. Raises ClusterFailed."""
@@ -240,6 +240,18 @@ class Measurement:
         seconds: float | None,
         error: str | None = None,
     ) -> None:
-        its = {"operation": operation, "server": server.name, "way": size.name, "keys": size.keys}
-        its |= {"value_size": self.value_size, "round": round_number, "elections": await server.elections()}
-        self.runs.append(its | {"ms": None if seconds is None else round(seconds * 1000, 3), "error": error})
+        self.runs.append(
+            {
+                "operation": operation,
+                **_subject(server, size),
+                "value_size": self.value_size,
+                "round": round_number,
+                "elections": await server.elections(),
+                "ms": None if seconds is None else round(seconds * 1000, 3),
+                "error": error,
+            }
+        )
+
+
+def _subject(server: _Server, size: Size) -> Subject:
+    return {"server": server.name, "way": size.name, "keys": size.keys}

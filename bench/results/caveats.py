@@ -1,12 +1,10 @@
 """Tells when a run's load was not the one that was asked for."""
 
-from collections.abc import Mapping
-from typing import Any
-
 from bench.config import DELAYED_SHARE_MAX, OPEN_LOOP_CLIENTS_MAX
+from bench.model.load import LoadDocument
 
 
-def load_caveats(document: Mapping[str, Any]) -> list[str]:
+def load_caveats(document: LoadDocument) -> list[str]:
     """Return a line for each way in which the load of `bench put`, `get`, `mixed` or `watch` fell short."""
     flags, lines = document["flags"], []
     # The results of earlier releases have neither `delayed` nor `keys_not_found`.
@@ -15,7 +13,7 @@ def load_caveats(document: Mapping[str, Any]) -> list[str]:
         if flags["operation"] == "watch":
             remedy = f"the writer keeps at most {OPEN_LOOP_CLIENTS_MAX:,} puts in flight; lower --rate"
         elif document["generator"]["limited"]:
-            remedy = "all clients were waiting, and bench was busy; raise --clients and --processes"
+            remedy = "all clients were waiting, and the generator was busy; raise --clients and --processes"
         else:
             remedy = "all clients were waiting; raise --clients"
         lines.append(f"THE RATE WAS NOT OFFERED: {delayed:,} sent late and {unsent:,} never: {remedy}")

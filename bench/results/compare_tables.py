@@ -1,12 +1,14 @@
 """Turns the runs of a comparison into tables of medians and ratios, with their caveats."""
 
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from statistics import median
-from typing import Any
+from typing import Literal
 
-from bench.results.tables import Draw, number
+from bench.model.common import COMMON_PERCENTILES, SPREAD_COLUMNS, Headline, Percentile
+from bench.model.compare import CompareResults, PathFailovers, Run
+from bench.tables import Draw, number
 from bench.trials.outages import PROBLEMS_SHOWN
 
 LIMITED_MARK = "*"
@@ -24,7 +26,7 @@ KEPT_SHARE = 0.95
 PEER = "etcd"
 PYTHON, COMPILED = "python", "compiled"
 
-Run = Mapping[str, Any]
+MemoryFigure = Literal["resident_bytes", "anonymous_bytes"]
 Figure = Callable[[Run], float | None]
 
 
@@ -32,10 +34,9 @@ def rate_of(run: Run) -> float | None:
     return float(run["ops_per_s"])
 
 
-def latency_of(name: str) -> Figure:
+def latency_of(name: Percentile) -> Figure:
     def latency(run: Run) -> float | None:
-        value: float | None = run["latency_ms"][name]
-        return value
+        return run["latency_ms"][name]
 
     return latency
 
@@ -44,14 +45,12 @@ p50_of, p99_of = latency_of("p50"), latency_of("p99")
 
 
 def cpu_of(run: Run) -> float | None:
-    value: float | None = run["cpu_s_per_1000"]
-    return value
+    return run["cpu_s_per_1000"]
 
 
 def busiest_cpu_of(run: Run) -> float | None:
     """None in the results of earlier releases."""
-    value: float | None = run.get("busiest_cpu_s_per_1000")
-    return value
+    return run.get("busiest_cpu_s_per_1000")
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +75,7 @@ class Ratio:
     greatest: float
 
 
-def median_of(runs: Any, figure: Figure) -> float | None:
+def median_of(runs: Iterable[Run], figure: Figure) -> float | None:
     known = [value for value in map(figure, runs) if value is not None]
     return median(known) if known else None
 
@@ -141,23 +140,22 @@ def task_names(runs: Sequence[Run]) -> list[str]:
     return list(dict.fromkeys(run["task"] for run in runs))
 
 
-def headline(runs: Sequence[Run], task: str, access_path: str) -> dict[str, Any]:
+def headline(runs: Sequence[Run], task: str, access_path: str) -> Headline:
     """Return a document's headline figures: the medians of one task and access path, and the errors of all
     runs."""
     its = cell(runs, task, access_path)
-    names = ("p50", "p90", "p99", "p999", "max")
     errors: Counter[str] = Counter()
     for run in runs:
         errors.update(run["errors"])
     return {
         "headline": f"{task}: {access_path}",
         "ops_per_s": its.median(rate_of) if its else None,
-        "latency_ms": {name: its.median(latency_of(name)) if its else None for name in names},
+        "latency_ms": {name: its.median(latency_of(name)) if its else None for name in COMMON_PERCENTILES},
         "errors": dict(errors.most_common()),
     }
 
 
-def tables(document: Mapping[str, Any], draw: Draw) -> list[tuple[str, str]]:
+def tables(document: CompareResults, draw: Draw) -> list[tuple[str, str]]:
     """Return (heading, table) pairs."""
     runs, titles = document["runs"], document["ways"]
     found = [
@@ -292,7 +290,7 @@ def _generator_rows(runs: Sequence[Run]) -> list[list[str]]:
     return rows
 
 
-def _memory(runs: Sequence[Run], access_paths: Mapping[str, str], name: str) -> list[str]:
+def _memory(runs: Sequence[Run], access_paths: Mapping[str, str], name: MemoryFigure) -> list[str]:
     row = []
     for access_path in access_paths:
         seen = [run[name] for run in runs if run["way"] == access_path]
@@ -300,18 +298,17 @@ def _memory(runs: Sequence[Run], access_paths: Mapping[str, str], name: str) -> 
     return row
 
 
-def _failover_table(access_paths: Mapping[str, Any]) -> tuple[list[str], list[list[str]]]:
+def _failover_table(access_paths: Mapping[str, PathFailovers]) -> tuple[list[str], list[list[str]]]:
     header = ["", "without a write p50", "p95", "max", "first success p50", "p95", "max"]
     header += ["longest call", "errors", "at writes/s", "trials"]
     rows = []
     for its in access_paths.values():
         gap, first = its["summary_ms"]["unavailable"], its["summary_ms"]["first_success"]
-        columns = ("p50", "p95", "max")
         rows.append(
             [
                 its["title"],
-                *(number(gap[name]) for name in columns),
-                *(number(first[name]) for name in columns),
+                *(number(gap[name]) for name in SPREAD_COLUMNS),
+                *(number(first[name]) for name in SPREAD_COLUMNS),
                 number(its["summary_ms"]["longest_wait"]["max"]),
                 f"{sum(its['errors'].values()):,}",
                 f"{its['rate']:g}",
@@ -321,7 +318,7 @@ def _failover_table(access_paths: Mapping[str, Any]) -> tuple[list[str], list[li
     return header, rows
 
 
-def notes(document: Mapping[str, Any]) -> list[str]:
+def notes(document: CompareResults) -> list[str]:
     """Return the notes to print below the tables."""
     runs, titles = document["runs"], document["ways"]
     marks = "".join(
@@ -355,7 +352,7 @@ def _open_loop_lines(runs: Sequence[Run], titles: Mapping[str, str]) -> list[str
     """Return notes on the open loops' rates, and on the access paths that did not keep them."""
     lines = []
     for task in task_names(runs):
-        rates = [run["rate"] for run in runs if run["task"] == task and run.get("rate")]
+        rates = [rate for run in runs if run["task"] == task and (rate := run.get("rate"))]
         if not rates:
             continue
         lines.append(f"{task}: {min(rates):,.0f} to {max(rates):,.0f}/s in an open loop, round by round.")

@@ -9,23 +9,24 @@ from collections.abc import Mapping
 from dataclasses import asdict
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import click
 
-from bench.disk import DiskFigures
+from bench.clusters.disk_latency import DiskFigures
+from bench.generator.figures import load_figures
 from bench.generator.processes import LoadResult
-from bench.generator.recorder import KIND_NAMES
 from bench.generator.workload import Workload
+from bench.model.common import Disk, Flags, Heading, Kind
+from bench.model.load import LoadDocument, LoadFlags
 from bench.results import host
-from bench.results.statistics import percentile_curve_ns, summarize_ns
 from clientctl.arguments import output_file
 
 SCHEMA = "raftd-bench"
 SCHEMA_VERSION = 2
 
 
-def heading(kind: str, flags: Mapping[str, Any], disk: DiskFigures | None) -> dict[str, Any]:
+def heading(kind: Kind, flags: Flags, disk: DiskFigures | None) -> Heading[Flags]:
     """Return the fields common to all documents."""
     return {
         "schema": SCHEMA,
@@ -36,8 +37,8 @@ def heading(kind: str, flags: Mapping[str, Any], disk: DiskFigures | None) -> di
         "commit": host.commit(),
         "versions": host.versions(),
         "host": host.host(),
-        "disk": asdict(disk) if disk else None,
-        "flags": dict(flags),
+        "disk": cast(Disk, asdict(disk)) if disk else None,
+        "flags": flags,
     }
 
 
@@ -48,52 +49,17 @@ def now() -> str:
 
 def load_document(
     workload: Workload, processes: int, result: LoadResult[Any], disk: DiskFigures | None
-) -> dict[str, Any]:
+) -> LoadDocument:
     """Return the document of a load run."""
     flags = {**workload.to_json(), "processes": processes}
     del flags["password"]
     for internal in ("worker", "workers", "writes_max"):
         del flags[internal]
-    return heading("load", flags, disk) | {"interrupted": result.interrupted, **load_figures(result)}
-
-
-def load_figures(result: LoadResult[Any]) -> dict[str, Any]:
-    """Return the measurements of a load run."""
-    recording = result.recording
-    response = recording.latencies()
-    figures: dict[str, Any] = {
-        "duration_s": round(recording.window_s, 6),
-        "operations": len(recording),
-        "ops_per_s": round(recording.completed_in_window / recording.window_s, 3)
-        if recording.window_s
-        else 0.0,
-        "latency_ms": summarize_ns(response),
-        "service_latency_ms": summarize_ns(recording.service),
-        "errors": dict(recording.errors.most_common()),
-        "unsent": recording.unsent,
-        "delayed": recording.delayed,
-        "keys_not_found": recording.not_found,
-        "in_flight_at_end": recording.in_flight,
-        "longest_gap_ms": round(recording.longest_gap_s() * 1000, 3),
-        "generator": {
-            "processes": len(result.cpu_shares),
-            "cpu_shares": [round(share, 3) for share in result.cpu_shares],
-            "wait_shares": [round(share, 3) for share in result.wait_shares],
-            "limited": result.limited_by_generator,
-            "operations_limit_reached": result.operations_limit_reached,
-            "space_limit_reached": result.space_limit_reached,
-        },
+    return {
+        **heading("load", cast(LoadFlags, flags), disk),
+        "interrupted": result.interrupted,
+        **load_figures(result),
     }
-    kinds = set(recording.kinds)
-    if len(kinds) > 1:
-        figures["by_operation"] = {
-            KIND_NAMES[kind]: {
-                "operations": recording.answers_of(kind),
-                "latency_ms": summarize_ns(recording.latencies(kind)),
-            }
-            for kind in sorted(kinds)
-        }
-    return figures | {"percentile_curve": percentile_curve_ns(response), "series": recording.series()}
 
 
 def check_writable(
@@ -119,12 +85,12 @@ def write_result(path: Path, content: bytes) -> None:
         raise click.ClickException(f"cannot write {path}: {os.strerror(error.errno or 0)}") from None
 
 
-def write_document(path: Path, document: Mapping[str, Any]) -> None:
+def write_document(path: Path, document: Heading[Flags]) -> None:
     """Write a document as JSON, as `write_result` does."""
     write_result(path, (json.dumps(document, indent=2) + "\n").encode())
 
 
-def read_document(path: Path) -> dict[str, Any]:
+def read_document(path: Path) -> Heading[Mapping[str, object]]:
     """Read a document that this program wrote. Raises ClickException."""
     try:
         document = json.loads(path.read_text())
@@ -133,9 +99,9 @@ def read_document(path: Path) -> dict[str, Any]:
     except ValueError as error:
         raise click.ClickException(f"{path} is not JSON: {error}") from None
     if not isinstance(document, dict) or document.get("schema") != SCHEMA:
-        raise click.ClickException(f"{path} was not written by bench")
+        raise click.ClickException(f"{path} was not written by raftd-bench")
     if document.get("schema_version") != SCHEMA_VERSION:
         raise click.ClickException(
-            f"{path} has schema version {document.get('schema_version')}; this bench reads {SCHEMA_VERSION}"
+            f"{path} has schema version {document.get('schema_version')}; this release reads {SCHEMA_VERSION}"
         )
-    return document
+    return cast(Heading[Mapping[str, object]], document)

@@ -1,19 +1,19 @@
 """Turns the results of `bench growth` into tables."""
 
-from collections.abc import Mapping
-from typing import Any
-
 from bench.generator.workload import Operation
+from bench.model.common import Spread
+from bench.model.growth import GrowthDocument, Restart, RestartTime
 from bench.results.compare_tables import Figure, cell, p50_of, p99_of, rate_of, ratio_text, task_names
-from bench.results.tables import Draw, number
+from bench.tables import Draw, number
 from bench.trials.outages import spread, spread_text
 
 FEW, MANY = "few", "many"
 OPERATIONS: tuple[Operation, ...] = ("put", "get")
+_RESTART_TIMES: dict[RestartTime, str] = {"listening_ms": "listening", "serving_ms": "serving"}
 _FIGURES: dict[str, Figure] = {"operations/s": rate_of, "p50 in ms": p50_of, "p99 in ms": p99_of}
 
 
-def tables(document: Mapping[str, Any], draw: Draw) -> list[tuple[str, str]]:
+def tables(document: GrowthDocument, draw: Draw) -> list[tuple[str, str]]:
     """Return (heading, table) pairs."""
     flags, runs = document["flags"], document["runs"]
     few, many = f"{flags['few_keys']:,} keys", f"{flags['keys']:,} keys"
@@ -31,7 +31,7 @@ def tables(document: Mapping[str, Any], draw: Draw) -> list[tuple[str, str]]:
     if document["restarts"]:
         restarts = [
             [what, *(spread_text(restart_spread(document, name, figure)) for name in (FEW, MANY))]
-            for figure, what in (("listening_ms", "listening"), ("serving_ms", "serving"))
+            for figure, what in _RESTART_TIMES.items()
         ]
         restarts.append(["restarts", *(str(len(_restarts(document, name))) for name in (FEW, MANY))])
         title = "A node restarted after SIGKILL: ms from the kill, p50 / p95 / max"
@@ -39,17 +39,17 @@ def tables(document: Mapping[str, Any], draw: Draw) -> list[tuple[str, str]]:
     return found
 
 
-def _restarts(document: Mapping[str, Any], name: str) -> list[dict[str, Any]]:
+def _restarts(document: GrowthDocument, name: str) -> list[Restart]:
     return [each for each in document["restarts"] if each["way"] == name]
 
 
-def restart_spread(document: Mapping[str, Any], name: str, figure: str) -> dict[str, float | None]:
+def restart_spread(document: GrowthDocument, name: str, figure: RestartTime) -> Spread:
     """Return the distribution of `figure` (`listening_ms` or `serving_ms`) over all restarts in the cluster
     `name`."""
     return spread([each[figure] for each in _restarts(document, name)])
 
 
-def notes(document: Mapping[str, Any]) -> list[str]:
+def notes(document: GrowthDocument) -> list[str]:
     """Return the notes to print below the tables."""
     lines = [
         f"the database of a node with {name} keys: {size / (1 << 20):,.0f} MiB"

@@ -7,14 +7,14 @@ import subprocess
 import sys
 from importlib import metadata
 from pathlib import Path
-from typing import Any
 
+from bench.model.common import Host
 from raftd.shared.settings.installed_version import installed_version
 
 _DISTRIBUTIONS = ("raftd", "grpcio", "protobuf", "trio", "lmdb", "msgpack")
 
 
-def host() -> dict[str, Any]:
+def host() -> Host:
     return {
         "name": platform.node(),
         "cores": len(os.sched_getaffinity(0)),
@@ -58,7 +58,7 @@ def command_line() -> list[str]:
     for number, argument in enumerate(arguments):
         if argument.startswith("--user=") or sys.argv[number] == "--user":
             arguments[number] = argument.partition(":")[0]
-    return ["bench", *arguments]
+    return ["raftd-bench", *arguments]
 
 
 def _memory_bytes() -> int:

@@ -1,119 +1,106 @@
-"""The report of `bench measure` as one HTML page, which needs no script and no other file.
+"""The report of `bench measure` as one HTML page, which needs no script and no other file."""
 
-Its plots are bars, which the page's style draws, so that no installation needs a plotting library.
-"""
-
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from html import escape
-from typing import Any, NamedTuple
 
-from bench.results import measure_summary as tables
-from bench.results.tables import number
+from bench.model.measure import MeasureDocument
+from bench.results import measure_summary as content
+from bench.results.measure_charts import latency_by_throughput, time_line
+from bench.tables import number
 from bench.trials.outages import FAULT_WORDS
 
 _STYLE = """
-:root { color-scheme: light dark; --put: #2b6cb0; --get: #2f855a; --outage: #c53030; --line: #8884 }
-body { font: 16px/1.5 system-ui, sans-serif; max-width: 60rem; margin: 2rem auto; padding: 0 1rem }
-h2 { margin: 2.5rem 0 0 } h2 + p { margin-top: .25rem }
-.plots { display: grid; grid-template-columns: repeat(auto-fit, minmax(min(24rem, 100%), 1fr));
-  gap: 1rem 3rem }
-figure { margin: 0; display: grid; grid-template-columns: max-content 1fr; gap: .3rem .6rem;
-  align-content: start }
-figcaption { grid-column: 1 / -1; font-weight: 600 }
-figure > span { text-align: right } figure > div { white-space: nowrap; padding-right: 6rem }
-i { display: inline-block; height: 1.1em; min-width: 2px; margin-right: .4rem; vertical-align: -.15em;
-  print-color-adjust: exact }
+:root { --put: #2b6cb0; --get: #26734d; --muted: #59636e; --line: #8884; print-color-adjust: exact }
+@media screen and (prefers-color-scheme: dark) {
+  :root { color-scheme: dark; --put: #74b0f4; --get: #62c996; --muted: #a0aab5 } }
+body { font: 16px/1.5 system-ui, sans-serif; max-width: 60rem; margin: 1.5rem auto; padding: 0 1rem }
+h1, aside, .words td + td { overflow-wrap: anywhere }
+h1 { font-size: 1.4rem } h2 { font-size: 1.2rem; margin: 2rem 0 0 }
+h2 + p { margin-top: .25rem; color: var(--muted) }
+dl, .charts { display: grid; gap: 1rem;
+  grid-template-columns: repeat(auto-fit, minmax(min(var(--column), 100%), 1fr)) }
+dl { --column: 13rem } .charts { --column: 20rem }
+dl > div { border: 1px solid var(--line); border-radius: .5rem; padding: .75rem 1rem }
+dd { margin: 0 } dt + dd { font-size: 1.6rem; font-weight: 700 }
+dd + dd { color: var(--muted); font-size: .875rem }
+aside { border-left: 4px solid #d69e2e; background: #d69e2e1c; padding: .25rem 1rem }
+aside p { margin: .4rem 0 }
+.good::before { content: "✓ "; color: var(--get); font-weight: 700 }
+figure { margin: 0 0 1rem; break-inside: avoid } figcaption { font-weight: 600 }
+figure > div { padding: .5rem 1.5rem 44px 64px } .timeline > div { padding-left: 1rem }
+svg { display: block; width: 100%; height: 200px; overflow: visible } .timeline svg { height: 90px }
+.put { --colour: var(--put) } .get { --colour: var(--get) }
+text { font-size: 12px; fill: var(--muted) } .end { text-anchor: end } .middle { text-anchor: middle }
+.label { fill: CanvasText; stroke: Canvas; stroke-width: 3; paint-order: stroke }
+.grid { stroke: var(--line) } .axis { stroke: var(--muted) } rect { fill: #8883 }
+.median, .tail, .write { stroke: var(--colour) } .median { fill: var(--colour); stroke-width: 2 }
+.tail { fill: Canvas } line.tail { stroke-dasharray: 4 3 } .marker { stroke: CanvasText; stroke-width: 1.5 }
 table { border-collapse: collapse; margin-top: 1rem; display: block; overflow-x: auto }
-th, td { padding: .2rem 1.5rem .2rem 0; border-bottom: 1px solid var(--line); text-align: right }
-tr > :first-child, .words td { text-align: left }
-aside { border-left: 4px solid #d69e2e; padding: .1rem 1rem; margin: 1.5rem 0 }
+th, td { padding: .2rem 0 .2rem min(1.5rem, 2.5vw); border-bottom: 1px solid var(--line); text-align: right;
+  vertical-align: top }
+tr > :first-child { padding-left: 0 } tr > :first-child, .words td { text-align: left }
+@media (max-width: 30rem) { table { font-size: .875rem } }
+@media print { :root, body { font-size: 13px } section { break-inside: avoid } }
 """
-_PERCENTILES = {"p50": "half", "p90": "90 %", "p99": "99 %", "max": "all"}
 
 
-class _Bar(NamedTuple):
-    label: str
-    length: float | None
-    text: str
-
-
-def page(document: Mapping[str, Any]) -> str:
-    title = f"Measurement of {', '.join(document['flags']['endpoints'])}"
-    caveats = "".join(f"<p>{escape(line)}</p>" for line in tables.caveats(document))
-    conditions = "".join(_row("td", row) for row in tables.conditions(document))
+def page(document: MeasureDocument) -> str:
+    title = escape(f"Measurement of {', '.join(document['flags']['endpoints'])}")
+    figures = "".join(
+        f"<div><dt>{escape(it.title)}</dt><dd>{escape(it.value)}</dd>"
+        f"<dd>{'<br>'.join(map(escape, it.detail.split('; ')))}</dd></div>"
+        for it in content.key_figures(document)
+    )
+    caveats = "".join(f"<p>{escape(line)}</p>" for line in content.caveats(document))
+    conditions = "".join(_row("td", row) for row in content.conditions(document))
     return "\n".join(
         [
             '<!doctype html><html lang="en"><meta charset="utf-8">',
             '<meta name="viewport" content="width=device-width, initial-scale=1">',
-            f"<title>{escape(title)}</title><style>{_STYLE}</style><h1>{escape(title)}</h1>",
-            *_latency(document),
-            *_throughput(document),
-            *_failovers(document),
-            f"<aside>{caveats}</aside>" if caveats else "",
-            f'<h2>Conditions</h2><table class="words">{conditions}</table></html>\n',
+            f"<title>{title}</title><style>{_STYLE}</style><h1>{title}</h1><dl>{figures}</dl>",
+            f'<aside aria-label="Warnings">{caveats}</aside>' if caveats else "",
+            _section("Latency against throughput", _throughput(document)),
+            _section("Failover", _failovers(document)),
+            _section("All figures", (_table(*table) for table in content.tables(document))),
+            _section("Conditions", [f'<table class="words">{conditions}</table>']),
+            "</html>\n",
         ]
     )
 
 
-def _latency(document: Mapping[str, Any]) -> Iterator[str]:
-    runs = tables.light_runs(document)
-    longest = max(run["latency_ms"]["max"] or 0 for run in runs)
-    yield "<h2>Latency at a light load</h2><p>How long one call takes. Shorter is better.</p>"
-    yield "<div class=plots>"
-    for run in runs:
-        found = {label: run["latency_ms"][name] for name, label in _PERCENTILES.items()}
-        bars = [_Bar(f"{label} within", ms, f"{number(ms)} ms") for label, ms in found.items()]
-        yield _plot(f"{run['rate']:g} {run['operation']}s per second", bars, run["operation"], longest)
-    yield "</div>"
+def _section(heading: str, parts: Iterable[str]) -> str:
+    body = "\n".join(parts)
+    return f"<section><h2>{heading}</h2>{body}</section>" if body else ""
 
 
-def _throughput(document: Mapping[str, Any]) -> Iterator[str]:
-    header, rows = tables.throughput_table(document)
-    if not rows:
+def _throughput(document: MeasureDocument) -> Iterator[str]:
+    if not content.closed_runs(document, "put"):
         return
-    highest = max(run["ops_per_s"] for run in document["runs"])
-    yield "<h2>Throughput</h2><p>Each client waits for its answer, and calls again. Longer is better.</p>"
-    yield "<div class=plots>"
-    for operation in ("put", "get"):
-        bars = [
-            _Bar(
-                f"{run['clients']:,} client{'s' * (run['clients'] != 1)}",
-                run["ops_per_s"],
-                tables.rate_text(run),
-            )
-            for run in tables.closed_runs(document, operation)
-        ]
-        yield _plot(f"{operation}s per second", bars, operation, highest)
-    yield f"</div>{_table(header, rows)}"
-
-
-def _failovers(document: Mapping[str, Any]) -> Iterator[str]:
-    if not (faults := document["faults"]):
-        return
-    longest = max(its["summary_ms"]["unavailable"]["max"] for its in faults.values())
-    yield "<h2>Failover</h2><p>How long no write succeeded when the leader failed. Shorter is better.</p>"
-    yield "<div class=plots>"
-    for fault, its in faults.items():
-        bars = [
-            _Bar(
-                f"trial {it['number']}, {it['leader']}",
-                it["unavailable_ms"],
-                f"{number(it['unavailable_ms'])} ms",
-            )
-            for it in its["trials"]
-        ]
-        yield _plot(f"The leader was {FAULT_WORDS[fault]}", bars, "outage", longest)
-    yield f"</div>{_table(*tables.failover_table(document))}"
-
-
-def _plot(caption: str, bars: Sequence[_Bar], colour: str, longest: float) -> str:
-    """Draw bars from zero. Plots beside each other share `longest`, and so their scale."""
-    rows = (
-        f"<span>{escape(bar.label)}</span><div><i style='background: var(--{escape(colour)}); "
-        f"width: {100 * (bar.length or 0) / (longest or 1):.1f}%'></i>{escape(bar.text)}</div>"
-        for bar in bars
+    yield (
+        "<p>Each point is a number of clients, which call again as soon as they have an answer. The solid "
+        "line is the median, and the dashed one is p99. The limit is where they turn straight up.</p>"
     )
-    return f"<figure><figcaption>{escape(caption)}</figcaption>{''.join(rows)}</figure>" if bars else ""
+    charts = (latency_by_throughput(content.closed_runs(document, it)) for it in ("put", "get"))
+    yield f'<div class="charts">{"".join(charts)}</div>'
+
+
+def _failovers(document: MeasureDocument) -> Iterator[str]:
+    if not document["faults"]:
+        return
+    yield (
+        "<p>Each stroke is an acknowledged write, and the outage is shaded. The election is marked when the "
+        "client heard of the new leader.</p>"
+    )
+    for fault, figures in document["faults"].items():
+        trials = sorted(figures["trials"], key=lambda trial: trial["unavailable_ms"] or 0.0)
+        typical = trials[len(trials) // 2]
+        caption = (
+            f"The leader was {FAULT_WORDS[fault]}: {number(typical['unavailable_ms'])} ms without a write"
+        )
+        which = f" (trial {typical['number']} of {len(trials)})" if len(trials) > 1 else ""
+        yield time_line(typical, caption + which)
+    if not document["problems"]:
+        yield '<p class="good">No acknowledged write was lost, and none was applied twice.</p>'
 
 
 def _table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:

@@ -1,57 +1,108 @@
-"""The tables, conditions and caveats of `bench measure`, for the terminal and for its page."""
+"""The key figures, tables, conditions and caveats of `bench measure`, for the terminal and for its page."""
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
-from bench.config import FAILOVER_RATE
-from bench.results.tables import Row, aligned, number
+from bench.config import FAILOVER_RATE, MEASURE_OTHER_CPU_SHARE, MEASURE_RISING_SHARE
+from bench.model.common import Percentile
+from bench.model.measure import MeasureDocument, Step
+from bench.tables import Row, aligned, counted, number
 from bench.trials.outages import FAULT_WORDS, verdict
 
-Run = Mapping[str, Any]
 Table = tuple[Row, Sequence[Row]]
+_PERCENTILES: tuple[Percentile, ...] = ("p50", "p90", "p99", "max")
+_UNMEASURED = "not measured"
+_UNREPORTED = "cores, memory and build are not reported"
 
 
-def light_runs(document: Mapping[str, Any]) -> list[Run]:
+class KeyFigure(NamedTuple):
+    title: str
+    value: str
+    detail: str
+
+
+def key_figures(document: MeasureDocument) -> list[KeyFigure]:
+    return [
+        KeyFigure("Write latency", *_write_latency(document)),
+        KeyFigure("Peak throughput", *_peak_throughput(document)),
+        KeyFigure("Failover time", *_failover_time(document)),
+    ]
+
+
+def _write_latency(document: MeasureDocument) -> tuple[str, str]:
+    for run in light_runs(document):
+        if run["operation"] == "put" and run["operations"]:
+            p50, p99 = number(run["latency_ms"]["p50"]), number(run["latency_ms"]["p99"])
+            return f"{p50} ms", f"median at {run['rate']:g} puts/s; 99% within {p99} ms"
+    return _UNMEASURED, "no put succeeded"
+
+
+def _peak_throughput(document: MeasureDocument) -> tuple[str, str]:
+    puts, gets = (
+        max(closed_runs(document, operation), key=lambda run: run["ops_per_s"], default=None)
+        for operation in ("put", "get")
+    )
+    if puts is None:
+        return _UNMEASURED, "the run ended early"
+    reads = f"; {rate_text(gets)} gets/s with {gets['clients']:,}" if gets else ""
+    return f"{rate_text(puts)} puts/s", f"with {counted(puts['clients'], 'client')}{reads}"
+
+
+def _failover_time(document: MeasureDocument) -> tuple[str, str]:
+    """The fault with the longest outage comes first."""
+    medians = [
+        (its["summary_ms"]["unavailable"]["p50"] or 0.0, FAULT_WORDS[fault])
+        for fault, its in document["faults"].items()
+    ]
+    if not medians:
+        return _UNMEASURED, "on three or more nodes, add --failover"
+    (longest_ms, how), *others = sorted(medians, reverse=True)
+    details = [f"median outage when the leader was {how}", *(f"{it}: {number(ms)} ms" for ms, it in others)]
+    return f"{number(longest_ms)} ms", "; ".join(details)
+
+
+def light_runs(document: MeasureDocument) -> list[Step]:
     return [run for run in document["runs"] if run["rate"]]
 
 
-def closed_runs(document: Mapping[str, Any], operation: str) -> list[Run]:
+def closed_runs(document: MeasureDocument, operation: str) -> list[Step]:
     return [run for run in document["runs"] if not run["rate"] and run["operation"] == operation]
 
 
-def rate_text(run: Run) -> str:
+def rate_text(run: Step) -> str:
     """A star marks a rate that is the load generator's limit."""
     return number(run["ops_per_s"]) + ("*" if run["generator"]["limited"] else "")
 
 
-def latency_table(document: Mapping[str, Any]) -> Table:
+def latency_table(document: MeasureDocument) -> Table:
     rows = [
         (
             f"{run['operation']}, {run['rate']:g} per second",
-            *(number(run["latency_ms"][name]) for name in ("p50", "p90", "p99", "max")),
+            *(number(run["latency_ms"][name]) for name in _PERCENTILES),
         )
         for run in light_runs(document)
     ]
-    return ("latency in ms", "p50", "p90", "p99", "max"), rows
+    return ("latency in ms", *_PERCENTILES), rows
 
 
-def throughput_table(document: Mapping[str, Any]) -> Table:
+def throughput_table(document: MeasureDocument) -> Table:
     puts, gets = ({run["clients"]: run for run in closed_runs(document, it)} for it in ("put", "get"))
 
-    def cells(run: Run | None) -> tuple[str, str]:
+    def cells(run: Step | None) -> tuple[str, str]:
         return ("–", "–") if run is None else (rate_text(run), number(run["latency_ms"]["p99"]))
 
     rows = [(f"{clients:,}", *cells(run), *cells(gets.get(clients))) for clients, run in puts.items()]
     return ("clients", "puts/s", "p99 ms", "gets/s", "p99 ms"), rows
 
 
-def failover_table(document: Mapping[str, Any]) -> Table:
+def failover_table(document: MeasureDocument) -> Table:
     rows = [
         (
             FAULT_WORDS[fault],
             str(len(its["trials"])),
-            *(number(its["summary_ms"]["unavailable"][name]) for name in ("p50", "max")),
+            number(its["summary_ms"]["unavailable"]["p50"]),
+            number(its["summary_ms"]["unavailable"]["max"]),
             f"{sum(its['errors'].values()):,}",
         )
         for fault, its in document["faults"].items()
@@ -59,9 +110,28 @@ def failover_table(document: Mapping[str, Any]) -> Table:
     return ("the leader was", "trials", "median ms without a write", "worst", "failed writes"), rows
 
 
-def caveats(document: Mapping[str, Any]) -> list[str]:
-    """Return what limits the figures, and the errors."""
-    runs, lines = document["runs"], []
+def tables(document: MeasureDocument) -> list[Table]:
+    """Return the tables that have rows."""
+    found = (latency_table(document), throughput_table(document), failover_table(document))
+    return [(header, rows) for header, rows in found if rows]
+
+
+def caveats(document: MeasureDocument) -> list[str]:
+    """Return what went wrong and what limits the figures, the gravest first."""
+    runs = document["runs"]
+    lines = verdict(document["problems"]) if document["problems"] else []
+    if document["interrupted"]:
+        lines.append(f"The results are partial: {document['failure'] or 'the run was interrupted'}.")
+    lines += [
+        f"The machine of {_listed(machine['programs'])} was busy with something else, which took "
+        f"{machine['other_cpu_share']:.0%} of its CPU time. Measure again when it is idle."
+        for machine in document.get("machines", ())
+        if machine["other_cpu_share"] > MEASURE_OTHER_CPU_SHARE
+    ]
+    if rising := [f"{it}s" for it in ("put", "get") if _is_rising(closed_runs(document, it))]:
+        lines.append(
+            f"The rate of {_listed(rising)} was still rising at the last step, so the peak may be higher."
+        )
     if any(run["generator"]["limited"] for run in runs if not run["rate"]):
         lines.append(
             "* The load generator was the limit, so the cluster can do at least this much. "
@@ -73,14 +143,35 @@ def caveats(document: Mapping[str, Any]) -> list[str]:
     for part in (*runs, *document["faults"].values()):
         errors.update(part["errors"])
     lines += [f"{count:,} × {text}" for text, count in errors.most_common()]
-    if document["faults"]:
-        lines += verdict(document["problems"])
-    if document["interrupted"]:
-        lines.append(f"The results are partial: {document['failure'] or 'the run was interrupted'}.")
     return lines
 
 
-def conditions(document: Mapping[str, Any]) -> list[tuple[str, str]]:
+def _is_rising(steps: Sequence[Step]) -> bool:
+    rates = [step["ops_per_s"] for step in steps]
+    return len(rates) > 1 and rates[-1] > (1 + MEASURE_RISING_SHARE) * max(rates[:-1])
+
+
+def _listed(names: Sequence[str]) -> str:
+    return " and ".join(filter(None, (", ".join(names[:-1]), names[-1])))
+
+
+def _server_conditions(document: MeasureDocument) -> Iterator[tuple[str, str]]:
+    """Yield a row for each group of equal servers, and for each machine that several programs share."""
+    groups: dict[str, list[str]] = {}
+    for server in document["cluster"].get("servers", ()):
+        build = "compiled" if server["compiled"] else "plain Python"
+        text = f"{counted(server['cores'], 'core')}, {server['memory_bytes'] / (1 << 30):.1f} GiB, {build}"
+        groups.setdefault(_UNREPORTED if server["compiled"] is None else text, []).append(server["name"])
+    for text, names in groups.items():
+        yield "servers", f"{_listed(names)}: {text}"
+    if not groups:
+        yield "servers", _UNREPORTED
+    for machine in document.get("machines", ()):
+        if len(machine["programs"]) > 1:
+            yield "on one machine", _listed(machine["programs"])
+
+
+def conditions(document: MeasureDocument) -> list[tuple[str, str]]:
     flags, cluster, host = document["flags"], document["cluster"], document["host"]
     access = ["TLS" if flags["tls"] else "plaintext", *([f"user {flags['user']}"] if flags["user"] else [])]
     clients = (
@@ -94,6 +185,7 @@ def conditions(document: Mapping[str, Any]) -> list[tuple[str, str]]:
         rows.append(
             ("cluster", f"{', '.join(cluster['members'])}, {route}; {', '.join(cluster['releases'])}")
         )
+    rows += _server_conditions(document)
     if cluster["used_bytes"] is not None:
         rows.append(("data before the run", f"{number(cluster['used_bytes'] / (1 << 20))} MiB"))
         rows.append(("slowest disk", f"99 % of the syncs take at most {number(cluster['sync_p99_ms'])} ms"))
@@ -109,7 +201,12 @@ def conditions(document: Mapping[str, Any]) -> list[tuple[str, str]]:
     return [*rows, ("load generator", machine), ("finished", document["finished_at"])]
 
 
-def summary(document: Mapping[str, Any]) -> str:
-    tables = (latency_table(document), throughput_table(document), failover_table(document))
-    parts = [aligned(header, rows) for header, rows in tables if rows]
-    return "\n\n".join(filter(None, (*parts, "\n".join(caveats(document)))))
+def summary(document: MeasureDocument) -> str:
+    parts = [
+        "\n".join(f"{it.title + ':':17}{it.value} ({it.detail})" for it in key_figures(document)),
+        "\n".join(caveats(document)),
+        *(aligned(header, rows) for header, rows in tables(document)),
+    ]
+    if document["faults"] and not document["problems"]:
+        parts += verdict([])
+    return "\n\n".join(filter(None, parts))

@@ -6,14 +6,21 @@ matplotlib is imported only when a plot is requested.
 import io
 import sys
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal, get_args
 
 import click
 
+from bench.model.failover import FailoverDocument, TrialFigures
+from bench.model.load import LoadDocument
 from bench.results.document import check_writable, write_result
+from bench.trials.faults import spoken
 
 FORMATS = (".png", ".svg", ".pdf")
 _WIDTH_IN, _HEIGHT_IN, _DPI = 11.0, 4.5, 120
+_Milestone = Literal["detected_ms", "elected_ms", "first_commit_ms", "table_updated_ms", "first_success_ms"]
+_MILESTONE_COLOURS: dict[_Milestone, str] = dict(
+    zip(get_args(_Milestone), ("#ff7f0e", "#d62728", "#9467bd", "#1f77b4", "#2ca02c"), strict=True)
+)
 
 
 def check_plotting(context: click.Context, parameter: click.Parameter, path: Path | None) -> Path | None:
@@ -26,7 +33,8 @@ def check_plotting(context: click.Context, parameter: click.Parameter, path: Pat
         import matplotlib  # noqa: F401
     except ImportError:
         text = (
-            f"needs matplotlib ({sys.executable} -m pip install matplotlib); `bench measure` draws without it"
+            f"needs matplotlib ({sys.executable} -m pip install matplotlib); "
+            "`raftd-bench measure` draws without it"
         )
         raise click.BadParameter(text, context, parameter) from None
     return check_writable(context, parameter, path)
@@ -82,7 +90,7 @@ def logarithmic_ms(axes: Any) -> None:
     axes.set_ylabel("latency in ms")
 
 
-def plot_load(document: dict[str, Any], path: Path) -> None:
+def plot_load(document: LoadDocument, path: Path) -> None:
     """Plot one load run: a time series and the latency percentiles."""
     figure, ((over_time, percentiles),) = new_figure(2)
     seconds = [point["second"] for point in document["series"]]
@@ -104,7 +112,7 @@ def plot_load(document: dict[str, Any], path: Path) -> None:
     save_figure(figure, path)
 
 
-def plot_failover(document: dict[str, Any], path: Path) -> None:
+def plot_failover(document: FailoverDocument, path: Path) -> None:
     """Plot a row for each fault: the acknowledged writes around it, and the distribution of the
     milestones."""
     faults = document["faults"]
@@ -112,25 +120,19 @@ def plot_failover(document: dict[str, Any], path: Path) -> None:
     for (timeline, distribution), (fault, its) in zip(rows, faults.items(), strict=True):
         _draw_timeline(timeline, its["trials"])
         _draw_milestones(distribution, its["trials"])
-        timeline.set_title(f"{fault} of the leader, {len(its['trials'])} trials", fontsize=10)
+        timeline.set_title(f"{spoken(fault)} of the leader, {len(its['trials'])} trials", fontsize=10)
     save_figure(figure, path)
 
 
-def _milestone_colours() -> dict[str, str]:
-    from bench.trials.timeline import MILESTONES
-
-    return dict(zip(MILESTONES, ("#ff7f0e", "#d62728", "#9467bd", "#1f77b4", "#2ca02c"), strict=True))
-
-
-def _draw_timeline(axes: Any, trials: list[dict[str, Any]]) -> None:
+def _draw_timeline(axes: Any, trials: list[TrialFigures]) -> None:
     """Draw the acknowledged writes and milestones, one row per trial."""
     slowest = max((trial["first_success_ms"] or 0.0 for trial in trials), default=0.0)
     for row, trial in enumerate(trials, 1):
         acknowledged = trial["acknowledged_at_ms"]
         axes.plot(acknowledged, [row] * len(acknowledged), "|", color="#555555", markersize=4)
-        for name, colour in _milestone_colours().items():
-            if trial[f"{name}_ms"] is not None:
-                axes.plot([trial[f"{name}_ms"]], [row], "o", color=colour, markersize=3)
+        for name, colour in _MILESTONE_COLOURS.items():
+            if trial[name] is not None:
+                axes.plot([trial[name]], [row], "o", color=colour, markersize=3)
     axes.axvline(0, color="black", linewidth=0.8)
     axes.set_xlim(-0.4 * slowest - 20, 1.4 * slowest + 20)
     axes.set_xlabel("ms since the fault; each stroke is an acknowledged write")
@@ -138,12 +140,12 @@ def _draw_timeline(axes: Any, trials: list[dict[str, Any]]) -> None:
     axes.yaxis.get_major_locator().set_params(integer=True)
 
 
-def _draw_milestones(axes: Any, trials: list[dict[str, Any]]) -> None:
+def _draw_milestones(axes: Any, trials: list[TrialFigures]) -> None:
     """Draw the cumulative distribution of each milestone's time over the trials."""
-    for name, colour in _milestone_colours().items():
-        moments = sorted(trial[f"{name}_ms"] for trial in trials if trial[f"{name}_ms"] is not None)
+    for name, colour in _MILESTONE_COLOURS.items():
+        moments = sorted(ms for trial in trials if (ms := trial[name]) is not None)
         shares = [rank / len(trials) for rank in range(len(moments) + 1)]
-        label = name.replace("_", " ")
+        label = name.removesuffix("_ms").replace("_", " ")
         axes.step([0, *moments], shares, where="post", color=colour, label=label)
     axes.set_xlabel("ms since the fault")
     axes.set_ylabel("fraction of trials that reached the milestone")

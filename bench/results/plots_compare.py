@@ -3,9 +3,10 @@
 from pathlib import Path
 from typing import Any
 
+from bench.model.compare import CompareResults, PathFailovers
 from bench.results.compare_tables import FAULT_TITLES, Figure, cell, p99_of, rate_of, task_names
 from bench.results.plots import draw_percentiles, new_figure, save_figure
-from bench.results.tables import number
+from bench.tables import number
 from bench.trials.comparison import EQUAL_RATE, PUTS
 
 COLOURS = {
@@ -19,7 +20,7 @@ COLOURS = {
 CLOSED = "put, 64 clients"
 
 
-def plot_compare(document: dict[str, Any], path: Path) -> None:
+def plot_compare(document: CompareResults, path: Path) -> None:
     figure, ((rates, latencies), (percentiles, open_loop), *rows) = new_figure(2, rows=5)
     draw_puts(rates, latencies, document)
     _draw_percentiles(percentiles, document, CLOSED)
@@ -33,27 +34,27 @@ def plot_compare(document: dict[str, Any], path: Path) -> None:
     save_figure(figure, path)
 
 
-def draw_puts(rates: Any, latencies: Any, document: dict[str, Any]) -> None:
+def draw_puts(rates: Any, latencies: Any, document: CompareResults) -> None:
     """Draw the throughput and the p99 latency of puts, as a group of bars for each number of clients."""
     runs = document["runs"]
     tasks = [task for task in task_names(runs) if task in {put.name for put in PUTS}]
     labels = [task.removeprefix("put, ") for task in tasks]
-    for axes, figure, title in (
+    for axes, value_of, title in (
         (rates, rate_of, "Puts per second; longer is better"),
         (latencies, p99_of, "99 % of the puts take at most this many ms; shorter is better"),
     ):
-        _draw_groups(axes, document, dict(zip(tasks, labels, strict=True)), figure)
+        _draw_groups(axes, document, dict(zip(tasks, labels, strict=True)), value_of)
         axes.set_title(title, fontsize=10)
     if tasks:
         rates.legend(fontsize=8, loc="upper right")
 
 
-def _draw_groups(axes: Any, document: dict[str, Any], labels: dict[str, str], figure: Figure) -> None:
+def _draw_groups(axes: Any, document: CompareResults, labels: dict[str, str], value_of: Figure) -> None:
     """Draw a group of bars for each task, with the median of each access path."""
     height = 0.85 / len(document["ways"])
     for position, (access_path, title) in enumerate(document["ways"].items()):
         cells = [cell(document["runs"], task, access_path) for task in labels]
-        values = {row: value for row, its in enumerate(cells) if its and (value := its.median(figure))}
+        values = {row: value for row, its in enumerate(cells) if its and (value := its.median(value_of))}
         rows = [row + (position - (len(document["ways"]) - 1) / 2) * height for row in values]
         bars = axes.barh(rows, list(values.values()), height, color=COLOURS[access_path], label=title)
         axes.bar_label(bars, [number(value) for value in values.values()], padding=2, fontsize=7)
@@ -70,7 +71,7 @@ def _finish_bars(axes: Any) -> None:
     axes.spines[["top", "right", "bottom"]].set_visible(False)
 
 
-def _draw_percentiles(axes: Any, document: dict[str, Any], task: str) -> None:
+def _draw_percentiles(axes: Any, document: CompareResults, task: str) -> None:
     """Plot the percentiles of the median round by throughput. Uses our own generator's runs, which keep every
     sample."""
     curves, colours = {}, []
@@ -88,14 +89,14 @@ def _draw_percentiles(axes: Any, document: dict[str, Any], task: str) -> None:
     axes.set_title(f"{task}, Python generator", fontsize=9)
 
 
-def _draw_reads(axes: Any, document: dict[str, Any]) -> None:
+def _draw_reads(axes: Any, document: CompareResults) -> None:
     tasks = task_names(document["runs"])
     reads = [task for task in tasks if task.startswith(("linearizable get", "serializable get"))]
     _draw_groups(axes, document, {task: task.replace(" get, ", ",\n") for task in reads}, rate_of)
     axes.set_title("Gets per second; longer is better", fontsize=10)
 
 
-def draw_outages(axes: Any, title: str, access_paths: dict[str, Any]) -> None:
+def draw_outages(axes: Any, title: str, access_paths: dict[str, PathFailovers]) -> None:
     """Draw a bar for each trial, as long as its time without a write."""
     row, ticks = 0, {}
     for access_path, its in access_paths.items():

@@ -3,12 +3,14 @@
 from pathlib import Path
 from typing import Any
 
+from bench.model.compare import Run
+from bench.model.growth import GrowthDocument, Restart
 from bench.results.plots import draw_percentiles, new_figure, save_figure
 
 COLOURS = {"few": "#9ecae1", "many": "#1f77b4"}
 
 
-def plot_growth(document: dict[str, Any], path: Path) -> None:
+def plot_growth(document: GrowthDocument, path: Path) -> None:
     figure, ((rates, percentiles, restarts),) = new_figure(3)
     flags = document["flags"]
     labels = {"few": f"{flags['few_keys']:,} keys", "many": f"{flags['keys']:,} keys"}
@@ -18,7 +20,7 @@ def plot_growth(document: dict[str, Any], path: Path) -> None:
     save_figure(figure, path)
 
 
-def _draw_rates(axes: Any, runs: list[dict[str, Any]], labels: dict[str, str]) -> None:
+def _draw_rates(axes: Any, runs: list[Run], labels: dict[str, str]) -> None:
     """Plot the throughput, one point per round."""
     operations = list(dict.fromkeys(run["task"] for run in runs))
     for offset, (name, label) in zip((-0.1, 0.1), labels.items(), strict=True):
@@ -33,7 +35,7 @@ def _draw_rates(axes: Any, runs: list[dict[str, Any]], labels: dict[str, str]) -
     axes.legend(fontsize=8)
 
 
-def _draw_percentiles(axes: Any, runs: list[dict[str, Any]], labels: dict[str, str]) -> None:
+def _draw_percentiles(axes: Any, runs: list[Run], labels: dict[str, str]) -> None:
     """Plot the put percentiles of the median round."""
     curves, colours = {}, []
     for name, label in labels.items():
@@ -48,7 +50,7 @@ def _draw_percentiles(axes: Any, runs: list[dict[str, Any]], labels: dict[str, s
     axes.set_title("put", fontsize=9)
 
 
-def _draw_restarts(axes: Any, restarts: list[dict[str, Any]], labels: dict[str, str]) -> None:
+def _draw_restarts(axes: Any, restarts: list[Restart], labels: dict[str, str]) -> None:
     for position, (name, label) in enumerate(labels.items()):
         times = [each["serving_ms"] for each in restarts if each["way"] == name]
         axes.plot([position] * len(times), times, "o", color=COLOURS[name], label=label, alpha=0.7)

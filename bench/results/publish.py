@@ -7,10 +7,11 @@ from typing import Any
 
 import click
 
-from bench.disk import DiskFigures
+from bench.clusters.disk_latency import DiskFigures
+from bench.model.common import Document, Flags
 from bench.results.document import check_writable, now, write_document, write_result
 from bench.results.plots import check_plotting
-from bench.results.tables import Draw, aligned, markdown
+from bench.tables import Draw, aligned, markdown
 from clientctl.arguments.output_file import names_standard_output
 from clientctl.cli.options import combined
 from clientctl.cli.output.paths import OutputPath
@@ -34,7 +35,7 @@ output_options = combined(
 
 
 def publish(
-    document: dict[str, Any],
+    document: Document[Flags],
     tables: Tables,
     notes: Sequence[str],
     json_path: Path | None,
@@ -55,7 +56,7 @@ def publish(
         write_result(markdown_path, page(document, tables, [*notes, *ended_early], disk).encode())
 
 
-def page(document: dict[str, Any], tables: Tables, notes: Sequence[str], disk: str) -> str:
+def page(document: Document[Flags], tables: Tables, notes: Sequence[str], disk: str) -> str:
     """Return a Markdown page with the command, the machine, and the results."""
     host, versions = document["host"], document["versions"]
     etcd = f", etcd {versions['etcd']}" if "etcd" in versions else ""

@@ -1,23 +1,23 @@
 """Turns the measurements of operations on all keys into tables: times, ratios to etcd, growth, and memory."""
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from statistics import median
-from typing import Any
 
+from bench.model.growth import GrowthDocument, MemoryKind, NodeMemory, RangeRun
 from bench.ranges.measurement import OURS, PEER, TITLES
 from bench.results.growth_tables import FEW, MANY
-from bench.results.tables import Draw, number
+from bench.tables import Draw, number
 
-_MEMORY = {
+_MEMORY: dict[MemoryKind, str] = {
     "resident_bytes": "resident (RSS), mapped files included",
     "proportional_bytes": "proportional (PSS)",
     "anonymous_bytes": "of that anonymous: no file",
 }
-Runs = Sequence[Mapping[str, Any]]
+Runs = Sequence[RangeRun]
 
 
-def tables(document: Mapping[str, Any], draw: Draw) -> list[tuple[str, str]]:
+def tables(document: GrowthDocument, draw: Draw) -> list[tuple[str, str]]:
     """Return (heading, table) pairs, or none if nothing was measured."""
     runs, memory, flags = document["ranges"], document["memory"], document["flags"]
     servers = [name for name in (OURS, PEER) if any(run["server"] == name for run in runs)]
@@ -43,7 +43,7 @@ def tables(document: Mapping[str, Any], draw: Draw) -> list[tuple[str, str]]:
     return found
 
 
-def notes(document: Mapping[str, Any]) -> list[str]:
+def notes(document: GrowthDocument) -> list[str]:
     """Return notes on the operations that servers rejected, and on those that caused an election."""
     refusals = []
     elections: Counter[str] = Counter()
@@ -86,7 +86,7 @@ def _ratio(runs: Runs, operation: str, access_path: str) -> str:
     return number(ours / peer if ours is not None and peer else None)
 
 
-def _memory_row(memory: Runs, name: str, servers: Sequence[str]) -> list[str]:
+def _memory_row(memory: Sequence[NodeMemory], name: MemoryKind, servers: Sequence[str]) -> list[str]:
     cells = {
         (server, access_path): _mebibytes(memory, name, server, access_path)
         for access_path in (FEW, MANY)
@@ -101,9 +101,11 @@ def _memory_row(memory: Runs, name: str, servers: Sequence[str]) -> list[str]:
     return [_MEMORY[name], *row]
 
 
-def _mebibytes(memory: Runs, name: str, server: str, access_path: str) -> float | None:
+def _mebibytes(memory: Sequence[NodeMemory], name: MemoryKind, server: str, access_path: str) -> float | None:
     """Return the median memory use of the nodes, or None if there is no measurement."""
     mine = [
-        each[name] for each in memory if (each["server"], each["way"]) == (server, access_path) and each[name]
+        size
+        for each in memory
+        if (each["server"], each["way"]) == (server, access_path) and (size := each[name])
     ]
     return median(mine) / (1 << 20) if mine else None

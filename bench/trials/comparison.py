@@ -18,14 +18,15 @@ import trio
 from bench import config
 from bench.clusters import process
 from bench.clusters.cluster_under_test import ClusterUnderTest
+from bench.clusters.usage import Usage, usage
 from bench.generator.connections import check_endpoints
+from bench.generator.figures import round_figures
 from bench.generator.peer_load import PeerLoad, etcdload_key
 from bench.generator.preload import fill
 from bench.generator.processes import LoadFailed, generate
+from bench.generator.progress import StepProgress
 from bench.generator.workload import Consistency, Operation, Protocol, Workload
-from bench.results.document import load_figures
-from bench.results.progress import StepProgress
-from bench.results.usage import Usage, usage
+from bench.model.compare import Cost, Generated, Round, Run
 from clientctl.connection.link import KV, Link
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
@@ -218,9 +219,7 @@ class Comparison:
             for name, cluster in subjects.items()
         }
 
-    async def rounds(
-        self, rounds: int, chosen: list[Task], runs: list[dict[str, Any]], stop: trio.Event
-    ) -> None:
+    async def rounds(self, rounds: int, chosen: list[Task], runs: list[Run], stop: trio.Event) -> None:
         """Run all rounds, and append the results to `runs` in order. `stop` ends them after the current run.
         Raises LoadFailed, ClusterFailed."""
         for number, task, access_path in order(rounds, chosen):
@@ -230,14 +229,21 @@ class Comparison:
             self.progress.step(f"round {number}/{rounds}: {task.name}: {access_path.title}", length_s)
             busy_log = Path(self.ours.record.nodes[0].log).with_name("busy.log")
             async with _busy_loops(task.busy_loops, busy_log), _puts_beside(task, self._cluster(access_path)):
-                outcomes = await self._run(access_path, task, rate_for(task, number, runs))
-            for figures in outcomes:
-                runs.append(
-                    {"round": number, "task": task.name, "what": task.what, "clients": task.clients}
-                    | {"way": access_path.name, **figures}
-                )
+                rate = rate_for(task, number, runs)
+                outcomes = await self._run(access_path, task, rate)
+            which = Round(
+                round=number,
+                task=task.name,
+                what=task.what,
+                clients=task.clients,
+                way=access_path.name,
+                rate=rate,
+            )
+            runs.extend({**which, **figures, **cost} for figures, cost in outcomes)
 
-    async def _run(self, access_path: AccessPath, task: Task, rate: float | None) -> list[dict[str, Any]]:
+    async def _run(
+        self, access_path: AccessPath, task: Task, rate: float | None
+    ) -> list[tuple[Generated, Cost]]:
         """Run with our generator, and for stock clients with the compiled one too."""
         workload = await self._workload(access_path, task, rate)
         cluster = self._cluster(access_path)
@@ -245,7 +251,7 @@ class Comparison:
         def sample() -> Usage:
             return usage(cluster.pids)
 
-        outcomes: list[dict[str, Any]] = []
+        outcomes: list[tuple[Generated, Cost]] = []
         expected_ops_per_s = 0.0
         peer_load = (
             self.peer_load if access_path.stock and self.peer_load and self.peer_load.can(workload) else None
@@ -256,12 +262,9 @@ class Comparison:
             await trio.sleep(config.COMPARE_PAUSE_S)
             processes = min(self.processes, task.clients)
             result = await generate(workload, processes, sample=sample, on_interval=self.progress.take)
-            figures = load_figures(result)
-            generator = figures.pop("generator")
-            figures |= {name: generator[name] for name in ("cpu_shares", "wait_shares")}
-            figures |= _used(result.before, result.after, result.recording.completed_in_window)
+            figures = round_figures(result)
             outcomes.append(
-                {"generator": "python", "limited": result.limited_by_generator, "rate": rate, **figures}
+                (figures, _used(result.before, result.after, result.recording.completed_in_window))
             )
             expected_ops_per_s = figures["ops_per_s"]
         if peer_load is not None:
@@ -272,20 +275,17 @@ class Comparison:
             compiled = await peer_load.run(
                 workload, expected_ops_per_s, peer=cluster is self.peer, operation=task.stock_operation
             )
-            outcomes.append(
-                {
-                    "generator": "compiled",
-                    "limited": False,
-                    "rate": rate,
-                    "operations": compiled.operations,
-                    "ops_per_s": round(compiled.ops_per_s, 3),
-                    "latency_ms": compiled.latency_ms,
-                    "errors": compiled.errors,
-                    "unsent": compiled.unsent,
-                    "keys_not_found": compiled.keys_not_found,
-                    **_used(before, sample(), compiled.operations),
-                }
-            )
+            figures = {
+                "generator": "compiled",
+                "limited": False,
+                "operations": compiled.operations,
+                "ops_per_s": round(compiled.ops_per_s, 3),
+                "latency_ms": compiled.latency_ms,
+                "errors": compiled.errors,
+                "unsent": compiled.unsent,
+                "keys_not_found": compiled.keys_not_found,
+            }
+            outcomes.append((figures, _used(before, sample(), compiled.operations)))
         return outcomes
 
     def _cluster(self, access_path: AccessPath) -> ClusterUnderTest:
@@ -379,7 +379,7 @@ def run_length_s(
     return length + (seconds + config.COMPARE_PAUSE_S if access_path.stock and peer_load is not None else 0.0)
 
 
-def rate_for(task: Task, round_number: int, runs: list[dict[str, Any]]) -> float | None:
+def rate_for(task: Task, round_number: int, runs: list[Run]) -> float | None:
     """Return the task's target operations per second, or None for a closed loop."""
     if task.share_of_peer is None:
         return task.rate
@@ -395,7 +395,7 @@ def rate_for(task: Task, round_number: int, runs: list[dict[str, Any]]) -> float
     return max(1.0, round(task.share_of_peer * greatest))
 
 
-def _used(before: Usage, after: Usage, operations: int) -> dict[str, Any]:
+def _used(before: Usage, after: Usage, operations: int) -> Cost:
     cpu_s = after.cpu_s - before.cpu_s
     machine_s = after.machine_s - before.machine_s
     each_s = [it - before.cpu_s_by_pid.get(pid, 0.0) for pid, it in after.cpu_s_by_pid.items()]

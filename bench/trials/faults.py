@@ -3,10 +3,26 @@
 import signal
 from typing import Literal, Protocol, get_args
 
-from bench.clusters.cluster_under_test import ClusterUnderTest
+from bench import config
+from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest
 
 FaultName = Literal["kill", "term", "pause", "partition"]
 FAULTS: tuple[str, ...] = get_args(FaultName)
+_SPOKEN = {"term": "stop", "pause": "freeze"}
+
+
+def spoken(fault: str) -> str:
+    """Return a fault's name in flags and messages, given its name in documents."""
+    return _SPOKEN.get(fault, fault)
+
+
+def check_voters(voters: int) -> None:
+    """Raise ClusterFailed if this many members cannot replace their leader."""
+    if voters < config.FAILOVER_VOTERS_MIN:
+        raise ClusterFailed(
+            f"a failover needs three voting members, and this cluster has {voters}; "
+            "`raftd-bench failover --local` starts three on this machine"
+        )
 
 
 class Fault(Protocol):

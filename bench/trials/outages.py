@@ -1,14 +1,16 @@
 """Summarizes failover trials as figures and tables."""
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from statistics import median
-from typing import Any
 
 import click
 
-from bench.results.statistics import percentile, summarize_ns
-from bench.results.tables import Draw, number
+from bench.model.common import SPREAD_COLUMNS, Spread
+from bench.model.failover import FailoverDocument, FaultFigures, Totals
+from bench.statistics import percentile, summarize_ns
+from bench.tables import Draw, number
+from bench.trials.faults import spoken
 from bench.trials.timeline import MILESTONES
 from bench.trials.trial import Trial
 from bench.trials.version_check import Findings
@@ -32,7 +34,7 @@ FAULT_WORDS = {"kill": "killed", "term": "stopped", "pause": "frozen", "observed
 _NO_LOSS = "no acknowledged write lost, none applied twice: every version of every key was checked"
 
 
-def totals(trials: Sequence[Trial]) -> dict[str, Any]:
+def totals(trials: Sequence[Trial]) -> Totals:
     """Return the writer's errors, latencies and write outcomes over all trials."""
     errors: Counter[str] = Counter()
     findings = Findings()
@@ -57,9 +59,10 @@ def totals(trials: Sequence[Trial]) -> dict[str, Any]:
     }
 
 
-def failover_figures(trials: Sequence[Trial]) -> dict[str, Any]:
+def failover_figures(trials: Sequence[Trial]) -> FaultFigures:
     """Return the figures of all trials of one fault."""
-    return totals(trials) | {
+    return {
+        **totals(trials),
         "summary_ms": {name: spread([getattr(trial, name) for trial in trials]) for name in TITLES},
         "trials": [trial.to_json() for trial in trials],
     }
@@ -69,13 +72,13 @@ def report_trial(fault: str, trial: Trial, of: int) -> None:
     """Print the progress after a trial."""
     errors = sum(trial.errors.values())
     text = (
-        f"{fault} {trial.number}/{of}: {trial.leader} failed, "
+        f"{spoken(fault)} {trial.number}/{of}: {trial.leader} failed, "
         f"first success after {number(trial.first_success)} ms, {errors} errors"
     )
     click.echo("\n  ".join([text, *trial.findings.problems]), err=True)
 
 
-def spread(values: Sequence[float | None]) -> dict[str, float | None]:
+def spread(values: Sequence[float | None]) -> Spread:
     """Return p50, p95 and max of the values that are not None, and their number as `seen`."""
     known = sorted(value for value in values if value is not None)
     if not known:
@@ -88,11 +91,11 @@ def spread(values: Sequence[float | None]) -> dict[str, float | None]:
     }
 
 
-def spread_text(its: Mapping[str, float | None]) -> str:
-    return " / ".join(number(its[column]) for column in ("p50", "p95", "max"))
+def spread_text(its: Spread) -> str:
+    return " / ".join(number(its[column]) for column in SPREAD_COLUMNS)
 
 
-def tables(document: Mapping[str, Any], draw: Draw) -> list[tuple[str, str]]:
+def tables(document: FailoverDocument, draw: Draw) -> list[tuple[str, str]]:
     """Return the heading and the table, which has a column for each fault."""
     flags, faults = document["flags"], document["faults"]
     rows = [
@@ -106,18 +109,18 @@ def tables(document: Mapping[str, Any], draw: Draw) -> list[tuple[str, str]]:
         f"Failures of the leader, {flags['rate']:g} writes/s by {flags['protocol']} protocol: "
         f"ms since the {'last write before the fault' if 'endpoints' in flags else 'fault'}, p50 / p95 / max"
     )
-    return [(title, draw(["", *faults], rows))]
+    return [(title, draw(["", *map(spoken, faults)], rows))]
 
 
-def _cell(its: Mapping[str, float | None], trials: int) -> str:
+def _cell(its: Spread, trials: int) -> str:
     text = spread_text(its)
     return text if its["seen"] == trials else f"{text} ({its['seen']:g} of {trials})"
 
 
-def notes(document: Mapping[str, Any]) -> list[str]:
+def notes(document: FailoverDocument) -> list[str]:
     """Return the notes to print below the table, including the result of the history check."""
     lines = [
-        f"{fault}: {count:,} × {text}"
+        f"{spoken(fault)}: {count:,} × {text}"
         for fault, its in document["faults"].items()
         for text, count in its["errors"].items()
     ]

@@ -1,22 +1,23 @@
 """One trial of the failover benchmark: write, fail the leader, observe, heal, and check every write."""
 
 import random
+import secrets
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
 
 import trio
 
 from bench import config
 from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, address
-from bench.generator.connections import Writer
+from bench.generator.connections import Writer, open_connections
+from bench.generator.workload import Protocol, Workload
+from bench.model.failover import TrialFigures
 from bench.trials.faults import Fault
-from bench.trials.probe import Probe, Write
+from bench.trials.probe import Probe, RoundRobin, Write
 from bench.trials.timeline import (
-    MILESTONES,
     Change,
     LogFollower,
     change_after,
@@ -59,14 +60,18 @@ class Trial:
     response_ns: list[int] = field(default_factory=list)
     acknowledged_at: list[float] = field(default_factory=list)
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> TrialFigures:
         return {
             "number": self.number,
             "leader": self.leader,
-            **{
-                f"{name}_ms": getattr(self, name)
-                for name in (*MILESTONES, "unavailable", "longest_wait", "table_lag")
-            },
+            "detected_ms": self.detected,
+            "elected_ms": self.elected,
+            "first_commit_ms": self.first_commit,
+            "table_updated_ms": self.table_updated,
+            "first_success_ms": self.first_success,
+            "unavailable_ms": self.unavailable,
+            "longest_wait_ms": self.longest_wait,
+            "table_lag_ms": self.table_lag,
             "errors": self.errors,
             "writes": self.writes,
             "unsent": self.unsent,
@@ -239,3 +244,38 @@ def measure_writes(trial: Trial, probe: Probe, fault_at: float) -> None:
     waits = [write.ended - write.sent for write in writes if write.ended >= fault_at]
     trial.longest_wait = round(max(waits) * 1000, 3) if waits else None
     trial.acknowledged_at = sorted(round((write.ended - fault_at) * 1000, 1) for write in acknowledged)
+
+
+@asynccontextmanager
+async def failover_run(
+    cluster: ClusterUnderTest,
+    fault: Fault,
+    *,
+    protocol: Protocol,
+    rate: float,
+    timeout_s: float,
+    seed: int,
+    with_logs: bool,
+    at_nodes: bool = False,
+) -> AsyncIterator[FailoverRun]:
+    """Set up a series of trials on `cluster`. They write through its first proxy, or with `at_nodes` to all
+    its nodes in turn."""
+    workload = Workload(
+        "put",
+        cluster.endpoints,
+        protocol=protocol,
+        total=1,
+        timeout_s=timeout_s,
+        rate=rate,
+        seed=seed,
+        tls=cluster.record.tls,
+    )
+    keys = b"bench/failover/%b" % secrets.token_hex(4).encode()
+    routes = [(node,) for node in cluster.node_endpoints] if at_nodes else [cluster.endpoints]
+    async with AsyncExitStack() as stack:
+        connections = []
+        for endpoints in routes:
+            connections += await stack.enter_async_context(
+                open_connections(replace(workload, endpoints=endpoints))
+            )
+        yield FailoverRun(cluster, fault, RoundRobin(connections), rate, with_logs, random.Random(seed), keys)

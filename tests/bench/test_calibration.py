@@ -15,7 +15,7 @@ from bench.generator.workload import Workload
 from bench.load import _clients_for, summary
 from bench.report import warnings
 from bench.results.document import load_figures
-from bench.results.statistics import summarize_ns
+from bench.statistics import summarize_ns
 from bench.trials.probe import Probe, RoundRobin
 from bench.trials.timeline import longest_gap
 from raftd.shared.errors import DEADLINE_EXCEEDED, Status

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import sys
 import time
@@ -37,6 +38,10 @@ from tests.support.waiting import BOUND_S
         (("put", "--clients", "99999999"), "is not in the range"),
         (("put", "--seconds", "0"), "0.0 is not in the range"),
         (("put", "--seconds", "nan"), "nan is not a finite number"),
+        (("put", "--duration", "1", "--total", "1"), "--seconds and --total exclude each other"),
+        (("failover", "--fault", "crash"), "'kill', 'stop', 'freeze', 'partition', 'all'"),
+        (("failover", "--fault", "pause", "--cluster", "."), "no raftd-bench cluster serves in "),
+        (("failover", "--fault", "term", "--cluster", "."), "no raftd-bench cluster serves in "),
         (("put", "--total", "-3"), "-3 is not in the range"),
         (("put", "--seconds", "1", "--total", "1"), "--seconds and --total exclude each other"),
         (("put", "--processes", "3", "--clients", "2"), "--processes 3 is more than --clients 2"),
@@ -54,7 +59,7 @@ from tests.support.waiting import BOUND_S
         (("put", "--plot", "x.txt"), "does not end in one of .png"),
         (("failover", "--fault", "partition", "--cluster", "."), "only works on a cluster of its own"),
         (("failover", "--trials", "0"), "0 is not in the range"),
-        (("failover", "--cluster", "."), "no bench cluster serves in "),
+        (("failover", "--cluster", "."), "no raftd-bench cluster serves in "),
         pytest.param(
             ("compare", "--peer-load", "/nowhere/load"),
             "no program /nowhere/load",
@@ -65,6 +70,17 @@ from tests.support.waiting import BOUND_S
 )
 def test_bad_input_is_refused_before_anything_runs(arguments: tuple[str, ...], complaint: str) -> None:
     assert complaint in refused(*arguments)
+
+
+def test_the_help_has_examples_that_parse_and_lists_measure_first(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "certs").mkdir()
+    shown = CliRunner().invoke(main, ["--help"]).output
+    examples = re.findall(r"  raftd-bench (.+) #", shown)
+    assert examples
+    for name, *arguments in map(str.split, examples):
+        main.commands[name].make_context(name, arguments, **main.context_settings)
+    assert re.findall(r"(?m)^  (\w+)", shown.partition("Commands:")[2])[0] == "measure"
 
 
 def test_a_missing_etcd_is_reported_with_installation_advice(

@@ -14,7 +14,7 @@ from bench.results.compare_tables import (
     ratio_text,
     tables,
 )
-from bench.results.tables import aligned, markdown
+from bench.tables import aligned, markdown
 
 TASK = "put, 64 clients"
 ACCESS_PATHS = {"proxy": "raftd via proxyd", "leader": "raftd", "stock": "stock", "etcd": "etcd"}

@@ -62,10 +62,10 @@ async def test_all_faults_that_are_possible_are_one_run(tmp_path: Path) -> None:
     parts = [its["acknowledged"] for its in document["faults"].values()]
     assert 0 < min(parts) <= sum(parts) == document["acknowledged"]
     assert set(document) >= {"ops_per_s", "latency_ms", "errors"}
-    assert output.splitlines()[3].split() == ["kill", "term", "pause"]
+    assert output.splitlines()[3].split() == ["kill", "stop", "freeze"]
     status, output, _ = await bench("report", str(json_path), str(json_path))
     assert status == 0
-    assert "pause: unavailable p95, ms" in output
+    assert "freeze: unavailable p95, ms" in output
 
 
 @pytest.mark.processes

@@ -11,7 +11,7 @@ from bench.generator.connections import Callback, OperationFailed
 from bench.generator.load import Generator
 from bench.generator.recorder import READ, Recording
 from bench.generator.workload import Workload
-from bench.results.statistics import summarize_ns
+from bench.statistics import summarize_ns
 
 
 class SlowServer:

@@ -4,8 +4,8 @@ import io
 
 import pytest
 
+from bench.generator.progress import Progress, StepProgress
 from bench.generator.recorder import Interval
-from bench.results.progress import Progress, StepProgress
 
 
 class Terminal(io.StringIO):
@@ -16,7 +16,7 @@ class Terminal(io.StringIO):
 class Clock:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = 1000.0
-        monkeypatch.setattr("bench.results.progress.time.monotonic", lambda: self.now)
+        monkeypatch.setattr("bench.generator.progress.time.monotonic", lambda: self.now)
 
 
 @pytest.fixture

@@ -3,7 +3,7 @@
 from typing import Any
 
 from bench.results.range_tables import notes, tables
-from bench.results.tables import aligned, markdown
+from bench.tables import aligned, markdown
 
 FLAGS = {"few_keys": 10, "keys": 1000}
 

@@ -1,6 +1,7 @@
 """`bench` on a cluster that it has not started, and that has other people's keys."""
 
 import json
+import re
 import signal
 import subprocess
 import sys
@@ -14,7 +15,7 @@ import trio
 from bench.generator.workload import Workload
 from bench.live.leaders import Leader, Succession
 from bench.live.observation import Observation, measured
-from bench.server_options import take_credentials
+from bench.server_options import find_cluster
 from bench.trials.probe import Probe, Write
 from bench.trials.trial import Trial
 from clientctl.arguments import flags_and_toml
@@ -25,6 +26,7 @@ from tests.bench.commands import bench, refused
 from tests.node.lifecycle.recoveries import crash, start
 from tests.support.nodes.serving import serving
 from tests.support.nodes.users import with_users
+from tests.support.processes.commands import run
 from tests.support.waiting import BOUND_S
 
 SHORT = ("--warmup", "0", "--timeout", str(BOUND_S))
@@ -33,8 +35,8 @@ ALL_KEYS = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")
 
 def test_the_cluster_is_found_as_clientctl_finds_it(tmp_path, monkeypatch):
     def found(**flags):
-        user = take_credentials(flags).user
-        return flags["endpoints"], user
+        endpoints, credentials = find_cluster(flags)
+        return endpoints, credentials.user
 
     monkeypatch.setattr(flags_and_toml, "INSTALLED_FILE", str(machines := tmp_path / "clientctl.toml"))
     assert found() == (("127.0.0.1:2379",), "")
@@ -52,7 +54,7 @@ def test_the_cluster_is_found_as_clientctl_finds_it(tmp_path, monkeypatch):
     [
         ("failover --observe --fault kill", "--fault needs --dir"),
         ("failover --observe --dir . --fault kill --yes", "--fault does not go with --observe"),
-        ("failover --endpoints 127.0.0.1:1 --nodes 5", "--nodes is for a cluster that bench starts"),
+        ("failover --endpoints 127.0.0.1:1 --nodes 5", "--nodes is for a cluster that raftd-bench starts"),
         ("failover --dir . --fault partition", "only works on a cluster of its own"),
         ("failover --dir . --fault kill", "cluster.toml does not exist"),
         ("measure --fault kill --json -", "--fault needs --dir"),
@@ -75,7 +77,18 @@ async def test_a_run_with_a_prefix_leaves_nothing_behind(tmp_path, command):
         assert (status, "give a --prefix that this user may write" in complaint) == (1, True)
         status, _, complaint = await bench(*arguments, "--prefix", "a/")
         assert (status, f"Loading {channel.address}" in complaint) == (0, True), complaint
+        status, _, complaint = await bench(*arguments)
+        assert (status, "as ann, below a/bench-" in complaint) == (0, True), complaint
         assert (await call("root", ALL_KEYS)).kvs == before
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("command", ["failover", "measure --failover --json -"])
+async def test_a_failover_of_the_configured_lone_node_is_refused(tmp_path, command):
+    async with serving(tmp_path, 1) as members:
+        environ = {"CLIENTCTL_ENDPOINTS": members.all[0].address}
+        ended = await run(sys.executable, "-m", "bench", *command.split(), environ=environ)
+    assert (ended.status, "needs three voting members, and this cluster has 1" in ended.stderr) == (1, True)
 
 
 @pytest.mark.slow
@@ -141,8 +154,10 @@ async def test_the_whole_report(tmp_path):
     assert [run["clients"] for run in document["runs"] if not run["rate"]] == [1, 8, 64, 256, 1024] * 2
     assert (document["interrupted"], document["cluster"]["members"]) == (False, ["n1"])
     assert "put, 100 per second" in output
+    assert re.search(r"n1: \d+ cores?, [\d.]+ GiB, (compiled|plain Python)", page.read_text())
+    assert [it["programs"] for it in document["machines"]] == [["n1", "the load generator"]]
     tags = Tags(page.read_text()).found
-    assert (tags.count("figure"), {"src", "href", "script"} & set(tags)) == (4, set())
+    assert (tags.count("figure"), {"src", "href", "script"} & set(tags)) == (2, set())
     assert "put, 64 clients: ops/s" in (await bench("report", str(figures), str(figures)))[1]
 
 

@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from bench.results.statistics import percentile, percentile_curve_ns, summarize_ns
+from bench.statistics import percentile, percentile_curve_ns, summarize_ns
 
 
 def test_a_percentile_is_a_sample_and_never_between_two() -> None:

@@ -56,7 +56,7 @@ def test_a_person_fails_the_leader(site):
 def test_bench_fails_the_leader(site):
     output = site.follow([CAUSED])
     print(output)
-    assert re.search(r"^ +kill +term +pause$", output, re.MULTILINE)
+    assert re.search(r"^ +kill +stop +freeze$", output, re.MULTILINE)
     check_that_nothing_is_left(site)
 
 

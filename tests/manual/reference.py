@@ -25,7 +25,7 @@ UNITS = (
     "`500MB` or `8GiB`."
 )
 
-SIMILAR_COMMANDS = dict.fromkeys(("bench get", "bench mixed", "bench watch"), "put")
+SIMILAR_COMMANDS = dict.fromkeys(("raftd-bench get", "raftd-bench mixed", "raftd-bench watch"), "put")
 """These commands have most flags of the named sibling, so their sections show only what differs."""
 
 METRIC_TYPES = {
@@ -176,7 +176,7 @@ def pages():
         "raftd.md": daemon_page("raftd", ABOUT_RAFTD, NodeConfiguration, ", 3 data refused, 4 storage error"),
         "proxyd.md": daemon_page("proxyd", ABOUT_PROXYD, ProxyConfiguration),
         "clientctl.md": command_sections(clientctl, ["clientctl"]),
-        "bench.md": command_sections(bench, ["bench"]),
+        "bench.md": command_sections(bench, ["raftd-bench"]),
         "metrics.md": metrics_page(),
         "python.md": python_page(),
     }

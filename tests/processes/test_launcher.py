@@ -95,7 +95,7 @@ async def test_a_directory_in_use_is_refused(tmp_path: Path) -> None:
         record = read_record(tmp_path)
         ended = await run_python("bench", "cluster", "--data-dir", str(tmp_path))
         assert (ended.status, ended.stdout) == (1, "")
-        assert ended.stderr == f"bench cluster: {tmp_path} is in use by another bench cluster\n"
+        assert ended.stderr == f"raftd-bench cluster: {tmp_path} is in use by another raftd-bench cluster\n"
         assert read_record(tmp_path) == record
 
 
@@ -108,7 +108,7 @@ async def test_a_port_that_became_busy_is_named(tmp_path: Path) -> None:
         stranger.listen()
         ended = await run_python("bench", "cluster", "--data-dir", str(tmp_path))
         assert ended.status == 1
-        assert ended.stderr == f"bench cluster: port {port} of 127.0.0.1 is in use by another program\n"
+        assert ended.stderr == f"raftd-bench cluster: port {port} of 127.0.0.1 is in use by another program\n"
 
 
 async def test_a_node_that_does_not_start_ends_the_launch_with_its_reason(tmp_path: Path) -> None:
@@ -119,7 +119,7 @@ async def test_a_node_that_does_not_start_ends_the_launch_with_its_reason(tmp_pa
     ended = await run_python("bench", "cluster", "--data-dir", str(tmp_path))
     assert ended.status == 1
     [line] = ended.stderr.splitlines()
-    assert line.startswith("bench cluster: n2 (pid ")
+    assert line.startswith("raftd-bench cluster: n2 (pid ")
     assert f"its log is {tmp_path}/n2.log: raftd: " in line
     assert '"event"' not in line
     assert not (tmp_path / "cluster.json").exists()
@@ -140,7 +140,7 @@ async def test_a_directory_that_cannot_be_made_is_named(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     ended = await run_python("bench", "cluster", "--data-dir", str(tmp_path / "file" / "below"))
     assert ended.status == 1
-    assert ended.stderr.startswith(f"bench cluster: cannot use {tmp_path}/file/below: ")
+    assert ended.stderr.startswith(f"raftd-bench cluster: cannot use {tmp_path}/file/below: ")
 
 
 @pytest.mark.parametrize("arguments", [["--nodes", "0"], ["--nodes", "three"], ["--frobnicate"], []])

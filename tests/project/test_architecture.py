@@ -65,6 +65,11 @@ CLIENTCTL_LAYERS = (
     ("tools", "certificates"),
     ("cli", "main", "__main__"),
 )
+# From the bottom up. All other modules at the root of bench are commands, which only `main` imports.
+BENCH_LAYERS = (
+    *("config", "model", "statistics", "tables", "signals", "flags"),
+    *("clusters", "generator", "server_options", "trials", "ranges", "live", "results"),
+)
 
 # Modules that the deterministic state machine and the pure core must not import.
 CORE_BANNED = {
@@ -199,6 +204,14 @@ def test_clientctl_has_layers():
         for part in layer:
             for module, path in python_modules(f"clientctl.{part}"):
                 assert not [name for name in imports(path) if within(name, above)], module
+
+
+def test_bench_has_layers():
+    for module, path in python_modules("bench"):
+        part = path.relative_to(ROOT / "bench").parts[0].removesuffix(".py")
+        below = BENCH_LAYERS[: BENCH_LAYERS.index(part)] if part in BENCH_LAYERS else BENCH_LAYERS
+        used = {name.split(".")[1] for name in imports(path) if name.startswith("bench.")}
+        assert part in ("main", "__main__") or used <= {part, *below}, module
 
 
 def test_the_proxy_uses_only_the_public_modules_of_the_library():

@@ -113,6 +113,10 @@ def test_removals_are_found() -> None:
 @pytest.mark.parametrize(
     ("old", "new"),
     [
+        ("bench.results.statistics", "bench.statistics"),
+        ("bench.results.tables", "bench.tables"),
+        ("bench.results.progress", "bench.generator.progress"),
+        ("bench.results.usage", "bench.clusters.usage"),
         ("proto.errors", "raftd.shared.errors"),
         ("proto.bolt.writer", "raftd.shared.bolt.writer"),
         ("clientctl.certificates", "clientctl.tools.certificates.issuing"),

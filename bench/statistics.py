@@ -7,7 +7,15 @@ import math
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 
-PERCENTILES = (("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p999", 0.999), ("p9999", 0.9999))
+from bench.model.common import Latencies, Percentile
+
+PERCENTILES: tuple[tuple[Percentile, float], ...] = (
+    ("p50", 0.5),
+    ("p90", 0.9),
+    ("p99", 0.99),
+    ("p999", 0.999),
+    ("p9999", 0.9999),
+)
 """Each percentile's name in documents, and its fraction."""
 
 
@@ -46,15 +54,13 @@ def percentile(ordered: Sequence[float] | Distribution, share: float) -> float:
     return ordered[max(rank, 1) - 1]
 
 
-def summarize_ns(samples: Sequence[int] | Distribution) -> dict[str, float | None]:
+def summarize_ns(samples: Sequence[int] | Distribution) -> Latencies:
     """Summarize nanosecond samples as percentiles, mean and maximum in milliseconds; all None without
     samples."""
     if not samples:
         return dict.fromkeys([*(name for name, _ in PERCENTILES), "mean", "max"])
     ordered = _ordered(samples)
-    summary: dict[str, float | None] = {
-        name: milliseconds(percentile(ordered, share)) for name, share in PERCENTILES
-    }
+    summary: Latencies = {name: milliseconds(percentile(ordered, share)) for name, share in PERCENTILES}
     return summary | {"mean": milliseconds(ordered.mean), "max": milliseconds(percentile(ordered, 1))}
 
 

@@ -5,6 +5,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
+from bench.model.growth import Memory
+
 _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 
@@ -40,15 +42,18 @@ def usage(pids: Iterable[int]) -> Usage:
     return Usage(sum(cpu_s.values()), resident, anonymous, busy_s, all_s, cpu_s)
 
 
-def memory(pid: int) -> dict[str, int | None]:
+def memory(pid: int) -> Memory:
     """Return a process's memory in bytes: resident (RSS), proportional (PSS), and the anonymous part of the
     PSS. The values are None if it has exited."""
-    names = {"resident_bytes": "Rss", "proportional_bytes": "Pss", "anonymous_bytes": "Pss_Anon"}
     try:
         text = Path(f"/proc/{pid}/smaps_rollup").read_text()
     except (FileNotFoundError, ProcessLookupError):
-        return dict.fromkeys(names)
-    return {name: _kilobytes(text, field) * 1024 for name, field in names.items()}
+        return Memory(resident_bytes=None, proportional_bytes=None, anonymous_bytes=None)
+    return Memory(
+        resident_bytes=_kilobytes(text, "Rss") * 1024,
+        proportional_bytes=_kilobytes(text, "Pss") * 1024,
+        anonymous_bytes=_kilobytes(text, "Pss_Anon") * 1024,
+    )
 
 
 def thread_cpu_s(pid: int) -> dict[str, float]:

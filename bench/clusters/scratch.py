@@ -1,0 +1,27 @@
+"""The temporary directory of a cluster that a command starts."""
+
+import shutil
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import click
+
+from bench.clusters.cluster_under_test import ClusterFailed
+
+
+@contextmanager
+def own_directory(base: Path, what: str) -> Iterator[Path]:
+    """Create a temporary directory for a cluster. It is removed afterwards, unless the benchmark fails and
+    its logs are needed."""
+    try:
+        made = Path(tempfile.mkdtemp(prefix=f"bench-{what}-", dir=base))
+    except OSError as error:
+        raise ClusterFailed(f"cannot use {base}: {error.strerror}") from None
+    try:
+        yield made
+    except BaseException:
+        click.echo(f"The processes' logs are in {made}", err=True)
+        raise
+    shutil.rmtree(made)

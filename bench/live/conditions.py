@@ -1,0 +1,70 @@
+"""Finds the conditions of a measurement: what the servers run on, and what else their machines did."""
+
+import os
+from typing import Final, NamedTuple
+
+import trio
+
+from bench.generator.workload import Workload
+from bench.model.measure import Cluster, Machine, Server
+from clientctl.tools.members.survey import Survey, survey
+from raftd.shared.pb.table_pb2 import ServerResources
+from raftd.shared.settings.resources import own_resources
+
+GENERATOR: Final = "the load generator"
+
+
+class Reading(NamedTuple):
+    """The servers' reports at one moment, and the CPU times of each server and the generator, by name."""
+
+    survey: Survey
+    resources: dict[str, ServerResources]
+
+
+async def take_reading(workload: Workload) -> Reading:
+    async with workload.credentials.client(workload.endpoints, workload.timeout_s) as client:
+        found = await survey(client)
+    own, times = await trio.to_thread.run_sync(own_resources), os.times()
+    own.process_cpu_s += times.children_user + times.children_system
+    return Reading(found, {name: report.resources for name, report in found.servers()} | {GENERATOR: own})
+
+
+def described(found: Survey) -> Cluster:
+    nodes = [report.node for report in found.nodes.values()]
+    return {
+        "members": [member.name for member in found.members],
+        "proxies": len(found.proxies),
+        "releases": sorted({report.release for _, report in found.servers() if report.release}),
+        "used_bytes": max((node.used_bytes for node in nodes), default=None),
+        "sync_p99_ms": max((node.sync_us / 1000 for node in nodes), default=None),
+        "round_trip_ms": max((node.round_trip_us / 1000 for node in nodes), default=None),
+        "servers": [
+            Server(
+                name=name,
+                cores=report.resources.cores,
+                memory_bytes=report.resources.memory_bytes,
+                compiled=report.resources.is_compiled if report.HasField("resources") else None,
+            )
+            for name, report in found.servers()
+        ],
+    }
+
+
+def machines(before: Reading, after: Reading) -> list[Machine]:
+    """Return how much of each machine went to other programs between two readings. A machine is left out if
+    that is unknown, because one of its servers has stopped or restarted."""
+    programs: dict[str, list[str]] = {}
+    for name, resources in before.resources.items():
+        if resources.machine:
+            programs.setdefault(resources.machine, []).append(name)
+    found = []
+    for machine, names in programs.items():
+        pairs = [(before.resources[name], after.resources.get(name, ServerResources())) for name in names]
+        if any(last.machine != machine or last.process_cpu_s < first.process_cpu_s for first, last in pairs):
+            continue
+        own_s = sum(last.process_cpu_s - first.process_cpu_s for first, last in pairs)
+        first, last = pairs[0]
+        other_s = max(0.0, last.machine_busy_s - first.machine_busy_s - own_s)
+        if total_s := last.machine_total_s - first.machine_total_s:
+            found.append(Machine(programs=names, other_cpu_share=round(other_s / total_s, 3)))
+    return found

@@ -1,0 +1,92 @@
+"""Loads that are repeated in rounds, and the document of `compare`."""
+
+from collections.abc import Sequence
+from typing import NotRequired, TypedDict
+
+from bench.model.common import Document, Headline
+from bench.model.failover import FaultFigures
+from bench.model.load import Samples
+
+
+class Generated(Samples):
+    """A load by the `generator` "python", which also reports its shares of a core, or "compiled"."""
+
+    generator: str
+    limited: bool
+    cpu_shares: NotRequired[list[float]]
+    wait_shares: NotRequired[list[float]]
+
+
+class Cost(TypedDict, total=False):
+    """What the servers used for a load. Only `compare` measures it."""
+
+    cpu_s_per_1000: float | None
+    busiest_cpu_s_per_1000: float | None
+    resident_bytes: int
+    anonymous_bytes: int
+    machine_busy: float | None
+
+
+class Round(TypedDict):
+    """One round of a task. In `compare`, `way` is the access path. In `growth`, it names the cluster, and
+    `keys` replaces the other optional fields."""
+
+    round: int
+    task: str
+    way: str
+    what: NotRequired[str]
+    clients: NotRequired[int]
+    rate: NotRequired[float | None]
+    keys: NotRequired[int]
+
+
+class Run(Round, Generated, Cost):
+    pass
+
+
+class PathFailovers(FaultFigures):
+    title: str
+    rate: float
+
+
+class Length(TypedDict):
+    """The flags whose defaults --quick changes."""
+
+    rounds: int
+    seconds: float
+    warmup: float
+    trials: int
+
+
+class Selection(TypedDict):
+    """The flags that are recorded as they were given."""
+
+    peer: str
+    quick: bool
+    peer_flags: str
+    production: bool
+    peer_load_only: bool
+    wanted: Sequence[str]
+    processes: int
+
+
+class Delays(TypedDict, total=False):
+    sync_delay_ms: int
+    round_trip_ms: float
+
+
+class CompareFlags(Length, Selection, Delays):
+    peer_load: str | None
+
+
+class CompareResults(Document[CompareFlags]):
+    ways: dict[str, str]
+    """The title of each access path."""
+    runs: list[Run]
+    failover: dict[str, dict[str, PathFailovers]]
+    """By fault and access path."""
+    idle_cpu_share: dict[str, float]
+
+
+class CompareDocument(CompareResults, Headline):
+    pass

@@ -1,0 +1,66 @@
+"""The figures of failovers, and the document of `failover`."""
+
+from collections.abc import Sequence
+from typing import NotRequired, TypedDict
+
+from bench.model.common import Document, Errors, Latencies, Spread
+
+
+class TrialFigures(TypedDict):
+    """Moments count from the fault or, on a running cluster, from the last write before it. None marks a step
+    that was not observed."""
+
+    number: int
+    leader: str
+    detected_ms: float | None
+    elected_ms: float | None
+    first_commit_ms: float | None
+    table_updated_ms: float | None
+    first_success_ms: float | None
+    unavailable_ms: float | None
+    longest_wait_ms: float | None
+    table_lag_ms: float | None
+    errors: Errors
+    writes: int
+    unsent: int
+    problems: list[str]
+    acknowledged_at_ms: list[float]
+
+
+class Totals(TypedDict):
+    """The writes of several trials. `problems` names those that were lost or applied twice."""
+
+    ops_per_s: float
+    latency_ms: Latencies
+    errors: Errors
+    unsent: int
+    acknowledged: int
+    refused: int
+    unknown_done: int
+    unknown_not_done: int
+    problems: list[str]
+
+
+class FaultFigures(Totals):
+    summary_ms: dict[str, Spread]
+    trials: list[TrialFigures]
+
+
+class FailoverFlags(TypedDict):
+    """A running cluster has `endpoints`, and a local one has the other optional fields."""
+
+    fault: str
+    trials: int
+    protocol: str
+    rate: float
+    timeout_s: float
+    endpoints: NotRequired[Sequence[str]]
+    nodes: NotRequired[int]
+    proxies: NotRequired[int]
+    tls: NotRequired[bool]
+    seed: NotRequired[int]
+    round_trip_ms: NotRequired[float | None]
+
+
+class FailoverDocument(Document[FailoverFlags], Totals):
+    faults: dict[str, FaultFigures]

@@ -1,0 +1,90 @@
+"""The figures of one load, and the documents of `put`, `get`, `mixed`, `watch` and `kubernetes`."""
+
+from collections.abc import Sequence
+from typing import NotRequired, TypedDict
+
+from bench.model.common import Document, Errors, Heading, Latencies
+
+
+class Second(TypedDict):
+    second: int
+    operations: int
+    errors: int
+    p50_ms: float | None
+    p99_ms: float | None
+
+
+class Answers(TypedDict):
+    operations: int
+    latency_ms: Latencies
+
+
+class Outcomes(Answers):
+    errors: Errors
+
+
+class Samples(Outcomes):
+    """What a load's samples say. External generators and earlier releases omit the optional fields."""
+
+    ops_per_s: float
+    unsent: int
+    keys_not_found: NotRequired[int]
+    delayed: NotRequired[int]
+    duration_s: NotRequired[float]
+    service_latency_ms: NotRequired[Latencies]
+    in_flight_at_end: NotRequired[int]
+    longest_gap_ms: NotRequired[float]
+    by_operation: NotRequired[dict[str, Answers]]
+    """Only for a mix of operations."""
+    percentile_curve: NotRequired[list[tuple[float, float]]]
+    series: NotRequired[list[Second]]
+
+
+class GeneratorFigures(TypedDict):
+    """The shares of time in which each process ran and waited for a core, and what limited the load."""
+
+    processes: int
+    cpu_shares: list[float]
+    wait_shares: list[float]
+    limited: bool
+    operations_limit_reached: bool
+    space_limit_reached: bool
+
+
+class LoadFigures(Samples):
+    generator: GeneratorFigures
+
+
+class LoadFlags(TypedDict):
+    """The fields that are read back. The JSON also has the rest of the `Workload`, without the password."""
+
+    operation: str
+    protocol: str
+    clients: int
+    connections: int
+    processes: int
+    rate: float | None
+
+
+class LoadDocument(Document[LoadFlags], LoadFigures):
+    pass
+
+
+class KubernetesSize(TypedDict):
+    nodes: int
+    pods: int
+    changes: float
+    watchers: int
+    page: int
+    seconds: float
+
+
+class KubernetesFlags(KubernetesSize):
+    endpoints: Sequence[str]
+    timeout: float
+    user: str
+
+
+class KubernetesDocument(Heading[KubernetesFlags]):
+    load_s: float
+    operations: dict[str, Outcomes]

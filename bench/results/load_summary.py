@@ -1,0 +1,69 @@
+"""The results of `put`, `get`, `mixed` and `watch`, for the terminal."""
+
+from bench.clusters.disk_latency import DiskFigures
+from bench.model.common import Latencies, Percentile
+from bench.model.load import GeneratorFigures, LoadDocument
+from bench.results.caveats import load_caveats
+from bench.tables import counted, number
+
+
+def summary(document: LoadDocument) -> str:
+    """Format a load run's results for the terminal."""
+    flags, latency = document["flags"], document["latency_ms"]
+    loop = f"open loop at {flags['rate']:g}/s" if flags["rate"] else "closed loop"
+    who = "watcher" if flags["operation"] == "watch" else "client"
+    lines = [
+        f"{flags['operation']} by {counted(flags['clients'], who)} on "
+        f"{counted(flags['connections'], 'connection')} ({flags['protocol']}), {loop}, "
+        f"{document['duration_s']:.2f} s" + (", ended early" if document["interrupted"] else ""),
+        *(f"  {caveat}" for caveat in load_caveats(document)),
+        f"  {document['ops_per_s']:,.1f} operations/s, {document['operations']:,} in all",
+        f"  latency     {_latency_line(latency, document['operations'])}",
+    ]
+    if flags["rate"]:
+        lines.append(f"  of service  {_latency_line(document['service_latency_ms'], document['operations'])}")
+    for name, part in document.get("by_operation", {}).items():
+        lines.append(f"  of {name:8} {_latency_line(part['latency_ms'], part['operations'])}")
+    lines.append(f"  longest time without an answer: {document['longest_gap_ms']:.1f} ms")
+    lines += [f"  {count:,} × {text}" for text, count in document["errors"].items()]
+    if document["unsent"]:
+        lines.append(f"  {document['unsent']:,} operations were due and never sent: all clients were waiting")
+    if document["in_flight_at_end"]:
+        lines.append(f"  {document['in_flight_at_end']:,} operations were cut off by the early end")
+    lines += _generator_lines(document["generator"])
+    if document["disk"]:
+        lines.append(f"  {DiskFigures(**document['disk']).line()}")
+    else:
+        lines.append("  disk: not measured here; on a node, run `sudo raftd-bench disk /var/lib/raftd`")
+    return "\n".join(lines)
+
+
+def _latency_line(latency: Latencies, operations: int) -> str:
+    names: dict[Percentile, str] = {
+        "p50": "p50",
+        "p90": "p90",
+        "p99": "p99",
+        "p999": "p99.9",
+        "p9999": "p99.99",
+        "max": "max",
+    }
+    line = ", ".join(f"{shown} {number(latency[name])}" for name, shown in names.items()) + " ms"
+    return line + (" (p99.99 of fewer than 10,000 is the max)" if operations < 10_000 else "")
+
+
+def _generator_lines(generator: GeneratorFigures) -> list[str]:
+    used, waited = (
+        ", ".join(f"{share:.0%}" for share in shares)
+        for shares in (generator["cpu_shares"], generator["wait_shares"])
+    )
+    lines = [f"  load generation used {used} of a core, and waited for one {waited} of the time"]
+    if generator["limited"]:
+        lines.append(
+            "  LIMITED BY THE GENERATOR: these are figures of raftd-bench, not of the server; "
+            "give it more --processes (and cores)"
+        )
+    if generator["space_limit_reached"]:
+        lines.append("  ended early: it has written half of the space that the cluster had left")
+    if generator["operations_limit_reached"]:
+        lines.append("  ended early: the sample limit was reached")
+    return lines

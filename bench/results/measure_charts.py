@@ -1,0 +1,132 @@
+"""The report's charts as inline SVG, so that no installation needs a plotting library.
+
+Positions are percentages of the drawing area, so a chart fits any width while its text keeps its size.
+"""
+
+import math
+from collections.abc import Iterator, Sequence
+from html import escape
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+from bench.model.failover import TrialFigures
+from bench.model.measure import Step
+from bench.tables import number
+
+_INTERVALS_MAX: Final = 5
+"""More labels on an axis would collide on a phone."""
+_LABEL_WIDTH, _LABEL_HEIGHT = 6, 7
+_MARGIN_MS: Final = 100.0
+"""A time line shows at least this much before and after the outage."""
+
+
+class _Axis(NamedTuple):
+    low: float
+    high: float
+    ticks: Sequence[float]
+    is_logarithmic: bool = False
+
+    def percent(self, value: float) -> float:
+        if self.is_logarithmic:
+            return 100 * math.log(value / self.low) / math.log(self.high / self.low)
+        return 100 * (value - self.low) / (self.high - self.low)
+
+
+def latency_by_throughput(steps: Sequence[Step]) -> str:
+    """Draw the median and the p99 latency of each step at its rate. Empty if no step has an answer."""
+    measured = [
+        (step, p50, p99)
+        for step in steps
+        if step["ops_per_s"] and (p50 := step["latency_ms"]["p50"]) and (p99 := step["latency_ms"]["p99"])
+    ]
+    if not measured:
+        return ""
+    steps, medians, tails = zip(*measured, strict=True)
+    rates = _linear(0, 1.08 * max(step["ops_per_s"] for step in steps))
+    latencies = _logarithmic(min(medians) / 2, max(tails) * 1.5)
+    xs = [rates.percent(step["ops_per_s"]) for step in steps]
+    operation = steps[0]["operation"]
+    shapes = list(_bottom_axis(rates, f"{operation}s per second"))
+    for tick in latencies.ticks:
+        y = 100 - latencies.percent(tick)
+        shapes += [_line(0, y, 100, y, "grid"), _text(0, y, f"{number(tick)} ms", "end", dx=-6, dy=4)]
+    upper, lower = (
+        [(x, 100 - latencies.percent(ms)) for x, ms in zip(xs, values, strict=True)]
+        for values in (tails, medians)
+    )
+    shapes += [*_curve(upper, "tail"), *_curve(lower, "median"), *_client_counts(steps, lower)]
+    return _figure(f"curves {operation}", f"Latency of {operation}s", shapes)
+
+
+def _curve(points: Sequence[tuple[float, float]], style: str) -> Iterator[str]:
+    yield from (_line(*one, *other, style) for one, other in pairwise(points))
+    yield from (f'<circle cx="{x:.2f}%" cy="{y:.2f}%" r="3.5" class="{style}"/>' for x, y in points)
+
+
+def _client_counts(steps: Sequence[Step], points: Sequence[tuple[float, float]]) -> Iterator[str]:
+    """Label the points, except where that would cover another label."""
+    taken: list[tuple[float, float]] = []
+    for step, (x, y) in zip(steps, points, strict=True):
+        if all(abs(x - left) > _LABEL_WIDTH or abs(y - top) > _LABEL_HEIGHT for left, top in taken):
+            taken.append((x, y))
+            yield _text(x, y, f"{step['clients']:,}", "label", dx=4, dy=16)
+
+
+def time_line(trial: TrialFigures, caption: str) -> str:
+    """Draw the acknowledged writes around the outage of a running cluster, the fault, and the election."""
+    outage_ms, elected_ms = trial["unavailable_ms"] or 0.0, trial["elected_ms"]
+    writes, end_ms = trial["acknowledged_at_ms"], max(outage_ms, elected_ms or 0.0)
+    margin_ms = max(_MARGIN_MS, end_ms / 2)
+    # Beyond the recorded writes, the empty space would look like another outage.
+    time = _linear(max(-margin_ms, writes[0]), max(end_ms, min(end_ms + margin_ms, writes[-1])) + 1)
+    fault, end = time.percent(0), time.percent(outage_ms)
+    shapes = [f'<rect x="{fault:.2f}%" y="50%" width="{end - fault:.2f}%" height="50%"/>']
+    strokes = {round(time.percent(ms), 1) for ms in writes if time.low <= ms <= time.high}
+    shapes += [_line(x, 50, x, 100, "write") for x in sorted(strokes)]
+    shapes += _marker(fault, 0, f"fault: {trial['leader']}")
+    if elected_ms is not None:
+        shapes += _marker(time.percent(elected_ms), 24, f"election: {number(elected_ms)} ms")
+    shapes += _bottom_axis(time, "ms since the last write before the fault")
+    return _figure("timeline put", caption, shapes)
+
+
+def _marker(x: float, y: float, label: str) -> list[str]:
+    """Draw a vertical line with a label, which is on its left if the right edge is near."""
+    style, dx = ("label end", -5) if x > 2 / 3 * 100 else ("label", 5)
+    return [_line(x, y, x, 100, "marker"), _text(x, y, label, style, dx=dx, dy=11)]
+
+
+def _linear(low: float, high: float) -> _Axis:
+    least = (high - low) / _INTERVALS_MAX
+    power = 10.0 ** math.floor(math.log10(least))
+    step = next(power * factor for factor in (1, 2, 5, 10) if power * factor >= least)
+    return _Axis(low, high, [step * n for n in range(math.ceil(low / step), math.floor(high / step) + 1)])
+
+
+def _logarithmic(low: float, high: float) -> _Axis:
+    powers = range(math.floor(math.log10(low)), math.ceil(math.log10(high)) + 1)
+    ticks = [factor * 10.0**power for power in powers for factor in (1, 3)]
+    return _Axis(low, high, [tick for tick in ticks if low <= tick <= high], is_logarithmic=True)
+
+
+def _bottom_axis(axis: _Axis, title: str) -> Iterator[str]:
+    yield _line(0, 100, 100, 100, "axis")
+    for tick in axis.ticks:
+        x = axis.percent(tick)
+        yield _line(x, 100, x, 102, "axis") + _text(x, 100, number(tick), "middle", dy=19)
+    yield _text(50, 100, title, "middle", dy=38)
+
+
+def _line(x1: float, y1: float, x2: float, y2: float, style: str) -> str:
+    return f'<line x1="{x1:.2f}%" y1="{y1:.2f}%" x2="{x2:.2f}%" y2="{y2:.2f}%" class="{style}"/>'
+
+
+def _text(x: float, y: float, text: str, style: str, *, dx: int = 0, dy: int = 0) -> str:
+    return f'<text x="{x:.2f}%" y="{y:.2f}%" dx="{dx}" dy="{dy}" class="{style}">{escape(text)}</text>'
+
+
+def _figure(style: str, caption: str, shapes: Sequence[str]) -> str:
+    return (
+        f'<figure class="{escape(style)}"><figcaption>{escape(caption)}</figcaption>'
+        f'<div><svg role="img" aria-label="{escape(caption)}">{"".join(shapes)}</svg></div></figure>'
+    )

@@ -1,0 +1,109 @@
+"""What the page of `measure` says, given the figures."""
+
+import re
+
+import pytest
+
+from bench.live.conditions import Reading, described, machines
+from bench.results.document import heading
+from bench.results.measure_page import page
+from bench.results.measure_summary import caveats, key_figures
+from bench.statistics import summarize_ns
+from bench.trials.outages import failover_figures
+from bench.trials.trial import Trial
+from clientctl.tools.members.survey import Survey
+from raftd.shared.pb.table_pb2 import ServerReport, ServerResources
+
+
+def step(clients, ops_per_s, rate=None):
+    return {"operation": "put", "clients": clients, "rate": rate, "errors": {}} | {
+        "ops_per_s": ops_per_s,
+        "operations": ops_per_s,
+        "latency_ms": summarize_ns([clients * 4_000_000] if ops_per_s else []),
+        "generator": {"limited": False, "space_limit_reached": False},
+    }
+
+
+def report(rates=(200, 5000, 4800), **changes):
+    flags = {"endpoints": ["a:1"], "seconds": 1, "value_size": 1, "tls": False, "user": "", "protocol": ""}
+    trial = Trial(1, "<n1>", elected=60, unavailable=80, acknowledged_at=[-500, -5, 0, 80, 85, 400])
+    return {
+        **heading("measure", flags, None),
+        "runs": [step(1, 100, rate=100), *map(step, (1, 8, 64), rates)],
+        "faults": {"kill": failover_figures([trial])},
+        "cluster": described(Survey()),
+        "interrupted": False,
+        "problems": [],
+        **changes,
+    }
+
+
+def test_it_begins_with_three_figures():
+    top = page(report()).partition("<section")[0]
+    assert re.findall("</dt><dd>(.+?)<", top) == ["4 ms", "5,000 puts/s", "80 ms"]
+    assert key_figures(report(faults={}))[2].value == "not measured"
+
+
+def test_good_news_is_no_warning():
+    shown = page(report(machines=[{"programs": ["n1"], "other_cpu_share": 0.05}]))
+    assert ("<aside" in shown, "No acknowledged write was lost" in shown) == (False, True)
+    assert "No acknowledged write was lost" not in page(report(problems=["k is lost"]))
+
+
+@pytest.mark.parametrize(
+    ("changes", "words"),
+    [
+        ({"rates": (200, 5000, 6000)}, "puts was still rising"),
+        ({"machines": [{"programs": ["n1", "n2"], "other_cpu_share": 0.5}]}, "n1 and n2 was busy"),
+        ({"problems": ["k is lost"]}, "k is lost"),
+        ({"interrupted": True, "failure": "", "rates": ()}, "partial"),
+    ],
+)
+def test_a_warning_is_at_the_top(changes, words):
+    assert words in page(report(**changes)).partition("<section")[0].partition("<aside")[2]
+
+
+def test_recovering_from_a_dip_is_no_rise():
+    assert caveats(report((5000, 3000, 5100))) == []
+
+
+@pytest.mark.parametrize(("rates", "points"), [((0, 0, 0), 0), ((1,), 1), ((9, 0, 900_000), 2)])
+def test_each_step_with_an_answer_is_drawn_inside_the_chart(rates, points):
+    found = re.findall('<circle cx="(.+?)%" cy="(.+?)%"', page(report(rates)))
+    assert len(found) == 2 * points
+    assert all(0 <= float(percent) <= 100 for point in found for percent in point)
+
+
+def test_the_time_line_marks_the_fault_and_the_election_between_the_writes():
+    shown = page(report())
+    (_, last, first, _), (fault, election) = (
+        map(float, re.findall(f'<line x1="([^%]+)[^>]+"{style}"', shown)) for style in ("write", "marker")
+    )
+    assert (fault, election) == pytest.approx((last, last + (first - last) * 60 / 80), abs=0.1)
+    assert "fault: &lt;n1&gt;" in shown
+
+
+@pytest.mark.parametrize(
+    ("resources", "words"),
+    [
+        (ServerResources(cores=1, memory_bytes=1 << 30), "1 core, 1.0 GiB, plain Python"),
+        (ServerResources(cores=4, memory_bytes=8 << 30, is_compiled=True), "4 cores, 8.0 GiB, compiled"),
+        (None, "cores, memory and build are not reported"),
+    ],
+)
+def test_the_conditions_say_what_each_server_runs_on(resources, words):
+    cluster = described(Survey(proxies={"p:1": ServerReport(resources=resources)}))
+    assert f"proxy p:1: {words}" in page(report(cluster=cluster))
+
+
+def test_servers_on_one_machine_do_not_count_as_each_others_disturbance():
+    def reading(busy_s, total_s, **cpu_s):
+        times = {"machine": "m", "machine_busy_s": busy_s, "machine_total_s": total_s}
+        return Reading(None, {name: ServerResources(process_cpu_s=it, **times) for name, it in cpu_s.items()})
+
+    before = reading(100, 1000, n1=10, n2=10)
+    assert machines(before, reading(190, 1100, n1=50, n2=30)) == [
+        {"programs": ["n1", "n2"], "other_cpu_share": 0.3}
+    ]
+    restarted, stopped = reading(190, 1100, n1=50, n2=1), reading(190, 1100, n1=50)
+    assert machines(before, restarted) == machines(before, stopped) == []
