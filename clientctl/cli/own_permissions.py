@@ -10,8 +10,8 @@ from clientctl.arguments.key_ranges import key_range
 from clientctl.cli.settings import Settings
 from clientctl.client import Client
 from clientctl.errors import KeyValueError
-from clientctl.user import AUTH
-from raftd.shared.pb.auth_pb2 import AuthRoleGetRequest, AuthUserGetRequest, Permission
+from clientctl.tools.permissions import permissions_of, user_name
+from raftd.shared.pb.auth_pb2 import Permission
 
 SHOWN_RANGES_MAX: Final = 10
 """For each kind of access."""
@@ -21,13 +21,9 @@ _VERBS: Final = {Permission.READWRITE: "read and write", Permission.READ: "read"
 async def explain_denial(error: KeyValueError, client: Client, settings: Settings) -> None:
     """Attach the caller's permissions to `error` as a note, if the server reveals them within the timeout."""
     with trio.move_on_after(settings.timeout), suppress(KeyValueError, OSError, ValueError):
-        name = await _user_name(settings)
-        roles = (await client.call_once(AUTH["UserGet"], AuthUserGetRequest(name=name))).roles
-        if "root" in roles:
+        name = await user_name(settings.user, settings.cert)
+        if (permissions := await permissions_of(client, name)) is None:
             return  # it has all permissions, so the cause is another
-        permissions: list[Permission] = []
-        for role in roles:
-            permissions += (await client.call_once(AUTH["RoleGet"], AuthRoleGetRequest(role=role))).perm
         error.add_note(
             f"The user {name} may {describe(permissions)}. "
             "Granting more, like all administration, needs the role root."
@@ -62,11 +58,3 @@ def _quoted(key: bytes) -> str:
         return repr(key.decode())
     except UnicodeDecodeError:
         return repr(key).removeprefix("b")
-
-
-async def _user_name(settings: Settings) -> str:
-    if settings.user or not settings.cert:
-        return settings.user.partition(":")[0]
-    from raftd.shared.tls.loader import common_name_of, parse_certificate
-
-    return common_name_of(parse_certificate(await trio.Path(settings.cert).read_bytes()))

@@ -149,7 +149,7 @@ def test_other_commands_refer_to_wsl(command, tmp_path, monkeypatch):
 def test_other_programs_refer_to_wsl(program):
     status, output = run(python(f"from {program}.main import main; main()", "--help"))
     assert (status, output.count("\n")) == (1, 1), output
-    assert output.startswith(f"{program} {USE_WSL}")
+    assert output.removeprefix("raftd-").startswith(f"{program} {USE_WSL}")
 
 
 @pytest.mark.parametrize("statement", ["from raftd.testing import Cluster", "import clientctl.certificates"])

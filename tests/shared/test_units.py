@@ -154,7 +154,7 @@ def converted(program, name, text):
         (clientctl, "lease grant ttl", {"-1": -1, str((1 << 63) - 1): (1 << 63) - 1, "1d": 86_400}),
         (clientctl, "certs issue --days", {"0.5": 0.5, "1e-3": 0.001, "12h": 0.5}),
         (clientctl, "backup run --interval", {"2": 2, "1d": 86_400, "100ms": 0.1}),
-        (bench, "put --seconds", {"2": 2, "2m": 120}),
+        (bench, "put --duration", {"2": 2, "2m": 120}),
         (bench, "put --value-size", {"100": 100, "4KiB": 4096}),
         (bench, "cluster --round-trip", {"20": 20, "0.1s": 100}),
     ],
