@@ -20,6 +20,10 @@ from raftd.shared.tls.loader import ListVersion
 
 PROXY_FOLLOWS_S: Final = 5.0
 """How long a proxy may take to find the cluster's leader by itself."""
+CALL_TIMEOUT_MIN_S: Final = 5
+CALL_TIMEOUT_MAX_S: Final = 30
+"""A client machine's first call is short, so that a problem is reported early. Later ones get as long as the
+check has taken, so that a slow path passes too."""
 
 
 async def lost_proxies(client: Administration, machines: Sequence[Machine]) -> list[Machine]:
@@ -44,9 +48,9 @@ async def lost_proxies(client: Administration, machines: Sequence[Machine]) -> l
 
 def check_client(name: str, connection: Connection, wait_s: float, progress: Callable[[str], None]) -> None:
     """Wait until a client machine reaches the cluster with its own settings. Raises Refused."""
-    deadline, is_told = time.monotonic() + wait_s, False
-    while reason := connection.call(inspection.call_cluster, key=f"{name}/"):
-        if time.monotonic() >= deadline:
+    began_at, timeout_s, is_told = time.monotonic(), CALL_TIMEOUT_MIN_S, False
+    while reason := connection.call(inspection.call_cluster, key=f"{name}/", wait_s=timeout_s):
+        if (elapsed_s := time.monotonic() - began_at) >= wait_s:
             raise Refused(
                 f"it does not reach the cluster with its /etc/raftd/clientctl.toml ({reason}); run "
                 "`clientctl doctor`"
@@ -54,6 +58,7 @@ def check_client(name: str, connection: Connection, wait_s: float, progress: Cal
         if not is_told:
             progress(f"waiting for {name} to reach the cluster ({reason})")
             is_told = True
+        timeout_s = int(max(CALL_TIMEOUT_MIN_S, min(elapsed_s, wait_s - elapsed_s, CALL_TIMEOUT_MAX_S)))
         time.sleep(POLL_S)
 
 

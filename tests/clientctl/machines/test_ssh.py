@@ -1,6 +1,8 @@
 """The connection to a machine, through a stand-in for ssh. `tests/machines` has the real one."""
 
 import ast
+import os
+import shlex
 import shutil
 import socket
 import subprocess
@@ -40,12 +42,32 @@ def test_a_failed_login_is_explained(monkeypatch, script, words):
 def test_a_login_that_starts_another_shell_is_explained(monkeypatch, may_prompt):
     monkeypatch.setenv("RAFTD_SSH", "sh -c 'echo Authenticated to there >&2; exec sh'")
     monkeypatch.setattr("clientctl.tools.machines.ssh.connection.LOGIN_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("clientctl.tools.machines.ssh.connection.SLOW_LOGIN_S", 0.05)
     with (
         ssh_command() as ssh,
         closing(Connection(ssh, "there", may_prompt=may_prompt)) as made,
         pytest.raises(Refused, match=r"^there did not answer; .*\.bashrc starts another shell"),
     ):
         made.log_in()
+
+
+@pytest.mark.parametrize("may_prompt", [False, True])
+def test_a_slow_login_is_explained_and_succeeds(connection, monkeypatch, tmp_path, may_prompt):
+    os.mkfifo(gate := tmp_path / "gate")
+    script = f'echo Authenticated to there >&2; read line < {shlex.quote(str(gate))}; exec "$@"'
+    monkeypatch.setenv("RAFTD_SSH", f"sh -c {shlex.quote(script)} sh {os.environ['RAFTD_SSH']}")
+    monkeypatch.setattr("clientctl.tools.machines.ssh.connection.SLOW_LOGIN_S", 0.01)
+    said = []
+
+    def open_gate(line):
+        if not said:
+            gate.write_text("\n")
+        said.append(line)
+
+    with ssh_command() as ssh, closing(Connection(ssh, "machine", may_prompt=may_prompt)) as made:
+        made.log_in(open_gate)
+        assert made.call(inspection.now)
+    assert ".bashrc starts another shell" in said[0]
 
 
 def test_a_call_that_fails_leaves_the_connection_usable(connection):

@@ -19,7 +19,10 @@ from clientctl.tools.machines.ssh import session
 from clientctl.tools.machines.ssh.command import AS_ROOT, SshCommand, explain
 from clientctl.tools.machines.system_python.host import Refused
 
-LOGIN_TIMEOUT_S: Final = 25.0
+SLOW_LOGIN_S: Final = 25.0
+"""A login that takes this long is explained. It may still succeed: PAM and sudo can wait as long for logind
+or a name server."""
+LOGIN_TIMEOUT_S: Final = 60.0
 """ssh itself gives up earlier on a machine that does not answer at all."""
 PROMPT_TIMEOUT_S: Final = 10 * 60.0
 REQUEST_TIMEOUT_S: Final = 2 * 60.0
@@ -93,16 +96,24 @@ class Connection:
         self._error_reader = _start(self._read_errors)
         self._reply_reader = _start(self._read_replies)
 
-    def log_in(self) -> None:
-        """Wait until the machine takes requests."""
+    def log_in(self, progress: Callable[[str], None] = lambda _: None) -> None:
+        """Wait until the machine takes requests. If that takes long, `progress` gets the likely cause."""
         program = f"{loader_of(SESSION_MODULES)}sys.modules[{session.__name__!r}].serve()\n"
         # In a thread, because ssh reads nothing until it has logged in. As a comment, because a login script
         # may have started a shell that reads it in Python's place.
         _start(lambda: self._write(f"#{program.encode().hex()}"))
+        replies = self._replies[0]
+
+        def next_reply() -> _Message:
+            with suppress(queue.Empty):
+                return replies.get(timeout=SLOW_LOGIN_S)
+            progress(f"still waiting: {explain(self.destination, None, list(self.printed))}")
+            return replies.get(timeout=LOGIN_TIMEOUT_S - SLOW_LOGIN_S)
+
         try:
-            reply = self._replies[0].get(timeout=PROMPT_TIMEOUT_S if self._may_prompt else LOGIN_TIMEOUT_S)
+            reply = replies.get(timeout=PROMPT_TIMEOUT_S) if self._may_prompt else next_reply()
             while "progress" in reply:  # the person has answered all questions
-                reply = self._replies[0].get(timeout=LOGIN_TIMEOUT_S)
+                reply = next_reply()
         except queue.Empty:
             reply = {"error": explain(self.destination, None, list(self.printed))}
         if "error" in reply:

@@ -25,7 +25,7 @@ _Result = TypeVar("_Result")
 
 
 class Logins:
-    """`progress` gets what ssh says about host keys that it has accepted."""
+    """`progress` gets what ssh says about host keys that it has accepted, and why a login may be slow."""
 
     def __init__(self, ssh: SshCommand, progress: Callable[[str], None]) -> None:
         self.ssh = ssh
@@ -100,7 +100,7 @@ class Logins:
             connection = self._connections[destination] = Connection(
                 self.ssh, destination, may_prompt=may_prompt, host_keys=self._recognized.get(destination, "")
             )
-            connection.log_in()
+            connection.log_in(self._progress)
         except Refused as refused:
             self._failures[destination] = str(refused)
             return

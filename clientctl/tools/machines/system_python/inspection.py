@@ -28,7 +28,6 @@ RENEWAL_UNIT: Final = "raftd-renewal"
 RENEWAL_RESULT: Final = Path("/var/lib/raftd-renewal/result")
 """The unit writes it, because systemd forgets its result at a reboot."""
 NGINX: Final = "/usr/sbin/nginx"
-CALL_TIMEOUT_S: Final = 5
 PROBE_TIMEOUT_S: Final = 4.0
 SETTLING_POLLS: Final = 100
 SETTLING_POLL_S: Final = 0.2
@@ -122,9 +121,9 @@ def has_nginx() -> bool:
     return b"--with-stream" in built_in or any(map(glob.glob, STREAM_MODULES))
 
 
-def call_cluster(key: str) -> str:
+def call_cluster(key: str, wait_s: int) -> str:
     """Read a key with this machine's own settings. Returns why the cluster has not answered, or nothing."""
-    settings = ("--config-file=/etc/raftd/clientctl.toml", f"--timeout={CALL_TIMEOUT_S}s")
+    settings = ("--config-file=/etc/raftd/clientctl.toml", f"--timeout={wait_s}s")
     argv = [str(CURRENT_RELEASE / "bin/clientctl"), *settings, "get", key, "--keys-only", "--write-out=json"]
     done = subprocess.run(argv, input="", capture_output=True, text=True, errors="replace", check=False)
     # The cluster itself says this, to a machine whose user may read other keys only, or does not exist yet.
