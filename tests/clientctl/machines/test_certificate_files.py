@@ -42,6 +42,14 @@ def test_an_older_copy_takes_nothing_back(made, tmp_path, receive, group):
 
 
 @both_ways
+def test_a_damaged_list_does_not_replace_one_without_revocations(made, receive, group):
+    _, installed = receive(made / "n1")
+    for text in ("", installed["peer.crl"][:200], installed["client.crl"]):
+        (made / "n1/peer.crl").write_text(text)
+        assert receive(made / "n1", group) == (1, installed)
+
+
+@both_ways
 def test_other_authorities_change_nothing(made, tmp_path, receive, group):
     _, installed = receive(made / "n1")
     assert run(["setup", f"--dir={tmp_path}/other", *NODES]) == 0

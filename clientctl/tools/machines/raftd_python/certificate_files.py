@@ -21,7 +21,7 @@ from typing import IO, Final
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from clientctl.tools.certificates.revocation_lists import are_foreign, drops_revocations
+from clientctl.tools.certificates.revocation_lists import are_foreign, drops_revocations, lists_by
 from clientctl.tools.machines.system_python.host import Refused, decoded, read_text, write_text
 from clientctl.tools.machines.system_python.systemd import Systemd
 
@@ -57,7 +57,15 @@ class CertificateFiles:
             for key, name in _PAIRS.items()
             if self._offered.keys() & {key, name} and not _fits(new[name], new[key])
         ]
-        kept = {*self.shrinking, *map(_LISTS.get, self.shrinking), *self.newer}
+        # While nothing is revoked, a damaged list takes nothing back.
+        self._damaged = [
+            name
+            for name, signer in _LISTS.items()
+            if name not in self.shrinking
+            and lists_by(new[signer], old[name])
+            and not lists_by(new[signer], new[name])
+        ]
+        kept = {*self.shrinking, *map(_LISTS.get, self.shrinking), *self.newer, *self._damaged}
         kept |= {*self._misfits, *map(_PAIRS.get, self._misfits)}
         self.changed = [name for name in self._offered if new[name] != old[name] and name not in kept]
         """What `install` writes."""
@@ -81,8 +89,11 @@ class CertificateFiles:
             )
 
     def mismatches(self) -> list[str]:
-        """Name the certificates that are left out because a service could not start with them."""
-        return [f"{_PAIRS[key]} is not for the key {key}" for key in self._misfits]
+        """Name the files that are left out because a service could not start with them."""
+        return [
+            *(f"{_PAIRS[key]} is not for the key {key}" for key in self._misfits),
+            *(f"{name} is damaged, or not signed by {_LISTS[name]}" for name in self._damaged),
+        ]
 
     def is_old_copy(self, name: str) -> bool:
         """True if the installed list is of the same authorities as the offered one, and has all its
