@@ -133,6 +133,7 @@ class LeaderTable:
         view = self._views.setdefault(address, NodeView(address))
         notable = not view.live or view.member_id != update.member_id or view.leaving != update.leaving
         view.live, view.silent, view.heard_at = True, False, now
+        view.pause_s = update.pause_ms / 1000
         view.member_id, view.leaving = update.member_id, update.leaving
         notable |= view.leader != update.leader
         view.policy = update.policy
@@ -277,7 +278,7 @@ class LeaderTable:
             return "unreachable"
         if view.leaving:
             return "leaving"
-        if view.silent or now - view.heard_at > self.election_timeout_s:
+        if view.silent or now - view.heard_at > view.pause_s + self.election_timeout_s:
             return "silent"
         if view.is_path_broken:
             return "unresponsive"
@@ -298,6 +299,10 @@ class LeaderTable:
     def is_usable(self, view: NodeView, now: float) -> bool:
         """True if the node is healthy, or lacks only contact with a leader."""
         return self.health(view, now) in (HEALTHY, LEADERLESS)
+
+    def pause_s(self, address: str) -> float:
+        """Return the pause that a watched node has announced with its last update."""
+        return self._views[address].pause_s
 
     def is_silent(self, address: str) -> bool:
         view = self._views.get(address)

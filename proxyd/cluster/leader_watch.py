@@ -162,10 +162,11 @@ class LeaderWatch:
 
     async def _watch_once(self, address: str, watch: _Watch, nursery: trio.Nursery) -> None:
         """Watch one address on a new connection. Raises Lost or Refused at the end."""
+        request = WatchTableRequest(allows_pauses=True)
         try:
             async with (
                 self._dial(address) as channel,
-                channel.stream(WATCH_TABLE, WatchTableRequest(), metadata=self._metadata) as updates,
+                channel.stream(WATCH_TABLE, request, metadata=self._metadata) as updates,
             ):
                 await self._follow(address, watch, channel, updates, nursery)
         except ForeignCluster as foreign:
@@ -241,11 +242,12 @@ class LeaderWatch:
         several it counts as lost. A node that is busy sending a very large reply is not silent: any other
         node would take as long."""
         timeout_s = self._table.election_timeout_s
-        received_bytes = -1
+        received_bytes, pause_s = -1, self._table.pause_s(address)
         while received_bytes != link.received_bytes:
             received_bytes = link.received_bytes
-            with Timeout(timeout_s):
+            with Timeout(pause_s + timeout_s):
                 return await updates.receive_all()
+            pause_s = 0.0
             await trio.lowlevel.checkpoint()  # bytes that have just arrived may not have been read yet
         self._table.silent(address)
         link.give_up_reads()

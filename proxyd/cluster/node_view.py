@@ -23,6 +23,8 @@ class NodeView:
     policy: int = 0
     alarms: TableAlarms | None = None
     heard_at: float = -math.inf
+    pause_s: float = 0.0
+    """How much later than usual its next update may come, because it is idle."""
     live: bool = False
     leaving: bool = False
     silent: bool = False

@@ -73,11 +73,12 @@ class Sources:
         """Wait for an election timeout, and return True if a node has kept running all that time. Otherwise
         the whole cluster has failed, for which no watch is to blame."""
         began_at, survivors = trio.current_time(), self._table.live_nodes()
-        with trio.move_on_after(self._table.election_timeout_s):
+        timeout_s = self._table.election_timeout_s
+        with trio.move_on_after(timeout_s + max([view.pause_s for view in survivors], default=0.0)):
             while survivors := [view for view in survivors if view.live]:
                 await self._table.wait_change()
         # A node that has lost power only falls silent.
-        return any(view.live and view.heard_at > (began_at + trio.current_time()) / 2 for view in survivors)
+        return any(view.live and view.heard_at > began_at + timeout_s / 2 for view in survivors)
 
     async def use(
         self,

@@ -4,6 +4,8 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import trio
 
+from raftd.core.messages import Entry
+from raftd.kv.applied import Applied
 from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.shared.frontend.backup_age import BackupAge
@@ -40,6 +42,10 @@ class LeaderTable(TableFrontend):
         self._membership = membership
         self._lineage = lineage
         self._election_timeout_ms = election_timeout_ms
+        node.follow(self._on_applied)
+
+    def _on_applied(self, entry: Entry, applied: Applied) -> None:
+        self.end_pauses()
 
     async def report(self, request: table_pb2.ReportRequest, call: Call) -> table_pb2.ReportReply:
         reply = await super().report(request, call)

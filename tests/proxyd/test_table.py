@@ -22,6 +22,7 @@ def say(
     cluster_id: int = 7,
     members: tuple[int, ...] = (),
     leaving: bool = False,
+    pause_ms: int = 0,
 ) -> None:
     update = TableUpdate(
         cluster_id=cluster_id,
@@ -32,6 +33,7 @@ def say(
         applied_index=applied,
         election_timeout_ms=300,
         leaving=leaving,
+        pause_ms=pause_ms,
         members=[
             TableMember(id=member, name=f"n{member}", client_urls=[f"http://127.0.0.1:{2370 + member}"])
             for member in members
@@ -191,3 +193,11 @@ async def test_what_depends_on_the_table_ends_with_the_change_or_does_not_begin(
             with table.as_long_as(lambda: table.leader is None):
                 say(table, N1, 5, 1)
                 await trio.sleep_forever()
+
+
+def test_an_announced_pause_is_not_silence():
+    table = LeaderTable()
+    say(table, N1, 5, 1, pause_ms=400)
+    assert [table.health(view(table, N1), now) for now in (0.6, 0.8)] == ["healthy", "silent"]
+    say(table, N1, 5, 1, now=1.0)
+    assert table.health(view(table, N1), 1.4) == "silent"

@@ -1,11 +1,12 @@
 """Pushes a server's leader table to every proxy and client that watches it.
 
 Changes are sent immediately. Between changes, heartbeats show that the server is alive and carry its applied
-index.
+index. They would be a third of an idle cluster's work, so a node that applies nothing sends a proxy fewer.
 """
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from typing import Final
 
 import trio
 
@@ -22,6 +23,10 @@ from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.path_probe import PROBE_BYTES
 from raftd.shared.transport.service import Service
 
+IDLE_AFTER_HEARTBEATS: Final = 20
+IDLE_PAUSE_MS: Final = 400
+"""The pause between heartbeats, once that many in a row have had no news."""
+
 
 class TableFrontend(ABC):
     """Handlers of raftd.table.LeaderTable. `counters` returns the counters of this process by name."""
@@ -35,6 +40,7 @@ class TableFrontend(ABC):
         self._certificates = certificates
         self.backup_age = backup_age
         self._counters = counters
+        self._pauses: set[trio.CancelScope] = set()
 
     def service(self) -> Service:
         descriptor = table_pb2.DESCRIPTOR.services_by_name["LeaderTable"]
@@ -44,13 +50,29 @@ class TableFrontend(ABC):
         """Stream updates. A slow watcher skips intermediate states, because each update is built only when it
         can be sent."""
         members_sent: object = None
+        applied_index = quiet_heartbeats = 0
         while True:
             # Take the event before sending, which may block, so that no change is missed.
-            members, changed = self._members(), self._next_change()
-            await call.send(self._view(with_members=members is not members_sent))
-            members_sent = members
-            with trio.move_on_after(limits.TABLE_HEARTBEAT_S):
-                await changed.wait()
+            members, changed, pause = self._members(), self._next_change(), trio.CancelScope()
+            update = self._view(with_members=members is not members_sent)
+            quiet_heartbeats = quiet_heartbeats + 1 if update.applied_index == applied_index else 0
+            members_sent, applied_index = members, update.applied_index
+            if request.allows_pauses and update.member_id and quiet_heartbeats >= IDLE_AFTER_HEARTBEATS:
+                update.pause_ms = IDLE_PAUSE_MS
+                self._pauses.add(pause)
+            try:
+                await call.send(update)
+                pause.deadline = trio.current_time() + limits.TABLE_HEARTBEAT_S + update.pause_ms / 1000
+                with pause:
+                    await changed.wait()
+                    quiet_heartbeats = 0
+            finally:
+                self._pauses.discard(pause)
+
+    def end_pauses(self) -> None:
+        """Send the next heartbeat now to the watchers that were told of a pause."""
+        for pause in self._pauses:
+            pause.cancel()
 
     async def counters(self, request: CountersRequest, call: Call) -> CountersReply:
         if request.padding:

@@ -40,12 +40,17 @@ Global___PathFault: _TypeAlias = PathFault  # noqa: Y015
 class WatchTableRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    ALLOWS_PAUSES_FIELD_NUMBER: _builtins.int
+    allows_pauses: _builtins.bool
+    """An idle node may pause between heartbeats, and announces that in `pause_ms`."""
     def __init__(
         self,
+        *,
+        allows_pauses: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allows_pauses", b"allows_pauses"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -199,6 +204,7 @@ class TableUpdate(_message.Message):
     HISTORY_FIELD_NUMBER: _builtins.int
     QUORUM_ROUND_TRIP_US_FIELD_NUMBER: _builtins.int
     ALARMS_FIELD_NUMBER: _builtins.int
+    PAUSE_MS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.int
     """The id of the cluster's history: founding, restoring and forcing each draw a new one."""
     member_id: _builtins.int
@@ -222,6 +228,8 @@ class TableUpdate(_message.Message):
     """The network's share of a read index on this node: its round trip to the leader or, on the leader, to a majority.
     0 if unknown, and from earlier releases.
     """
+    pause_ms: _builtins.int
+    """The next heartbeat may come this much later than usual. A change is still sent at once."""
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___TableMember]:
         """In the first message and whenever it changed; empty otherwise."""
@@ -253,10 +261,11 @@ class TableUpdate(_message.Message):
         history: Global___TableHistory | None = ...,
         quorum_round_trip_us: _builtins.int = ...,
         alarms: Global___TableAlarms | None = ...,
+        pause_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["alarms", b"alarms", "history", b"history"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarms", b"alarms", "applied_index", b"applied_index", "cluster_id", b"cluster_id", "commit_index", b"commit_index", "compacted_revision", b"compacted_revision", "election_timeout_ms", b"election_timeout_ms", "history", b"history", "leader", b"leader", "leaving", b"leaving", "member_id", b"member_id", "members", b"members", "members_index", b"members_index", "policy", b"policy", "quorum_round_trip_us", b"quorum_round_trip_us", "revision", b"revision", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarms", b"alarms", "applied_index", b"applied_index", "cluster_id", b"cluster_id", "commit_index", b"commit_index", "compacted_revision", b"compacted_revision", "election_timeout_ms", b"election_timeout_ms", "history", b"history", "leader", b"leader", "leaving", b"leaving", "member_id", b"member_id", "members", b"members", "members_index", b"members_index", "pause_ms", b"pause_ms", "policy", b"policy", "quorum_round_trip_us", b"quorum_round_trip_us", "revision", b"revision", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -395,6 +395,23 @@ class Updates:
         return found[-1]
 
 
+async def test_an_idle_node_pauses_its_table_on_request_until_the_next_entry(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftd.shared.frontend.leader_table.IDLE_AFTER_HEARTBEATS", 1)
+    monkeypatch.setattr("raftd.shared.frontend.leader_table.IDLE_PAUSE_MS", 3_600_000)
+    async with serving(tmp_path, 1) as members:
+        node = await members.leader()
+        async with (
+            node.channel.stream(TABLE["Watch"], table_pb2.WatchTableRequest(allows_pauses=True)) as first,
+            node.channel.stream(TABLE["Watch"], table_pb2.WatchTableRequest()) as second,
+        ):
+            pausing, steady = Updates(first), Updates(second)
+            await pausing.next_update(lambda update: update.pause_ms)
+            await steady.next_update(lambda _: len(steady.seen) > 3)
+            assert not any(update.pause_ms for update in steady.seen)
+            await node.put(b"k", b"v")
+            await pausing.next_update(lambda update: update.revision == 2 and not update.pause_ms)
+
+
 async def test_the_leader_table_is_pushed(tmp_path: Path) -> None:
     """The current view and members arrive at once, followed by each change, heartbeats in between, and the
     node's shutdown."""
