@@ -19,6 +19,7 @@ FIRST_PORT: Final = 5401
 CONFIGURATION_FILE: Final = "raftd-nginx.conf"
 HEADER: Final = "# Written by `clientctl deliver`, which overwrites any changes.\n"
 _OWN_PORTS: Final = ("listen-metrics-urls", "listen-http-addr")
+_PORT: Final = re.compile(r"(?<=:)[1-9]\d*(?=/? *(,|$))")
 _COMMAND: Final = f"/usr/sbin/nginx -e stderr -c /etc/raftd/{CONFIGURATION_FILE}"
 UNIT: Final = f"""{HEADER}\
 [Unit]
@@ -90,17 +91,29 @@ def instances(count: int) -> dict[str, str]:
 
 def instance_settings(settings: str, index: int) -> str:
     """Return the text of proxyd.toml with the ports of one of `instances`. Raises ValueError."""
+    own = {
+        key: value for key, value in tomllib.loads(settings).items() if key.replace("_", "-") in _OWN_PORTS
+    }
+    texts = [str(it) for value in own.values() for it in (value if isinstance(value, list) else [value])]
+    offset = index * _stride({int(port[0]) for text in texts for port in _PORT.finditer(text)})
 
     def shifted(value: object) -> object:
         if isinstance(value, list):
             return list(map(shifted, value))
-        return re.sub(r"(?<=:)[1-9]\d*(?=/? *(,|$))", lambda port: str(int(port[0]) + index), str(value))
+        return _PORT.sub(lambda port: str(int(port[0]) + offset), str(value))
 
-    for key, value in tomllib.loads(settings).items():
-        if key.replace("_", "-") in _OWN_PORTS:
-            settings = with_value(settings, (key,), shifted(value))
+    for key, value in own.items():
+        settings = with_value(settings, (key,), shifted(value))
     settings = with_value(settings, ("listen_addr",), None)
     return HEADER + with_value(settings, ("listen-addr",), f"127.0.0.1:{FIRST_PORT + index}")
+
+
+def _stride(ports: set[int]) -> int:
+    """Return the smallest distance between the instances' ports at which no two of them coincide."""
+    stride = 1
+    while any(port + stride * index in ports for port in ports for index in range(1, max(COUNTS))):
+        stride += 1
+    return stride
 
 
 def configuration(address: str, count: int) -> str:
