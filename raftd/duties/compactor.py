@@ -10,6 +10,7 @@ from raftd.duties.retention import KeepPeriod, Retention
 from raftd.duties.retention_file import RetentionFile
 from raftd.kv.applied import Applied
 from raftd.kv.auth.policy import ROOT
+from raftd.kv.entry_cost import COMPACTION_STEPS_MAX
 from raftd.kv.schema.key_encoding import KEYS, LINKS
 from raftd.kv.schema.log_entry import Kind, Result, single
 from raftd.kv.schema.version_rows import REVISIONS
@@ -28,7 +29,6 @@ COMPACTION_PAUSE_S: Final = 0.005
 COMPACTION_STEP_S: Final = 0.02
 """One more step is proposed concurrently for each multiple of this that the last round took. So 25,000 old
 versions per second are removed, however slow the replies."""
-MAX_CONCURRENT_COMPACTION_STEPS: Final = 4
 COMPACTED_BYTES_MIN: Final = 1 * MIB
 """Less data than this is never compacted for space: so small a quota is meant to provoke the alarm."""
 
@@ -87,7 +87,7 @@ class Compactor:
                 has_failed = await self._propose_steps(steps)
                 # A busy cluster replies slowly and also creates the most old versions, so take more steps.
                 late = int((trio.current_time() - started_at) / COMPACTION_STEP_S)
-                steps = min(1 + late, MAX_CONCURRENT_COMPACTION_STEPS)
+                steps = min(1 + late, COMPACTION_STEPS_MAX)
                 # Leave the writer to other commands for a while, and back off after a failure.
                 await trio.sleep(HOUSEKEEPING_S if has_failed else COMPACTION_PAUSE_S)
 

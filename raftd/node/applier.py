@@ -6,8 +6,7 @@ event loop owns the applied state, and applies entries in slices between its oth
 It cannot know beforehand what an entry costs: one short command may delete a million keys. So it *attempts*
 each entry within a budget of rows. If that runs out, the attempt is undone, and the state is *lent* to a
 worker thread, which applies the entry while the loop keeps up its heartbeats. The same goes for all other
-work that may block: compactions, lazy deletions, freeing large memtables, and every entry while the page
-cache is cold.
+work that may block: lazy deletions, freeing large memtables, and every entry while the page cache is cold.
 
 Invariants:
 - While the state is lent, the loop does not touch it. Reads wait, and the leader defers what it would have
@@ -30,7 +29,7 @@ import trio
 from raftd.core.messages import Entry
 from raftd.kv import StateMachine
 from raftd.kv.applied import Applied
-from raftd.kv.entry_cost import is_slow_to_apply
+from raftd.kv.entry_cost import cost_of
 from raftd.kv.schema.log_entry import compacts
 from raftd.kv.schema.tables import Reader
 from raftd.node.page_cache import PageCache
@@ -44,6 +43,9 @@ log = get_logger()
 _T = TypeVar("_T")
 ENTRY_ROWS_MAX: Final = 8192
 """The budget of an entry on the event loop: about 10 ms."""
+COMPACTION_STEP_ROWS: Final = 8192
+"""Each step of a compaction adds this to its entry's budget. A worker would have to win the GIL back after
+every row, while reads and writes wait for it."""
 SLICE_ROWS: Final = 4096
 """After this many rows, the loop serves its sockets and timers before it applies the next entry."""
 FREED_ROWS_MAX: Final = 16_384
@@ -83,7 +85,7 @@ class Applier:
         self.page_cache = PageCache(store.data.path, store.data.size_bytes)
         self.tables.is_cached = self.page_cache.check
         self.before_compaction: list[Callable[[WriteTransaction, Entry], None]] = []
-        """Called on the worker, before it applies an entry that begins a compaction. They must not write."""
+        """Called before each attempt at an entry that begins a compaction. They must not write."""
         self.after_apply: list[Callable[[WriteTransaction, Applied], None]] = []
         """Called after each entry, on the thread that has applied it. They must not write."""
         self.last_index = store.state.applied_index
@@ -225,12 +227,14 @@ class Applier:
         return True
 
     def _apply_within_budget(self, entry: Entry) -> Applied:
-        return self.tables.attempt(ENTRY_ROWS_MAX, partial(self._attempt, entry))
+        cost = cost_of(entry)
+        if cost.is_slow:
+            raise NeedsWorker
+        rows_max = ENTRY_ROWS_MAX + cost.compaction_steps * COMPACTION_STEP_ROWS
+        return self.tables.attempt(rows_max, partial(self._attempt, entry))
 
     def _attempt(self, entry: Entry) -> Applied:
-        if is_slow_to_apply(entry):
-            raise NeedsWorker
-        applied = self._state_machine.apply(self.tables, entry)
+        applied = self._apply(entry)
         # A divergence raises an alarm, which is synced to disk before anything can read the entry's effects.
         if applied.divergence is not None:
             raise NeedsWorker
@@ -274,6 +278,12 @@ class Applier:
 
     # On either thread.
 
+    def _apply(self, entry: Entry) -> Applied:
+        if compacts(entry.payload):
+            for prepare in self.before_compaction:
+                prepare(self.tables, entry)
+        return self._state_machine.apply(self.tables, entry)
+
     def _apply_next(self, apply: Callable[[Entry], Applied]) -> tuple[Entry, Applied]:
         entry, tables = self._entries[0], self.tables
         try:
@@ -311,13 +321,7 @@ class Applier:
     def _apply_on_worker(self, count: int) -> None:
         for _ in range(count):
             if not self._state.is_stalled:
-                self._results.append(self._apply_next(self._apply_unbounded))
-
-    def _apply_unbounded(self, entry: Entry) -> Applied:
-        if compacts(entry.payload):
-            for prepare in self.before_compaction:
-                prepare(self.tables, entry)
-        return self._state_machine.apply(self.tables, entry)
+                self._results.append(self._apply_next(self._apply))
 
     def _run_background_step(self) -> None:
         self._has_background_work = self._state.run_step(self._state_machine.background_step)
@@ -327,7 +331,7 @@ class Applier:
             self._is_closed = True
             try:
                 while self._entries and not (self._has_failed or self._state.is_stalled):
-                    self._apply_next(self._apply_unbounded)
+                    self._apply_next(self._apply)
             except Exception as error:  # the next start meets this entry again, and reports it
                 log.warning("an entry could not be applied during the stop", reason=str(error))
             last = self._state.close()

@@ -19,7 +19,7 @@ from raftd.kv.schema.tables import Reader
 from raftd.shared.frontend.watch_rules import METHOD
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.tasks.containment import report
-from raftd.store import FATAL_STORE_ERRORS
+from raftd.store import FATAL_STORE_ERRORS, NeedsWorker
 from raftd.watch.hub import EventBatch, Hub
 from raftd.watch.range_index import KeyRange
 from raftd.watch.runs import in_runs
@@ -127,6 +127,8 @@ class EventBuffer:
             return
         try:
             self._keep_before(transaction, entry)
+        except NeedsWorker:  # the worker continues after the batches that are saved
+            raise
         except FATAL_STORE_ERRORS:
             raise
         except Exception as error:

@@ -15,6 +15,7 @@ from raftd.node.read import run_read
 from raftd.node.read_scheduler import INLINE_ROWS_MAX
 from raftd.services.reads import range_read, txn_read
 from raftd.shared.pb.rpc_pb2 import (
+    CompactionRequest,
     DeleteRangeRequest,
     LeaseGrantRequest,
     LeaseRevokeRequest,
@@ -61,6 +62,7 @@ class StuckFlushes(InlineWriter):
 
 async def call(node, request):
     kinds = {
+        CompactionRequest: Kind.COMPACT,
         PutRequest: Kind.PUT,
         DeleteRangeRequest: Kind.DELETE_RANGE,
         TxnRequest: Kind.TXN,
@@ -128,7 +130,7 @@ async def test_small_reads_after_a_bulk_load_cross_no_thread(tmp_path, autojump_
         assert [(reply.kvs, reply.count) for reply in after] == [(reply.kvs, reply.count) for reply in before]
 
 
-@pytest.mark.parametrize("command", ["delete", "transaction", "revoke"])
+@pytest.mark.parametrize("command", ["delete", "transaction", "revoke", "compact"])
 @pytest.mark.parametrize("rows_max", [0, 60, 100, 130, 160, 200])
 async def test_an_entry_over_budget_is_undone_and_applied_by_a_worker(
     tmp_path, autojump_clock, monkeypatch, command, rows_max
@@ -138,15 +140,18 @@ async def test_an_entry_over_budget_is_undone_and_applied_by_a_worker(
         "delete": DeleteRangeRequest(**PREFIX, prev_kv=True),
         "transaction": txn(op_put(b"a"), {"request_delete_range": PREFIX}, op_get(b"a")),
         "revoke": LeaseRevokeRequest(ID=7),
+        "compact": CompactionRequest(revision=121),
     }[command]
     outcomes = []
     for budget in (applier.ENTRY_ROWS_MAX, rows_max):
         async with running_nodes(tmp_path / str(budget), 1) as nodes:
             node = await nodes.leader()
             await call(node, LeaseGrantRequest(ID=7, TTL=100))
-            await fill(node, 40, lease=7)
+            for _ in range(3 if command == "compact" else 1):
+                await fill(node, 40, lease=7)
             with pytest.MonkeyPatch.context() as patch:
                 patch.setattr(applier, "ENTRY_ROWS_MAX", budget)
+                patch.setattr(applier, "COMPACTION_STEP_ROWS", 0)
                 threads = count_threads(patch)
                 reply = await call(node, request)
             assert bool(threads) == (budget == rows_max)

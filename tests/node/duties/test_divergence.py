@@ -10,6 +10,7 @@ import trio
 
 from clientctl.client import Client
 from raftd.core.messages import EntryKind
+from raftd.kv.entry_cost import EntryCost
 from raftd.node.read import run_read
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -181,7 +182,7 @@ async def test_disarming_covers_the_entries_that_are_not_applied_yet(tmp_path, m
                 (may_finish if is_diverged(leader) else all_are_logged).wait(BOUND_S)
             return apply(transaction, entry)
 
-        monkeypatch.setattr("raftd.node.applier.is_slow_to_apply", lambda entry: True)
+        monkeypatch.setattr("raftd.node.applier.cost_of", lambda entry: EntryCost(True, 0))
         leader.node.state_machine.apply = hold_back
         for _ in range(2):
             await leader.put(b"late", b"v")
