@@ -9,9 +9,8 @@ sync. As in an LSM tree, the two are decoupled:
                              +--------- every read sees these three as one state ---------+
 
 No client waits for a flush. A majority already has the entries in its logs, so a put waits for one sync, not
-two. (The core ensures that a single node does not commit before its own log is synced.) Under heavy load,
-flushing rarely means that a page touched by many puts is copied and written once. Under light load, small
-flushes keep the tail latency low, and so they do on a slow disk (`raftd.store.files.pacing`).
+two. (The core ensures that a single node does not commit before its own log is synced.) How much may
+accumulate is up to `raftd.store.files.pacing`.
 
 This module has no thread and no clock. `raftd.node.applier` drives it, from one thread at a time.
 """
@@ -26,9 +25,6 @@ from raftd.store.limits import (
     BACKGROUND_FLUSH_ROWS,
     FLUSH_DELAY_MS,
     FLUSH_MIN_DELAY_FRACTION,
-    LIGHT_FLUSH_AFTER_S,
-    LIGHT_FLUSH_BYTES,
-    LIGHT_FLUSH_ROWS,
     MAX_IMMUTABLE_MEMTABLES,
     MAX_TOMBSTONES_SKIPPED,
     MAX_UNFLUSHED_ROWS,
@@ -101,8 +97,8 @@ class AppliedState:
         if self._flush_at == math.inf:
             self._dirty_since = now
             self._flush_at = now + FLUSH_DELAY_MS / 1000 * random.uniform(FLUSH_MIN_DELAY_FRACTION, 1)
-        is_due = now >= self._flush_at or self._entry_bytes >= self._store.paced_flush_bytes
-        if is_urgent or is_due or self._is_light_flush_due(now) or self._are_reads_slowed():
+        is_due = self._store.pacing.is_due(self._entry_bytes, self._unflushed_rows, now - self._dirty_since)
+        if is_urgent or is_due or now >= self._flush_at or self._are_reads_slowed():
             self.flush = self._freeze(is_urgent=is_urgent)
         return self.flush
 
@@ -129,11 +125,6 @@ class AppliedState:
     def _add_frozen(self, changes: TableChanges) -> None:
         self._frozen_rows += sum([len(rows.inserted) + len(rows.changed) for rows in changes.values()])
         self._frozen.append(changes)
-
-    def _is_light_flush_due(self, now: float) -> bool:
-        """True if the load is light, and enough for a small flush has accumulated."""
-        small_flushes = max(self._entry_bytes // LIGHT_FLUSH_BYTES, self._unflushed_rows // LIGHT_FLUSH_ROWS)
-        return small_flushes == 1 and now - self._dirty_since >= LIGHT_FLUSH_AFTER_S
 
     def _are_reads_slowed(self) -> bool:
         return (

@@ -34,10 +34,19 @@ UNJOURNALED_BYTES: Final = 256 << 10
 """A write of this many bytes of entries is committed to LMDB at once. That takes a second sync, but the
 journal would have the disk write all of it twice."""
 
+MIN_STEP_BYTES: Final = 512 << 10
+STEP_ROWS: Final = 2048
+"""A commit of the log, or a flush, is due after one to two times this many bytes; a flush also after this many
+rows (`raftd.store.files.pacing`)."""
+
+SHARED_PAGE_BYTES: Final = 4096
+SHARING_S: Final = 0.5
+"""Rows that are smaller than a page on average wait this long for others to share their pages."""
+
 COMMIT_TARGET_S: Final = 0.1
-MIN_PACED_BYTES: Final = 512 << 10
-"""After a commit of the log or a flush that took longer than this target, a third of the default election
-timeout, the next ones are smaller, down to this minimum."""
+FIRST_FLUSH_BYTES: Final = 4 << 20
+"""No flush should take the disk longer than a third of the default election timeout. Until one has been
+timed, that is taken to be this size."""
 
 JOURNAL_COMMIT_DELAY_S: Final = 5.0
 """The log's LMDB transaction is committed after this time at the latest, and on a full disk tried again as
@@ -66,13 +75,6 @@ FLUSH_MIN_DELAY_FRACTION: Final = 0.6
 """The flush delay is drawn at random between this fraction and the full delay. A flush writes many pages and
 so delays the log's syncs. The members have the same load and must not flush in step: writes proceed as long
 as a majority is not flushing."""
-
-LIGHT_FLUSH_BYTES: Final = 512 << 10
-LIGHT_FLUSH_ROWS: Final = 2048
-LIGHT_FLUSH_AFTER_S: Final = 0.5
-"""Under light load, the next entry starts a flush once this many bytes or rows are unflushed, because ten
-seconds' worth would delay the log's syncs for tens of milliseconds. The load is light if less than twice as
-much has accumulated after this time."""
 
 FLUSH_YIELD_S: Final = 0.5
 """A flush that nobody waits for yields to the event loop for this long. After that it competes for the GIL,

@@ -138,7 +138,7 @@ class Store:
         self.state = empty_state(0, data.tables)
         self.trimming = Trimming(kept_entries)
         self.max_unflushed_bytes = min(max_unflushed_bytes, MAX_UNFLUSHED_BYTES)
-        self._flush_pacing = Pacing(self.max_unflushed_bytes)
+        self.pacing = Pacing()
         self._blocks: dict[str, Blocks] = {}
         """The row counts of the counted tables; owned by the flush thread."""
         self._lock = lock
@@ -448,12 +448,6 @@ class Store:
             with transaction.cursor(self.data.handles[table]) as cursor:
                 rows.write(cursor, self.state.checksums[table], self._blocks.get(table), pause)
 
-    @property
-    def paced_flush_bytes(self) -> float:
-        """The bytes of entries after which a flush should begin, so that it does not hold up the log for
-        long. The log commits more often, and so is the first to find that the disk is slow."""
-        return min(self._flush_pacing.limit_bytes, self._log_writes.pacing.limit_bytes)
-
     def flush(self, applied_index: int, entry_bytes: int = 0) -> None:
         """Make the written changes durable, together with the applied index. The log must already have all
         entries up to that index on disk. `entry_bytes` is the size of those since the last flush."""
@@ -464,7 +458,7 @@ class Store:
             with self._cursors(transaction, table) as (rows, counts):
                 blocks.write(rows, counts)
         self.data.put_meta(transaction, STATE_KEY, self.state.sealed())
-        self._flush_pacing.note(entry_bytes, self.data.commit())
+        self.pacing.note(entry_bytes, self.data.commit())
         self.trimming.flushed_index = applied_index
 
     @contextmanager

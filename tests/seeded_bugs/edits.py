@@ -115,8 +115,8 @@ EDITS = (
         30,
         "the applied index is not in the transaction of the state",
         "raftd/store/store.py",
-        "        self.data.put_meta(transaction, STATE_KEY, self.state.sealed())\n        self._flush_pacing",
-        "        self._flush_pacing",
+        "        self.data.put_meta(transaction, STATE_KEY, self.state.sealed())\n        self.pacing",
+        "        self.pacing",
         "tests/store",
     ),
     Edit(

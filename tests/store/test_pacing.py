@@ -1,54 +1,64 @@
-"""A slow disk gets short commits, and large entries are written to the log only once."""
+"""Commits are short, and large entries are written to the log only once."""
 
-import math
+from itertools import count
 
 import pytest
 
 from raftd.store.files.directory import JOURNAL_FILE
-from raftd.store.files.environment import Environment
 from raftd.store.files.pacing import Pacing
-from raftd.store.limits import COMMIT_TARGET_S, JOURNAL_BYTES, MIN_PACED_BYTES, UNJOURNALED_BYTES
+from raftd.store.limits import COMMIT_TARGET_S, FIRST_FLUSH_BYTES, MIN_STEP_BYTES, UNJOURNALED_BYTES
 from raftd.store.log.journal import BLOCK_BYTES
-from tests.support.kv.directories import entry, open_member, write, writing
-
-MAX_BYTES = 32 << 20
+from tests.support.kv.directories import entry, open_member, writing
 
 
-def commit_sizes(pacing, bytes_per_s, count):
-    """Return the sizes of the next commits on a disk with this throughput."""
+def flush_sizes(pacing, value_bytes, puts_per_s, disk_bytes_per_s):
+    """Return the sizes of the next flushes. A put changes two rows."""
     sizes = []
-    for _ in range(count):
-        sizes.append(int(min(pacing.limit_bytes, MAX_BYTES)))
-        pacing.note(sizes[-1], sizes[-1] / bytes_per_s)
+    for _ in range(8):
+        puts = next(n for n in count(1) if pacing.is_due(n * value_bytes, 2 * n, n / puts_per_s))
+        sizes.append(puts * value_bytes)
+        pacing.note(sizes[-1], sizes[-1] / disk_bytes_per_s)
     return sizes
 
 
-@pytest.mark.parametrize("mib_per_s", [1, 8, 40, 125])
-def test_commits_shrink_at_once_on_a_slow_disk_and_grow_back_on_a_fast_one(mib_per_s):
-    pacing, bytes_per_s = Pacing(MAX_BYTES), mib_per_s << 20
-    fitting_bytes = max(MIN_PACED_BYTES, bytes_per_s * COMMIT_TARGET_S)
-    assert commit_sizes(pacing, bytes_per_s, 5)[1:] == pytest.approx([fitting_bytes] * 4, rel=0.01)
-    commit_sizes(pacing, 1 << 30, 6)
-    assert pacing.limit_bytes == math.inf
+@pytest.mark.parametrize(("value_bytes", "puts_per_s"), [(1000, 200), (20_000, 300), (100_000, 1000)])
+def test_large_values_and_light_loads_are_flushed_in_steps(value_bytes, puts_per_s):
+    for size in flush_sizes(Pacing(), value_bytes, puts_per_s, 1 << 30):
+        assert MIN_STEP_BYTES <= size <= 2 * MIN_STEP_BYTES + value_bytes
 
 
-def test_a_small_commit_with_slow_syncs_sets_no_limit():
-    pacing = Pacing(MAX_BYTES)
+def test_members_with_the_same_load_flush_at_different_times():
+    assert flush_sizes(Pacing(), 10_000, 300, 1 << 30) != flush_sizes(Pacing(), 10_000, 300, 1 << 30)
+
+
+def test_a_flood_of_small_values_accumulates_as_far_as_the_disk_allows():
+    pacing = Pacing()
+    for mib_per_s in (125, 20, 200):
+        sizes = flush_sizes(pacing, 1000, 20_000, mib_per_s << 20)
+        assert sizes[1:] == pytest.approx([(mib_per_s << 20) * COMMIT_TARGET_S] * 7, rel=0.01)
+    assert max(flush_sizes(pacing, 1000, 20_000, 1 << 20)[1:]) <= 2 * MIN_STEP_BYTES
+
+
+def test_a_small_flush_with_slow_syncs_lowers_no_limit():
+    pacing = Pacing()
     pacing.note(4096, 10.0)
-    assert pacing.limit_bytes == math.inf
+    assert pacing.limit_bytes == FIRST_FLUSH_BYTES
 
 
-@pytest.mark.parametrize(("commit_s", "is_flushed"), [(0.0, False), (1.0, True)])
-def test_a_slow_commit_of_the_log_brings_the_first_flush_forward(tmp_path, monkeypatch, commit_s, is_flushed):
-    commit = Environment.commit
-    monkeypatch.setattr(Environment, "commit", lambda self: 0 * commit(self) + commit_s)
-    large = entry(2, b"k=" + bytes(JOURNAL_BYTES // 2))
+@pytest.mark.parametrize(("size_bytes", "is_due"), [(MIN_STEP_BYTES // 2, False), (2 * MIN_STEP_BYTES, True)])
+def test_a_step_of_bytes_commits_the_log_and_begins_a_flush(tmp_path, monkeypatch, size_bytes, is_due):
+    monkeypatch.setattr("raftd.store.log.journaled_database.JOURNAL_COMMIT_DELAY_S", 3600)
+    entries = [entry(index, b"k=" + bytes(size_bytes // 16)) for index in range(2, 18)]
     with open_member(tmp_path / "data") as store:
-        write(store, large, applied=False)
+        for each in entries:
+            store.write_log([(None, [each])])
+        store.maintain_log()
+        assert (store.log_commit_due is None) is is_due
+        store.commit_log()
         with writing(store) as writer:
-            writer.state.note_applied(large)
-            job = writer.state.begin_flush_if_due(0.0)
-            assert (job is not None) is is_flushed
+            for each in entries:
+                writer.state.note_applied(each)
+            assert (writer.state.begin_flush_if_due(0.0) is not None) is is_due
 
 
 @pytest.mark.parametrize(
@@ -66,11 +76,10 @@ def test_a_large_write_is_durable_without_the_journal(tmp_path, size, is_journal
 
 
 def test_the_padding_of_small_records_does_not_count_towards_the_limit(tmp_path, monkeypatch):
-    """Commits would stay frequent for good, since they would be too small to show that the disk is fast."""
+    """The commit does not write it."""
     monkeypatch.setattr("raftd.store.log.journaled_database.JOURNAL_COMMIT_DELAY_S", 3600)
     with open_member(tmp_path / "data") as store:
-        store._log_writes.pacing.limit_bytes = float(MIN_PACED_BYTES)
-        for index in range(2, 2 + 2 * MIN_PACED_BYTES // BLOCK_BYTES):
+        for index in range(2, 2 + 3 * MIN_STEP_BYTES // BLOCK_BYTES):
             store.write_log([(None, [entry(index, b"small")])])
             store.maintain_log()
             assert store.log_commit_due is not None

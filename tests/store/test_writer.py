@@ -231,14 +231,13 @@ def test_only_a_flush_that_nobody_waits_for_yields_to_the_event_loop(tmp_path, i
     assert priority.threads == (set() if is_awaited else {"store-flush"})
 
 
-@pytest.mark.parametrize(("limit", "size"), [("LIGHT_FLUSH_BYTES", 3), ("LIGHT_FLUSH_ROWS", 1)])
 @pytest.mark.parametrize(
     ("count", "after_s", "is_light"),
     [(2, 1, True), (1, 1, False), (4, 1, False), (2, 0, False)],
     ids=["light", "too little", "too much", "too fast"],
 )
-def test_a_light_load_is_flushed_early(tmp_path, monkeypatch, limit, size, count, after_s, is_light):
-    monkeypatch.setattr(applied_state, limit, 2 * size)
+def test_a_light_load_is_flushed_early(tmp_path, monkeypatch, count, after_s, is_light):
+    monkeypatch.setattr("raftd.store.files.pacing.STEP_ROWS", 2)
     entries = [entry(index, b"%d=1" % index) for index in range(2, 2 + count)]
     with open_member(tmp_path / "data") as store:
         write(store, *entries, applied=False)

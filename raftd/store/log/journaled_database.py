@@ -14,7 +14,7 @@ import msgpack
 from raftd.shared.encoding.msgpack_packer import pack
 from raftd.store.errors import CorruptRecord
 from raftd.store.files.environment import LOG, META, Environment
-from raftd.store.files.pacing import Pacing
+from raftd.store.files.pacing import draw_step_bytes
 from raftd.store.limits import JOURNAL_BYTES, JOURNAL_COMMIT_DELAY_S, MAX_JOURNAL_BYTES
 from raftd.store.log.journal import Journal
 from raftd.store.meta.records import seal, unseal
@@ -112,7 +112,7 @@ class JournaledEnvironment:
         """When the next LMDB commit is due (monotonic clock); None if there is nothing to commit."""
         self.is_commit_postponed = False
         """True from a commit that found no space until one succeeds."""
-        self.pacing = Pacing(JOURNAL_BYTES)
+        self._step_bytes = draw_step_bytes()
 
     def recover(self) -> None:
         """Replay the journal records that the database lacks. Raises `CorruptRecord`."""
@@ -167,9 +167,7 @@ class JournaledEnvironment:
     def tidy(self) -> None:
         """Commit to LMDB if the journal is large or old enough, and preallocate space for the next
         records."""
-        is_large = (
-            self._journal.used_bytes >= JOURNAL_BYTES or self._uncommitted_bytes >= self.pacing.limit_bytes
-        )
+        is_large = self._journal.used_bytes >= JOURNAL_BYTES or self._uncommitted_bytes >= self._step_bytes
         if self.commit_due is not None and (
             (is_large and not self.is_commit_postponed) or time.monotonic() >= self.commit_due
         ):
@@ -219,7 +217,8 @@ class JournaledEnvironment:
         self._journal.begin(self._generation)
 
     def _end(self) -> None:
-        self.pacing.note(self._uncommitted_bytes, self._environment.commit())
+        self._environment.commit()
+        self._step_bytes = draw_step_bytes()
         self._committed_bytes += self._uncommitted_bytes
         self._postponed, self._uncommitted_bytes = [], 0
         self.commit_due = None
