@@ -36,8 +36,8 @@ journal would have the disk write all of it twice."""
 
 MIN_STEP_BYTES: Final = 512 << 10
 STEP_ROWS: Final = 2048
-"""A commit of the log, or a flush, is due after one to two times this many bytes; a flush also after this many
-rows (`raftd.store.files.pacing`)."""
+"""A commit of the log, or a flush, is due after one to two times this many bytes; a flush also after this
+many rows (`raftd.store.files.pacing`)."""
 
 SHARED_PAGE_BYTES: Final = 4096
 SHARING_S: Final = 0.5
