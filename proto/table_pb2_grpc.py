@@ -35,7 +35,7 @@ class LeaderTableServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def Watch(self, request, context):
-        """Sends the current view immediately, then every change, and a heartbeat every 100 ms.
+        """Sends the current view immediately, then every change, and a heartbeat every 100 ms, unless it announces a pause.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

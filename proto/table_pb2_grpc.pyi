@@ -32,7 +32,7 @@ class LeaderTableStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> LeaderTableAsyncStub: ...
     Watch: _grpc.UnaryStreamMultiCallable[_table_pb2.WatchTableRequest, _table_pb2.TableUpdate]
-    """Sends the current view immediately, then every change, and a heartbeat every 100 ms."""
+    """Sends the current view immediately, then every change, and a heartbeat every 100 ms, unless it announces a pause."""
     Counters: _grpc.UnaryUnaryMultiCallable[_table_pb2.CountersRequest, _table_pb2.CountersReply]
     """This process's counters since it started, by name."""
     Report: _grpc.UnaryUnaryMultiCallable[_table_pb2.ReportRequest, _table_pb2.ReportReply]
@@ -42,7 +42,7 @@ class LeaderTableStub:
 class LeaderTableAsyncStub(LeaderTableStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     Watch: _aio.UnaryStreamMultiCallable[_table_pb2.WatchTableRequest, _table_pb2.TableUpdate]  # type: ignore[assignment]
-    """Sends the current view immediately, then every change, and a heartbeat every 100 ms."""
+    """Sends the current view immediately, then every change, and a heartbeat every 100 ms, unless it announces a pause."""
     Counters: _aio.UnaryUnaryMultiCallable[_table_pb2.CountersRequest, _table_pb2.CountersReply]  # type: ignore[assignment]
     """This process's counters since it started, by name."""
     Report: _aio.UnaryUnaryMultiCallable[_table_pb2.ReportRequest, _table_pb2.ReportReply]  # type: ignore[assignment]
@@ -55,7 +55,7 @@ class LeaderTableServicer(metaclass=_abc_1.ABCMeta):
         request: _table_pb2.WatchTableRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_table_pb2.TableUpdate], _abc.AsyncIterator[_table_pb2.TableUpdate]]:
-        """Sends the current view immediately, then every change, and a heartbeat every 100 ms."""
+        """Sends the current view immediately, then every change, and a heartbeat every 100 ms, unless it announces a pause."""
 
     @_abc_1.abstractmethod
     def Counters(

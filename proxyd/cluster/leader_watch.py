@@ -240,7 +240,7 @@ class LeaderWatch:
     async def _next_updates(self, address: str, updates: MessageStream, link: NodeLink) -> list[TableUpdate]:
         """Receive a node's next updates. After one election timeout of silence it gets no more reads; after
         several it counts as lost. A node that is busy sending a very large reply is not silent: any other
-        node would take as long."""
+        node would take as long. Nor is one that has announced a pause."""
         timeout_s = self._table.election_timeout_s
         received_bytes, pause_s = -1, self._table.pause_s(address)
         while received_bytes != link.received_bytes:

@@ -70,8 +70,8 @@ class Sources:
         await self._table.wait_change()
 
     async def has_survivor(self) -> bool:
-        """Wait for an election timeout, and return True if a node has kept running all that time. Otherwise
-        the whole cluster has failed, for which no watch is to blame."""
+        """Wait for an election timeout beyond any announced pause, and return True if a node has kept running
+        all that time. Otherwise the whole cluster has failed, for which no watch is to blame."""
         began_at, survivors = trio.current_time(), self._table.live_nodes()
         timeout_s = self._table.election_timeout_s
         with trio.move_on_after(timeout_s + max([view.pause_s for view in survivors], default=0.0)):

@@ -97,7 +97,9 @@ class AppliedState:
         if self._flush_at == math.inf:
             self._dirty_since = now
             self._flush_at = now + FLUSH_DELAY_MS / 1000 * random.uniform(FLUSH_MIN_DELAY_FRACTION, 1)
-        is_due = self._store.pacing.is_due(self._entry_bytes, self._unflushed_rows, now - self._dirty_since)
+        is_due = self._store.pacing.is_due(
+            self._entry_bytes, self._unflushed_rows, now - self._dirty_since, self.tables.bulk_deletions
+        )
         if is_urgent or is_due or now >= self._flush_at or self._are_reads_slowed():
             self.flush = self._freeze(is_urgent=is_urgent)
         return self.flush
@@ -137,6 +139,6 @@ class AppliedState:
         self.tables.begin_entry()
         job = FlushJob(self._frozen, self._applied_index, is_urgent, self._entry_bytes)
         self.flushing_rows, self._frozen = self._frozen_rows, []
-        self._frozen_rows = self._entry_bytes = self._background_rows = 0
+        self._frozen_rows = self._entry_bytes = self._background_rows = self.tables.bulk_deletions = 0
         self._is_dirty, self._flush_at = False, math.inf
         return job

@@ -24,7 +24,7 @@ PREALLOCATE_BYTES: Final = 1 << 20
 """The journal file grows in steps of this size until it has its full length: about 10 ms on a slow disk."""
 
 JOURNAL_BYTES: Final = 4 << 20
-"""At this journal size, the log's LMDB transaction is committed and the journal is reset."""
+"""At this journal size at the latest, the log's LMDB transaction is committed and the journal is reset."""
 
 MAX_JOURNAL_BYTES: Final = 8 << 20
 """At this journal size, the write itself waits for that commit. The core keeps more of the log in memory than

@@ -27,6 +27,11 @@ def test_large_values_and_light_loads_are_flushed_in_steps(value_bytes, puts_per
         assert MIN_STEP_BYTES <= size <= 2 * MIN_STEP_BYTES + value_bytes
 
 
+def test_a_compaction_does_not_make_large_values_look_small():
+    assert Pacing().is_due(2 * MIN_STEP_BYTES, 10_100, 0.1, deleted_rows=10_000)
+    assert not Pacing().is_due(100, 10_000, 0.1, deleted_rows=10_000)
+
+
 def test_members_with_the_same_load_flush_at_different_times():
     assert flush_sizes(Pacing(), 10_000, 300, 1 << 30) != flush_sizes(Pacing(), 10_000, 300, 1 << 30)
 
@@ -35,13 +40,14 @@ def test_a_flood_of_small_values_accumulates_as_far_as_the_disk_allows():
     pacing = Pacing()
     for mib_per_s in (125, 20, 200):
         sizes = flush_sizes(pacing, 1000, 20_000, mib_per_s << 20)
-        assert sizes[1:] == pytest.approx([(mib_per_s << 20) * COMMIT_TARGET_S] * 7, rel=0.01)
+        assert sizes[4:] == pytest.approx([(mib_per_s << 20) * COMMIT_TARGET_S] * 4, rel=0.01)
     assert max(flush_sizes(pacing, 1000, 20_000, 1 << 20)[1:]) <= 2 * MIN_STEP_BYTES
 
 
-def test_a_small_flush_with_slow_syncs_lowers_no_limit():
+@pytest.mark.parametrize("flush", [(4096, 10.0), (1 << 20, 0.001)], ids=["slow syncs", "absorbed burst"])
+def test_a_small_flush_says_nothing_about_the_disk(flush):
     pacing = Pacing()
-    pacing.note(4096, 10.0)
+    pacing.note(*flush)
     assert pacing.limit_bytes == FIRST_FLUSH_BYTES
 
 

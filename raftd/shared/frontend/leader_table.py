@@ -55,7 +55,8 @@ class TableFrontend(ABC):
             # Take the event before sending, which may block, so that no change is missed.
             members, changed, pause = self._members(), self._next_change(), trio.CancelScope()
             update = self._view(with_members=members is not members_sent)
-            quiet_heartbeats = quiet_heartbeats + 1 if update.applied_index == applied_index else 0
+            is_quiet = update.commit_index == update.applied_index == applied_index
+            quiet_heartbeats = quiet_heartbeats + 1 if is_quiet else 0
             members_sent, applied_index = members, update.applied_index
             if request.allows_pauses and update.member_id and quiet_heartbeats >= IDLE_AFTER_HEARTBEATS:
                 update.pause_ms = IDLE_PAUSE_MS

@@ -31,11 +31,12 @@ class Pacing:
         self.limit_bytes = float(FIRST_FLUSH_BYTES)
         """What the disk has lately flushed within `COMMIT_TARGET_S`."""
 
-    def is_due(self, size_bytes: int, rows: int, age_s: float) -> bool:
-        """True if a flush should begin for entries of this size, which have changed `rows` in `age_s`."""
+    def is_due(self, size_bytes: int, rows: int, age_s: float, deleted_rows: int = 0) -> bool:
+        """True if a flush should begin for entries of this size, which have changed `rows` in `age_s`.
+        Of those, a compaction or a range deletion has removed `deleted_rows`."""
         if size_bytes < self._step_bytes and rows < STEP_ROWS:
             return False
-        are_large = size_bytes >= rows * SHARED_PAGE_BYTES
+        are_large = size_bytes >= max(self._step_bytes, float((rows - deleted_rows) * SHARED_PAGE_BYTES))
         are_few = age_s >= SHARING_S and rows < 2 * STEP_ROWS
         return are_large or are_few or size_bytes >= self.limit_bytes
 
@@ -44,4 +45,6 @@ class Pacing:
         self._step_bytes = draw_step_bytes()
         # The time of a small flush is that of its syncs, so it says nothing about the disk's throughput.
         if size_bytes >= MIN_STEP_BYTES // 2 and duration_s > 0:
-            self.limit_bytes = max(float(MIN_STEP_BYTES), size_bytes * COMMIT_TARGET_S / duration_s)
+            fitting_bytes = max(float(MIN_STEP_BYTES), size_bytes * COMMIT_TARGET_S / duration_s)
+            # A throttled volume absorbs a short burst at once, so only large flushes raise the limit.
+            self.limit_bytes = min(fitting_bytes, max(self.limit_bytes, 2.0 * size_bytes))

@@ -51,6 +51,7 @@ class WriteTransaction(FlushedTables):
         "_rows_max",
         "_unchecked_rows",
         "_undo_log",
+        "bulk_deletions",
         "changes",
         "hand_over",
         "has_sorted_keys",
@@ -65,6 +66,8 @@ class WriteTransaction(FlushedTables):
         self.memtables = {table: Memtable() for table in environment.tables}
         self.changes = 0
         """An upper bound on the number of changed rows that are not frozen yet."""
+        self.bulk_deletions = 0
+        """How many rows `delete_all` has changed since the owner last reset this."""
         self._handed_over = 0
         """The value of `changes` when the entry began, or when its last part was handed over."""
         self.hand_over: Callable[[TableChanges], None] | None = None
@@ -333,6 +336,7 @@ class WriteTransaction(FlushedTables):
                 memtable.drop_inserted(key)
                 del rows[key]
         memtable.change_all(rows)
+        self.bulk_deletions += len(rows)
         self._count_changes(len(rows))
 
     # Freezing and flushing.
@@ -362,7 +366,12 @@ class WriteTransaction(FlushedTables):
         dictionary would take twice the time, and would stall all other threads when it is resized or
         freed."""
         self.changes += rows
-        if self.changes - self._handed_over >= ROWS_PER_PART and self.hand_over is not None:
+        is_attempt = self._undo_log is not None  # its budget bounds it, and it may yet be undone
+        if (
+            self.changes - self._handed_over >= ROWS_PER_PART
+            and not is_attempt
+            and self.hand_over is not None
+        ):
             self.hand_over(self.freeze(forget=True))
             self._handed_over = self.changes
 
