@@ -96,10 +96,11 @@ async def _check_row(
     hold_s = max(time_to_judge_s(during, [it.name for it in cluster.nodes]), 0 if is_spared else fault.last_s)
     clients.timeout_s = TIMEOUT_S + (0 if is_spared else SYNCS_PER_WRITE * fault.sync_s)
     report.say(f"{row} strikes {' '.join(names)}")
-    start = report.now()
-    async with asynccontextmanager(fault.act)(Scene(cluster, victims, random)):
+    start, scene = report.now(), Scene(cluster, victims, random)
+    async with asynccontextmanager(fault.act)(scene):
         await trio.sleep(max(CATCH_UP_S, start + hold_s - report.now()))
     healed_at = report.now()
+    during = during._replace(struck=during.struck | {it.name for it in scene.also_struck})
     report.say(f"{row} is healed")
     report.faults.append(Span(row, names, start, healed_at))
     waits = judge(row, during, start, healed_at, clients.attempts)

@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 from random import Random
 
@@ -42,6 +42,8 @@ class Scene:
     cluster: Cluster
     victims: list[Machine]
     random: Random
+    also_struck: list[Machine] = field(default_factory=list)
+    """The other members that the fault has cut off from the leader."""
 
     @property
     def others(self) -> list[Machine]:

@@ -63,7 +63,10 @@ def deaf(scene: Scene):
 
 
 def one_link_cut(scene: Scene):
-    return _between(scene.victims, [scene.random.choice(scene.others).name])
+    other = scene.random.choice(scene.others)
+    if scene.cluster.leader in scene.victims:
+        scene.also_struck.append(other)
+    return _between(scene.victims, [other.name])
 
 
 def clients_cut(scene: Scene):
