@@ -10,9 +10,8 @@ from raftd.duties.retention import KeepPeriod, Retention
 from raftd.duties.retention_file import RetentionFile
 from raftd.kv.applied import Applied
 from raftd.kv.auth.policy import ROOT
-from raftd.kv.entry_cost import COMPACTION_STEPS_MAX
 from raftd.kv.schema.key_encoding import KEYS, LINKS
-from raftd.kv.schema.log_entry import Kind, Result, single
+from raftd.kv.schema.log_entry import Kind, single
 from raftd.kv.schema.version_rows import REVISIONS
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, execute
@@ -27,8 +26,9 @@ log = get_logger()
 COMPACTION_PAUSE_S: Final = 0.005
 """Pause between two steps of a compaction."""
 COMPACTION_STEP_S: Final = 0.02
-"""One more step is proposed concurrently for each multiple of this that the last round took. So 25,000 old
-versions per second are removed, however slow the replies."""
+"""The next step waits for the last one for this long at most. A busy cluster replies slowly and also creates
+the most old versions; this still removes 20,000 of them per second."""
+MAX_CONCURRENT_COMPACTION_STEPS: Final = 4
 COMPACTED_BYTES_MIN: Final = 1 * MIB
 """Less data than this is never compacted for space: so small a quota is meant to provoke the alarm."""
 
@@ -76,32 +76,26 @@ class Compactor:
             await changed.wait()
 
     async def _remove_old_versions(self) -> None:
-        node = self._node
+        """Propose steps one by one, so that writes get their turn between them."""
+        node, slots = self._node, trio.Semaphore(MAX_CONCURRENT_COMPACTION_STEPS)
         while True:
             await self._wakeup.wait()
             self._wakeup = trio.Event()
-            steps = 1
-            while node.is_leader and node.tables.compaction_pending:
-                await node.reserve.wait_for_space()
-                started_at = trio.current_time()
-                has_failed = await self._propose_steps(steps)
-                # A busy cluster replies slowly and also creates the most old versions, so take more steps.
-                late = int((trio.current_time() - started_at) / COMPACTION_STEP_S)
-                steps = min(1 + late, COMPACTION_STEPS_MAX)
-                # Leave the writer to other commands for a while, and back off after a failure.
-                await trio.sleep(HOUSEKEEPING_S if has_failed else COMPACTION_PAUSE_S)
+            async with trio.open_nursery() as steps:
+                while node.is_leader and node.tables.compaction_pending:
+                    await slots.acquire()
+                    await node.reserve.wait_for_space()
+                    steps.start_soon(self._propose_step, slots, has_ended := trio.Event())
+                    with trio.move_on_after(COMPACTION_STEP_S):
+                        await has_ended.wait()
+                    await trio.sleep(COMPACTION_PAUSE_S)
 
-    async def _propose_steps(self, steps: int) -> bool:
-        """Propose this many steps concurrently. Return True if any failed."""
-        answers: list[Result | Refusal] = []
-
-        async def propose_step() -> None:
-            answers.append(await execute(self._node, single(Kind.COMPACT_STEP, b"")))
-
-        async with trio.open_nursery() as nursery:
-            for _ in range(steps):
-                nursery.start_soon(propose_step)
-        return any(not isinstance(answer, Refusal) and answer.code != errors.OK for answer in answers)
+    async def _propose_step(self, slots: trio.Semaphore, has_ended: trio.Event) -> None:
+        answer = await execute(self._node, single(Kind.COMPACT_STEP, b""))
+        if not isinstance(answer, Refusal) and answer.code != errors.OK:
+            await trio.sleep(HOUSEKEEPING_S)  # back off
+        slots.release()
+        has_ended.set()
 
     async def _compact_by_retention(self, retention: Retention) -> None:
         node, file = self._node, self._file

@@ -9,8 +9,8 @@ from raftd.shared.budgets import SMALL_BYTES
 _SLOW_KINDS: Final = frozenset({Kind.AUTH, Kind.RENEW_TOKENS})
 """Commands that take milliseconds as a rule."""
 _COMPACTING: Final = (int(Kind.COMPACT), int(Kind.COMPACT_STEP))
-COMPACTION_STEPS_MAX: Final = 4
-"""The leader has at most this many steps of a compaction in flight."""
+COMPACTION_STEPS_MAX: Final = 2
+"""An entry with more steps is slow. The leader spreads them, so they meet only when entries are far apart."""
 _TXN: Final = int(Kind.TXN)
 PARSED_BYTES_MAX: Final = SMALL_BYTES
 """Transactions of this size may have two thousand operations, which take 10 µs each to parse and check."""

@@ -366,12 +366,7 @@ class WriteTransaction(FlushedTables):
         dictionary would take twice the time, and would stall all other threads when it is resized or
         freed."""
         self.changes += rows
-        is_attempt = self._undo_log is not None  # its budget bounds it, and it may yet be undone
-        if (
-            self.changes - self._handed_over >= ROWS_PER_PART
-            and not is_attempt
-            and self.hand_over is not None
-        ):
+        if self.changes - self._handed_over >= ROWS_PER_PART and self.hand_over is not None:
             self.hand_over(self.freeze(forget=True))
             self._handed_over = self.changes
 

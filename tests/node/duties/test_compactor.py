@@ -151,6 +151,7 @@ class BusyNode:
         self.steps, self._answer_s = steps, answer_s
         self.in_flight = self.max_in_flight = 0
         self.is_done = trio.Event()
+        self.proposed_at = []
 
     def follow(self, on_applied: object) -> None:
         pass
@@ -160,6 +161,7 @@ class BusyNode:
         return self.steps > 0
 
     async def execute(self, node: object, command: object) -> Refusal:
+        self.proposed_at.append(trio.current_time())
         self.in_flight += 1
         self.max_in_flight = max(self.in_flight, self.max_in_flight)
         await trio.sleep(self._answer_s)
@@ -170,7 +172,7 @@ class BusyNode:
         return Refusal.OVERLOADED
 
 
-@pytest.mark.parametrize(("answer_s", "together"), [(0.005, 1), (0.05, 3), (0.1, 4), (2.0, 4)])
+@pytest.mark.parametrize(("answer_s", "together"), [(0.005, 1), (0.06, 3), (0.1, 4), (2.0, 4)])
 async def test_old_versions_go_as_fast_when_answers_are_late(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, answer_s: float, together: int
 ) -> None:
@@ -181,3 +183,4 @@ async def test_old_versions_go_as_fast_when_answers_are_late(
         await node.is_done.wait()
         nursery.cancel_scope.cancel()
     assert node.max_in_flight == together
+    assert len(set(node.proposed_at)) == len(node.proposed_at), "simultaneous steps would share an entry"

@@ -263,6 +263,7 @@ async def test_a_watch_that_begins_too_early_takes_nothing_from_those_beside_it(
 
 
 @pytest.mark.sample(first=1)
+@pytest.mark.parametrize("rows_max", [8192, 10])
 @pytest.mark.parametrize("compactions", [[7], [4, 7]])
 @pytest.mark.parametrize("bound", ["", "WATCH_ENTRY_BYTES", "WATCH_QUEUED_BYTES"])
 async def test_a_compaction_does_not_affect_a_synced_watcher(
@@ -271,9 +272,12 @@ async def test_a_compaction_does_not_affect_a_synced_watcher(
     monkeypatch: pytest.MonkeyPatch,
     compactions: list[int],
     bound: str,
+    rows_max: int,
 ) -> None:
     """Hazard 41: the events were read before they were removed, though nobody had come to show them yet; also
-    those that do not fit in memory."""
+    those that do not fit in memory, or in the event loop's budget."""
+    monkeypatch.setattr("raftd.node.applier.ENTRY_ROWS_MAX", rows_max)
+    monkeypatch.setattr("raftd.node.applier.COMPACTION_STEP_ROWS", 0)
     if bound:
         monkeypatch.setattr(config, bound, 0)
     async with running_nodes(tmp_path) as nodes:
