@@ -17,7 +17,7 @@ from raftd.lifecycle.assembly.services import Services
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import address_of
 from raftd.security import Security
-from raftd.shared.errors import STANDS_ASIDE_TEXT, UNAVAILABLE, Status
+from raftd.shared.errors import STANDS_ASIDE_TEXT, UNAVAILABLE, Error, Status
 from raftd.shared.gateway.application import Gateway
 from raftd.shared.gateway.client_port import ClientPort
 from raftd.shared.gateway.routes import routes
@@ -65,6 +65,8 @@ class ClientPorts:
                         log.warning("standing aside: clients are refused while the other members are healthy")
                         await trio.sleep(config.SHUTDOWN_SETTLE_S)
                         await self.hand_over_watches()
+                        # Unlike a write, a read is better repeated elsewhere than drained.
+                        node.reads.refuse_waiting(Error(UNAVAILABLE, self._why_aside()))
                 finally:
                     gateway.stop(DRAIN_S, self._why_closed())
                 serving.cancel_scope.cancel()  # drains

@@ -10,6 +10,7 @@ from clientctl.client import Client
 from clientctl.connection.link import LEADER_TABLE
 from clientctl.tools.members.survey import survey
 from raftd.duties.space_alarm import SpaceAlarm
+from raftd.node.read import Read, read_nothing, run_read
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import MIB
@@ -143,3 +144,12 @@ async def test_the_streams_of_a_member_that_stands_aside_end_with_the_reason(tmp
             full.add(sick)
             with pytest.raises(Status, match=r"has a disk that is full.*stands aside"):
                 await updates.pass_all(lambda _: None)
+
+
+async def test_a_member_that_stands_aside_refuses_the_reads_that_wait_for_it(tmp_path, full):
+    async with serving(tmp_path, 3) as members:
+        sick, _ = await members.followers()
+        read = Read(read_nothing, min_revision=1000, deadline=trio.current_time() + BOUND_S)
+        full.add(sick)
+        with pytest.raises(Status, match="stands aside"):
+            await run_read(sick.node.read, read)
