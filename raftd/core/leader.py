@@ -187,7 +187,7 @@ class Leader:
             self._send_delay.may_delay(peer, progress.next_index, self._replica.now)
             and progress.state is ProgressState.REPLICATE
             and not progress.is_awaited
-            and progress.next_index > progress.urgent_index
+            and self._replica.now >= progress.urgent_until
             and self.transfer is None
         )
 

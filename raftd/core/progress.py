@@ -42,7 +42,7 @@ class Progress:
         "max_inflight_bytes",
         "next_index",
         "state",
-        "urgent_index",
+        "urgent_until",
     )
 
     def __init__(self, next_index: int, max_inflight: int, max_inflight_bytes: int, now: int) -> None:
@@ -63,8 +63,8 @@ class Progress:
         """The newest heartbeat round it has answered."""
         self.is_awaited = False
         """True if the follower has reported reads or watches that are waiting for commits."""
-        self.urgent_index = 0
-        """Its entries up to this one are not delayed, because its clients' writes wait for them."""
+        self.urgent_until = 0
+        """Until this tick its entries are not delayed, because its clients' writes wait for them."""
         self.last_contact = now
         """The tick at which a reply of this term last arrived, for CheckQuorum."""
         self.last_progress_tick = now

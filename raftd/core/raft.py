@@ -273,15 +273,10 @@ class Raft:
         if isinstance(self._role, Leader):
             self._role.send_delayed()
 
-    def expedite(self, follower: int, index: int) -> bool:
-        """Do not delay the entries up to `index` for a follower, which has forwarded writes. Return True if
-        some of them are in the log, and have not been sent."""
-        if not isinstance(self._role, Leader) or (progress := self._role.progress.get(follower)) is None:
-            return False
-        progress.urgent_index = max(progress.urgent_index, index)
-        is_behind = progress.next_index <= index <= self.last_index
-        self._is_flushed &= not is_behind
-        return is_behind
+    def expedite(self, follower: int) -> None:
+        """Do not delay the next entries for a follower, which has forwarded writes."""
+        if isinstance(self._role, Leader) and (progress := self._role.progress.get(follower)) is not None:
+            progress.urgent_until = self._replica.now + self._replica.config.election_timeout_ticks
 
     def learn_commit(self, index: int, term: int) -> bool:
         """Report that the entry (index, term) is committed. Return False if this node cannot commit it yet.

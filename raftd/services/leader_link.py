@@ -29,7 +29,7 @@ LEADER_TOO_OLD: Final = errors.Error(errors.UNAVAILABLE, "raftd: the leader's re
 
 class _CommitGate(ReplyGate):
     """A follower acknowledges a write only when it can also serve it, even if the quorum is lost right then.
-    The entry usually leaves the leader before the reply, so this rarely waits."""
+    The entry has left the leader before the reply, so this rarely waits."""
 
     def __init__(self, node: Node) -> None:
         self._node = node

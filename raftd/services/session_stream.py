@@ -522,10 +522,9 @@ class MemberStream(SessionStream):
 
     def _name_commit(self, reply: session_pb2.Reply) -> None:
         reply.commit_index, reply.commit_term = self._node.commit_index, self._node.commit_term
-        self._node.expedite(self._member, reply.commit_index)  # the write may have missed the next entry
 
     def _batches(self, request: session_pb2.Request) -> list[Batch]:
-        self._node.expedite(self._member, self._node.last_index + 1)
+        self._node.expedite(self._member)
         batches = batches_of(request)
         users = zip(batches, request.users, strict=False)
         self._users = {_sender(batch.session, batch.sequences): user for batch, user in users}

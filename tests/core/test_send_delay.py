@@ -49,19 +49,6 @@ def test_the_quorum_follower_gets_entries_at_once_and_the_other_in_batches(clust
     assert last_indexes(cluster) == [5, 5, 5]
 
 
-def test_a_follower_that_has_forwarded_a_write_gets_only_that_entry_at_once(cluster):
-    assert not cluster[1].expedite(3, 3)
-    put_in_turn(cluster, 3)
-    assert last_indexes(cluster) == [5, 5, 3]
-
-
-def test_a_delayed_entry_is_sent_when_its_reply_goes_to_that_follower(cluster):
-    put_in_turn(cluster, 2)
-    assert cluster[1].expedite(3, 4)
-    cluster.stabilize()
-    assert last_indexes(cluster) == [4, 4, 4]
-
-
 def test_a_follower_that_falters_is_replaced_within_these_ticks(cluster: Cluster) -> None:
     cluster.isolate(2)
     cluster.put(1)
