@@ -29,8 +29,8 @@ log = get_logger()
 REPEAT_S: Final = config.ALARM_TTL_S / 3
 """Unchanged vitals are sent again after this time, because they expire like alarms."""
 GRACE_S: Final = 1.5
-"""A member with a flag waits this long before it stands aside. The others check their disks as often, and may
-find them full too."""
+"""A member with a flag is dispensable for this long before it stands aside. Members check their disks as
+often, so they notice at different times that all are full, or have space again."""
 
 
 class HealthCheck:
@@ -51,7 +51,8 @@ class HealthCheck:
         self._views: dict[int, LeadersView] = {}
         """On the leader: what it has to tell each follower."""
         self._overdue_until = -math.inf
-        self._sick_since: float | None = None
+        self._is_sick = False
+        self._dispensable_since = math.inf
         self._reached: dict[int, bool] = {}
         self._probing: trio.CancelScope | None = None
         self._news = trio.lowlevel.ParkingLot()
@@ -183,16 +184,16 @@ class HealthCheck:
 
     def _stand_aside_if_dispensable(self) -> None:
         node, health, now = self._node, self._node.health, self._waits.now
-        if health.ailment and self._sick_since is None:
-            self._sick_since = now
+        was_sick, self._is_sick = self._is_sick, bool(health.ailment)
+        if self._is_sick and not was_sick:
             log.warning("this member is sick", reason=f"it {health.ailment}")
-        elif not health.ailment and self._sick_since is not None:
-            self._sick_since = None
+        elif was_sick and not self._is_sick:
             log.info("this member is healthy again")
-        is_due = self._sick_since is not None and (self._is_overdue or now >= self._sick_since + GRACE_S)
-        is_dispensable = is_due and health.is_dispensable(node.node_id)
-        node.stand_aside(is_dispensable)
-        if is_dispensable and node.is_leader:
+        is_dispensable = self._is_sick and health.is_dispensable(node.node_id)
+        self._dispensable_since = min(self._dispensable_since, now) if is_dispensable else math.inf
+        is_due = is_dispensable and (self._is_overdue or now >= self._dispensable_since + GRACE_S)
+        node.stand_aside(is_due)
+        if is_due and node.is_leader:
             node.transfer_leadership(self._priority.successor())
 
     def _send(self) -> None:
