@@ -3,6 +3,7 @@ single node starts in about 30 ms, three in about 200 ms."""
 
 import shutil
 import tempfile
+import time
 from collections.abc import Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from functools import partial
@@ -108,8 +109,11 @@ class Member:
         serving = self._cluster.thread.start(self._daemon.is_serving.wait)
         ends = {it._ended: it for it in (self, *others) if it._ended is not None}
         awaited: list[Future[Any]] = [serving, *ends]
-        done, _ = wait(awaited, START_S, FIRST_COMPLETED)
-        if serving not in done:
+        deadline = time.monotonic() + START_S
+        # Some builds of Python time their waits by the wall clock, which may jump.
+        while not any(it.done() for it in awaited) and (left_s := deadline - time.monotonic()) > 0:
+            wait(awaited, left_s, FIRST_COMPLETED)
+        if not serving.done():
             serving.cancel()
             for ended, member in ends.items():
                 if ended.done():
