@@ -21,7 +21,7 @@ def own_directory(base: Path, what: str) -> Iterator[Path]:
         raise ClusterFailed(f"cannot use {base}: {error.strerror}") from None
     try:
         yield made
-    except BaseException:
+    except BaseException:  # including Ctrl-C: say where the kept logs are
         click.echo(f"The processes' logs are in {made}", err=True)
         raise
     shutil.rmtree(made)

@@ -27,7 +27,7 @@ COMPACTION_PAUSE_S: Final = 0.005
 """Pause between two steps of a compaction."""
 COMPACTION_STEP_S: Final = 0.02
 """The next step waits for the last one for this long at most. A busy cluster replies slowly and also creates
-the most old versions; this still removes 20,000 of them per second."""
+the most old versions; this allows up to 20,000 of them per second."""
 MAX_CONCURRENT_COMPACTION_STEPS: Final = 4
 COMPACTED_BYTES_MIN: Final = 1 * MIB
 """Less data than this is never compacted for space: so small a quota is meant to provoke the alarm."""
