@@ -2,6 +2,7 @@
 
 import ast
 import dataclasses
+import re
 from pathlib import Path
 
 import click
@@ -27,6 +28,17 @@ UNITS = (
 
 SIMILAR_COMMANDS = dict.fromkeys(("raftd-bench get", "raftd-bench mixed", "raftd-bench watch"), "put")
 """These commands have most flags of the named sibling, so their sections show only what differs."""
+RELATED_COMMANDS = {
+    **{f"raftd-bench {it}": "put" for it in ("failover", "kubernetes", "measure")},
+    "raftd-bench growth": "compare",
+    **{f"clientctl certs {it}": "init" for it in ("export", "extend", "issue", "renew", "revoke", "show")},
+    **{f"clientctl backup {it}": "restore" for it in ("list", "verify")},
+    **{f"clientctl {it}": "get" for it in ("del", "history", "undelete", "watch")},
+    "clientctl role revoke-permission": "grant-permission",
+    "clientctl teardown": "deliver",
+    "clientctl check datascale": "perf",
+}
+"""These commands have some flags of the named sibling, so their sections only name those."""
 
 METRIC_TYPES = {
     **dict.fromkeys(("gauge", "gauges", "GaugeMetricFamily"), "gauge"),
@@ -74,18 +86,33 @@ def command_sections(command, path, parent=None):
     yield text(command.help)
     if parent is None:
         yield f"{UNITS} A bare number is seconds, unless the flag names another unit."
-    rows = option_rows(command)
-    if sibling := SIMILAR_COMMANDS.get(" ".join(path)):
-        shared = option_rows(parent.command.get_command(parent, sibling))
-        lacking = " and ".join(flag for flag, _ in shared if flag not in dict(rows))
-        rows = [row for row in rows if row not in shared]
-        sentence = f"It has the flags of [`{path[0]} {sibling}`](#{path[0]}-{sibling})"
-        yield sentence + (f", except {lacking}" if lacking else "") + (", and these:" if rows else ".")
-    if rows:
-        yield table(["flag", "meaning"], rows)
+    yield from flag_sections(command, path, parent)
     for name in command.list_commands(context) if is_group else ():
         if not (subcommand := command.get_command(context, name)).hidden:
             yield from command_sections(subcommand, [*path, name], context)
+
+
+def flag_sections(command, path, parent):
+    name, rows = " ".join(path), option_rows(command)
+    sibling = SIMILAR_COMMANDS.get(name) or RELATED_COMMANDS.get(name)
+    theirs = option_rows(parent.command.get_command(parent, sibling)) if sibling else []
+    own = [row for row in rows if row not in theirs]
+    if sibling:
+        link = f"[`{sibling}`](#{'-'.join([*path[:-1], sibling])})"
+        if name in SIMILAR_COMMANDS:
+            lacking = " and ".join(flag for flag, _ in theirs if flag not in dict(rows))
+            sentence = f"It has the flags of {link}" + (f", except {lacking}" if lacking else "")
+            yield sentence + (", and these:" if own else ".")
+        else:
+            shared = re.findall(r"--[\w-]+", " ".join(row[0] for row in rows if row in theirs))
+            yield f"See {link} for {listing(shared, 'and')}."
+    if own:
+        yield table(["flag", "meaning"], own)
+
+
+def listing(names, conjunction):
+    *others, last = (f"`{it}`" for it in names)
+    return f"{', '.join(others)} {conjunction} {last}" if others else last
 
 
 def argument_of(argument):
@@ -111,8 +138,7 @@ def option_row(option):
     value = "N" if value == "VALUE" and option.type.name.startswith("integer") else value
     about = text(option.help)
     if "|" in value:
-        *others, last = (f"`{it}`" for it in value.split("|"))
-        value, about = "VALUE", f"{about} One of {', '.join(others)} or {last}."
+        value, about = "VALUE", f"{about} One of {listing(value.split('|'), 'or')}."
     spellings = ", ".join(option.opts + option.secondary_opts) + ("" if option.is_flag else f" {value}")
     default = f" Default: {default_text(option)}." if option.show_default is True else ""
     return [f"`{spellings}`", about + default]
