@@ -39,6 +39,7 @@ RELATED_COMMANDS = {
     "clientctl check datascale": "perf",
 }
 """These commands have some flags of the named sibling, so their sections only name those."""
+REPEATED_CHARACTERS_MAX = 80
 
 METRIC_TYPES = {
     **dict.fromkeys(("gauge", "gauges", "GaugeMetricFamily"), "gauge"),
@@ -62,10 +63,22 @@ def daemon_row(field):
     return [f"`--{about['flag']}{value}`", shown, text(about["help"])]
 
 
+def daemon_rows(fields, options):
+    """Yield a row for each flag. The proxy's page links to the long explanations that the node's page has."""
+    of_node = configuration.grouped_options(NodeConfiguration) if options is ProxyConfiguration else {}
+    headings = {tuple(daemon_row(it)): heading for heading, its in of_node.items() for it in its}
+    for flag, default, meaning in map(daemon_row, fields):
+        heading = headings.get((flag, default, meaning))
+        if heading and len(meaning) > REPEATED_CHARACTERS_MAX:
+            yield [flag, default, f"As for [raftd](raftd.md#{heading.lower().replace(' ', '-')})."]
+        else:
+            yield [flag, default, meaning]
+
+
 def daemon_page(program, about_program, options, further_statuses=""):
     sections = []
     for heading, fields in configuration.grouped_options(options).items():
-        sections += [f"## {heading}", table(["flag", "default", "meaning"], list(map(daemon_row, fields)))]
+        sections += [f"## {heading}", table(["flag", "default", "meaning"], daemon_rows(fields, options))]
     return [
         f"# {program}",
         text(about_program),
