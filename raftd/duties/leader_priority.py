@@ -17,6 +17,7 @@ from raftd.node.node import Node
 from raftd.peers.links import PeerLinks
 from raftd.shared.limits import CHECK_S
 from raftd.shared.log import get_logger
+from raftd.shared.tasks.periods import next_period_at
 
 log = get_logger()
 
@@ -74,7 +75,7 @@ class LeaderPriority:
     async def run(self) -> None:
         """Run until cancelled."""
         while True:
-            await trio.sleep(CHECK_S)
+            await trio.sleep_until(next_period_at(CHECK_S))
             ready = self._check_health()
             now, priorities = trio.current_time(), self._links.priorities()
             preferred = [it for it in ready if priorities[it] > self._priority]

@@ -53,6 +53,7 @@ from raftd.shared.log import get_logger
 from raftd.shared.process.allocator import release_memory
 from raftd.shared.process.daemon import EXIT_FAILURE, EXIT_OK, Daemon
 from raftd.shared.tasks.containment import spawn_supervised
+from raftd.shared.tasks.periods import next_period_at
 from raftd.shared.transport.server.descriptors import Priority
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.server.listener import check_free
@@ -110,7 +111,7 @@ async def run(configuration: NodeConfiguration, daemon: Daemon) -> int:
 async def _stop_if_replaced(directory: PinnedDirectory, daemon: Daemon, has_ended: trio.Event) -> None:
     """Shut down gracefully once the data directory's path leads elsewhere."""
     while True:
-        with trio.move_on_after(CHECK_S):
+        with trio.move_on_at(next_period_at(CHECK_S)):
             await has_ended.wait()
             return
         try:

@@ -10,6 +10,7 @@ import trio
 
 from raftd.node.node import Node
 from raftd.shared.limits import CAUGHT_UP_ENTRIES, INTERVAL_S
+from raftd.shared.tasks.periods import next_period_at
 
 SAMPLES_MAX: Final = 2 * 24 * 3600
 """With this many samples, the older half is dropped. So they cover at least a day."""
@@ -28,7 +29,7 @@ class RevisionTimes:
         """Take samples, until cancelled."""
         while True:
             self._sample()
-            await trio.sleep(INTERVAL_S)
+            await trio.sleep_until(next_period_at(INTERVAL_S))
 
     def time_of(self, revision: int) -> int:
         """Return the seconds since 1970 at which the revision was made, or `UNKNOWN`."""

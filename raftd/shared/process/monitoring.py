@@ -25,6 +25,7 @@ from raftd.shared.process.http_server import serve_http
 from raftd.shared.process.metrics import gauge, histogram, rendered
 from raftd.shared.settings.loopback import is_loopback
 from raftd.shared.tasks.containment import supervise
+from raftd.shared.tasks.periods import next_period_at
 from raftd.shared.transport.server.asgi import Receive, Scope, Send
 from raftd.shared.transport.server.descriptors import Priority
 from raftd.shared.transport.server.grpc_server import serve
@@ -122,7 +123,7 @@ class Monitoring:
 
     async def _watch_lag(self) -> None:
         while True:
-            due = trio.current_time() + CHECK_S
+            due = next_period_at(CHECK_S)
             await trio.sleep_until(due)
             self._lag.observe(trio.current_time() - due)
 

@@ -17,6 +17,7 @@ from typing import Final
 import trio
 
 from raftd.shared.limits import CHECK_S
+from raftd.shared.tasks.periods import next_period_at
 
 SHORT_SLICE_NS: Final = 500_000
 """About the longest step of a put. The default is 1.4 to 3 ms, depending on the number of cores."""
@@ -35,9 +36,9 @@ async def adapt_time_slices() -> None:
     """Keep the time slices of all threads suited to the load, until cancelled."""
     slice_ns = DEFAULT_SLICE
     while True:
-        used_s = time.process_time()
-        await trio.sleep(CHECK_S)
-        is_busy = time.process_time() - used_s > BUSY_CORES * CHECK_S
+        used_s, began = time.process_time(), trio.current_time()
+        await trio.sleep_until(next_period_at(CHECK_S))
+        is_busy = time.process_time() - used_s > BUSY_CORES * (trio.current_time() - began)
         if (wanted_ns := DEFAULT_SLICE if is_busy else SHORT_SLICE_NS) != slice_ns:
             set_time_slices(slice_ns := wanted_ns)
 
