@@ -6,9 +6,11 @@ extra rules (tests/project/test_compiled_modules.py).
 
 import os
 import re
+import shutil
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 from setuptools import setup
@@ -17,6 +19,8 @@ from setuptools.command.build_ext import build_ext
 ROOT = Path(__file__).parent
 JOB_MEMORY_MIB = 250
 """One gcc peaks at 234 MiB."""
+DECLARATIONS = '#include "__native_raftd.h"\n#include "__native_internal_raftd.h"\n'
+"""How mypyc begins the C file of each module."""
 COMPILED = (
     "proxyd/cluster",
     "proxyd/routing",
@@ -113,6 +117,7 @@ COLD = (
     "raftd/shared/tasks/awake_clock.py",
     "raftd/shared/tasks/containment.py",
     "raftd/shared/tasks/future.py",
+    "raftd/shared/tasks/periods.py",
     "raftd/shared/tasks/steps.py",
     "raftd/shared/tasks/priority.py",
     "raftd/shared/tasks/interrupts.py",
@@ -153,6 +158,16 @@ def compile_jobs(meminfo: Path = Path("/proc/meminfo")) -> int:
     return max(1, min(cores, int(available_kib[1]) // 1024 // JOB_MEMORY_MIB))
 
 
+def precompile_header(compile_c: Callable[..., list[str]], folder: Path) -> list[str]:
+    """Compile the declarations that all modules include, and return the flags for using the result. A
+    compiler that cannot use it reads the declarations again."""
+    header = folder / "declarations.c"  # setuptools passes no .h file to the compiler
+    header.write_text(DECLARATIONS)
+    (precompiled,) = compile_c([str(header)], extra_preargs=["-x", "c-header"])
+    shutil.move(precompiled, f"{header}.gch")
+    return ["-include", str(header)]
+
+
 class BuildOnAllCores(build_ext):
     """Compiles the C files of one extension in parallel; setuptools would use a single core."""
 
@@ -160,11 +175,15 @@ class BuildOnAllCores(build_ext):
         compile_serially = self.compiler.compile
 
         def compile_in_parallel(sources: list[str], **options: object) -> list[str]:
+            compile_c = partial(compile_serially, **options)
+            modules = [it for it in sources if Path(it).read_bytes().startswith(DECLARATIONS.encode())]
+            flags = precompile_header(compile_c, Path(modules[0]).parent) if modules else []
+
+            def compile_one(source: str) -> list[str]:
+                return compile_c([source], extra_preargs=flags if source in modules else [])
+
             with ThreadPoolExecutor(compile_jobs()) as pool:
-                return [
-                    file
-                    for (file,) in pool.map(lambda source: compile_serially([source], **options), sources)
-                ]
+                return [file for (file,) in pool.map(compile_one, sources)]
 
         self.compiler.compile = compile_in_parallel
         super().build_extensions()
