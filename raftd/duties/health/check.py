@@ -15,7 +15,7 @@ from raftd.core.progress import ProgressState
 from raftd.duties.health.older_members import OlderFollowers
 from raftd.duties.health.reach import keep_probing
 from raftd.duties.health.rule import PATIENCE_S, judge
-from raftd.duties.health.waits import MEMORY_S, RECENT_S, SAMPLE_S, Waits
+from raftd.duties.health.waits import RECENT_S, SAMPLE_S, Waits
 from raftd.duties.leader_priority import LeaderPriority
 from raftd.node.health import Ailment
 from raftd.node.node import Node
@@ -115,11 +115,11 @@ class HealthCheck:
             if (view := self._leaders_view()) is not None:
                 health.note_leaders_view(view.healthy, dict(view.ailments))
                 # An unheard member with no long wait may merely have been paused.
-                is_late = self._waits.longest_ms(RECENT_S) >= self._patience_s * 1000
+                is_late = self._waits.recent_ms >= self._patience_s * 1000
                 self._set_overdue(view.is_overdue or (view.is_unheard and is_late))
             elif (leader := self._node.soft_state.leader) and not self._links.knows_vitals(leader):
                 # A leader up to 129ee3a3 judges nobody. Its alarms say whether the majority is slow.
-                is_late = self._waits.longest_ms(RECENT_S) >= (self._patience_s + GRACE_S) * 1000
+                is_late = self._waits.recent_ms >= (self._patience_s + GRACE_S) * 1000
                 self._set_overdue(is_late and not health.is_majority_slow)
         health.note_overdue(self._waits.cause if self._is_overdue else None)
         if is_stalled and not health.is_stalled:
@@ -145,8 +145,8 @@ class HealthCheck:
     def _own_vitals(self, view: LeadersView | None = None) -> Vitals:
         return Vitals(
             term=self._term,
-            recent_wait_ms=self._waits.longest_ms(RECENT_S),
-            longest_wait_ms=self._waits.longest_ms(MEMORY_S),
+            recent_wait_ms=self._waits.recent_ms,
+            longest_wait_ms=self._waits.longest_ms,
             ailment=self._node.health.ailment,
             is_stalled=self._waits.is_stalled,
             reached=[member for member, is_reached in self._reached.items() if is_reached],
@@ -198,8 +198,9 @@ class HealthCheck:
 
     def _send(self) -> None:
         now, before, self._sent = self._waits.now, self._sent, {}
+        without_view = self._own_vitals()
         for member in filter(self._links.knows_vitals, self._links.peers):
-            vitals = self._own_vitals(self._views.get(member))
+            vitals = self._own_vitals(self._views[member]) if member in self._views else without_view
             last, sent_at = before.get(member, (None, now))
             # A member that has just started has heard nothing yet.
             if vitals != last or now >= sent_at + REPEAT_S or self._links.arrivals != self._arrivals:

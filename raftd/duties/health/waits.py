@@ -4,8 +4,8 @@ Time is counted in samples, so a pause of the process ages nothing.
 """
 
 from collections import defaultdict, deque
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from itertools import islice
 from typing import Final
 
 import trio
@@ -30,6 +30,8 @@ UPLOAD_BYTES_PER_S: Final = 64_000
 """A forwarded write begins to age once a link of this speed would have carried it. No other member has that
 work to compare it with."""
 
+_LAG: Final = (Work.ENTRIES, Work.COMMIT)
+"""This work arrives whether or not a member serves clients, so one that has caught up is well at once."""
 _AILMENTS: Final = {Work.SYNC: Ailment.SLOW_DISK, Work.FLUSH: Ailment.STUCK_FLUSH}
 
 
@@ -47,6 +49,8 @@ class Waits:
         self._patience_s = patience_s
         self._history: deque[dict[Work, float]] = deque([{}], round(MEMORY_S / SAMPLE_S))
         """The ages at each sample, newest first."""
+        self._recent: deque[dict[Work, float]] = deque([{}], round(RECENT_S / SAMPLE_S))
+        """The same, without the lag that this member has made up for."""
         self._backlogs: defaultdict[Work, Backlog] = defaultdict(Backlog)
         self._flush_step: tuple[FlushJob, int] | None = None
         self._flush_since = 0.0
@@ -55,20 +59,27 @@ class Waits:
         self._moved: dict[Work, tuple[int, float]] = {}
         """For work that crosses the path: the connection's bytes when they last grew, and that time."""
 
-    def longest_ms(self, within_s: float) -> int:
-        """Return the highest age that any work has reached within this time."""
-        samples = islice(self._history, round(within_s / SAMPLE_S))
-        return round(1000 * max((age_s for ages in samples for age_s in ages.values()), default=0.0))
+    @property
+    def recent_ms(self) -> int:
+        """The highest age that still counts against this member."""
+        return _longest_ms(self._recent)
+
+    @property
+    def longest_ms(self) -> int:
+        """The highest age that any work has reached within `MEMORY_S`."""
+        return _longest_ms(self._history)
 
     def on_new_leader(self, *, is_to_blame: bool) -> None:
         """Drop the work that was for the former leader. Unless this member `is_to_blame` for those waits,
         they were that leader's, and must not excuse it now."""
+        self._drop_forwarded()
+        self._backlogs.pop(Work.ENTRIES, None)
+        if not is_to_blame:
+            _forget((*_LAG, Work.FORWARDED), (*self._history, *self._recent))
+
+    def _drop_forwarded(self) -> None:
         self._confirming.cancel()
         self._forwarded_since = None
-        self._backlogs.pop(Work.ENTRIES, None)
-        for ages in () if is_to_blame else self._history:
-            for work in (Work.ENTRIES, Work.COMMIT, Work.FORWARDED):
-                ages.pop(work, None)
 
     def sample(self, view: LeadersView | None, tasks: trio.Nursery) -> None:
         """`view` is the current leader's, if this node follows one."""
@@ -83,8 +94,13 @@ class Waits:
         if view is not None:
             ages[Work.ENTRIES] = self._entries_age_s(view)
             ages[Work.FORWARDED] = self._forwarded_age_s(leader, tasks)
+        elif not leader:  # the writes now wait for an election, and not for this member's path
+            self._drop_forwarded()
         ages = node.health.ages_s = {work: round(age_s, 3) for work, age_s in ages.items() if age_s > 0}
         self._history.appendleft(dict(ages))
+        if view is not None and all(ages.get(work, 0.0) <= SAMPLE_S for work in _LAG):
+            _forget(_LAG, self._recent)
+        self._recent.appendleft(dict(ages))
         self._explain(ages, leader)
 
     def _age_s(self, work: Work, begun: int, finished: int) -> float:
@@ -150,3 +166,13 @@ class Waits:
         if (oldest_s := max(ages.values(), default=0.0)) >= self._patience_s:
             of_disk = (ailment for work, ailment in _AILMENTS.items() if ages.get(work, 0.0) >= oldest_s / 2)
             self.cause = next(of_disk, Ailment.BROKEN_PATH if self.is_stalled else Ailment.LAGGING)
+
+
+def _longest_ms(samples: Iterable[dict[Work, float]]) -> int:
+    return round(1000 * max((max(ages.values()) for ages in samples if ages), default=0.0))
+
+
+def _forget(kinds: Sequence[Work], samples: Iterable[dict[Work, float]]) -> None:
+    for ages in filter(None, samples):
+        for work in kinds:
+            ages.pop(work, None)
