@@ -4,7 +4,6 @@
 """
 
 import math
-from contextlib import suppress
 
 import trio
 from google.protobuf.message import DecodeError
@@ -16,7 +15,7 @@ from raftd.shared.errors import Status
 from raftd.shared.lineage import differ
 from raftd.shared.metadata import MIN_REVISION
 from raftd.shared.pb.rpc_pb2 import RangeRequest, TxnRequest
-from raftd.shared.session.hedging import Hedging
+from raftd.shared.session.hedging import REFUSALS, Hedging
 from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.session.reads import WaitingRead
 
@@ -76,12 +75,17 @@ class HedgedReads:
     async def _ask(self, address: str, number: int, read: WaitingRead) -> None:
         method, kind = (KV["Txn"], TxnRequest) if read.txn else (KV["Range"], RangeRequest)
         metadata = {MIN_REVISION: str(read.min_revision)} if read.min_revision else None
-        with suppress(Status, DecodeError):  # the first server's answer or error counts then
+        try:
             async with self._link.dial(address) as link:
                 timeout_s = None if read.deadline == math.inf else read.deadline - trio.current_time()
                 reply = await link.unary(
                     method, kind.FromString(read.request), timeout=timeout_s, metadata=metadata
                 )
+        except (Status, DecodeError) as error:
+            is_refusal = isinstance(error, Status) and error.code in REFUSALS
+            if is_refusal and self._pipeline.oldest_read() == (number, read):
+                self._link.move_to(address)  # the read is repeated there, once the lineage has been checked
+        else:
             # A proxy does not know what this client has seen.
             header = reply.header
             is_current = header.revision >= read.min_revision and not differ(

@@ -33,6 +33,7 @@ from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import beginning
 from raftd.shared.limits import INTERVAL_S, REQUEST_BYTES_MAX
+from raftd.shared.session.hedging import REFUSALS
 from raftd.shared.session.messages import ReadResult
 from raftd.shared.session.reads import FinishReads, WaitingRead
 from raftd.shared.tasks.containment import supervise
@@ -302,13 +303,12 @@ class Reads:
         self, flight: _Flight, view: NodeView, results: Sequence[ReadResult]
     ) -> list[ReadResult]:
         """Return the results of a hedged flight that count, and avoid the nodes that they have overtaken. The
-        errors of a hedge do not count: the first node still answers, or fails."""
+        failures of a hedge do not count: the first node still answers, or fails."""
         earlier = list(itertools.takewhile(lambda it: it is not view, flight.sent_at))
         first = [
             result
             for result in results
-            if result.id in flight.unanswered
-            and (not earlier or result.code == errors.OK or errors.FETCH_SEPARATELY.matches(result))
+            if result.id in flight.unanswered and (not earlier or _is_answer(result))
         ]
         if first:
             for overtaken in earlier:
@@ -386,6 +386,10 @@ class Reads:
             return None
         nodes = self._selector.in_turn(batch.reader.connection.node if batch.serializable else 0)
         return next_node(nodes, batch.failed_at)
+
+
+def _is_answer(result: ReadResult) -> bool:
+    return result.code == errors.OK or result.code in REFUSALS or errors.FETCH_SEPARATELY.matches(result)
 
 
 def _end(reader: Reader, reads: Iterable[WaitingRead], error: errors.Error) -> None:

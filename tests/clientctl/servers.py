@@ -114,6 +114,9 @@ class Node:
                         await stream.send(reply)
         except (StreamEnded, Status):
             pass
+        except trio.Cancelled:  # the client has closed its channel
+            stream.close(Status(errors.UNAVAILABLE, "the channel is closed"))
+            raise
 
     def answer(self, request: Request) -> Reply:
         results, read_results, not_leader = list[Result](), list[ReadResult](), None

@@ -1,5 +1,7 @@
 """`Client` against servers in memory that run raftd's state machine, under Trio's autojump clock."""
 
+from contextlib import nullcontext
+
 import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
@@ -366,6 +368,16 @@ async def test_unavailable_reads_move_to_another_endpoint(autojump_clock: MockCl
     async with client_of(cut_off, node) as client:
         assert (await client.get("k")).count == 0
     assert node.reads == 1
+
+
+@pytest.mark.parametrize("code", [errors.OK, errors.OUT_OF_RANGE, errors.PERMISSION_DENIED])
+async def test_no_answer_to_a_read_waits_for_a_slow_endpoint(autojump_clock: MockClock, code: int) -> None:
+    slow, fast = Node(Store()), Node(Store(), refuses_reads=code)
+    async with client_of(slow, fast) as client:
+        await client.get("k")
+        slow.latency_s = lambda: 2
+        with trio.fail_after(0.5), pytest.raises(KeyValueError, match="refused") if code else nullcontext():
+            await client.get("k")
 
 
 async def test_an_idle_client_does_not_redial(autojump_clock: MockClock) -> None:

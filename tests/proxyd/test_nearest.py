@@ -9,6 +9,7 @@ from proxyd.cluster.nearest import AUTO, EQUALLY_NEAR_S, FOLLOWERS, LEADER_NEARE
 from proxyd.cluster.node_view import NodeView
 from proxyd.pages.status_page import StatusPage
 from proxyd.watch.upstream import Sources
+from raftd.shared import errors
 from raftd.shared.limits import INTERVAL_S
 
 
@@ -88,6 +89,18 @@ async def test_no_read_waits_for_a_slow_node(autojump_clock, setting, slow, seri
         setting.cluster.nodes[member].answers_after_s = 0
     await trio.sleep(30)
     assert await readers(setting) == {2, 3}
+
+
+@pytest.mark.parametrize("refusal", [errors.USER_EMPTY, errors.PERMISSION_DENIED_ERROR, errors.COMPACTED])
+async def test_no_refusal_waits_for_a_slow_node(autojump_clock, setting, refusal):
+    """With authentication on, a refusal is also what /readyz waits for."""
+    await place(setting, 2, 0.1, 2)
+    setting.cluster.nodes[2].answers_after_s = 3
+    for node in setting.cluster.nodes.values():
+        node.refusal_of_reads = refusal
+    with trio.fail_after(0.3), pytest.raises(errors.Status) as refused:
+        await setting.get(b"k")
+    assert refusal.matches(refused.value)
 
 
 async def test_hedging_does_not_double_an_overload(autojump_clock, setting):

@@ -7,6 +7,8 @@ budget keeps the extra load small until it has. The caller passes in the time.
 
 from typing import Final
 
+from raftd.shared.errors import INVALID_ARGUMENT, OUT_OF_RANGE, PERMISSION_DENIED
+
 OVERDUE_MIN_S: Final = 0.1
 OVERDUE_FACTOR: Final = 4
 """A read is overdue after this many times the usual time, and no sooner than after the minimum."""
@@ -14,6 +16,8 @@ SMOOTHING: Final = 0.05
 """The weight of one answer in the usual time."""
 HEDGES_PER_S: Final = 4.0
 """The budget. What is not spent within a second is lost."""
+REFUSALS: Final = frozenset({INVALID_ARGUMENT, OUT_OF_RANGE, PERMISSION_DENIED})
+"""These codes concern the request, and not the server, so they count as answers."""
 
 
 class Hedging:
