@@ -31,7 +31,7 @@ WAITING_PER_QUEUE: Final = 4096
 VERIFIED_CACHED: Final = 16_384
 PAUSE_AFTER_FAILURE_S: Final = 1.0
 
-_DUMMY_HASH: Final = bcrypt.hashpw(b"", bcrypt.gensalt(HASH_ROUNDS))
+_DUMMY_HASH: Final = bcrypt.gensalt(HASH_ROUNDS) + b"." * 31
 """Checked in place of a missing user's hash, so that timing does not reveal which users exist."""
 
 
