@@ -60,7 +60,7 @@ _PAYLOAD_KEY = "raftd-payload"
 """The newest entry format that the sender can read. If absent, it is `COMMANDS_FORMAT`."""
 
 _COMMANDS_KEY = "raftd-commands"
-"""Present if the sender serves `Peer.Commands`. Not sent by earlier releases."""
+"""Present if the sender serves `Peer.Commands`, and "all" if it takes changes of users and tokens there."""
 
 _VITALS_KEY = "raftd-vitals"
 """Present if the sender understands `Vitals`, and serves `Peer.Echo`. Not sent up to 129ee3a3."""
@@ -163,6 +163,7 @@ class _Peer:
     """The number of times that it has connected."""
     takes_commands: bool = True
     """False if the peer's release does not serve `Peer.Commands`."""
+    takes_member_kinds: bool = True
     serves_echo: bool = True
     knows_vitals: bool = False
     """True once the peer has sent `_VITALS_KEY`, or its vitals."""
@@ -395,6 +396,11 @@ class PeerLinks:
         """True unless a member is known to run a release that does not serve `Peer.Commands`."""
         return all(peer.takes_commands for peer in self._peers.values())
 
+    @property
+    def all_take_member_kinds(self) -> bool:
+        """True unless a member is known to take changes of users and tokens only by `Peer.Forward`."""
+        return all(peer.takes_member_kinds for peer in self._peers.values())
+
     def too_old_for_large_requests(self) -> bool:
         """True if a member runs a release that would refuse to apply requests above etcd's default limits.
         Those releases are recognized by their older entry format."""
@@ -493,7 +499,7 @@ class PeerLinks:
             "raftd-format": str(config.PEER_FORMAT),
             _MEMBERS_KEY: str(self._members_index),
             _PAYLOAD_KEY: str(PAYLOAD_FORMAT),
-            _COMMANDS_KEY: "true",
+            _COMMANDS_KEY: "all",
             _FORKS_KEY: "true",
             _VITALS_KEY: "true",
             _PRIORITY_KEY: str(self._identity.priority),
@@ -568,6 +574,7 @@ class PeerLinks:
         members_index = metadata.get(_MEMBERS_KEY, "")
         peer = self._peer_for(fields["sender"], members_index)
         peer.takes_commands, peer.knows_forks = _COMMANDS_KEY in metadata, _FORKS_KEY in metadata
+        peer.takes_member_kinds = metadata.get(_COMMANDS_KEY) == "all"
         peer.knows_vitals = _VITALS_KEY in metadata
         peer.serves_echo = peer.knows_vitals or _PATHS_KEY in metadata
         payload_format = metadata.get(_PAYLOAD_KEY, "")
@@ -634,12 +641,12 @@ class PeerLinks:
                 peer.reversed_planes.add(Plane.DATA if isinstance(messages[0], BULK) else Plane.CONTROL)
             self._receive(peer.node_id, messages)
 
-    def commands(self, leader: int) -> AbstractAsyncContextManager[DialedStream]:
+    def commands(self, leader: int, metadata: dict[str, str]) -> AbstractAsyncContextManager[DialedStream]:
         """Open a session stream to the leader. Raises Status."""
         peer = self._peers.get(leader)
         if peer is None or peer.channel is None:
             raise NotConnected(*errors.LEADER_CHANGED, Outcome.NOT_DONE)
-        return peer.channel.stream(COMMANDS, metadata=self._metadata(peer))
+        return peer.channel.stream(COMMANDS, metadata=self._metadata(peer) | metadata)
 
     async def forward(
         self, leader: int, request: peer_pb2.ForwardRequest, deadline: float

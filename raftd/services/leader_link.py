@@ -1,4 +1,4 @@
-"""The one way in which a node sends its clients' writes to the leader: a pipeline on a session stream.
+"""The one way in which a node sends writes to the leader: a pipeline on a session stream.
 
 The stream leads to the leader's peer port or, on the leader itself, straight to its session service. Commands
 that a leader leaves unanswered go to the next one under the same numbers.
@@ -25,6 +25,8 @@ from raftd.shared.transport.method import Method
 
 LEADER_TOO_OLD: Final = errors.Error(errors.UNAVAILABLE, "raftd: the leader's release takes no sessions")
 """Ends the writes in the pipeline when the leader turns out to lack `Peer.Commands`. No client sees it."""
+OWN_SESSIONS: Final = "raftd-own-sessions"
+"""Metadata key on the stream of a member's own sessions, as opposed to one that it relays for a client."""
 
 
 class _CommitGate(ReplyGate):
@@ -45,12 +47,19 @@ class LeaderLink:
     """`pipeline` accepts commands at any time, and `run` sends them. `serve_here` serves the stream while
     this node leads."""
 
-    def __init__(self, node: Node, links: PeerLinks, serve_here: Callable[[Call], Awaitable[None]]) -> None:
+    def __init__(
+        self,
+        node: Node,
+        links: PeerLinks,
+        serve_here: Callable[[Call], Awaitable[None]],
+        metadata: dict[str, str],
+    ) -> None:
         limits = replace(SERVER_LIMITS, request_bytes_max=RAISED_REQUEST_BYTES_MAX)
         self.pipeline = Pipeline(limits, network_s=lambda: _network_s(node, links), gate=_CommitGate(node))
         self._node = node
         self._links = links
         self._serve_here = serve_here
+        self._metadata = metadata
         self._tasks: trio.Nursery
         self._tried = node.soft_state
         """The leader and term for which the current stream was opened. Cancelling `_attempt` ends it."""
@@ -85,9 +94,10 @@ class LeaderLink:
         if (leader := self._tried.leader) is None:
             raise errors.NO_LEADER.status()
         if leader != self._node.node_id:
-            return Attempt(self._links.commands(leader), self._attempt)
+            return Attempt(self._links.commands(leader, self._metadata), self._attempt)
         method = Method.of(COMMANDS, raw=False)
-        return Attempt(LocalStream(method, self._serve_here, self._tasks), self._attempt)
+        stream = LocalStream(method, self._serve_here, self._tasks, tuple(self._metadata.items()))
+        return Attempt(stream, self._attempt)
 
     async def on_attempt_ended(self, result: DriveResult) -> bool:
         if result.error is not None and result.error.code == errors.UNIMPLEMENTED:

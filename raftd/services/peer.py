@@ -12,17 +12,13 @@ from raftd.duties.alarms import Alarms
 from raftd.duties.corruption_check import CorruptionCheck
 from raftd.duties.leases import Leases
 from raftd.duties.space_reclamation import SpaceReclamation
-from raftd.kv.schema.log_entry import Kind, single
-from raftd.node.proposals import Refusal
 from raftd.peers.bootstrap import Introductions
 from raftd.peers.links import PeerLinks, Plane
 from raftd.services.admin.cluster import Cluster
-from raftd.services.request_decoding import check_command
+from raftd.services.older_members import Forwarding
 from raftd.services.session_stream import SessionStreams
-from raftd.services.writes import Writes
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.frontend.parsing import off_trio_if_large
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import peer_pb2
 from raftd.shared.transport.call import Call
@@ -36,7 +32,7 @@ class MemberParts(NamedTuple):
     """The components of a member that serve its peers."""
 
     links: PeerLinks
-    writes: Writes
+    forwarding: Forwarding
     leases: Leases
     copies: CopySender
     cluster: Cluster
@@ -89,30 +85,7 @@ class PeerService:
         return request
 
     async def forward(self, request: peer_pb2.ForwardRequest, call: Call) -> peer_pb2.ForwardReply:
-        """Execute a forwarded command, or reply that this node is not the leader. A command travels at most
-        one hop."""
-        parts = self._for_member(call)
-        Reply = peer_pb2.ForwardReply
-        deadline = trio.current_time() + request.remaining_ms / 1000
-        try:
-            # Internal kinds, which clients cannot send.
-            if request.kind not in (Kind.AUTH, Kind.RENEW_TOKENS):
-                await off_trio_if_large(
-                    (request.request,), check_command, request.kind, request.request, parts.writes.limits
-                )
-            command = single(request.kind, request.request)
-            answer = await parts.writes.execute_here(command, deadline, request.user)
-        except Status as failed:
-            outcome = {None: Reply.DECIDED, Outcome.NOT_DONE: Reply.NOT_DONE}.get(
-                failed.known_outcome, Reply.UNKNOWN
-            )
-            return Reply(outcome=outcome, code=failed.code, text=failed.text)
-        if answer is Refusal.OVERLOADED:
-            code, text = errors.TOO_MANY_REQUESTS
-            return Reply(outcome=Reply.NOT_DONE, code=code, text=text)
-        if isinstance(answer, Refusal):
-            return Reply(outcome=Reply.NOT_LEADER)
-        return Reply(outcome=Reply.DECIDED, code=answer.code, text=answer.text, body=answer.body)
+        return await self._for_member(call).forwarding.serve(request)
 
     async def leases(self, request: peer_pb2.LeasesRequest, call: Call) -> peer_pb2.LeasesReply:
         """As the leader, renew leases or report their remaining TTL; otherwise reply `not_leader`. Raises

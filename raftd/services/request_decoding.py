@@ -31,6 +31,12 @@ from raftd.shared.session.messages import Read as ReadRequest
 _PUT: Final = int(Kind.PUT)
 _REGISTER: Final = int(Kind.REGISTER)
 _LEASE_GRANT: Final = int(Kind.LEASE_GRANT)
+MEMBER_KINDS: Final = frozenset({Kind.AUTH, Kind.RENEW_TOKENS})
+"""The commands that members compose themselves. They need no checks, and no client may send them."""
+
+
+def not_for_clients(kind: int) -> errors.Error:
+    return errors.Error(errors.INVALID_ARGUMENT, f"a command of kind {kind:d} cannot be sent by clients")
 
 
 def check_command(kind: int, serialized: bytes, limits: Limits = ADMITTED) -> None:
@@ -62,7 +68,7 @@ def _check_fields(kind: int, serialized: bytes, limits: Limits) -> None:
         case Kind.REGISTER | Kind.CLOSE:
             pass
         case _:
-            raise Status(errors.INVALID_ARGUMENT, f"a command of kind {kind} cannot be sent by clients")
+            raise not_for_clients(kind).status()
 
 
 Get = tuple[int, bytes, int]
@@ -96,7 +102,9 @@ def _is_valid_get(key: bytes) -> bool:
     return True
 
 
-def check_batch(batch: Batch, limits: Limits = ADMITTED) -> tuple[Group, Sequence[Result]]:
+def check_batch(
+    batch: Batch, limits: Limits = ADMITTED, is_members_own: bool = False
+) -> tuple[Group, Sequence[Result]]:
     """Return the valid commands of a batch, and error results for the rest.
 
     This is where a `Batch`, the form on the wire, becomes a `Group`, the form in the log. A plain put is
@@ -106,7 +114,7 @@ def check_batch(batch: Batch, limits: Limits = ADMITTED) -> tuple[Group, Sequenc
     sequences, kinds, keys, requests = [], [], [], []
     for sequence, kind, request in zip(batch.sequences, batch.kinds, batch.requests, strict=True):
         try:
-            key, logged = _decode_command(session, kind, request, limits)
+            key, logged = _decode_command(session, kind, request, limits, is_members_own)
         except Status as status:
             refused.append(Result(session, sequence, status.code, status.text))
             continue
@@ -118,7 +126,9 @@ def check_batch(batch: Batch, limits: Limits = ADMITTED) -> tuple[Group, Sequenc
     return Group(session, batch.first_outstanding, *columns), refused
 
 
-def _decode_command(session: int, kind: int, serialized: bytes, limits: Limits) -> tuple[bytes, bytes]:
+def _decode_command(
+    session: int, kind: int, serialized: bytes, limits: Limits, is_members_own: bool
+) -> tuple[bytes, bytes]:
     """Validate a request from a session stream, and return it in its logged form: the key and the value of a
     plain put, or else no key and the request. Raises Status."""
     if (kind == _REGISTER) != (session == 0):
@@ -127,7 +137,8 @@ def _decode_command(session: int, kind: int, serialized: bytes, limits: Limits) 
         check_plain_put(put[0], put[1], limits)
         check_size(len(serialized), limits)
         return put
-    check_command(kind, serialized, limits)
+    if not (is_members_own and kind in MEMBER_KINDS):
+        check_command(kind, serialized, limits)
     return b"", assign_lease_id(kind, serialized)
 
 

@@ -6,7 +6,7 @@ follower relays them (`RelayedStream`).
 """
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -25,7 +25,7 @@ from raftd.node.node import Node
 from raftd.node.proposals import Refusal, Submission, in_entries
 from raftd.node.read import Budget, Read, Replies
 from raftd.peers.links import PeerLinks
-from raftd.services.leader_link import LeaderLink
+from raftd.services.leader_link import OWN_SESSIONS, LeaderLink
 from raftd.services.reads import range_read, txn_read
 from raftd.services.request_decoding import (
     Get,
@@ -65,6 +65,8 @@ from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import ServedStream, ends_its_call
 
+_OnAnswer = Callable[[GroupResults | Refusal], None]
+_AUTH: Final = int(Kind.AUTH)
 _COMPACT: Final = int(Kind.COMPACT)
 READS_PER_STREAM_MAX: Final = OPERATIONS // 4
 """With this many reads pending, a session stream is not read."""
@@ -107,7 +109,7 @@ class SessionStreams:
         check_lineage(call.metadata, self.headers.cluster_id)
         links = self._links
         if call.metadata.get(RELAY_COMMANDS) == "true" and links is not None and links.all_take_commands:
-            await RelayedStream(self, call, LeaderLink(self.node, links, self.member_stream)).serve()
+            await RelayedStream(self, call, LeaderLink(self.node, links, self.member_stream, {})).serve()
         else:
             await SessionStream(self, call).serve()
 
@@ -180,7 +182,7 @@ class SessionStream(SessionFrontend):
         ):
             self._slow_step = partial(self._check_and_submit, batch)
         else:
-            self._submit(self._reply_to_refused(*check_batch(batch, self._service.writes.limits)))
+            self._submit(self._reply_to_refused(*self._check(batch, self._service.writes.limits)))
 
     async def _check_and_submit(self, batch: Batch) -> None:
         """Do what `_start_commands` could not do without waiting.
@@ -191,7 +193,7 @@ class SessionStream(SessionFrontend):
         if self._node.gates.write_stall is not None:
             await self._node.gates.write_stall.wait()
         bounds = self._service.writes.limits
-        group = self._reply_to_refused(*await off_trio_if_large(batch.requests, check_batch, batch, bounds))
+        group = self._reply_to_refused(*await off_trio_if_large(batch.requests, self._check, batch, bounds))
         quota = self._service.quota
         if self._has_alarm():
             group = await self._apply_alarms(group)
@@ -199,6 +201,9 @@ class SessionStream(SessionFrontend):
             fits = await quota.admit(await off_trio_if_large(group.requests, costs_of, group))
             group = self._reply_to_refused(*split_allowed(group, fits, NO_SPACE))
         self._submit(group)
+
+    def _check(self, batch: Batch, limits: Limits) -> tuple[Group, Sequence[Result]]:
+        return check_batch(batch, limits)
 
     def _take_quota(self, batch: Batch) -> bool:
         """Charge a batch to the quota and return True, if it certainly fits without a new measurement."""
@@ -227,8 +232,10 @@ class SessionStream(SessionFrontend):
             return
         for part, size_bytes in in_entries(group):
             self._pending_commands += 1
-            done = partial(self._on_answer, self._epoch, part)
-            self._node.submit(Submission(part, size_bytes, done, self._user_of(group)))
+            self._node.submit(Submission(part, size_bytes, self._callback_for(part), self._user_of(group)))
+
+    def _callback_for(self, group: Group) -> _OnAnswer:
+        return partial(self._on_answer, self._epoch, group)
 
     def _user_of(self, group: Group) -> str:
         return self._user
@@ -519,13 +526,55 @@ class MemberStream(SessionStream):
         """0 for this node itself."""
         if self._member:
             self._replies.complete = self._name_commit
+        self._has_own_sessions = OWN_SESSIONS in stream.metadata
+        self._remaining_ms: dict[int, Sequence[int]] = {}
+        """By session, of the current message's batches that change users."""
+        self._held_answers: list[tuple[Callable[[], None], float]] = []
+        """Answers to changes of users, and their deadlines. The member's pipeline bounds their number."""
+        self._answer_held = trio.lowlevel.ParkingLot()
+
+    def _start_tasks(self, nursery: trio.Nursery) -> None:
+        super()._start_tasks(nursery)
+        nursery.start_soon(self._release_answers, nursery)
+
+    def _submit(self, group: Group) -> None:
+        self._node.expedite(self._member)
+        super()._submit(group)
+
+    def _check(self, batch: Batch, limits: Limits) -> tuple[Group, Sequence[Result]]:
+        return check_batch(batch, limits, self._has_own_sessions)
+
+    def _callback_for(self, group: Group) -> _OnAnswer:
+        done = super()._callback_for(group)
+        if _AUTH not in group.kinds:
+            return done
+        deadline = min([self._deadline(ms) for ms in self._remaining_ms.get(group.session, [0])])
+        return partial(self._hold_answer, done, deadline)
+
+    def _hold_answer(self, done: _OnAnswer, deadline: float, answer: GroupResults | Refusal) -> None:
+        if isinstance(answer, Refusal):
+            done(answer)
+        else:
+            self._held_answers.append((partial(done, answer), deadline))
+            self._answer_held.unpark()
+
+    async def _release_answers(self, nursery: trio.Nursery) -> None:
+        while True:
+            while self._held_answers:
+                nursery.start_soon(self._answer_when_replicated, *self._held_answers.pop())
+            await self._answer_held.park()
+
+    async def _answer_when_replicated(self, answer: Callable[[], None], deadline: float) -> None:
+        await self._service.writes.await_policy_replicas(deadline)
+        answer()
 
     def _name_commit(self, reply: session_pb2.Reply) -> None:
         reply.commit_index, reply.commit_term = self._node.commit_index, self._node.commit_term
+        self._node.expedite(self._member, self._pending_commands > 0)
 
     def _batches(self, request: session_pb2.Request) -> list[Batch]:
-        self._node.expedite(self._member)
         batches = batches_of(request)
+        self._remaining_ms = {it.session: it.remaining_ms for it in batches if _AUTH in it.kinds}
         users = zip(batches, request.users, strict=False)
         self._users = {_sender(batch.session, batch.sequences): user for batch, user in users}
         return batches

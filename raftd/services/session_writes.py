@@ -5,8 +5,8 @@ from functools import partial
 from raftd.duties.quota import WRITE_OVERHEAD_BYTES
 from raftd.node.node import Node
 from raftd.peers.links import PeerLinks
-from raftd.services.leader_link import LeaderLink
-from raftd.services.request_decoding import check_command, has_new_data
+from raftd.services.leader_link import OWN_SESSIONS, LeaderLink
+from raftd.services.request_decoding import MEMBER_KINDS, check_command, has_new_data
 from raftd.services.response_header import Headers
 from raftd.services.session_stream import SessionStreams
 from raftd.services.writes import Writes
@@ -27,7 +27,7 @@ class SessionWrites(UnaryWrites):
     def __init__(
         self, node: Node, links: PeerLinks, writes: Writes, streams: SessionStreams, headers: Headers
     ) -> None:
-        self._link = LeaderLink(node, links, streams.member_stream)
+        self._link = LeaderLink(node, links, streams.member_stream, {OWN_SESSIONS: "true"})
         super().__init__(self._link.pipeline)
         self._node = node
         self._links = links
@@ -49,14 +49,9 @@ class SessionWrites(UnaryWrites):
         else:
             call.spawn(partial(self._validate, kind, request), lambda _: self.add(kind, request, call))
 
-    async def write_without_session(self, kind: Kind, request: bytes, deadline: float, user: str) -> bytes:
-        """Execute a valid write in its logged form, and return its reply. Raises Status with an outcome."""
-        result = await self._writes.execute(kind, request, self._writes.deadline(deadline), user)
-        if result.code != errors.OK:
-            raise Status(result.code, result.text, Outcome.NOT_DONE)
-        return bytes(self._complete_reply(result.body, ""))
-
     async def _validate(self, kind: Kind, request: bytes) -> None:
+        if kind in MEMBER_KINDS:
+            return
         try:
             await off_trio_if_large((request,), check_command, kind, request, self._writes.limits)
         except Status as refused:

@@ -47,10 +47,6 @@ class Unary:
             await invoke(partial(self._session_writes.write, kind), request, own_call(deadline, user))
         )
 
-    async def write_checked(self, kind: Kind, request: bytes, deadline: float, user: str) -> bytes:
-        """Execute a command that only members may send, which is valid and in its logged form."""
-        return await self._session_writes.write_without_session(kind, request, deadline, user)
-
     async def read(self, read: Read[bytes], deadline: float = math.inf) -> bytes:
         """Execute a read. As in etcd, a serializable read sees at least the writes made through this node, so
         a client that stays on one node never goes back in time."""

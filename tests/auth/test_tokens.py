@@ -79,7 +79,7 @@ async def test_a_use_at_one_member_extends_a_short_lifetime_at_all(tmp_path):
     """A proxy sends a user's reads and writes to different members."""
     async with with_users(tmp_path, "node", 3, auth_token_ttl="2400") as (call, channel, tokens):
         members = channel.members
-        renewals = members.all[1].server.duties.token_renewals
+        renewals = members.all[1].server.services.auth._renewals
         for _ in range(3):
             (await members.leader()).node.advance_clock(1_000_000)
             await call("ann", PUT)

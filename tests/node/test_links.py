@@ -21,6 +21,7 @@ from raftd.core.messages import (
 from raftd.peers.bootstrap import Introductions
 from raftd.peers.codec import encode
 from raftd.peers.links import PeerIdentity, PeerLinks
+from raftd.services.older_members import Forwarding
 from raftd.services.peer import MemberParts, PeerService
 from raftd.services.writes import Writes
 from raftd.shared import errors
@@ -80,8 +81,8 @@ class Peer:
         self.links = PeerLinks(
             self.identity, addresses, self.node.receive, self.node.lose, self.node.restored.append
         )
-        writes = Writes(None, self.links, 300)
-        self.service.parts = MemberParts(self.links, writes, *[None] * 7)
+        forwarding = Forwarding(None, self.links, Writes(None, self.links, 300))
+        self.service.parts = MemberParts(self.links, forwarding, *[None] * 7)
 
     async def say_until_heard(self, to: "Peer", message: Message) -> None:
         """Raft repeats what is lost while streams come up; so does this."""

@@ -18,8 +18,6 @@ from raftd.monitoring.absent_nodes import AbsentNodes
 from raftd.monitoring.report import Reporter
 from raftd.monitoring.revision_times import RevisionTimes
 from raftd.peers.bootstrap import Dial
-from raftd.services.auth.token_renewals import TokenRenewals
-from raftd.services.auth.tokens import Lifetime
 from raftd.services.keepalive_forwarding import KeepAliveForwarder
 from raftd.snapshots.defragmenter import Defragmenter
 from raftd.snapshots.fetcher import SnapshotFetcher
@@ -34,7 +32,6 @@ class Duties(NamedTuple):
     leases: Leases
     renewals: KeepAliveForwarder
     ttl_queries: KeepAliveForwarder
-    token_renewals: TokenRenewals
     publisher: Publisher
     copies: CopySender
     fetcher: SnapshotFetcher
@@ -72,7 +69,6 @@ def build_duties(core: Core, dial: Dial) -> Duties:
         leases=leases,
         renewals=KeepAliveForwarder(node, links, leases, renew=True),
         ttl_queries=KeepAliveForwarder(node, links, leases, renew=False),
-        token_renewals=TokenRenewals(node, core.writes, Lifetime(configuration.token_ttl_s)),
         publisher=publisher,
         copies=CopySender(node, store),
         fetcher=fetcher,

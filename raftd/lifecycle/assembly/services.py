@@ -18,12 +18,14 @@ from raftd.services.admin.maintenance import Maintenance
 from raftd.services.admin.usage import Usage
 from raftd.services.auth.authentication import Authenticator
 from raftd.services.auth.service import Auth
+from raftd.services.auth.token_renewals import TokenRenewals
+from raftd.services.auth.tokens import Lifetime
 from raftd.services.backend import NodeBackend
 from raftd.services.leader_table import LeaderTable
 from raftd.services.locks.election import Election
 from raftd.services.locks.lock import Lock
 from raftd.services.locks.wait_queue import KeyQueues
-from raftd.services.older_members import WritesWithFallback
+from raftd.services.older_members import Forwarding, WritesWithFallback
 from raftd.services.peer import MemberParts
 from raftd.services.session_stream import SessionStreams
 from raftd.services.session_writes import SessionWrites
@@ -69,8 +71,9 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
         core.admission.clients,
     )
     calls = _calls(core, duties)
+    token_renewals = TokenRenewals(node, calls.unary, Lifetime(configuration.token_ttl_s))
     authenticator = Authenticator(
-        node, core.state_machine, calls.unary, duties.token_renewals, clients.forget_callers
+        node, core.state_machine, calls.unary, token_renewals, clients.forget_callers
     )
     clients.user_of = authenticator.user_name
     pacing = SendPacing(limits.WATCH_SENDS_PER_TURN, trio.lowlevel.checkpoint)
@@ -85,7 +88,7 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
     )
     members = Cluster(node, core.membership, core.links, duties.changes, core.writes, headers)
     backup_age = BackupAge()
-    auth = Auth(node, authenticator, calls.unary, duties.token_renewals, headers, backup_age)
+    auth = Auth(node, authenticator, calls.unary, token_renewals, headers, backup_age)
     unguarded = [
         *_data_services(core, duties, calls),
         watch.service(),
@@ -99,7 +102,7 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
         for_clients=with_reflection([*guarded, health.service()]),
         for_peers=MemberParts(
             links=core.links,
-            writes=core.writes,
+            forwarding=Forwarding(node, core.links, core.writes),
             leases=duties.leases,
             copies=duties.copies,
             cluster=members,
@@ -112,7 +115,7 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
         members=members,
         watch=watch,
         auth=auth,
-        tasks=[pacing.run, calls.session_writes.run, calls.gets.run],
+        tasks=[pacing.run, calls.session_writes.run, calls.gets.run, token_renewals.run],
     )
 
 

@@ -85,7 +85,7 @@ class Auth:
         if isinstance(request, auth_pb2.AuthUserAddRequest | auth_pb2.AuthUserChangePasswordRequest):
             await self._hash_password(request)
         command = encode_change(method, request.SerializeToString())
-        reply = await self._unary.write_checked(Kind.AUTH, command, deadline, user)
+        reply = await self._unary.write(Kind.AUTH, command, deadline, user)
         if method in ("UserAdd", "AuthEnable"):
             with suppress(Status):  # the change is done, and the leader catches up on the rest
                 await self._renewals.prepare(await self._authenticator.latest_policy(deadline), deadline)

@@ -16,7 +16,7 @@ from raftd.kv.auth.token_renewals import digest_of, encode_renewals
 from raftd.kv.schema.log_entry import Kind
 from raftd.node.node import Node
 from raftd.services.auth.tokens import KEY_BYTES, Lifetime
-from raftd.services.writes import Writes
+from raftd.services.unary import Unary
 from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import Status
 from raftd.shared.limits import HOUSEKEEPING_S, INTERVAL_S
@@ -31,10 +31,10 @@ DUE_RENEWALS_MAX: Final = OPERATIONS
 class TokenRenewals:
     """Batches token renewals into log commands. `run` must be running on every node."""
 
-    def __init__(self, node: Node, writes: Writes, lifetime: Lifetime) -> None:
+    def __init__(self, node: Node, unary: Unary, lifetime: Lifetime) -> None:
         self.lifetime = lifetime
         self._node = node
-        self._writes = writes
+        self._unary = unary
         self._due: dict[str, None] = {}
         self._added = trio.Event()
         self._renewed_until_s: dict[bytes, int] = {}
@@ -118,4 +118,4 @@ class TokenRenewals:
                 await changed.wait()
 
     async def _write(self, kind: Kind, request: bytes, deadline: float) -> None:
-        await self._writes.execute(kind, request, self._writes.deadline(deadline), ROOT)
+        await self._unary.write(kind, request, deadline, ROOT)

@@ -7,7 +7,7 @@ import trio
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.http2.flow_control import Stream
 from raftd.shared.tasks.polling import Poller
-from raftd.shared.transport.call import Call, client_left
+from raftd.shared.transport.call import Call, Metadata, client_left
 from raftd.shared.transport.http2_stream import StreamMessages
 from raftd.shared.transport.local_calls import log_unexpected
 from raftd.shared.transport.method import Method
@@ -22,11 +22,13 @@ class LocalStream(StreamMessages):
     to the end of the event loop's turn, so that neither end is reentered.
     """
 
-    def __init__(self, method: Method, handler: Handler, nursery: trio.Nursery) -> None:
+    def __init__(
+        self, method: Method, handler: Handler, nursery: trio.Nursery, metadata: Metadata = ()
+    ) -> None:
         super().__init__(method.encode_request, method.decode_reply)
         self.metadata: dict[str, str] = {}
         self.is_delivering = False
-        self._call = _LocalCall(method, handler, nursery, self)
+        self._call = _LocalCall(method, handler, nursery, metadata, self)
         requests, replies = _Direction(self, self, self._call), _Direction(self, self._call, self)
         requests.opposite, replies.opposite = replies, requests
         self.carry(requests, Stream(0, 0))
@@ -46,8 +48,10 @@ class LocalStream(StreamMessages):
 class _LocalCall(Call):
     """The handler's end."""
 
-    def __init__(self, method: Method, handler: Handler, nursery: trio.Nursery, client: LocalStream) -> None:
-        super().__init__(method, in_task(handler), (), "local")
+    def __init__(
+        self, method: Method, handler: Handler, nursery: trio.Nursery, metadata: Metadata, client: LocalStream
+    ) -> None:
+        super().__init__(method, in_task(handler), metadata, "local")
         self.log_failure = log_unexpected
         self._tasks = nursery
         self._client = client

@@ -4,17 +4,26 @@ import pytest
 import trio
 
 from raftd.core.messages import AppendEntries, AppendEntriesReply, Heartbeat
+from raftd.kv.auth.commands import encode_change
 from raftd.kv.limits import LIMITS
 from raftd.peers import links
+from raftd.services.leader_link import OWN_SESSIONS
 from raftd.services.peer import PeerService
+from raftd.services.request_decoding import MEMBER_KINDS, not_for_clients
+from raftd.services.session_stream import MemberStream, SessionStream
+from raftd.services.writes import Writes
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.frontend import unary_writes
-from raftd.shared.pb import rpc_pb2
-from tests.support.methods import KV
+from raftd.shared.metadata import RELAY_COMMANDS
+from raftd.shared.pb import auth_pb2, rpc_pb2
+from raftd.shared.session.driver import SESSION_STREAM
+from raftd.shared.session.pipeline import Pipeline
+from raftd.shared.session.session import Session
+from tests.support.methods import AUTH, KV
 from tests.support.nodes.serving import serving
 from tests.support.nodes.users import error_of, with_users
-from tests.support.waiting import until
+from tests.support.waiting import BOUND_S, until
 
 pytestmark = pytest.mark.usefixtures("cheap_hashes")
 
@@ -24,30 +33,86 @@ async def version(member, key):
     return reply.kvs[0].version
 
 
+async def lose_leader_during(members, write, is_replicated):
+    """The leader stops with a follower's write in its log, which the followers either have or lack. Return
+    the other follower."""
+    leader, followers = await members.leader(), await members.followers()
+    await members.register_sessions()
+    index = leader.node.raft.status().last_index
+    for follower in followers:
+        follower.kept_back.add(AppendEntriesReply)
+    if not is_replicated:
+        leader.kept_back.add(AppendEntries)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(write, followers[0])
+        holders = members.all if is_replicated else [leader]
+        await until(lambda: all(it.node.raft.status().last_index > index for it in holders))
+        leader.kept_back |= {AppendEntries, Heartbeat}
+        leader.process.shutdown_forced = True
+        await leader.stop()
+        for follower in followers:
+            follower.kept_back.clear()
+    return followers[1]
+
+
+async def add_role(member, name="reader"):
+    await member.call(AUTH["RoleAdd"], auth_pb2.AuthRoleAddRequest(name=name))
+
+
+async def roles(member):
+    return (await member.call(AUTH["RoleList"], auth_pb2.AuthRoleListRequest())).roles
+
+
 @pytest.mark.sample(first=1)
 @pytest.mark.parametrize("size", [1, LIMITS.max_request_bytes // 4])
 @pytest.mark.parametrize("is_replicated", [True, False])
 @pytest.mark.interpreted
 async def test_a_write_at_a_follower_survives_its_leader(tmp_path, size, is_replicated):
-    """The leader stops with the write in its log, which the followers either have or lack."""
     async with serving(tmp_path, 3, max_request_bytes=LIMITS.max_request_bytes) as members:
-        leader, followers = await members.leader(), await members.followers()
+        other = await lose_leader_during(members, lambda it: it.put(b"k", bytes(size)), is_replicated)
+        assert await version(other, b"k") == 1
+
+
+@pytest.mark.sample(first=1)
+@pytest.mark.parametrize("is_replicated", [True, False])
+@pytest.mark.interpreted
+async def test_a_change_of_roles_at_a_follower_survives_its_leader(tmp_path, is_replicated):
+    """A second execution would fail, because the role exists."""
+    async with serving(tmp_path, 3) as members:
+        assert await roles(await lose_leader_during(members, add_role, is_replicated)) == ["reader"]
+
+
+async def test_a_change_of_roles_waits_for_replicas_within_its_deadline(tmp_path, monkeypatch):
+    waits_s = []
+
+    async def wait(self, deadline):
+        waits_s.append(deadline - trio.current_time())
+
+    monkeypatch.setattr(Writes, "await_policy_replicas", wait)
+    async with serving(tmp_path, 3) as members:
         await members.register_sessions()
-        index = leader.node.raft.status().last_index
-        for follower in followers:
-            follower.kept_back.add(AppendEntriesReply)
-        if not is_replicated:
-            leader.kept_back.add(AppendEntries)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(followers[0].put, b"k", bytes(size))
-            holders = members.all if is_replicated else [leader]
-            await until(lambda: all(it.node.raft.status().last_index > index for it in holders))
-            leader.kept_back |= {AppendEntries, Heartbeat}
-            leader.process.shutdown_forced = True
-            await leader.stop()
-            for follower in followers:
-                follower.kept_back.clear()
-        assert await version(followers[1], b"k") == 1
+        for member, name in zip(members.all, "abc", strict=True):
+            await member.channel.unary(AUTH["RoleAdd"], auth_pb2.AuthRoleAddRequest(name=name), timeout=6)
+    assert len(waits_s) == 3
+    assert max(waits_s) < 6
+
+
+async def test_no_client_can_send_the_commands_of_members(tmp_path):
+    change = encode_change("RoleAdd", auth_pb2.AuthRoleAddRequest(name="reader").SerializeToString())
+    async with serving(tmp_path, 3) as members:
+        await members.register_sessions()
+        routes = [(await members.leader(), {}), *((it, {RELAY_COMMANDS: "true"}) for it in members.all)]
+        for member, metadata in routes:
+            session = Session(pipeline := Pipeline())
+            opened = member.channel.stream(SESSION_STREAM, metadata={OWN_SESSIONS: "true", **metadata})
+            async with opened as stream, trio.open_nursery() as nursery:
+                nursery.start_soon(pipeline.run)
+                nursery.start_soon(pipeline.drive, stream)
+                for kind in MEMBER_KINDS:
+                    result = await session.execute(kind, change, trio.current_time() + BOUND_S)
+                    assert not_for_clients(kind).matches(result)
+                nursery.cancel_scope.cancel()
+        assert await roles(members.all[0]) == []
 
 
 @pytest.mark.slow
@@ -110,3 +175,14 @@ async def test_writes_are_forwarded_to_a_leader_of_an_older_release(tmp_path, mo
         for member in members.all * 2:
             await member.put(b"k", b"v")
         assert await version(members.all[0], b"k") == 6
+
+
+async def test_roles_change_beside_members_that_take_only_clients_writes_in_sessions(tmp_path, monkeypatch):
+    metadata = links.PeerLinks._metadata
+    monkeypatch.setattr(links.PeerLinks, "_metadata", lambda *it: metadata(*it) | {"raftd-commands": "true"})
+    monkeypatch.setattr(MemberStream, "_check", SessionStream._check)
+    async with serving(tmp_path, 3) as members:
+        await members.register_sessions()
+        for member, name in zip(members.all, "abc", strict=True):
+            await add_role(member, name)
+        assert await roles(members.all[0]) == ["a", "b", "c"]

@@ -1,11 +1,10 @@
-"""The path of a single write: how long it waits, where it is forwarded, and which outcome is reported.
+"""A write without a session: how long it waits, where it is forwarded, and which outcome is reported.
 
 Node and links are stand-ins; the clock is virtual.
 """
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import cast
 
 import pytest
 import trio
@@ -13,10 +12,9 @@ from trio.testing import MockClock
 
 from raftd.core.ready import Role, SoftState
 from raftd.kv.schema.log_entry import Result
-from raftd.node.node import Node
 from raftd.node.proposals import Refusal, Submission
 from raftd.node.write_gates import WriteGates
-from raftd.peers.links import PeerLinks
+from raftd.services.older_members import Forwarding
 from raftd.services.writes import Writes
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
@@ -31,7 +29,7 @@ Reply = peer_pb2.ForwardReply
 
 @dataclass
 class Process:
-    """The node and its links, as far as `Writes` knows them."""
+    """The node and its links, as far as `Forwarding` knows them."""
 
     soft_state: SoftState = field(default_factory=lambda: SoftState(Role.FOLLOWER, 1, 2))
     soft_state_changed: trio.Event = field(default_factory=trio.Event)
@@ -59,8 +57,8 @@ class Process:
         return reply
 
     async def write(self, seconds: float = 1.0) -> Result:
-        writes = Writes(cast(Node, self), cast(PeerLinks, self), 300)
-        return await writes.execute(Kind.PUT, b"request", trio.current_time() + seconds)
+        forwarding = Forwarding(self, self, Writes(self, self, 300))
+        return await forwarding.execute(Kind.PUT, b"request", trio.current_time() + seconds)
 
     async def fail(self, seconds: float = 1.0) -> tuple[int, str, str | None]:
         with pytest.raises(Status) as raised:
