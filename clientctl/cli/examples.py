@@ -24,6 +24,14 @@ EXAMPLES: Final[Mapping[str, str]] = {
     "watch": "clientctl watch app/ --prefix",
     "lock": "clientctl lock app/nightly -- ./report.sh",
     "role grant-permission": "clientctl role grant-permission billing readwrite billing/ --prefix",
+    "auth enable": """
+        clientctl user add root
+        clientctl user add billing --no-password   # known by its certificate
+        clientctl role add billing
+        clientctl role grant-permission billing readwrite billing/ --prefix
+        clientctl user grant-role billing billing
+        clientctl auth enable
+    """,
     "setup": r"""
         # Install three nodes, a proxy and a client machine. The proxy keeps the
         # backup, and gets the authorities' keys to renew the certificates.
