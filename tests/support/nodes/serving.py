@@ -167,9 +167,11 @@ class Members:
         return [member for member in self.all if member is not leader]
 
     async def register_sessions(self) -> None:
-        """Have each member register its session, by a write that changes nothing."""
+        """Have each member register its session, by a write that changes nothing, and learn of them all."""
         for member in self.all:
             await member.call(KV["DeleteRange"], rpc_pb2.DeleteRangeRequest(key=b"absent"))
+        index = max(it.node.commit_index for it in self.all)
+        await until(lambda: all(it.node.commit_index >= index for it in self.all))
 
 
 class _Watched(startup.Server):
