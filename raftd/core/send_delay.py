@@ -16,6 +16,8 @@ RACE_INTERVALS: Final = 20
 """An entry goes to all followers at once when this many of the longest delays have passed since the last."""
 LONE_ENTRY_TICKS: Final = 2
 """The delay if no more entries are expected. It only lets the quorum go first."""
+SLOW_SUBSTITUTE_RACES: Final = 30
+"""A substitute that was overtaken is tried again after this many entries have gone to all followers."""
 
 
 class SendDelay:
@@ -46,8 +48,8 @@ class SendDelay:
         """The followers that get entries at once; None for all."""
         self._substitute = self._substitute_index = 0
         """The last substitute, and its entry."""
-        self._slow_substitutes: tuple[int, ...] = ()
-        """Those that a delayed follower has overtaken since an entry last went to all."""
+        self._slow_substitutes: dict[int, int] = {}
+        """Those that a delayed follower has overtaken, and the races that each still has to sit out."""
 
     def begin(self, last_index: int, now: int, is_in_burst: bool) -> None:
         """Call this before sending entries up to `last_index`. A new entry starts an interval if none is
@@ -57,7 +59,9 @@ class SendDelay:
             self.due_tick = now + (self._ticks if is_in_burst else min(self._ticks, LONE_ENTRY_TICKS))
             if now >= self._race_tick:
                 self._race_index, self._race_tick = last_index, now + RACE_INTERVALS * self._ticks
-                self._relied_on, self._slow_substitutes = None, ()
+                self._relied_on = None
+                slow = self._slow_substitutes.items()
+                self._slow_substitutes = {peer: races - 1 for peer, races in slow if races > 1}
         self._last_index = last_index
 
     def substitute(self, voter: int, index: int) -> None:
@@ -73,7 +77,7 @@ class SendDelay:
         """Record that entry `index` is committed, for which it took `needed` of the followers `holders`."""
         if index == self._substitute_index and self._relied_on is not None:
             if self._substitute not in holders:
-                self._slow_substitutes += (self._substitute,)
+                self._slow_substitutes[self._substitute] = SLOW_SUBSTITUTE_RACES
         elif index >= self._race_index:
             proven = [peer for peer in self._relied_on or () if peer in holders]
             self._relied_on = (proven + [peer for peer in holders if peer not in proven])[:needed]

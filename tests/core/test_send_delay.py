@@ -107,8 +107,11 @@ def test_a_slow_substitute_delays_only_one_write(cluster: Cluster) -> None:
     put_in_turn(cluster, 1)
     cluster.tick(TICKS)
     assert cluster[1].commit_index == 3
-    put_in_turn(cluster, 1)
-    assert cluster[1].commit_index == 4
+    for index in range(4, 3 * RACE_INTERVALS):
+        cluster[1].expedite(3)
+        put_in_turn(cluster, 1)
+        assert cluster[1].commit_index == index
+        cluster.tick(TICKS)
 
 
 def test_a_lone_entry_reaches_the_others_soon() -> None:
