@@ -6,7 +6,8 @@ batch. EPaxos calls sending only to a quorum "thrifty" (Moraru et al., SOSP 2013
 a timeout; here it costs at most those few ticks. From time to time an entry goes to all, to find the fastest.
 
 A follower that has forwarded a write needs its entry at once anyway. If no other entry is in flight, it is
-the *substitute* for one of the fastest, which gives a lone client an eighth more puts on shared cores.
+the *substitute* for one of the fastest. On shared cores, that gives a lone client an eighth more puts in
+plain Python; a gain in the compiled build is not confirmed.
 """
 
 from collections.abc import Sequence
