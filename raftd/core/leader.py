@@ -151,10 +151,6 @@ class Leader:
         self._is_in_burst = 2 * (now - self._proposed_tick) <= self._replica.config.batch_ticks
         self._proposed_tick = self._last_request_tick = now
         entry = self._replica.log.append_new(self._term, kind, payload)
-        if entry.index == self._replica.log.commit_index + 1:
-            for peer, progress in self.progress.items():
-                if now < progress.urgent_until and peer in self._replica.voters:
-                    self._send_delay.substitute(peer, entry.index)
         return Proposed(entry.index, entry.term)
 
     # Replication (§5.3).

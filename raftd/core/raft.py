@@ -273,11 +273,10 @@ class Raft:
         if isinstance(self._role, Leader):
             self._role.send_delayed()
 
-    def expedite(self, follower: int, is_waiting: bool = True) -> None:
-        """Do not delay a follower's entries while it waits for writes that it has forwarded."""
+    def expedite(self, follower: int) -> None:
+        """Do not delay the next entries for a follower, which has forwarded writes."""
         if isinstance(self._role, Leader) and (progress := self._role.progress.get(follower)) is not None:
-            ticks = self._replica.config.election_timeout_ticks if is_waiting else 0
-            progress.urgent_until = self._replica.now + ticks
+            progress.urgent_until = self._replica.now + self._replica.config.election_timeout_ticks
 
     def learn_commit(self, index: int, term: int) -> bool:
         """Report that the entry (index, term) is committed. Return False if this node cannot commit it yet.

@@ -210,9 +210,9 @@ class Node:
         else:
             self._clock.wake()
 
-    def expedite(self, follower: int, is_waiting: bool = True) -> None:
-        """On the leader: send a follower its entries at once, while its clients wait for them."""
-        self.raft.expedite(follower, is_waiting)
+    def expedite(self, follower: int) -> None:
+        """On the leader: send a follower its next entries at once, because its clients wait for them."""
+        self.raft.expedite(follower)
 
     def learn_commit(self, index: int, term: int) -> bool:
         """Report that the leader has committed the entry (index, term). Return True if this node can now

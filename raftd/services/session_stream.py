@@ -570,8 +570,6 @@ class MemberStream(SessionStream):
 
     def _name_commit(self, reply: session_pb2.Reply) -> None:
         reply.commit_index, reply.commit_term = self._node.commit_index, self._node.commit_term
-        if not self._node.proposals:  # otherwise one may be from another stream of that member
-            self._node.expedite(self._member, is_waiting=False)
 
     def _batches(self, request: session_pb2.Request) -> list[Batch]:
         batches = batches_of(request)

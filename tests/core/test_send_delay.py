@@ -85,35 +85,6 @@ def test_a_follower_at_which_somebody_waits_has_entries_at_once(cluster: Cluster
     assert last_indexes(cluster) == [5, 5, 5]
 
 
-def test_a_lone_write_relies_on_the_follower_that_has_forwarded_it(cluster: Cluster) -> None:
-    cluster[1].expedite(3)
-    put_in_turn(cluster, 1)
-    assert (last_indexes(cluster), cluster[1].commit_index) == ([3, 2, 3], 3)
-    cluster[1].expedite(3, is_waiting=False)
-    put_in_turn(cluster, 1)
-    assert (last_indexes(cluster), cluster[1].commit_index) == ([4, 4, 3], 4)
-
-
-def test_no_other_write_waits_for_a_substitute(cluster: Cluster) -> None:
-    cluster.isolate(3)
-    cluster[1].expedite(3)
-    put_in_turn(cluster, 2)
-    assert cluster[1].commit_index == 4
-
-
-def test_a_slow_substitute_delays_only_one_write(cluster: Cluster) -> None:
-    cluster.isolate(3)
-    cluster[1].expedite(3)
-    put_in_turn(cluster, 1)
-    cluster.tick(TICKS)
-    assert cluster[1].commit_index == 3
-    for index in range(4, 3 * RACE_INTERVALS):
-        cluster[1].expedite(3)
-        put_in_turn(cluster, 1)
-        assert cluster[1].commit_index == index
-        cluster.tick(TICKS)
-
-
 def test_a_lone_entry_reaches_the_others_soon() -> None:
     cluster = Cluster(3, batch_ticks=10)
     cluster.elect(1)
