@@ -11,7 +11,7 @@ from google.protobuf.message import DecodeError
 from clientctl.connection.fork_detection import Seen
 from clientctl.connection.link import KV
 from clientctl.connection.shared_link import SharedLink
-from raftd.shared.errors import Status
+from raftd.shared.errors import PERMISSION_DENIED, Status
 from raftd.shared.lineage import differ
 from raftd.shared.metadata import MIN_REVISION
 from raftd.shared.pb.rpc_pb2 import RangeRequest, TxnRequest
@@ -82,7 +82,8 @@ class HedgedReads:
                     method, kind.FromString(read.request), timeout=timeout_s, metadata=metadata
                 )
         except (Status, DecodeError) as error:
-            is_refusal = isinstance(error, Status) and error.code in REFUSALS
+            # A node may deny a certificate that a proxy accepts, in the same words as it denies a key.
+            is_refusal = isinstance(error, Status) and error.code in REFUSALS - {PERMISSION_DENIED}
             if is_refusal and self._pipeline.oldest_read() == (number, read):
                 self._link.move_to(address)  # the read is repeated there, once the lineage has been checked
         else:

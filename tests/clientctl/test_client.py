@@ -370,7 +370,7 @@ async def test_unavailable_reads_move_to_another_endpoint(autojump_clock: MockCl
     assert node.reads == 1
 
 
-@pytest.mark.parametrize("code", [errors.OK, errors.OUT_OF_RANGE, errors.PERMISSION_DENIED])
+@pytest.mark.parametrize("code", [errors.OK, errors.OUT_OF_RANGE, errors.INVALID_ARGUMENT])
 async def test_no_answer_to_a_read_waits_for_a_slow_endpoint(autojump_clock: MockClock, code: int) -> None:
     slow, fast = Node(Store()), Node(Store(), refuses_reads=code)
     async with client_of(slow, fast) as client:
@@ -378,6 +378,16 @@ async def test_no_answer_to_a_read_waits_for_a_slow_endpoint(autojump_clock: Moc
         slow.latency_s = lambda: 2
         with trio.fail_after(0.5), pytest.raises(KeyValueError, match="refused") if code else nullcontext():
             await client.get("k")
+
+
+@pytest.mark.parametrize("code", [errors.PERMISSION_DENIED, errors.UNAUTHENTICATED, errors.UNAVAILABLE])
+async def test_a_slow_read_does_not_move_to_an_endpoint_that_refuses_the_client(autojump_clock, code):
+    slow, refusing = Node(Store()), Node(Store(), refuses_reads=code)
+    async with client_of(slow, refusing) as client:
+        await client.put("k", "v")
+        slow.latency_s = lambda: 0.5
+        assert (await client.get("k")).count == 1
+    assert (slow.dialled, refusing.dialled) == (1, 1)
 
 
 async def test_an_idle_client_does_not_redial(autojump_clock: MockClock) -> None:
