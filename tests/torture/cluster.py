@@ -124,6 +124,15 @@ class Cluster:
             read = partial(self.ask, machine, KV["Range"], RangeRequest(key=PROBE.key))
             await eventually(f"a read at {machine.name}", read)
 
+    async def until_serving_or_ended(self, node: Machine) -> None:
+        """Wait for a node that may be shutting down, which takes seconds."""
+
+        async def is_decided() -> object:
+            request = RangeRequest(key=PROBE.key, serializable=True)
+            return not node.runs or await self.ask(node, KV["Range"], request)
+
+        await eventually(f"{node.name} to serve or to end", is_decided)
+
     async def until_whole(self) -> None:
         """Wait until all machines serve, all nodes vote, and there is no alarm."""
         await self.until_served(self.machines)

@@ -49,6 +49,7 @@ async def exhausted_disk(scene: Scene):
         yield
     await trio.sleep(FILLING_S)  # it may be about to exit
     for victim in scene.victims:
+        await scene.cluster.until_serving_or_ended(victim)
         if not victim.runs:
             await victim.until_ended()
             victim.lose_power(scene.random)  # an earlier release fences itself
