@@ -24,6 +24,7 @@ EXAMPLES: Final[Mapping[str, str]] = {
     "watch": "clientctl watch app/ --prefix",
     "lock": "clientctl lock app/nightly -- ./report.sh",
     "role grant-permission": "clientctl role grant-permission billing readwrite billing/ --prefix",
+    "certs init": "clientctl certs init --node n1=10.0.1.11 --client app",
     "auth enable": """
         clientctl user add root
         clientctl user add billing --no-password   # known by its certificate
@@ -41,12 +42,12 @@ EXAMPLES: Final[Mapping[str, str]] = {
           --backup /var/lib/raftd-backup --renew-on p1
         clientctl deliver --enable-auth
 
-        # Upgrade them to the release in this program's checkout.
+        # Upgrade them to the source tree from which clientctl was installed.
         clientctl deliver --upgrade
     """,
     "deliver": """
         clientctl deliver --dry-run       # see the plan, after `clientctl setup`
         clientctl deliver --enable-auth   # install, with a user for each client
-        clientctl deliver --upgrade       # upgrade to this program's checkout
+        clientctl deliver --upgrade       # upgrade to the release of this clientctl
     """,
 }

@@ -17,6 +17,7 @@ _HINTS: Final = {
     ),
     "root user does not exist$": "Create it first: clientctl user add root",
     _REVOKED: "Ask the cluster's administrator for a new certificate.",
+    "alert certificate required": "The server requires a client certificate: give --cert and --key.",
     r"127\.0\.0\.1:2379\b.*Connection refused": (
         "No server listens there. Start one with `raftd`, or name your cluster with --endpoints HOST:PORT."
     ),

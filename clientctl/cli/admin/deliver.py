@@ -38,7 +38,7 @@ def add_commands(group: click.Group) -> None:
     type=click.Path(exists=True, path_type=Path),
     metavar="PATH",
     help="The checkout or Debian package to install.  Default: for a new machine, the release of the others; "
-    "otherwise this program's checkout.",
+    "otherwise the source tree from which clientctl was installed.",
 )
 @click.option(
     "--upgrade",

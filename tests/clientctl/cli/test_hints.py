@@ -104,6 +104,7 @@ def test_no_permissions_and_very_many_are_described_briefly():
     [
         ("failed to connect to 127.0.0.1:2379: Connection refused", "Start one with `raftd`"),
         ("Method not found: /etcdserverpb.KV/Range", "peer port"),
+        ("TLS handshake failed: tlsv13 alert certificate required", "--cert and --key"),
     ],
 )
 def test_a_wrong_endpoint_is_explained(text, hint):
