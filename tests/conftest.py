@@ -106,6 +106,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.timeout(0))
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    if config.getoption("--compiled") and collection_path.parent == TESTS:
+        return collection_path.name not in OF_COMPILED_MODULES or None
+    return None
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection(session: pytest.Session) -> Iterator[None]:
     """Collect without the garbage collector: importing the tests creates many objects and little garbage."""
@@ -121,7 +127,7 @@ def import_share_of_worker(config: pytest.Config) -> None:
     """Let each worker compile its share of the test modules first, and load the others' bytecode. In a fresh
     clone they would otherwise all compile every module, in lockstep."""
     worker = getattr(config, "workerinput", None)
-    if worker is None or config.getoption("file_or_dir"):
+    if worker is None or config.getoption("file_or_dir") or config.getoption("--compiled"):
         return
     first = int(worker["workerid"].removeprefix("gw"))
     for path in sorted(TESTS.rglob("test_*.py"))[first :: worker["workercount"]]:

@@ -16,9 +16,12 @@ ELECTION_TIMEOUT_MS = 2000
 """The election timeout of test clusters, which a busy machine does not reach. A killed leader is replaced at
 once all the same, because its streams break."""
 POLL_S = 0.001
-"""The pause between two looks at something in this process."""
+"""The shortest pause between two looks at something in this process."""
+BACKOFF_SHARE = 0.1
+"""A pause is at least this share of the wait so far, so that polling leaves the cores to the servers."""
 REMOTE_POLL_S = 0.05
 """The pause between two calls to a server or two runs of a command."""
+COMMAND_POLL_MAX_S = 1.0
 
 
 async def until(condition, explain=lambda: ""):
@@ -28,6 +31,7 @@ async def until(condition, explain=lambda: ""):
     timeout could be what made the condition true.
     """
     is_simulated = isinstance(trio.lowlevel.current_clock(), MockClock)
+    began = trio.current_time()
     with trio.move_on_after(STALL_S if is_simulated else BOUND_S):
         while True:
             value, pause_s = condition(), POLL_S
@@ -35,16 +39,18 @@ async def until(condition, explain=lambda: ""):
                 value, pause_s = await value, REMOTE_POLL_S
             if value:
                 return value
-            await trio.sleep(pause_s)
+            backoff_s = 0 if is_simulated else BACKOFF_SHARE * (trio.current_time() - began)
+            await trio.sleep(max(pause_s, min(backoff_s, REMOTE_POLL_S)))
     raise AssertionError(f"the condition did not come true in time\n{explain()}")
 
 
 def block_until(condition, explain=lambda: ""):
     """`until` for code that does not run in Trio."""
-    deadline = time.monotonic() + BOUND_S
+    began = time.monotonic()
     while not (value := condition()):
-        assert time.monotonic() < deadline, f"the condition did not come true in time\n{explain()}"
-        time.sleep(REMOTE_POLL_S)
+        waited_s = time.monotonic() - began
+        assert waited_s < BOUND_S, f"the condition did not come true in time\n{explain()}"
+        time.sleep(max(REMOTE_POLL_S, min(BACKOFF_SHARE * waited_s, COMMAND_POLL_MAX_S)))
     return value
 
 
