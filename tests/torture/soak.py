@@ -68,6 +68,9 @@ async def soak(cluster: Cluster, seconds: float, seed: int) -> None:
         nursery.cancel_scope.cancel()
     if report.counts["rounds of work"] <= 10 * report.counts["rounds that failed"]:
         report.problems.append("too much of the work has failed")
+    if unseen := [it.name for it in cluster.machines if len(samples[it.name, "tasks"]) < SAMPLES // 2]:
+        report.problems.append(f"too few samples of {', '.join(unseen)}")
+        return
     for (name, measure), values in samples.items():
         third = len(values) // 3
         before, after = median(values[third:-third]), median(values[-third:])
