@@ -3,6 +3,7 @@
 import json
 import signal
 import subprocess
+import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 from random import Random
@@ -111,6 +112,8 @@ class UntracedMachine(Machine):
         self._hardware.directory.mkdir(exist_ok=True)
 
     def reboot_with(self, image: Image) -> None:
+        # The old files go when the run ends: freeing their blocks would hold up the other machines' syncs.
+        self._hardware.directory.rename(tempfile.mkdtemp(dir=self.log.parent))
         lay_out(image, self._hardware.directory)
         self.lose_power(Random())
 

@@ -109,20 +109,22 @@ async def old_image(scene: Scene):
     """The machine comes back with an earlier copy of its disk."""
     (victim,) = scene.victims
     await stop([victim])
-    image = victim.image()
+    image = await trio.to_thread.run_sync(victim.image)
     victim.start()
     await scene.cluster.until_whole()
     yield
     await _stop_to_lose_data(scene)
-    victim.reboot_with(image)
+    await trio.to_thread.run_sync(victim.reboot_with, image)
     victim.start()
 
 
 async def truncated_file(scene: Scene):
     (victim,) = scene.victims
     await _stop_to_lose_data(scene)
-    image, name = victim.image(), scene.random.choice([DATA_FILE, LOG_FILE, JOURNAL_FILE])
-    victim.reboot_with(image | {name: image[name][: scene.random.randrange(len(image[name]) // 2)]})
+    image = await trio.to_thread.run_sync(victim.image)
+    name = scene.random.choice([DATA_FILE, LOG_FILE, JOURNAL_FILE])
+    truncated = image[name][: scene.random.randrange(len(image[name]) // 2)]
+    await trio.to_thread.run_sync(victim.reboot_with, image | {name: truncated})
     yield
     victim.start()
 
