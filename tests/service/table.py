@@ -60,8 +60,7 @@ class Effect(Enum):
 
 class Situation(NamedTuple):
     """A row. `struck` has the names of the members. `sync_s` is the longest sync of a slow disk. A fault that
-    `recurs` strikes more than once, and may cost a failover each time. `backlog_s` is how much of a
-    saturating load the struck member has missed."""
+    `recurs` strikes more than once, and may cost a failover each time."""
 
     effect: Effect
     struck: frozenset[str]
@@ -70,7 +69,6 @@ class Situation(NamedTuple):
     sync_s: float = 0.0
     recurs: bool = False
     is_over: bool = False
-    backlog_s: float = 0.0
 
 
 class Column(NamedTuple):
@@ -105,7 +103,7 @@ def cell(situation: Situation, column: Column) -> Cell:
     if during == NO_PROMISE:
         return NO_PROMISE if column.call == "lock" else Cell(RESTART_S, FAILOVER_S, frozenset())
     if column.at in situation.struck and situation.spares_majority:
-        return Cell(RESTART_S + situation.backlog_s, FAILOVER_S)
+        return Cell(RESTART_S, FAILOVER_S)
     # A member that catches up costs the others' clients nothing.
     return during._replace(bound_s=during.settled_s)
 

@@ -36,15 +36,6 @@ def test_a_wait_is_held_against_its_cell(situation, column, attempts, is_kept):
     assert (not waits[0].problem, "!" not in printed(waits).splitlines()[-1]) == (is_kept, is_kept)
 
 
-@pytest.mark.parametrize(
-    ("at", "backlog_s", "is_kept"), [("n1", 0, False), ("n1", 10, True), ("n2", 30, False)]
-)
-def test_a_backlog_excuses_only_the_member_that_has_it(at, backlog_s, is_kept):
-    after = ONE_OUT._replace(is_over=True, backlog_s=backlog_s)
-    (wait,) = judge("row", after, 0, 30, {Column("get", NODE, at): [Attempt(0, 25, SERVED)]})
-    assert (not wait.problem) == is_kept
-
-
 def test_only_a_clearly_longer_wait_is_worse():
     control, noisy, slow = (waits_of(ONE_OUT, GET, (0, it, SERVED)) for it in (0.1, 0.5, 2))
     assert worse(noisy, control) == []

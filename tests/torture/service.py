@@ -51,8 +51,7 @@ async def check_service(cluster: Cluster, faults: Sequence[str], seed: int, load
         await trio.sleep_until(max(aged_at, trio.current_time() + CATCH_UP_S))
         for fault, target in (row for name in faults for row in named(name)):
             if target in TARGETS and fault.name not in SAME_AS_A_KILL:
-                random = Random(f"{seed} {fault.name}")
-                await _check_row(cluster, clients, fault, target, random, is_loaded=bool(load_program))
+                await _check_row(cluster, clients, fault, target, Random(f"{seed} {fault.name}"))
         nursery.cancel_scope.cancel()
 
 
@@ -87,7 +86,7 @@ async def _is_ready(context: ssl.SSLContext, address: str) -> bool:
 
 
 async def _check_row(
-    cluster: Cluster, clients: SteadyClients, fault: Fault, target: Target, random: Random, *, is_loaded: bool
+    cluster: Cluster, clients: SteadyClients, fault: Fault, target: Target, random: Random
 ) -> None:
     report, victims, row = cluster.report, target.choose(cluster, random), f"{fault.name}:{target.value}"
     names, is_spared = [it.name for it in victims], target is not Target.ALL or target in fault.tolerated
@@ -112,8 +111,9 @@ async def _check_row(
                 await trio.sleep(PAUSE_S)
         await cluster.until_whole()
     finally:
-        after = during._replace(is_over=True, backlog_s=healed_at - start if is_loaded else 0.0)
-        waits += judge(f"after {row}", after, healed_at, report.now(), clients.attempts)
+        waits += judge(
+            f"after {row}", during._replace(is_over=True), healed_at, report.now(), clients.attempts
+        )
         report.waits += waits
         for problem in filter(None, (wait.problem for wait in waits)):
             report.say(problem)
