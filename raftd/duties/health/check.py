@@ -199,7 +199,7 @@ class HealthCheck:
     def _send(self) -> None:
         now, before, self._sent = self._waits.now, self._sent, {}
         for member in filter(self._links.knows_vitals, self._links.peers):
-            vitals = self._own_vitals(self._views[member]) if member in self._views else self._own_vitals()
+            vitals = self._own_vitals(self._views.get(member))
             last, sent_at = before.get(member, (None, now))
             # A member that has just started has heard nothing yet.
             if vitals != last or now >= sent_at + REPEAT_S or self._links.arrivals != self._arrivals:
