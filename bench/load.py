@@ -273,7 +273,7 @@ def _report(workload: Workload, flags: _Options, *, fill_keys: bool) -> None:
     document = load_document(workload, processes, result, figures)
     click.echo(summary(document), err=str(json_path) == "-")
     if _keeps_keys(workload) and (fill_keys or workload.reads_share < 1):
-        click.echo(f"The keys stay. To delete them: {how_to_delete(workload.prefix)}", err=True)
+        click.echo(f"The keys stay. To delete them: {how_to_delete(workload)}", err=True)
     if json_path is not None:
         write_document(json_path, document)
     if plot_path is not None:

@@ -210,8 +210,10 @@ install_files() {
         # A file of that name that is no link belongs to somebody else and is kept.
         [[ -e $links/$name && ! -L $links/$name ]] || ln -sfn "/opt/raftd/venv/bin/$name" "$links/$name"
     done
-    mkdir -p "${link_for_sudo%/*}"
-    [[ -e $link_for_sudo || -L $link_for_sudo ]] || ln -s /opt/raftd/venv/bin/clientctl "$link_for_sudo"
+    for name in "${links_for_sudo[@]}"; do
+        mkdir -p "${name%/*}"
+        [[ -e $name || -L $name ]] || ln -s "/opt/raftd/venv/bin/${name##*/}" "$name"
+    done
     systemd daemon-reload
 }
 
@@ -240,7 +242,10 @@ remove_everything() {
     remove_programs
     remove_installer_files
     rm -f "$root$needrestart"
-    [[ $(readlink "$link_for_sudo" || true) != /opt/raftd/* ]] || rm "$link_for_sudo"
+    local link
+    for link in "${links_for_sudo[@]}"; do
+        [[ $(readlink "$link" || true) != /opt/raftd/* ]] || rm "$link"
+    done
     [[ $root ]] || remove_renewal_key
     name_backup
     systemd daemon-reload

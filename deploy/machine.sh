@@ -35,7 +35,7 @@ locate() {
     profile=$root/etc/profile.d/raftd-clientctl.sh
     links=$root/usr/local/bin
     # Some distributions leave /usr/local/bin out of sudo's path.
-    link_for_sudo=$root/usr/bin/clientctl
+    links_for_sudo=("$root"/usr/bin/{clientctl,raftd-bench})
     # Exists while the Debian package manages the releases.
     packaged=$base/packaged
 }

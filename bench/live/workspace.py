@@ -81,8 +81,14 @@ async def announced(workload: Workload, *, may_switch_protocol: bool = False) ->
     return workload
 
 
-def how_to_delete(prefix: str) -> str:
-    return f"clientctl del --prefix {shlex.quote(prefix)}"
+def how_to_delete(workload: Workload) -> str:
+    """Return the command that deletes the workload's keys from its cluster. It asks for any password."""
+    flags = {"--endpoints": ",".join(workload.endpoints), "--user": workload.user}
+    flags["--plaintext-networks"] = workload.credentials.plaintext_networks
+    if tls := workload.tls:
+        flags |= {"--cacert": tls.cacert, "--cert": tls.cert, "--key": tls.key}
+    given = (f"{name}={value}" for name, value in flags.items() if value)
+    return shlex.join(["clientctl", "del", "--prefix", workload.prefix, *given])
 
 
 @asynccontextmanager
@@ -110,9 +116,7 @@ async def removed_afterwards(workload: Workload) -> AsyncIterator[None]:
                     except KeyValueError as error:
                         reason = str(error)
             if reason:
-                text = (
-                    f"Warning: keys are left ({reason}); delete them with: {how_to_delete(workload.prefix)}"
-                )
+                text = f"Warning: keys are left ({reason}); delete them with: {how_to_delete(workload)}"
                 click.echo(text, err=True)
 
 

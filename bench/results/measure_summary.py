@@ -45,7 +45,7 @@ def _peak_throughput(document: MeasureDocument) -> tuple[str, str]:
     )
     if puts is None:
         return _UNMEASURED, "the run ended early"
-    reads = f"; {rate_text(gets)} gets/s with {gets['clients']:,}" if gets else ""
+    reads = f"; {rate_text(gets)} gets/s with {counted(gets['clients'], 'client')}" if gets else ""
     return f"{rate_text(puts)} puts/s", f"with {counted(puts['clients'], 'client')}{reads}"
 
 

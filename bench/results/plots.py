@@ -4,7 +4,10 @@ matplotlib is imported only when a plot is requested.
 """
 
 import io
+import os
+import shlex
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Literal, get_args
 
@@ -32,10 +35,10 @@ def check_plotting(context: click.Context, parameter: click.Parameter, path: Pat
     try:
         import matplotlib  # noqa: F401
     except ImportError:
-        text = (
-            f"needs matplotlib ({sys.executable} -m pip install matplotlib); "
-            "`raftd-bench measure` draws without it"
-        )
+        # A delivered installation belongs to root, and the package's has no pip.
+        can_install = os.access(sys.prefix, os.W_OK) and find_spec("pip")
+        how = f" ({shlex.quote(sys.executable)} -m pip install matplotlib)" if can_install else ""
+        text = f"needs matplotlib{how}; `raftd-bench measure` draws without it"
         raise click.BadParameter(text, context, parameter) from None
     return check_writable(context, parameter, path)
 

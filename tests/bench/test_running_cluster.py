@@ -2,6 +2,7 @@
 
 import json
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -117,6 +118,15 @@ async def test_a_run_stops_before_the_space_runs_short(tmp_path, load):
         await members.all[0].put(b"key", bytes(1 << 20))
         status, _, complaint = await bench("get", *flags)
         assert (status, "the cluster has space for only" in complaint) == (1, True)
+
+
+@pytest.mark.slow
+async def test_the_suggested_command_deletes_the_keys_that_stay(tmp_path):
+    async with serving(tmp_path, 1) as members:
+        _, _, complaint = await bench("put", "--total=1", *SHORT, f"--endpoints={members.all[0].address}")
+        command = shlex.split(re.search("To delete them: (.+)", complaint)[1])
+        ended = await run(sys.executable, "-m", *command)
+    assert (ended.status, ended.stdout) == (0, "1\n")
 
 
 @pytest.mark.slow

@@ -68,7 +68,7 @@ def test_an_upgrade_from_the_last_release(site):
     assert release_of(site["n1"]) != before
     site["app"].wait_for("clientctl doctor", "All is well")
     site["n1"].write("/etc/sudoers.d/path", 'Defaults secure_path="/usr/sbin:/usr/bin"\n', 0o440)
-    site["n1"].shell("sudo clientctl member list", as_user=True)
+    site["n1"].shell("sudo clientctl member list && sudo raftd-bench disk /var/lib/raftd", as_user=True)
     site.load.check()
 
 

@@ -2,6 +2,7 @@
 
 import os
 import random
+import shlex
 import sys
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -183,7 +184,7 @@ class _Keys:
 
         if (await self.client.get(self.prefix, prefix=True, limit=1, keys_only=True)).kvs:
             shown = os.fsdecode(self.prefix)
-            text = f'prefix "{shown}" has keys. Delete with clientctl del --prefix {shown} first'
+            text = f'prefix "{shown}" has keys. Delete with clientctl del --prefix {shlex.quote(shown)} first'
             raise NotDone(errors.FAILED_PRECONDITION, text)
 
     async def write(self, load: Load) -> "Measured":

@@ -37,6 +37,7 @@ _STOP_STRANGER: Final = (
     'stop the nodes of the cluster that you do not want; see "belongs to another cluster" in the runbook'
 )
 _CURE: Final = 'read its log, and see "Sick members" in the guide to operating'
+_READ_UPLOADERS_LOG: Final = "see `sudo journalctl -u raftd-backup` on the uploader's machine"
 _NO_NODE: Final = Problem(
     "cluster",
     "no node serves, so all are down or waiting",
@@ -384,7 +385,7 @@ def _certificate(name: str, warning: str) -> Problem:
         return Problem(name, warning, 'see "Revoke and replace" in the security guide')
     remedy = (
         f"run `clientctl setup` and `{DELIVER}`; "
-        "`sudo journalctl -u raftd-renewal` says why a timer has failed"
+        "if a timer has failed, `sudo journalctl -u raftd-renewal` on its machine says why"
     )
     return Problem(name, warning, remedy)
 
@@ -427,10 +428,6 @@ def _backup(survey: Survey) -> Iterator[Problem]:
             "`sudo systemctl start raftd-backup` on its machine",
         )
     elif min(ages_ms) > BACKUP_LOST_MS:
-        yield Problem(
-            "backup", "is lost or damaged, and not replaced yet", "see `sudo journalctl -u raftd-backup`"
-        )
+        yield Problem("backup", "is lost or damaged, and not replaced yet", _READ_UPLOADERS_LOG)
     elif min(ages_ms) > BACKUP_AGE_MAX_MS:
-        yield Problem(
-            "backup", f"is {min(ages_ms) // 60_000} minutes old", "see `sudo journalctl -u raftd-backup`"
-        )
+        yield Problem("backup", f"is {min(ages_ms) // 60_000} minutes old", _READ_UPLOADERS_LOG)

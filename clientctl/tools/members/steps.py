@@ -102,7 +102,8 @@ def next_step(
     difference = _difference(state, declared, known)
     for name, member in difference.surplus.items():
         if retired is not None and name not in known and member.expected_name not in known:
-            raise Blocked(f"member {name} is unknown; add it, or run `clientctl member remove {name}`")
+            remedy = f"add it, or run `sudo clientctl member remove {name}` on a node"
+            raise Blocked(f"member {name} is unknown; {remedy}")
     return next(filter(None, (rule(difference) for rule in _RULES)), None)
 
 

@@ -85,8 +85,9 @@ def uninstall() -> None:
         remove_package()
     else:
         run("bash", "-ec", _UNINSTALL)
-    if os.path.realpath("/usr/bin/clientctl").startswith("/opt/raftd/"):
-        os.unlink("/usr/bin/clientctl")
+    for link in ("/usr/bin/clientctl", "/usr/bin/raftd-bench"):
+        if os.path.realpath(link).startswith("/opt/raftd/"):
+            os.unlink(link)
     delete(list(map(str, _OF_PROGRAMS)))
     Systemd("").control("daemon-reload")
 
