@@ -1,6 +1,7 @@
 """Takes away what Linux has and Windows lacks, and imposes some of its rules for files. Import it before the
 packages that it is for."""
 
+import asyncio  # noqa: F401 (from Python 3.12 on, importing it on Linux needs os.sysconf)
 import errno
 import mmap
 import os
@@ -40,11 +41,13 @@ NAMES = {
 systems.IS_WINDOWS = True
 socket.socketpair = partial(socket.socketpair, socket.AF_UNIX)  # Windows has its own
 shutil._use_fd_functions = False
+shutil._rmtree_impl = shutil._rmtree_unsafe  # the same, from Python 3.14 on
+os.process_cpu_count = os.cpu_count
 os.O_BINARY = os.O_NOCTTY  # any flag that has no effect on a regular file
 sys.modules.update(dict.fromkeys(MODULES))
 for module, names in NAMES.items():
     for name in names:
-        delattr(module, name)
+        vars(module).pop(name, None)  # some builds for Linux lack one too
 
 _open, _write, _wait_readable = os.open, os.write, trio.lowlevel.wait_readable
 _is_text: dict[int, bool] = {}
