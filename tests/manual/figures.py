@@ -139,7 +139,7 @@ def failovers(document):
                 f"leader {how}: longest wait of a call, in s",
                 *compared([ms / 1000 for ms in waits], 1),
             ],
-            [f"leader {how}: failed writes, at {results[0]['rate']:g} per second", *compared(errors)],
+            [f"leader {how}: failed writes in all trials", *compared(errors)],
         ]
     return table([f"in {trials} trials", *FAILOVER_COLUMNS.values()], rows)
 
@@ -172,6 +172,7 @@ def summary(document):
         ["free locks taken and released per second, 1 client", *medians(document, LOCKS, rate_of)],
         ["ms for a put at 200 per second, median", *medians(document, STEADY_PUTS, p50_of)],
         ["ms for a put at 200 per second, p99", *medians(document, STEADY_PUTS, p99_of)],
+        ["MiB allocated by all servers, at 200 puts per second", *medians(document, STEADY_PUTS, mebibytes)],
         ["MiB allocated by all servers, while 64 clients put", *medians(document, BUSY_PUTS, mebibytes)],
         ["share of a core that all servers use when idle", *compared(idle, unit="%")],
     ]
@@ -192,7 +193,7 @@ def headline(production, plaintext):
         ["ms without a write when its machine vanishes", *outages("pause")],
         ["ms for a put at a light load", *medians(production, STEADY_PUTS, p50_of)],
         ["locks per second, 1 client", *medians(production, LOCKS, rate_of)],
-        ["MiB allocated by all servers, while 64 clients put", *medians(production, BUSY_PUTS, mebibytes)],
+        ["MiB allocated by all servers at a light load", *medians(production, STEADY_PUTS, mebibytes)],
     ]
     return table([f"bold: better by over {LEVEL:.0%}", "etcd", "raftd"], rows)
 

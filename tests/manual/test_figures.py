@@ -86,7 +86,7 @@ def test_one_run_rewrites_every_block(documents, copy):
     assert "| lists of ten keys per second, 64 clients | 1,000 | **2,000** |" in after[PAGE, "summary"]
     assert "| locks per second, 1 client | 1,000 | **2,000** |" in after[README, "headline"]
     assert "| ms for a put at a light load | **2.0** | 3.0 |" in after[README, "headline"]
-    assert "| leader silent: failed writes, at 200 per second | 4 | 4 | 4 |" in after[PAGE, "failovers"]
+    assert "| leader silent: failed writes in all trials | 4 | 4 | 4 |" in after[PAGE, "failovers"]
 
 
 def test_a_ratio_stands_beside_its_figures_and_the_better_one_is_bold(documents, copy):
