@@ -117,7 +117,7 @@ test-processes: $(READY)
 
 # The tests on machines take longest and mostly wait, so they start first, and `make -j2` runs the others beside them.
 test-all:
-	@$(MAKE) --no-print-directory --keep-going test-processes test test-oldest test-pythons test-slow ON_DEMAND=yes MYPYC_OPT_LEVEL=
+	@$(MAKE) --no-print-directory --keep-going test-processes test test-slow test-oldest test-pythons ON_DEMAND=yes MYPYC_OPT_LEVEL=
 
 test-machines: $(READY)
 	@echo 'make test-machines: the guides, the package and the EC2 stack on machines with a real systemd'

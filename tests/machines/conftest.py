@@ -16,12 +16,6 @@ JOURNAL_LINES = 40
 FAILED = pytest.StashKey[str]()
 
 
-def pytest_itemcollected(item):
-    """Let the modules run side by side if the workers share their images."""
-    if os.environ.get("RAFTD_MACHINES_CACHE"):
-        item.add_marker(pytest.mark.xdist_group(item.path.stem))
-
-
 def pytest_runtest_setup(item):
     if failed := item.parent.stash.get(FAILED, ""):
         pytest.fail(f"{failed} has failed before", pytrace=False)
