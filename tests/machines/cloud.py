@@ -33,7 +33,10 @@ ENVIRONMENT = {
 }
 USER_DATA = "/var/lib/cloud/instance/scripts/part-001"
 LOGICAL = {"n1": "Node1", "n2": "Node2", "n3": "Node3", "p1": "Proxy1", "client": "Client"}
-VOLUME_BYTES = 256 << 20
+VOLUME_BYTES = 4 << 30
+"""Enough for weeks of the tests' writes. Otherwise `doctor` rightly warns as soon as it sees their trend."""
+NOISE_BYTES = 128 << 20
+"""A new volume begins with this much noise. The rest is sparse."""
 POLL_S = 20
 TOKEN = "of-this-test"
 CREDENTIALS = {"AccessKeyId": "a", "SecretAccessKey": "b", "Token": "c", "Expiration": "2100-01-01T00:00:00Z"}
@@ -163,9 +166,8 @@ class Cloud:
 
     def _attach(self, volume, machine):
         if volume not in self.disks:
-            self.disks[volume] = self._fleet.disk(
-                random.Random(len(self.disks)).randbytes(VOLUME_BYTES // 2) * 2
-            )
+            noise = random.Random(len(self.disks)).randbytes(NOISE_BYTES)
+            self.disks[volume] = self._fleet.disk(noise, VOLUME_BYTES)
         device = os.stat(self.disks[volume][1]).st_rdev
         os.mknod(machine.path("/dev/nvme1n1"), stat.S_IFBLK | 0o600, device)
         link = machine.path(f"/dev/disk/by-id/nvme-Amazon_Elastic_Block_Store_{volume.replace('-', '')}")

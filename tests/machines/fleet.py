@@ -202,10 +202,11 @@ class Fleet:
         self.machines[name] = Machine(self, name, address)
         return self.machines[name]
 
-    def disk(self, content):
-        """Create a disk with this content. Returns its file and its loop device."""
+    def disk(self, content, size):
+        """Create a disk that begins with this content. Returns its file and its loop device."""
         name = f"disk-{secrets.token_hex(4)}"
         self.path(name).write_bytes(content)
+        os.truncate(self.path(name), size)
         device = call(*self.argv("losetup", "--find", "--show", f"/run/{name}")).strip()
         self._undo.callback(call, "losetup", "--detach", device)
         return self.path(name), device

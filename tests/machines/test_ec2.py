@@ -9,7 +9,7 @@ import pytest
 
 from tests.deploy.stack import REGION, created, needs_aws
 from tests.machines import ON_MACHINES
-from tests.machines.cloud import LOGICAL, USER_DATA, VOLUME_BYTES, serving
+from tests.machines.cloud import LOGICAL, NOISE_BYTES, USER_DATA, VOLUME_BYTES, serving
 from tests.machines.commands import call
 from tests.machines.load import Load
 from tests.machines.manual import NODES, follow
@@ -148,14 +148,18 @@ def test_a_volume_that_has_held_data_is_never_formatted(fleet, cloud, load):
     node = fleet.machines["n3"]
     node.shell("systemctl stop raftd@n3 && umount /var/lib/raftd")
     file, device = cloud.disks[first_volume(node)]
-    noise = os.urandom(file.stat().st_size)
+    call("blkdiscard", "--force", device)  # also the backups of its superblock
+    noise = os.urandom(NOISE_BYTES)
     with open(device, "r+b") as disk:
         disk.write(noise)
         os.fsync(disk.fileno())
     assert node.attempt(USER_DATA).returncode == 1
     assert cloud.signals[-1]["Status"] == "FAILURE"
     assert "so it was not formatted" in cloud.signals[-1]["Reason"]
-    is_untouched = file.read_bytes() == noise
+    with file.open("rb") as disk:
+        is_untouched = disk.read(NOISE_BYTES) == noise
+        while rest := disk.read(NOISE_BYTES):
+            is_untouched &= rest == bytes(len(rest))
     assert is_untouched
 
 
