@@ -82,7 +82,7 @@ async def announced(workload: Workload, *, may_switch_protocol: bool = False) ->
 
 
 def how_to_delete(workload: Workload) -> str:
-    """Return the command that deletes the workload's keys from its cluster. It asks for any password."""
+    """Return the command that deletes the workload's keys from its cluster. It omits the password."""
     flags = {"--endpoints": ",".join(workload.endpoints), "--user": workload.user}
     flags["--plaintext-networks"] = workload.credentials.plaintext_networks
     if tls := workload.tls:

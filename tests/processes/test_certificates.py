@@ -101,7 +101,10 @@ async def test_the_server_logs_why_tls_refused_a_client(cluster: LocalCluster, t
     for reason, showing in cases:
         refusal = await put_as(cluster.address(target), showing)
         assert (refusal.code, refusal.known_outcome) == (errors.UNAVAILABLE, Outcome.NOT_DONE)
-        await until_text(log, f'"reason": "{reason}')  # newer versions of OpenSSL add a hint
+        await until_text(log, f'"reason": "{reason}')
+        # Newer versions of OpenSSL add a hint to one reason.
+        logged = log.read_text().replace("not yet valid or the system clock is incorrect", "not yet valid")
+        assert f'"reason": "{reason}"' in logged
     assert '"event": "TLS handshake failed"' in log.read_text()
 
 
