@@ -1,7 +1,6 @@
 """The keys of one run: a fresh prefix, which is deleted afterwards."""
 
 import secrets
-import shlex
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
@@ -13,6 +12,7 @@ from bench import config
 from bench.generator.connections import IsEtcd, NoServer, check_endpoints
 from bench.generator.workload import Workload
 from bench.signals import cancel_at_signal
+from clientctl.cli.settings import Settings
 from clientctl.client import Client
 from clientctl.errors import InvalidRequest, KeyValueError
 from clientctl.requests import prefix_end
@@ -83,12 +83,11 @@ async def announced(workload: Workload, *, may_switch_protocol: bool = False) ->
 
 def how_to_delete(workload: Workload) -> str:
     """Return the command that deletes the workload's keys from its cluster. It omits the password."""
-    flags = {"--endpoints": ",".join(workload.endpoints), "--user": workload.user}
-    flags["--plaintext-networks"] = workload.credentials.plaintext_networks
+    networks = workload.credentials.plaintext_networks
+    settings = Settings(workload.endpoints, user=workload.user, plaintext_networks=networks)
     if tls := workload.tls:
-        flags |= {"--cacert": tls.cacert, "--cert": tls.cert, "--key": tls.key}
-    given = (f"{name}={value}" for name, value in flags.items() if value)
-    return shlex.join(["clientctl", "del", "--prefix", workload.prefix, *given])
+        settings = settings._replace(cacert=tls.cacert, cert=tls.cert, key=tls.key)
+    return settings.how_to_delete(workload.prefix)
 
 
 @asynccontextmanager

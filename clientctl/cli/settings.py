@@ -57,6 +57,24 @@ class Settings(NamedTuple):
 
         return Tls(self.cacert, self.cert, self.key)
 
+    def how_to_delete(self, prefix: str) -> str:
+        """Return the command that deletes a prefix from this cluster, whichever is the default. It omits the
+        password."""
+        import shlex
+
+        values = {
+            "--endpoints": ",".join(self.endpoints),
+            "--user": self.user.partition(":")[0],
+            "--plaintext-networks": self.plaintext_networks,
+            "--cacert": self.cacert,
+            "--cert": self.cert,
+            "--key": self.key,
+            "--insecure-transport": "" if self.insecure_transport else "false",
+        }
+        flags = [f"{name}={value}" for name, value in values.items() if value]
+        arguments = [*flags, "--", prefix] if prefix.startswith("-") else [prefix, *flags]
+        return shlex.join(["clientctl", "del", "--prefix", *arguments])
+
 
 def settings_from(values: Mapping[str, Any], *, as_etcdctl: bool = False) -> Settings:
     """Build settings from flag values, ignoring flags that have no effect."""

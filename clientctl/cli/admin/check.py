@@ -2,7 +2,6 @@
 
 import os
 import random
-import shlex
 import sys
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -90,7 +89,7 @@ def _perf(settings: Settings, load: str, prefix: bytes, auto_compact: bool, auto
 
     async def check(client: "Client") -> bool:
         keys = _Keys(client, prefix, _PERF_BYTES, auto_compact, auto_defrag)
-        await keys.require_empty()
+        await keys.require_empty(settings)
         measured = await keys.write(workload)
         try:
             await keys.delete()
@@ -138,7 +137,7 @@ def _datascale(settings: Settings, load: str, prefix: bytes, auto_compact: bool,
 
         networks = networks_of(settings.plaintext_networks)
         keys = _Keys(client, prefix, _DATASCALE_BYTES, auto_compact, auto_defrag)
-        await keys.require_empty()
+        await keys.require_empty(settings)
         before = await read_metric(settings.endpoints[0], _MEMORY, settings.tls, networks)
         _show(
             f"Start data scale check for work load [{workload.keys} key-value pairs, {sum(_DATASCALE_BYTES)} "
@@ -177,14 +176,14 @@ class _Keys:
     auto_compact: bool
     auto_defrag: bool
 
-    async def require_empty(self) -> None:
+    async def require_empty(self, settings: Settings) -> None:
         """Raise `NotDone` if keys with the prefix already exist, because the check would delete them."""
         from clientctl.errors import NotDone
         from raftd.shared import errors
 
         if (await self.client.get(self.prefix, prefix=True, limit=1, keys_only=True)).kvs:
             shown = os.fsdecode(self.prefix)
-            text = f'prefix "{shown}" has keys. Delete with clientctl del --prefix {shlex.quote(shown)} first'
+            text = f'prefix "{shown}" has keys. Delete with {settings.how_to_delete(shown)} first'
             raise NotDone(errors.FAILED_PRECONDITION, text)
 
     async def write(self, load: Load) -> "Measured":

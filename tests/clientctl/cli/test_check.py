@@ -1,5 +1,6 @@
 """The commands check perf and check datascale, on a clock that jumps."""
 
+import shlex
 import signal
 from dataclasses import replace
 from functools import partial
@@ -13,12 +14,14 @@ from trio.testing import MockClock
 from clientctl.cli.admin import check
 from clientctl.cli.admin import check_metrics as metrics
 from clientctl.cli.admin.check_load import Measured, write_all
+from clientctl.cli.settings import Settings
 from clientctl.client import Client
 from clientctl.config import PERF_LOADS, Load
 from clientctl.errors import NotDone
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import PutResponse
 from tests.clientctl.command_line import CommandLine
+from tests.clientctl.servers import Network, Node, Store, connect_only_to
 from tests.support.processes.real_etcd import NEEDS_ETCD, Etcd
 
 SMALL = Load(clients=5, writes_per_s=10, seconds=6)
@@ -114,12 +117,31 @@ def test_perf(clientctl: CommandLine) -> None:
 def test_other_keys_are_left_alone(clientctl: CommandLine) -> None:
     clientctl("put", "mine/k", "v")
     assert clientctl("check", "perf", "--prefix", "mine/") == (3, b"")
-    assert (
-        clientctl.stderr == 'Error: prefix "mine/" has keys. Delete with clientctl del --prefix mine/ first\n'
-    )
+    command = "clientctl del --prefix mine/ --endpoints=127.0.0.1:2379"
+    assert clientctl.stderr == f'Error: prefix "mine/" has keys. Delete with {command} first\n'
     assert clientctl("check", "perf", "--load", "tiny")[0] == 2
     assert clientctl("check", "perf", "--prefix", "")[0] == 2
     assert clientctl("get", "mine/k") == (0, b"mine/k\nv\n")
+
+
+@pytest.mark.parametrize("kind", ["perf", "datascale"])
+@pytest.mark.parametrize("prefix", ["it's mine/", "-mine/"])
+def test_the_suggested_deletion_goes_to_the_checked_cluster(clientctl, monkeypatch, kind, prefix):
+    other = Node(Store())
+    connect_only_to(Network({"127.0.0.1:2379": clientctl.node, "127.0.1.1:1": other}), monkeypatch)
+    clientctl("put", "--", prefix, "kept")
+    clientctl("put", "--endpoints=127.0.1.1:1", "--", prefix, "left over")
+    assert clientctl("check", kind, "--endpoints=127.0.1.1:1", f"--prefix={prefix}") == (3, b"")
+    suggested = clientctl.stderr.partition("Delete with clientctl ")[2].removesuffix(" first\n")
+    assert clientctl(*shlex.split(suggested)) == (0, b"1\n")
+    assert clientctl("get", "--print-value-only", "--", prefix) == (0, b"kept\n")
+
+
+def test_the_suggested_deletion_has_the_credentials_but_no_password():
+    settings = Settings(("n1:2379",), cacert="ca.crt", user="app:secret", insecure_transport=False)
+    assert settings.how_to_delete("a/") == (
+        "clientctl del --prefix a/ --endpoints=n1:2379 --user=app --cacert=ca.crt --insecure-transport=false"
+    )
 
 
 @pytest.mark.usefixtures("fast")
