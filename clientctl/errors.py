@@ -119,6 +119,8 @@ class OutcomeUnknown(KeyValueError):
     """The write may or may not have happened. A retry may execute it twice."""
 
     def __str__(self) -> str:
+        if self.text.endswith("reply gone"):
+            return f"{self.text} (the write has happened, but its reply was too large to store for a retry)"
         return f"{self.text} (outcome unknown: the write may or may not have happened)"
 
 
