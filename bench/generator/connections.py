@@ -250,6 +250,8 @@ async def _probe(endpoint: str, workload: Workload) -> _Probe:
         except Status as status:
             if status.text.startswith("etcdserver: "):
                 return _refusal(endpoint, status.text)
+            if "alert certificate required" in status.text:
+                return _Probe(f"{endpoint} requires a client certificate; give --cert and --key")
             return _Probe(
                 f"no raftd, proxyd or etcd server at {endpoint}: {status.text}", OUTSIDE_TEXT in status.text
             )

@@ -12,6 +12,7 @@ from bench import config
 from bench.generator.connections import IsEtcd, NoServer, check_endpoints
 from bench.generator.workload import Workload
 from bench.signals import cancel_at_signal
+from clientctl.cli.own_permissions import explain_denial
 from clientctl.cli.settings import Settings
 from clientctl.client import Client
 from clientctl.errors import InvalidRequest, KeyValueError
@@ -76,18 +77,32 @@ async def announced(workload: Workload, *, may_switch_protocol: bool = False) ->
             raise
         workload = replace(workload, protocol="etcd")
         troubles = await check_endpoints(workload)
+    except NoServer as refusal:
+        raise await _explained(refusal, workload) from None
     for trouble in troubles:
         click.echo(f"Warning: {trouble}", err=True)
     return workload
 
 
+async def _explained(refusal: NoServer, workload: Workload) -> NoServer:
+    """Return the refusal with the user's permissions, if it is for lack of them."""
+    if errors.PERMISSION_DENIED_ERROR.text in str(refusal):
+        async with workload.credentials.client(workload.endpoints, workload.timeout_s) as client:
+            await explain_denial(refusal, client, _settings_of(workload))
+    return NoServer(". ".join([str(refusal), *getattr(refusal, "__notes__", ())]))
+
+
 def how_to_delete(workload: Workload) -> str:
     """Return the command that deletes the workload's keys from its cluster. It omits the password."""
+    return _settings_of(workload).how_to_delete(workload.prefix)
+
+
+def _settings_of(workload: Workload) -> Settings:
     networks = workload.credentials.plaintext_networks
     settings = Settings(workload.endpoints, user=workload.user, plaintext_networks=networks)
     if tls := workload.tls:
         settings = settings._replace(cacert=tls.cacert, cert=tls.cert, key=tls.key)
-    return settings.how_to_delete(workload.prefix)
+    return settings
 
 
 @asynccontextmanager
@@ -98,7 +113,8 @@ async def removed_afterwards(workload: Workload) -> AsyncIterator[None]:
         try:
             await client.delete(workload.key_prefix, prefix=True)
         except InvalidRequest as error:
-            raise NoServer(f"cannot write below {workload.prefix}: {error}; give another --prefix") from None
+            refusal = NoServer(f"cannot write below {workload.prefix}: {error}; give another --prefix")
+            raise await _explained(refusal, workload) from None
         except KeyValueError as error:
             raise NoServer(f"the cluster takes no writes: {error}") from None
         try:

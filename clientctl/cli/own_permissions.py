@@ -18,7 +18,7 @@ SHOWN_RANGES_MAX: Final = 10
 _VERBS: Final = {Permission.READWRITE: "read and write", Permission.READ: "read", Permission.WRITE: "write"}
 
 
-async def explain_denial(error: KeyValueError, client: Client, settings: Settings) -> None:
+async def explain_denial(error: Exception, client: Client, settings: Settings) -> None:
     """Attach the caller's permissions to `error` as a note, if the server reveals them within the timeout."""
     with trio.move_on_after(settings.timeout), suppress(KeyValueError, OSError, ValueError):
         name = await user_name(settings.user, settings.cert)

@@ -57,11 +57,8 @@ class Settings(NamedTuple):
 
         return Tls(self.cacert, self.cert, self.key)
 
-    def how_to_delete(self, prefix: str) -> str:
-        """Return the command that deletes a prefix from this cluster, whichever is the default. It omits the
-        password."""
-        import shlex
-
+    def cluster_flags(self) -> list[str]:
+        """Return the flags that direct another command to this cluster. They omit the password."""
         values = {
             "--endpoints": ",".join(self.endpoints),
             "--user": self.user.partition(":")[0],
@@ -71,7 +68,13 @@ class Settings(NamedTuple):
             "--key": self.key,
             "--insecure-transport": "" if self.insecure_transport else "false",
         }
-        flags = [f"{name}={value}" for name, value in values.items() if value]
+        return [f"{name}={value}" for name, value in values.items() if value]
+
+    def how_to_delete(self, prefix: str) -> str:
+        """Return the command that deletes a prefix from this cluster."""
+        import shlex
+
+        flags = self.cluster_flags()
         arguments = [*flags, "--", prefix] if prefix.startswith("-") else [prefix, *flags]
         return shlex.join(["clientctl", "del", "--prefix", *arguments])
 

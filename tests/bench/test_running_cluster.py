@@ -76,6 +76,7 @@ async def test_a_run_with_a_prefix_leaves_nothing_behind(tmp_path, command):
         arguments = (*command.split(), *SHORT, "--endpoints", channel.address, "--user", "ann:of ann")
         status, _, complaint = await bench(*arguments, "--prefix", "b/")
         assert (status, "give a --prefix that this user may write" in complaint) == (1, True)
+        assert "The user ann may read and write the keys with the prefix 'a/'" in complaint
         status, _, complaint = await bench(*arguments, "--prefix", "a/")
         assert (status, f"Loading {channel.address}" in complaint) == (0, True), complaint
         status, _, complaint = await bench(*arguments)

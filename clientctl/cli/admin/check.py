@@ -183,7 +183,7 @@ class _Keys:
 
         if (await self.client.get(self.prefix, prefix=True, limit=1, keys_only=True)).kvs:
             shown = os.fsdecode(self.prefix)
-            text = f'prefix "{shown}" has keys. Delete with {settings.how_to_delete(shown)} first'
+            text = f'prefix "{shown}" has keys. Delete them first: {settings.how_to_delete(shown)}'
             raise NotDone(errors.FAILED_PRECONDITION, text)
 
     async def write(self, load: Load) -> "Measured":

@@ -192,16 +192,17 @@ def _quorum(
         )
 
 
+def _how_to_start(survey: Survey, name: str) -> str:
+    return "start it" if survey.is_run_by_hand else f"on {name}, run `sudo systemctl start raftd@{name}`"
+
+
 def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[Problem]:
     name, report, leader = survey.name_of(member.id), survey.nodes.get(member.id), survey.leader
     behind = view.entries_behind.get(member.id)
     if report is None and survey.is_foreign(name):
         return  # `_outsiders` has its line
     if not member.name:
-        remedy = (
-            f"on {name}, run `sudo systemctl start raftd@{name}`; "
-            f"or run `clientctl member remove {member.id:x}`"
-        )
+        remedy = f"{_how_to_start(survey, name)}; or run `clientctl member remove {member.id:x}`"
         yield Problem(name, "was added, but has not started", remedy)
     elif member.id in view.joining:
         yield Problem(name, "is joining, and does not vote yet", "wait; if this lasts, read its log")
@@ -249,8 +250,7 @@ def _silent(survey: Survey, name: str) -> Problem:
         return Problem(name, "does not answer, and does not refuse connections either", remedy)
     if survey.absent().get(name) != 0:
         remedy = (
-            f"on {name}, run `sudo systemctl start raftd@{name}`; if it does not stay up, see "
-            '"Main process exited" in the runbook'
+            f'{_how_to_start(survey, name)}; if it does not stay up, see "Main process exited" in the runbook'
         )
         return Problem(name, "does not answer", remedy)
     if survey.leader is None:

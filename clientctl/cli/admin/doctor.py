@@ -3,6 +3,7 @@
 import os
 import re
 import shlex
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -10,6 +11,7 @@ import click
 
 from clientctl.arguments.endpoints import host_of
 from clientctl.cli.admin.plans import DIRECTORIES, find_directory
+from clientctl.cli.admin.remedies import CLUSTER_COMMAND, remedy_at
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.global_flags import names_cluster, settings_of
 from clientctl.cli.output.formats import refuse_formats
@@ -22,6 +24,7 @@ if TYPE_CHECKING:
     from clientctl.tools.members.survey import Survey
     from raftd.shared.pb.table_pb2 import RevocationList
 
+_SERVICE_SETTINGS = "/etc/raftd"
 _BACKUP_SETTINGS = "/etc/raftd/backup.env"
 _OPERATORS_SETTINGS = "root/clientctl.toml"
 """Within the directory of `setup`."""
@@ -64,12 +67,13 @@ def _doctor(settings: Settings, no_backup: bool, directory: Path | None) -> int:
         found = _survey_directly(settings)
     found.own_warning = _own_certificate_warning(settings.cert)
     found.own_lists = _own_revocation_lists(settings.cert)
+    found.is_run_by_hand = directory is None and _is_local(found) and not os.path.exists(_SERVICE_SETTINGS)
     is_described = not IS_WINDOWS and (directory is not None or not names_cluster(context))
     has_none = not no_backup and _has_no_backup(found, directory, is_described=is_described)
     diagnosis = diagnose(found, expects_backup=not (no_backup or has_none))
-    if directory is not None:
-        adapted = [it._replace(remedy=remedy_beside(directory, it.remedy)) for it in diagnosis.problems]
-        diagnosis = diagnosis._replace(problems=adapted)
+    adapt = partial(remedy_at, settings) if directory is None else partial(remedy_beside, directory)
+    adapted = [it._replace(remedy=adapt(it.remedy)) for it in diagnosis.problems]
+    diagnosis = diagnosis._replace(problems=adapted)
     if has_none:
         diagnosis = diagnosis._replace(summary=f"{diagnosis.summary} No backup is set up.")
     if settings.write_out == "json":
@@ -85,7 +89,7 @@ def _doctor(settings: Settings, no_backup: bool, directory: Path | None) -> int:
 
 def remedy_beside(directory: Path, remedy: str) -> str:
     """Adapt a remedy's commands to a computer that has the directory of `setup`, but no client settings."""
-    remedy = re.sub(r"`(clientctl (?:member|alarm) [^`]+)`", r"`sudo \1` on a node", remedy)
+    remedy = re.sub(CLUSTER_COMMAND, r"`sudo \1` on a node", remedy)
     if directory.resolve() != find_directory(None).resolve():
         for command in ("`clientctl setup", "`clientctl deliver"):
             remedy = remedy.replace(command, f"{command} --dir {shlex.quote(str(directory))}")

@@ -8,6 +8,7 @@ import click
 
 from clientctl.arguments.flags_and_toml import is_text
 from clientctl.cli.admin import member_apply
+from clientctl.cli.admin.remedies import remedy_at
 from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.options import parse_text
 from clientctl.cli.output.formats import refuse_formats, write_reply
@@ -80,7 +81,7 @@ def _add(settings: Settings, name: str, peer_urls: str, learner: bool) -> int:
 
     async def add(client: "Client") -> Any:
         if not settings.as_etcdctl:
-            _check_new(name, await client.member_list())
+            _check_new(settings, name, await client.member_list())
         return await client.member_add(peer_urls.split(","), learner=learner, name=shown)
 
     reply = with_client(settings, add, writes=True)
@@ -94,12 +95,12 @@ def _add(settings: Settings, name: str, peer_urls: str, learner: bool) -> int:
     return DONE
 
 
-def _check_new(name: str, listed: "MemberListResponse") -> None:
+def _check_new(settings: Settings, name: str, listed: "MemberListResponse") -> None:
     """Raise click's UsageError if a member has this name already, because the new one could not join."""
     if any(member.name == name for member in listed.members):
+        remedy = remedy_at(settings, f"run `clientctl member replace {name}` if the other one is lost")
         raise click.UsageError(
-            f"there is a member {name} already: give the new one another name, or run `clientctl member "
-            f"replace {name}` if the other one is lost"
+            f"there is a member {name} already: give the new one another name, or {remedy}"
         )
 
 
@@ -160,7 +161,8 @@ def _replace(settings: Settings, member: str) -> int:
     refuse_formats(settings, "table")
 
     async def replace(client: "Client") -> Any:
-        found = find_member(await client.member_list(), member, remedy=_NOT_REPLACED.format(name=member))
+        remedy = remedy_at(settings, _NOT_REPLACED.format(name=member))
+        found = find_member(await client.member_list(), member, remedy=remedy)
         return found, await replaced(client, found)
 
     lost, reply = with_client(settings, replace, writes=True)

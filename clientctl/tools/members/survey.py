@@ -39,6 +39,8 @@ class Survey:
     """About the caller's certificate."""
     own_lists: Sequence[RevocationList] = ()
     """The authorities' current revocation lists, if the caller has them."""
+    is_run_by_hand: bool = field(default=False, kw_only=True)
+    """True if the servers are known not to be systemd services."""
     machine_problems: Sequence[Problem] = ()
     """What the caller has found on the machines themselves."""
     running: Set[str] = frozenset()

@@ -118,7 +118,7 @@ def test_other_keys_are_left_alone(clientctl: CommandLine) -> None:
     clientctl("put", "mine/k", "v")
     assert clientctl("check", "perf", "--prefix", "mine/") == (3, b"")
     command = "clientctl del --prefix mine/ --endpoints=127.0.0.1:2379"
-    assert clientctl.stderr == f'Error: prefix "mine/" has keys. Delete with {command} first\n'
+    assert clientctl.stderr == f'Error: prefix "mine/" has keys. Delete them first: {command}\n'
     assert clientctl("check", "perf", "--load", "tiny")[0] == 2
     assert clientctl("check", "perf", "--prefix", "")[0] == 2
     assert clientctl("get", "mine/k") == (0, b"mine/k\nv\n")
@@ -132,7 +132,7 @@ def test_the_suggested_deletion_goes_to_the_checked_cluster(clientctl, monkeypat
     clientctl("put", "--", prefix, "kept")
     clientctl("put", "--endpoints=127.0.1.1:1", "--", prefix, "left over")
     assert clientctl("check", kind, "--endpoints=127.0.1.1:1", f"--prefix={prefix}") == (3, b"")
-    suggested = clientctl.stderr.partition("Delete with clientctl ")[2].removesuffix(" first\n")
+    suggested = clientctl.stderr.partition("first: clientctl ")[2]
     assert clientctl(*shlex.split(suggested)) == (0, b"1\n")
     assert clientctl("get", "--print-value-only", "--", prefix) == (0, b"kept\n")
 

@@ -1,5 +1,7 @@
 """A command that real servers refuse says what to do, except under the name etcdctl."""
 
+import re
+
 import pytest
 import trio
 
@@ -9,6 +11,7 @@ from clientctl.errors import NotDone
 from clientctl.main import run
 from raftd.shared import errors
 from raftd.shared.pb.auth_pb2 import Permission
+from tests.bench.commands import bench
 from tests.support.nodes.serving import serving
 from tests.support.tls import client_ports
 from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
@@ -37,6 +40,26 @@ async def test_a_refusal_names_its_remedy(tmp_path, typed, line, hint):
         assert (status, hint in said) == (3, True), said
         status, said = await typed(members.all[0].address, f"etcdctl {line}")
         assert (status, hint in said) == (1, False), said
+
+
+@pytest.mark.parametrize("line", ["member add n1 --peer-urls http://127.0.0.1:1", "member replace n9"])
+async def test_a_suggested_change_of_members_names_the_cluster(tmp_path, typed, line):
+    async with serving(tmp_path, 1) as members:
+        _, said = await typed(members.all[0].address, line)
+        assert f" --endpoints={members.all[0].address}`" in said
+
+
+async def test_doctors_remedies_suit_a_cluster_that_was_started_by_hand(tmp_path, typed, monkeypatch):
+    monkeypatch.setattr("clientctl.cli.admin.doctor._SERVICE_SETTINGS", str(tmp_path / "etc"))
+    async with serving(tmp_path, 1) as members:
+        address = members.all[0].address
+        await typed(address, f"member add n2 --learner --peer-urls http://{address}")
+        _, said = await typed(address, "doctor")
+        assert "systemctl" not in said
+        (removal,) = re.findall(f"`clientctl (member remove .*) --endpoints={address}`", said)
+        (tmp_path / "etc").mkdir()
+        assert "sudo systemctl start raftd@n2" in (await typed(address, "doctor"))[1]
+        assert (await typed(address, removal))[0] == 0
 
 
 async def test_doctor_expects_a_local_nodes_backup_only_once_it_is_set_up(tmp_path, typed, monkeypatch):
@@ -79,6 +102,17 @@ async def test_a_denied_user_is_told_their_prefixes(tmp_path, typed, program):
             assert (status, hint in said) == (3, True), said
         assert hint not in (await by("app", "etcdctl get k"))[1]
         assert "must exist" in (await by("stranger", "get k"))[1]
+
+        tls = port.tls("app")
+        load = (
+            "put",
+            "--total=1",
+            "--prefix=other/",
+            f"--endpoints={port.address}",
+            f"--cacert={tls.cacert}",
+        )
+        assert "give --cert and --key" in (await bench(*load))[2]
+        assert hint in (await bench(*load, f"--cert={tls.cert}", f"--key={tls.key}"))[2]
 
 
 @pytest.mark.parametrize(
