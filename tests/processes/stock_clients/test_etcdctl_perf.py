@@ -25,6 +25,7 @@ async def test_check_perf(cluster: LocalCluster) -> None:
         ended = await etcdctl.run("check", "perf", "--load", "s", "--prefix", etcdctl.prefix)
         assert "ERROR" not in ended.stdout + ended.stderr, ended
         assert "too many errors" not in ended.stdout, ended
+        assert "Throughput" in ended.stdout, ended.stderr
         (rounded_up,) = re.findall(r"Throughput \D+(\d+) writes/s", ended.stdout)
         rates.append(int(rounded_up) - 1)
         assert await etcdctl("get", "~", "--prefix") == ""
