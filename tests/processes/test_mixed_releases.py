@@ -146,9 +146,9 @@ def test_a_rolling_upgrade(mixture: Mixture) -> None:
     [
         *(
             pytest.param(release, marks=pytest.mark.on_demand)
-            for release in ("490e3d1", "7c876be1", "c13b7514", "bd962956")
+            for release in ("490e3d1", "7c876be1", "c13b7514", "bd962956", "129ee3a3")
         ),
-        "129ee3a3",
+        "bc946fcd",
     ],
     indirect=True,
 )
@@ -193,7 +193,9 @@ def test_a_long_lease_prevents_a_rollback_only_after_the_whole_upgrade(mixture):
     assert re.search("row of format 12|entry of format 9", mixture.refusal("n1"))
 
 
-@pytest.mark.parametrize("mixture", ["7c876be1", "c13b7514", "bd962956", "129ee3a3"], indirect=True)
+@pytest.mark.parametrize(
+    "mixture", ["7c876be1", "c13b7514", "bd962956", "129ee3a3", "bc946fcd"], indirect=True
+)
 @pytest.mark.on_demand
 def test_a_member_can_go_back_to_an_earlier_release(mixture):
     """It ignores the format level in the membership."""

@@ -36,6 +36,7 @@ SURFACES = {
         "ec6bc2ec",
         "bd962956",
         "129ee3a3",
+        "bc946fcd",
     )
 }
 # Their classes are generated: only the names count, and messages take any field as a keyword.

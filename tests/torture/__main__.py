@@ -20,7 +20,7 @@ from tests.torture.report import Summary
 from tests.torture.run import NEEDS, Plan, interrupt_on_signals, run
 from tests.torture.soak import copy_servers
 
-EARLIER, LAST = "490e3d1", "129ee3a3"
+EARLIER, LAST = "490e3d1", "bc946fcd"
 MIXED_EVERY = 3
 PROBLEMS_SHOWN = 20
 
