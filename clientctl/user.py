@@ -7,7 +7,7 @@ from typing import Any, Final, Protocol, TypeVar, cast
 import trio
 from google.protobuf.descriptor import MethodDescriptor
 
-from clientctl.connection.link import Dial, Link
+from clientctl.connection.link import Dial, Link, WrappedLink
 from clientctl.errors import InvalidRequest, KeyValueError, NotDone
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -141,11 +141,11 @@ class _UserStream:
             raise _as_retryable(status) from status
 
 
-class _UserLink:
+class _UserLink(WrappedLink):
     """A connection that authenticates each call as a user."""
 
     def __init__(self, link: Link, user: User) -> None:
-        self._link = link
+        super().__init__(link)
         self._user = user
 
     async def unary(
@@ -158,7 +158,7 @@ class _UserLink:
     ) -> Any:
         """Like `Link.unary`, but retries with a new token if the token is rejected."""
         if isinstance(request, AuthenticateRequest):
-            return await self._link.unary(method, request, timeout=timeout)
+            return await self.wrapped.unary(method, request, timeout=timeout)
         for _ in range(_TOKEN_ATTEMPTS - 1):
             token = await self._token()
             try:
@@ -180,7 +180,7 @@ class _UserLink:
         token: Mapping[str, str],
     ) -> Any:
         merged = {**(metadata or {}), **(token or self._user.placeholder)}
-        return await self._link.unary(method, request, timeout=timeout, metadata=merged)
+        return await self.wrapped.unary(method, request, timeout=timeout, metadata=merged)
 
     @asynccontextmanager
     async def stream(
@@ -197,7 +197,7 @@ class _UserLink:
 
         merged = {**(metadata or {}), **(token or self._user.placeholder)}
         try:
-            async with self._link.stream(method, request, metadata=merged) as stream:
+            async with self.wrapped.stream(method, request, metadata=merged) as stream:
                 yield cast("MessageStream", _UserStream(stream, ended))
         except Status as status:
             ended(status)
@@ -215,10 +215,10 @@ class _UserLink:
         return await self._user.metadata(self._authenticate)
 
     async def _authenticate(self, request: AuthenticateRequest) -> Any:
-        if isinstance(self._link, Channel):
-            await self._link.connect()
+        if isinstance(self.wrapped, Channel):
+            await self.wrapped.connect()
             self._user.has_reached_server = True
-        return await self._link.unary(AUTH["Authenticate"], request, timeout=SIGN_IN_S)
+        return await self.wrapped.unary(AUTH["Authenticate"], request, timeout=SIGN_IN_S)
 
 
 def explained(error: KeyValueError) -> str:

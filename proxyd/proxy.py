@@ -47,7 +47,7 @@ class Proxy:
         self.admission = admission or FairAdmission()
         self.id = secrets.token_hex(8)
         """Random and never configured: it only distinguishes this process from every other one."""
-        self.table = table or LeaderTable()
+        self.table = table or LeaderTable(endpoints=addresses)
         self.endpoints = LeaderWatch(
             addresses=addresses, table=self.table, dial=dial, proxy_id=self.id, log=log
         )

@@ -131,21 +131,25 @@ class EndpointSelector:
     def on_not_leader(self, client_urls: Sequence[str]) -> float:
         """Follow a redirect to the leader. `client_urls` are the leader's URLs, or empty if the node knows no
         leader."""
+        address = self.address_among(client_urls)
+        self._hints += address is not None
+        if address is None or self._hints > self._limits.leader_hints_max:
+            return self.on_failure()
+        self.current = address
+        # Two nodes may redirect to each other for a while, so back off.
+        return 0.0 if self._hints <= 2 else self._backoff()
+
+    def address_among(self, client_urls: Sequence[str]) -> str | None:
+        """Return the address at which to dial a member with these URLs, or None if none is usable."""
         for url in client_urls:
             try:
                 address = parse_endpoint(url)
             except ValueError:
                 continue
-            if socket_path(address) and address not in self._addresses:
-                continue  # the same path on this machine may belong to another server
-            self._hints += 1
-            if self._hints > self._limits.leader_hints_max:
-                break
-            # Two nodes may redirect to each other for a while, so back off.
-            pause = 0.0 if self._hints <= 2 else self._backoff()
-            self.current = address
-            return pause
-        return self.on_failure()
+            # The same path on this machine may belong to any other program.
+            if not socket_path(address) or address in self._addresses:
+                return address
+        return None
 
     def _backoff(self) -> float:
         low, high = self._limits.redial_pause_min_s, self._limits.redial_pause_max_s

@@ -14,6 +14,7 @@ from clientctl.cli.settings import Settings
 from clientctl.client import Client
 from clientctl.config import CATCH_UP_REQUEST_S
 from clientctl.connection import link as links
+from clientctl.connection.advertised import advertised
 from clientctl.errors import KeyValueError
 from clientctl.tls import Tls, certificate_flaws, check_transport, networks_of
 from raftd.shared import errors
@@ -73,10 +74,12 @@ class CommandClient(Client):
     async def member_urls(self) -> list[str]:
         """Return one client URL for each member that has any. Works without authentication too."""
         try:
-            urls = [it.clientURLs for it in (await self.member_list(consistency="serializable")).members]
+            listed = await self.member_list(consistency="serializable")
+            cluster_id, urls = listed.header.cluster_id, [member.clientURLs for member in listed.members]
         except KeyValueError as error:
-            urls = [it.client_urls for it in (await self._fall_back_to_any_table(error)).members]
-        return [member_urls[0] for member_urls in urls if member_urls]
+            table = await self._fall_back_to_any_table(error)
+            cluster_id, urls = table.cluster_id, [member.client_urls for member in table.members]
+        return advertised([member_urls[0] for member_urls in urls if member_urls], cluster_id)
 
     async def _fall_back_to_any_table(self, error: KeyValueError) -> TableUpdate:
         for endpoint in self.endpoints:

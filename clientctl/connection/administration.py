@@ -18,6 +18,7 @@ from clientctl.arguments.key_ranges import to_bytes
 from clientctl.arguments.output_file import OutputFile
 from clientctl.config import LEADER_SEARCH_S, ROUND_PAUSE_S, TIMEOUT_S
 from clientctl.connection import link as links
+from clientctl.connection.advertised import ForeignServer, dial_endpoint
 from clientctl.connection.fork_detection import first_table
 from clientctl.connection.leader_check import find_leader, leader_known_at, needs_leader, with_leader_check
 from clientctl.connection.unary import call_on, was_turned_away
@@ -25,6 +26,7 @@ from clientctl.errors import KeyValueError, error_of_unary_write, names_no_leade
 from clientctl.requests import Consistency
 from clientctl.tls import Tls, check_transport, networks_of
 from raftd.shared import errors
+from raftd.shared.discovery.server_check import WrongCluster
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import BACKUP_AGE_METADATA
 from raftd.shared.lineage import Lineage
@@ -190,7 +192,7 @@ class Administration:
         try:
             with trio.move_on_after(timeout_of(timeout, self._timeout)):
                 async with (
-                    self._dial(parse_endpoint(endpoint)) as link,
+                    dial_endpoint(self._dial, endpoint) as link,
                     link.stream(links.LEADER_TABLE["Watch"], WatchTableRequest()) as stream,
                 ):
                     first: TableUpdate = (await stream.receive_all())[0]
@@ -241,7 +243,7 @@ class Administration:
 
         report = usage_pb2.BackupAgeReport(age_ms=age_ms)
         try:
-            async with self._dial(parse_endpoint(endpoint)) as link:
+            async with dial_endpoint(self._dial, endpoint) as link:
                 try:
                     await link.unary(_USAGE["ReportBackupAge"], report, timeout=self._timeout)
                 except Status as status:
@@ -353,6 +355,8 @@ class Administration:
         try:
             call = partial(_checked_call, method, request, has_choice=len(candidates) > 1)
             return await self._try_endpoints(candidates, call, timeout, was_turned_away)
+        except WrongCluster as foreign:
+            raise ForeignServer(foreign.code, foreign.text) from None
         except Status as status:
             raise error_of_unary_write(status) from None
 
@@ -424,10 +428,10 @@ class Administration:
         while True:
             for endpoint in endpoints:
                 try:
-                    async with self._dial(parse_endpoint(endpoint)) as link:
+                    async with dial_endpoint(self._dial, endpoint) as link:
                         return await operate(link, max(0.0, deadline - trio.current_time()))
                 except Status as status:
-                    if not is_retryable(status):
+                    if isinstance(status, WrongCluster) or not is_retryable(status):
                         raise
                     failure = status
                     if names_no_leader(status):
@@ -447,7 +451,7 @@ class Administration:
         while True:
             began = trio.current_time()
             try:
-                async with self._dial(parse_endpoint(endpoint)) as link:
+                async with dial_endpoint(self._dial, endpoint) as link:
                     return await _checked_call(method, request, link, deadline - began)
             except Status as status:
                 # Connecting gives up on a silent server early, for callers that have others to turn to.

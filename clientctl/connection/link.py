@@ -38,6 +38,13 @@ class Link(Protocol):
         """Call a streaming method. Leaving the context ends the call."""
 
 
+class WrappedLink:
+    """The base of a link that adds something, such as credentials, to the calls on another link."""
+
+    def __init__(self, wrapped: Link) -> None:
+        self.wrapped = wrapped
+
+
 Dial = Callable[[str], AbstractAsyncContextManager[Link]]
 """Opens a connection to an address (`host:port`)."""
 

@@ -13,6 +13,7 @@ from clientctl.connection.shared_link import SharedLink
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.lineage import CLUSTER_METADATA, differ
+from raftd.shared.pb.session_pb2 import NotLeader
 from raftd.shared.session.driver import SESSION_STREAM, Attempt, keep_driving
 from raftd.shared.session.pipeline import DriveResult, Pipeline
 from raftd.shared.session.session import Session
@@ -30,9 +31,12 @@ class PipelineDriver:
         self.link = link
         self.leader_check = LeaderCheck(link, pipeline)
         self._detour = Detour(link, pipeline)
+        link.on_dial_failed = self._detour.on_failed
         self._hedges = HedgedReads(link, pipeline, seen)
         self._address = ""
         """The address of `_current`."""
+        self._cluster_id = 0
+        """The cluster of `_current`, or 0 if its server has not been asked."""
         self._pipeline = pipeline
         self._session = session
         self._seen = seen
@@ -70,7 +74,7 @@ class PipelineDriver:
         self._wanted = trio.Event()
         self._current = link = await self.link.get()
         self._replies_before = self._pipeline.replies_served
-        self._address = self.link.address
+        self._address, self._cluster_id = self.link.address, 0
         metadata = {**await self._adopt_lineage(link), **self._detour.metadata}
         stream = link.stream(SESSION_STREAM, metadata=metadata or None)
         return Attempt(stream, leave_when_unavailable=self.link.has_several_addresses)
@@ -86,23 +90,38 @@ class PipelineDriver:
         if differ(seen.cluster_id, lineage.id):
             self._pipeline.drop_min_revisions()
         seen.on_lineage(lineage.id)
+        self._cluster_id = lineage.id
         return {CLUSTER_METADATA: str(lineage.id)}
 
     async def on_attempt_ended(self, result: DriveResult) -> bool:
         assert self._current is not None, "the shared link never fails to return one"
-        self._report(self._current, result)
+        if result.served:
+            self.link.served()
+        if result.not_leader is None:
+            self._report(self._current, result)
+        else:
+            try:
+                await self._on_redirect(self._current, result.not_leader)
+            except Status as error:
+                self._report(self._current, DriveResult(error=error))
         return not self.lacks_sessions
+
+    async def _on_redirect(self, link: Link, redirect: NotLeader) -> None:
+        """Move to the leader, or stay and have this node relay. Raises Status."""
+        self.link.reached()
+        # If the server was not asked, the session had no cluster then, and can only have got this one since.
+        cluster_id = self._cluster_id or self._session.cluster_id
+        if not cluster_id and redirect.client_urls and (lineage := await lineage_at(link)) is not None:
+            cluster_id = lineage.id
+        leader = self.link.leader_in(redirect, cluster_id)
+        if not self._detour.begins_with(redirect, leader):
+            self.link.not_leader(link, redirect, leader)
 
     def _report(self, link: Link, end: DriveResult) -> None:
         """Report how the stream ended to the link, which chooses the next server accordingly."""
-        if end.served:
-            self.link.served()
         if end.error is not None and end.error.code == errors.UNAVAILABLE:
-            self._detour.on_failed(self._address)
-        if end.not_leader is not None:
-            if not self._detour.begins_with(end.not_leader):
-                self.link.not_leader(link, end.not_leader)
-        elif end.unavailable:
+            self._detour.on_failed(self._address, end.error)
+        if end.unavailable:
             self.link.failed(link, Status(errors.UNAVAILABLE, "the server is temporarily unavailable"))
         elif end.error is None:
             self.link.failed(link, Status(errors.UNAVAILABLE, "the session stream has ended"))

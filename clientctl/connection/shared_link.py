@@ -6,15 +6,17 @@ first use. It does not see the calls made on it, so callers report their outcome
 
 import math
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import trio
 
 from clientctl.arguments.endpoints import EndpointSelector
 from clientctl.config import ClientLimits
+from clientctl.connection.advertised import dial_expected
 from clientctl.connection.link import Dial, Link
 from clientctl.errors import names_no_leader, never_sent
 from raftd.shared import errors
+from raftd.shared.discovery.server_check import ExpectedServer
 from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.session_pb2 import NotLeader
@@ -32,6 +34,8 @@ class SharedLink:
         self.has_reached_server = False
         """True once any server has answered, even if it could not serve."""
         self.dial = dial
+        self.on_dial_failed: Callable[[str, Status], None] = lambda address, error: None
+        """Called with the failures that no caller sees, because no link came of them."""
         self._selector = EndpointSelector(addresses, limits, lambda: random.uniform(0.5, 1.0))
         self._dial_timeout_s = dial_timeout_s
         self._wanted = trio.Event()
@@ -41,6 +45,8 @@ class SharedLink:
         self._failing_since = math.inf
         # The last redirect, kept until it is used to choose the next server.
         self._hint: NotLeader | None = None
+        # The leader that the last redirect has named, for as long as its address is the one to dial.
+        self._expected: ExpectedServer | None = None
         self._last_error: str | None = None
         # The address of a server that has said that it knows no leader, until there is news of one.
         self._leaderless: str | None = None
@@ -76,18 +82,31 @@ class SharedLink:
         while True:
             await self._wanted.wait()
             try:
-                async with self.dial(self._selector.current) as link:
+                expected = self._expected
+                async with (
+                    dial_expected(self.dial, expected) if expected else self.dial(self.address) as link
+                ):
                     self._set(link)
                     while self._link is link:
                         await self._changed.wait()
             except Status as error:
                 self._record_failure(error)
-            hint, self._hint = self._hint, None
-            await trio.sleep(
-                self._selector.on_failure()
-                if hint is None
-                else self._selector.on_not_leader(hint.client_urls)
-            )
+                self.on_dial_failed(self.address, error)
+            await trio.sleep(self._choose_next())
+
+    def _choose_next(self) -> float:
+        """Choose the next address, and return the seconds to wait before dialling it."""
+        hint, self._hint = self._hint, None
+        pause_s = self._selector.on_not_leader(hint.client_urls) if hint else self._selector.on_failure()
+        if hint is None or (self._expected and self._expected.address != self.address):
+            self._expected = None
+        assert self._expected or self.address in self.addresses, "an advertised address must be checked"
+        return pause_s
+
+    def leader_in(self, redirect: NotLeader, cluster_id: int) -> ExpectedServer | None:
+        """Return the server that a node of this cluster redirects to, or None if it cannot be dialled."""
+        address = self._selector.address_among(redirect.client_urls)
+        return None if address is None else ExpectedServer(address, cluster_id, redirect.leader)
 
     async def get_by(self, deadline: float) -> Link | None:
         """Like `get`, but return None if there is no connection by `deadline`, on Trio's clock."""
@@ -109,20 +128,21 @@ class SharedLink:
             self._record_failure(error)
             self._set(None)
 
-    def not_leader(self, link: Link, reply: NotLeader) -> None:
-        """Drop `link`, and dial the leader next if the server named one."""
+    def not_leader(self, link: Link, reply: NotLeader, leader: ExpectedServer | None = None) -> None:
+        """Drop `link`, and dial the server that `reply` names next. That is either `leader`, or one of the
+        endpoints."""
         if self._link is link:
             self.reached()
             self._last_error = f"{self.address} is not the leader"
             self._leaderless = None if reply.leader else self.address
-            self._hint = reply
+            self._hint, self._expected = reply, leader
             self._set(None)
 
     def move_to(self, address: str) -> None:
-        """Drop the connection for one to a server that answers sooner."""
+        """Drop the connection for one to an endpoint that answers sooner."""
         if self._link is not None and address != self.address:
             self.served()
-            self._hint = NotLeader(client_urls=[address])
+            self._hint, self._expected = NotLeader(client_urls=[address]), None
             self._set(None)
 
     def served(self) -> None:

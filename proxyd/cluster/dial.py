@@ -4,14 +4,16 @@ In production, `Dial` opens a new, isolated channel; in tests it connects to fak
 streams.
 """
 
-from collections.abc import Callable, Mapping
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any, Final, Protocol
 
 from google.protobuf.descriptor import MethodDescriptor
 
+from raftd.shared.discovery.server_check import ExpectedServer
 from raftd.shared.pb import rpc_pb2, table_pb2
 from raftd.shared.settings.unix_urls import socket_path
+from raftd.shared.transport.client.channel import ConnectionCheck
 from raftd.shared.transport.stream import MessageStream
 
 WATCH_TABLE: Final = table_pb2.DESCRIPTOR.services_by_name["LeaderTable"].methods_by_name["Watch"]
@@ -34,6 +36,9 @@ class Channel(Protocol):
         """Make one call. With `as_chunks`, a large reply to a raw call is returned as `Chunks`. Raises
         Status."""
 
+    async def check_connections(self, check: ConnectionCheck) -> None:
+        """Send calls only on connections that have passed `check`. Raises Status if the present one fails."""
+
     async def ping(self) -> None:
         """Wait for one round trip. Raises Status."""
 
@@ -50,6 +55,17 @@ class Channel(Protocol):
 
 Dial = Callable[[str], AbstractAsyncContextManager[Channel]]
 """Opens a new connection to an address ("host:port")."""
+
+
+@asynccontextmanager
+async def checked(
+    dialled: AbstractAsyncContextManager[Channel], expected: ExpectedServer
+) -> AsyncIterator[Channel]:
+    """Open a channel that sends nothing to any other server. It raises `WrongServer` instead, on entry or
+    from its calls."""
+    async with dialled as channel:
+        await channel.check_connections(expected.check)
+        yield channel
 
 
 def address_of_url(url: str) -> str:

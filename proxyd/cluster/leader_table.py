@@ -119,6 +119,11 @@ class LeaderTable:
                 if address not in self._foreign or self._foreign[address][0] != update.cluster_id:
                     self._foreign[address] = update.cluster_id, now
                 text = f"cluster {update.cluster_id:x}, but this proxyd serves cluster {self.cluster_id:x}"
+                if not self._may_show_successor(address, update):
+                    raise ForeignCluster(
+                        f"{text}; correct the --advertise-client-urls that name this address, or list all "
+                        "members in --endpoints"
+                    )
                 if self._is_successor(address, update):
                     raise Replaced(text)
                 if self._lacks_users(update):
@@ -155,6 +160,12 @@ class LeaderTable:
         view.was_usable = usable
         self._recompute(notable)
 
+    def _may_show_successor(self, address: str, update: TableUpdate) -> bool:
+        """True for an endpoint, which the operator has chosen. An address that a member advertises may lead
+        anywhere from here, even to a copy of this cluster. So it counts only if a member has answered there,
+        and never for an unrelated cluster."""
+        return address in self.endpoints or (address in self._views and self._is_related(update))
+
     def _is_successor(self, address: str, update: TableUpdate) -> bool:
         """True if the foreign cluster at `address` has replaced this one. A copy that runs beside a working
         cluster has not, and neither has a stranger at a wrong endpoint."""
@@ -176,12 +187,13 @@ class LeaderTable:
     def _lacks_users(self, update: TableUpdate) -> bool:
         """True if the foreign cluster is unrelated to this one, and would let every client do everything
         although this one has users."""
+        return self.has_users and not update.policy and not self._is_related(update)
+
+    def _is_related(self, update: TableUpdate) -> bool:
+        """True if the foreign cluster shares its past with this one, or with one that was served before."""
         own = {self.cluster_id, *self._abandoned}
         own.update(fork.parent for fork in (self.lineage.ancestors if self.lineage else ()))
-        is_related = not own.isdisjoint(
-            [update.cluster_id, *(fork.parent for fork in update.history.ancestors)]
-        )
-        return self.has_users and not update.policy and not is_related
+        return not own.isdisjoint([update.cluster_id, *(fork.parent for fork in update.history.ancestors)])
 
     def _is_displaced_by(self, cluster_id: int) -> bool:
         """True if that cluster has answered in the place of so many members that the rest are no majority.

@@ -6,6 +6,7 @@ keeps a data link to every live node. Nothing is polled: an idle cluster sends o
 
 import math
 from collections.abc import Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, NamedTuple
@@ -14,14 +15,15 @@ import structlog
 import trio
 
 from proxyd import config
-from proxyd.cluster.dial import WATCH_TABLE, Channel, Dial
+from proxyd.cluster.dial import WATCH_TABLE, Channel, Dial, checked
 from proxyd.cluster.leader_table import ForeignCluster, LeaderTable, Replaced
 from proxyd.cluster.node_link import NodeLink, redial_pause_s
 from raftd.shared import errors
+from raftd.shared.discovery.server_check import ExpectedServer
 from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S, INTERVAL_S, LEADERLESS_TIMEOUTS
 from raftd.shared.metadata import PROXY_METADATA
-from raftd.shared.pb.table_pb2 import BrokenPath, CountersRequest, TableUpdate, WatchTableRequest
+from raftd.shared.pb.table_pb2 import BrokenPath, CountersRequest, PathFault, TableUpdate, WatchTableRequest
 from raftd.shared.tasks.awake_clock import Timeout
 from raftd.shared.tasks.containment import start_supervised
 from raftd.shared.tls.handshake_errors import is_refusal
@@ -183,11 +185,12 @@ class LeaderWatch:
     async def _follow(
         self, address: str, watch: _Watch, channel: Channel, updates: MessageStream, nursery: trio.Nursery
     ) -> None:
-        self._observe(address, await _receive(updates, ATTEMPT_S))
+        first = await _receive(updates, ATTEMPT_S)
+        self._observe(address, first)
         watch.up, watch.last_logged, watch.refusal = True, "up", ""
         self._update_no_endpoint()
         self._log.info("node up", address=address, node=self._name(address))
-        link = self._links[address] = NodeLink(address, self._dial)
+        link = self._links[address] = self._link_to(address, first[0], channel)
         nursery.start_soon(link.run)
         measuring = trio.CancelScope()
         nursery.start_soon(self._measure, link, channel, measuring)
@@ -204,6 +207,20 @@ class LeaderWatch:
             measuring.cancel()
             del self._links[address]
             link.close()
+
+    def _link_to(self, address: str, update: TableUpdate, watched: Channel) -> NodeLink:
+        """Return a link to the node that has sent `update`. Behind a load balancer, a second connection may
+        never end at that node, so the link then shares the channel `watched`."""
+        node = ExpectedServer(address, update.cluster_id, update.member_id)
+        return NodeLink(
+            address,
+            lambda _: checked(self._dial(address), node),
+            lambda _: checked(nullcontext(watched), node),
+        )
+
+    async def _probe(self, address: str, timeout_s: float) -> PathFault.ValueType:
+        expected = ExpectedServer(address, self._table.cluster_id)
+        return await probe_path(checked(self._dial(address), expected), timeout_s)
 
     async def _measure(self, link: NodeLink, channel: Channel, scope: trio.CancelScope) -> None:
         with scope:
@@ -233,7 +250,7 @@ class LeaderWatch:
         addresses = {it.id: address for it in table.members if (address := table.address_of(it.id))}
         return await broken_paths(
             addresses,
-            lambda member, timeout_s: probe_path(self._dial(addresses[member]), timeout_s),
+            lambda member, timeout_s: self._probe(addresses[member], timeout_s),
             lambda member: addresses[member] in self._links,
         )
 

@@ -18,6 +18,7 @@ from proxyd import config
 from proxyd.cluster.dial import Channel, Dial
 from proxyd.cluster.permanent_errors import Refused, ignore, is_permanent
 from raftd.shared import errors
+from raftd.shared.discovery.server_check import WrongServer
 from raftd.shared.errors import Status
 from raftd.shared.limits import RETRY_S
 from raftd.shared.metadata import SMALL_REPLIES
@@ -39,11 +40,13 @@ class HasLinks(Protocol):
 
 
 class NodeLink:
-    """Reads and calls to the node at `address`."""
+    """Reads and calls to the node at `address`. `fallback` replaces `dial` once that has led to another
+    server."""
 
-    def __init__(self, address: str, dial: Dial) -> None:
+    def __init__(self, address: str, dial: Dial, fallback: Dial | None = None) -> None:
         self.address = address
         self._dial = dial
+        self._fallback = fallback or dial
         self._pipeline = Pipeline(config.READ_LIMITS, keep_reads=False)
         self._channel: Channel | None = None
         self._scope = trio.CancelScope()
@@ -132,7 +135,11 @@ class NodeLink:
 
     async def on_attempt_ended(self, result: DriveResult) -> bool:
         end_if_refused(self._pipeline, error := result.error)
-        if error is not None and error.code == errors.UNAVAILABLE and not errors.USERS_CHANGED.matches(error):
+        if isinstance(error, WrongServer):
+            self._dial = self._fallback
+        elif (
+            error is not None and error.code == errors.UNAVAILABLE and not errors.USERS_CHANGED.matches(error)
+        ):
             self._is_broken.set()
         self.give_up_reads()
         # Enabling authentication ends the stream. The other calls on the connection must survive that.

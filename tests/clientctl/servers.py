@@ -24,6 +24,7 @@ from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
+from raftd.shared.pb.table_pb2 import TableUpdate
 from raftd.shared.session.messages import Command, Kind, ReadResult, Result, encode_reply
 from raftd.shared.transport.stream import StreamEnded
 from tests.support.kv.memory_transaction import MemoryTransaction
@@ -260,6 +261,8 @@ class _Link:
             if node.sessions and method.containing_service.name != "LeaderTable":
                 node.streams.append(theirs)
                 self._nursery.start_soon(node.serve, theirs)
+            elif node.sessions:
+                theirs.offer(TableUpdate(cluster_id=CLUSTER_ID, leader=1))
             else:
                 theirs.close(Status(errors.UNIMPLEMENTED, "unknown service raftd.session.Session"))
         except Status as status:

@@ -44,6 +44,9 @@ def _within(code: CodeType) -> Iterator[CodeType]:
 
 
 BUGS = {
+    "advertised-address-is-trusted": Bug(
+        "clientctl.connection", "await bare.check_connections(expected.check)", "pass"
+    ),
     "uploader-trusts-its-storage": Bug(
         "clientctl.tools.backup", "not repository.storage.exists(entry.name)", "False"
     ),

@@ -14,7 +14,7 @@ from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import FormationRefused
 from raftd.shared.process.daemon import SHUTDOWN_S, Daemon
 from raftd.store import ClusterIdentity, DiskFull, StoreRefused
-from tests.full_stack.addresses import NODE_NAMES, endpoint_of, host_of, peer_url_of
+from tests.full_stack.addresses import NODE_NAMES, STRANGER, endpoint_of, host_of, peer_url_of
 from tests.full_stack.story import Story
 from tests.full_stack.system.disks import Disks, hand_on
 from tests.full_stack.system.network import Network
@@ -32,10 +32,11 @@ RESTART_S = 5.0
 """The pause before systemd restarts a node that has exited for a full disk."""
 REPLACE_AFTER_S = 0.4
 """Shorter than many faults, so that nodes that are only slow or cut off are silent for that long."""
-SHAPE = {"nodes": 3, "proxies": 2, "users": 0, "busy_ms": 0, "priorities": 0, "recoveries": 0}
+SHAPE = {"nodes": 3, "proxies": 2, "users": 0, "busy_ms": 0, "priorities": 0, "recoveries": 0, "stranger": 0}
 """The settings that describe a cluster, and their defaults. With `users 1` authentication is enabled;
 `busy_ms` is `Process.round_s` of the nodes. With `priorities 1` the nodes have different leader priorities,
-and the proxies read from the nearest node. `recoveries` counts the disasters of the epilogue."""
+and the proxies read from the nearest node. `recoveries` counts the disasters of the epilogue. With
+`stranger 1` the first nodes advertise the client address of an unrelated cluster."""
 
 
 class Cluster:
@@ -50,7 +51,9 @@ class Cluster:
         busy_ms: int,
         priorities: int,
         recoveries: int,
+        stranger: int,
     ) -> None:
+        self.has_stranger = bool(stranger)
         self.recoveries = recoveries
         self.priorities = priorities
         self.busy_ms = busy_ms
@@ -223,10 +226,12 @@ class Server:
     def _node_options(self) -> NodeConfiguration:
         is_first = self.name in self._cluster.first_nodes
         members = self._cluster.first_nodes if is_first else self._cluster.nodes
+        is_misleading = is_first and self._cluster.has_stranger
         usual = NodeConfiguration(
             name=self.name,
             data_dir=self._directory,
             listen_client_urls=(f"http://{endpoint_of(self.name)}",),
+            advertise_client_urls=(f"http://{endpoint_of(STRANGER)}",) if is_misleading else (),
             listen_peer_urls=(peer_url_of(self.name),),
             initial_cluster=tuple((name, peer_url_of(name)) for name in members),
             initial_cluster_state="new" if is_first else "existing",

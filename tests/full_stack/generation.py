@@ -41,6 +41,7 @@ FEATURES = {
     "declared members": 0.15,
     "coordination": 0.25,
     "long leases": 0.05,
+    "stranger": 0.2,
 }
 """The share of the seeds that draws each, independently of the others."""
 EVENTS = {
@@ -141,6 +142,9 @@ def script_of(seed: int) -> Script:
     if "long leases" in features:
         steps = [*Script.parse(AGEING).steps, *_later(steps, AGE_S - 0.1)]
     switches = tuple(Setting(name, 1) for name in ("users", "priorities") if name in features)
+    # A declaration is not applied while another cluster answers in the place of a member.
+    if "stranger" in features and "declared members" not in features:
+        switches += (Setting("stranger", 1),)
     if "recoveries" in features:
         switches += (Setting("recoveries", random.choice(RECOVERIES)),)
     return Script(seed, _settings(random, features) + switches, tuple(sorted(steps)))

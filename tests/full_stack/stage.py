@@ -28,6 +28,7 @@ from tests.full_stack.maintenance import Operator
 from tests.full_stack.member_checks import MemberChecks
 from tests.full_stack.replicas import Replicas
 from tests.full_stack.script import Script, Step
+from tests.full_stack.staging import start_stranger
 from tests.full_stack.uploader import BackupService
 from tests.full_stack.user_admin import UserAdmin
 from tests.full_stack.vocabulary import NODES, PROXIES, understand
@@ -92,6 +93,9 @@ class Stage:
         for server in cluster.servers.values():
             server.start()
         ports = len(cluster.servers) + len(cluster.nodes)
+        if cluster.has_stranger:
+            start_stranger(cluster)
+            ports += 2
         self.expect("no cluster forms", lambda: cluster.leader and len(cluster.network.listeners) == ports)
         if cluster.has_users:
             self.user_admin.begin(self.user_admin.set_up)

@@ -1,4 +1,4 @@
-"""A second cluster, of one node, that is restored from the continuous backup of the first."""
+"""Further clusters, of one node each: a copy that is restored from the continuous backup, and a stranger."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -9,7 +9,8 @@ from raftd.kv import StateMachine
 from raftd.lifecycle import startup as raftd
 from raftd.options import NodeConfiguration
 from raftd.shared.process.daemon import Daemon
-from tests.full_stack.addresses import STAGING, endpoint_of, host_of, peer_url_of
+from raftd.shared.transport.call import Call
+from tests.full_stack.addresses import STAGING, STRANGER, endpoint_of, host_of, name_of, peer_url_of
 from tests.full_stack.cluster import Cluster
 from tests.full_stack.system.process import Process
 
@@ -22,26 +23,47 @@ def staging_node(cluster: Cluster, snapshot: Path, life: int) -> Iterator[str]:
     with SnapshotFile(snapshot) as file:
         buckets = {name: [] if name in AUTH_BUCKETS else list(file.rows(name)) for name in file.buckets()}
     write_snapshot(snapshot, buckets)
+    process = _start_alone(cluster, STAGING, life, restore=snapshot)
+    try:
+        yield endpoint_of(STAGING)
+    finally:
+        process.is_alive = False
+        cluster.network.close_all(process.host, silently=False)
+
+
+def start_stranger(cluster: Cluster) -> None:
+    """Start the cluster at the address that the nodes advertise. Callers may ask it who it is, without
+    credentials. Any other call fails the story."""
+    execute, story = Call.execute, cluster.story
+
+    def observe(call: Call) -> None:
+        if name_of(cluster.world.running.host) == STRANGER:
+            story.count("questions to the stranger")
+            if call.method.path != "/raftd.table.LeaderTable/Watch" or "token" in call.metadata:
+                story.fail("a call reaches another cluster", f"{call.method.path} from {call.peer}")
+        execute(call)
+
+    Call.execute = observe
+    story.expected_errors += ("endpoint refused",)
+    _start_alone(cluster, STRANGER, 1)
+
+
+def _start_alone(cluster: Cluster, name: str, life: int, **more: object) -> Process:
     options = NodeConfiguration(
-        name=STAGING,
-        data_dir=cluster.folder / f"{STAGING}.{life}",
-        listen_client_urls=(f"http://{endpoint_of(STAGING)}",),
-        listen_peer_urls=(peer_url_of(STAGING),),
-        initial_cluster=((STAGING, peer_url_of(STAGING)),),
-        restore=snapshot,
+        name=name,
+        data_dir=cluster.folder / f"{name}.{life}",
+        listen_client_urls=(f"http://{endpoint_of(name)}",),
+        listen_peer_urls=(peer_url_of(name),),
+        initial_cluster=((name, peer_url_of(name)),),
+        **more,
     )
-    observed, host = StateMachine.apply, host_of(STAGING)
+    observed, host = StateMachine.apply, host_of(name)
 
     def apply(*arguments):
         return (_UNOBSERVED_APPLY if cluster.world.running.host == host else observed)(*arguments)
 
     def ended(result):
-        cluster.story.fail("the staging cluster has ended", getattr(result, "error", "by itself"))
+        cluster.story.fail(f"the {name} cluster has ended", getattr(result, "error", "by itself"))
 
     StateMachine.apply = apply
-    process = Process(cluster.world, host, life, lambda: raftd.run(options, Daemon({})), ended)
-    try:
-        yield endpoint_of(STAGING)
-    finally:
-        process.is_alive = False
-        cluster.network.close_all(host, silently=False)
+    return Process(cluster.world, host, life, lambda: raftd.run(options, Daemon({})), ended)

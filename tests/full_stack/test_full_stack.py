@@ -307,3 +307,11 @@ def test_a_restarted_proxy_serves_a_new_cluster_at_the_address_of_a_former_membe
 def test_a_restarted_proxy_serves_an_undone_restore_at_another_node():
     story = simulate("--replay", STORIES / "undone_at_a_former_member.txt")
     assert re.search(r"n[45] is forced.*directories back.*the proxies are restarted", story, re.DOTALL)
+
+
+@pytest.mark.slow
+def test_another_cluster_at_the_advertised_addresses_gets_no_call():
+    replay = ("--replay", STORIES / "stranger.txt")
+    simulate(*replay)
+    story = simulate(*replay, "--bug", "advertised-address-is-trusted", status=1)
+    assert "FAILED: a call reaches another cluster" in story

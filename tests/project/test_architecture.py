@@ -51,7 +51,7 @@ UPPER_LAYERS = (
 # The folders of raftd.shared, from the bottom up: none imports a later one, so no two import each other.
 SHARED_LAYERS = (
     *("pb", "encoding", "bolt", "etcd", "settings", "tasks", "tls"),
-    *("http2", "transport", "session", "usage", "admission", "frontend", "gateway", "process"),
+    *("http2", "transport", "discovery", "session", "usage", "admission", "frontend", "gateway", "process"),
 )
 # The arguments, the connection, the library, the operator's tools and the command.
 CLIENTCTL_LAYERS = (

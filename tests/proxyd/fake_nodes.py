@@ -5,7 +5,7 @@ Time is Trio's (autojump) clock.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import trio
@@ -104,8 +104,9 @@ class FakeNode:
     def tell(self) -> None:
         """Push the present view to all watchers, as a node does on every change."""
         for watcher in self._watchers:
-            if not self.muted and not watcher.offer(self.update()):
-                raise AssertionError("the proxy does not read its watch")
+            with suppress(StreamEnded):  # the check of a connection leaves after the first update
+                if not self.muted and not watcher.offer(self.update()):
+                    raise AssertionError("the proxy does not read its watch")
 
     def kill(self) -> None:
         self.up = False
@@ -348,6 +349,9 @@ class FakeChannel:
     def __init__(self, cluster: FakeCluster, node: FakeNode | None) -> None:
         self._cluster = cluster
         self._node = node
+
+    async def check_connections(self, check: object) -> None:
+        """Each address has one node. `tests/node/test_advertised_addresses.py` has those that do not."""
 
     async def ping(self) -> None:
         await trio.sleep(self._node.round_trip_s)

@@ -149,3 +149,16 @@ def test_a_cluster_with_users_is_not_left_for_an_unrelated_one_without(lineage, 
     with pytest.raises(ForeignCluster) as raised:
         table.observe(N1, other, 1.0)
     assert (raised.type is Replaced) == is_followed
+
+
+@pytest.mark.parametrize(
+    ("lineage", "has_answered", "is_followed"),
+    [(STRANGER, False, False), (STRANGER, True, False), (RESTORED, False, False), (RESTORED, True, True)],
+    ids=["stranger", "stranger at a reused address", "copy", "restored in place"],
+)
+def test_an_advertised_address_shows_a_successor_only_in_a_members_place(lineage, has_answered, is_followed):
+    table = LeaderTable(endpoints=ENDPOINTS)
+    for address in (N1, ADDED) if has_answered else (N1,):
+        table.observe(address, update_of(FIRST, ADDED), 0.0)
+        table.on_lost(address)
+    assert follows(table, ADDED, lineage) == is_followed

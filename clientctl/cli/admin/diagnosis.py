@@ -208,6 +208,11 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
         yield Problem(name, "is joining, and does not vote yet", "wait; if this lasts, read its log")
     elif survey.stands_aside(member.id):
         yield Problem(name, f"{survey.ailment_of(member.id)}, so it serves no clients", _CURE)
+    elif report is None and (foreign := survey.foreign_urls.intersection(member.client_urls)):
+        problem = f"advertises {min(foreign)}, which leads from this machine to another cluster"
+        yield Problem(
+            name, problem, "correct its --advertise-client-urls, or list all members in --endpoints"
+        )
     elif report is None and survey.is_running(member.id):
         ports = ", ".join(map(parse_endpoint, member.client_urls))
         remedy = f"check the path from this machine to its client port, {ports}, and its certificate"

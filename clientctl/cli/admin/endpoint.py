@@ -233,11 +233,14 @@ def _version(settings: Settings) -> int:
 
 async def servers(client: "Client", settings: Settings, *, cluster: bool) -> Sequence[str]:
     """Return the endpoints that the user gave, or with `cluster` those of all members."""
+    from clientctl.connection.advertised import advertised
+
     if not cluster:
         return settings.endpoints
     # Checking each member's state must work without a quorum.
     listed = await client.member_list(consistency="serializable")
-    return [url for member in listed.members for url in member.clientURLs]
+    urls = [url for member in listed.members for url in member.clientURLs]
+    return advertised(urls, listed.header.cluster_id)
 
 
 def _query_each(

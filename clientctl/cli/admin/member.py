@@ -184,7 +184,7 @@ async def replaced(client: "Client", lost: "Member") -> "MemberAddResponse":
 
     removed = await client.member_remove(lost.ID)
     request = MemberAddRequest(peerURLs=lost.peerURLs, name=lost.name)
-    endpoints = _other_endpoints(client.endpoints, lost, removed.members)
+    endpoints = _other_endpoints(client.endpoints, lost, removed.members, removed.header.cluster_id)
     for endpoint in endpoints:
         try:
             reply: MemberAddResponse = await client.call_once(
@@ -194,21 +194,22 @@ async def replaced(client: "Client", lost: "Member") -> "MemberAddResponse":
         except KeyValueError as error:
             # The request may have gone to the removed node, which stops. If the member was added anyway, the
             # next endpoint reports that its URLs already exist.
-            if error.code != errors.UNAVAILABLE or endpoint == endpoints[-1]:
+            if error.code != errors.UNAVAILABLE or endpoint is endpoints[-1]:
                 raise
     raise AssertionError("the only member cannot be removed")
 
 
 def _other_endpoints(
-    endpoints: "Sequence[str]", lost: "Member", remaining: "Sequence[Member]"
+    endpoints: "Sequence[str]", lost: "Member", remaining: "Sequence[Member]", cluster_id: int
 ) -> "Sequence[str]":
     """Return the endpoints other than the lost member's, followed by the remaining members' client URLs, in
     case all given endpoints belong to the lost member."""
     from clientctl.arguments.endpoints import parse_endpoint
+    from clientctl.connection.advertised import advertised
 
     tried = {parse_endpoint(url) for url in lost.clientURLs}
     given = [endpoint for endpoint in endpoints if parse_endpoint(endpoint) not in tried]
-    return [*given, *(url for member in remaining for url in member.clientURLs)]
+    return [*given, *advertised([url for member in remaining for url in member.clientURLs], cluster_id)]
 
 
 def _change(

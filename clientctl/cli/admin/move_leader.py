@@ -50,19 +50,23 @@ def _move_leader(settings: Settings, member: str) -> int:
 async def _leader(client: "Client", listed: "MemberListResponse") -> tuple[int, str]:
     """Return the leader's id and an address for it: an endpoint that is the leader or a proxy, or else the
     leader's client URL. Raises `NotDone` if there is no leader."""
-    from clientctl.errors import KeyValueError, NotDone
+    from clientctl.connection.advertised import advertised
+    from clientctl.connection.link import MAINTENANCE
+    from clientctl.errors import KeyValueError, NotDone, OutcomeUnknown
     from raftd.shared import errors
+    from raftd.shared.pb.rpc_pb2 import StatusRequest
 
     failure: KeyValueError = NotDone(*errors.NO_LEADER)
+    urls = {member.ID: member.clientURLs[:1] for member in listed.members}
     for endpoint in client.endpoints:
         try:
             status = await client.status(endpoint)
+            if status.leader and status.leader == status.header.member_id:
+                return status.leader, advertised([endpoint], listed.header.cluster_id, status.leader)[0]
+            for url in advertised(urls.pop(status.leader, []), listed.header.cluster_id, status.leader):
+                # If the URL does not lead there from here, a later endpoint may.
+                await client.call_once(MAINTENANCE["Status"], StatusRequest(), endpoint=url)
+                return status.leader, url
         except KeyValueError as error:
-            failure = error
-            continue
-        if status.leader and status.leader == status.header.member_id:
-            return status.leader, endpoint
-        for member in listed.members:
-            if status.leader == member.ID and member.clientURLs:
-                return member.ID, member.clientURLs[0]
+            failure = NotDone(error.code, error.text) if isinstance(error, OutcomeUnknown) else error
     raise failure

@@ -15,6 +15,7 @@ from typing import Final
 import trio
 
 from clientctl.connection.administration import Administration
+from clientctl.connection.advertised import advertised
 from clientctl.connection.link import CLUSTER
 from clientctl.errors import KeyValueError
 from clientctl.tools.members.steps import Action as Action
@@ -45,7 +46,7 @@ async def observe(client: Administration, others: Sequence[str] = ()) -> Cluster
     """Return the cluster's state as its leader knows it. `others` are asked if the endpoints lead to no
     leader. Raises Blocked."""
     found = await survey(client, others)
-    if len({it.table.cluster_id for it in found.nodes.values()} - {0}) > 1:
+    if found.foreign_urls or len({it.table.cluster_id for it in found.nodes.values()} - {0}) > 1:
         raise Blocked("the nodes belong to different clusters; run `clientctl doctor`")
     if (leader := found.leader) is None:
         raise Blocked("no leader answers; run `clientctl doctor`")
@@ -71,7 +72,7 @@ async def observe(client: Administration, others: Sequence[str] = ()) -> Cluster
             is_healthy=it.ID in working and behind.get(it.ID, LAGGING_ENTRIES) < LAGGING_ENTRIES,
             has_alarm=it.ID in alarmed,
             expected_name=expected.get(it.ID, ""),
-            client_urls=tuple(it.clientURLs),
+            client_urls=tuple(advertised(it.clientURLs, listed.header.cluster_id)),
         )
         for it in listed.members
     ]

@@ -7,10 +7,11 @@ from typing import Final, NamedTuple
 import trio
 
 from clientctl.connection.administration import Administration
+from clientctl.connection.advertised import ForeignServer, advertised
 from clientctl.connection.link import LEADER_TABLE
 from clientctl.errors import KeyValueError
 from raftd.shared import errors
-from raftd.shared.pb.table_pb2 import ReportRequest, RevocationList, ServerReport, TableMember
+from raftd.shared.pb.table_pb2 import ReportRequest, RevocationList, ServerReport, TableMember, TableUpdate
 
 REPORT_TIMEOUT_S: Final = 3.0
 LAGGING_ENTRIES: Final = 1_000
@@ -50,6 +51,8 @@ class Survey:
     loses_large_messages: list[str] = field(default_factory=list)
     """The endpoints that answer the caller's small messages only."""
     request: ReportRequest = field(default_factory=ReportRequest)
+    foreign_urls: set[str] = field(default_factory=set)
+    """Those of `failures` that members advertise, but that lead from here to another cluster."""
 
     def add(self, endpoint: str, reports: Iterable[ServerReport]) -> None:
         for report in reports:
@@ -62,9 +65,18 @@ class Survey:
     @property
     def members(self) -> Sequence[TableMember]:
         """The newest membership that any server knows."""
+        return sorted(self._newest_table().members, key=lambda member: member.name)
+
+    def unheard_urls(self) -> list[str]:
+        """Return an endpoint for each member that has not reported."""
+        urls = [
+            url for member in self.members if member.id not in self.nodes for url in member.client_urls[:1]
+        ]
+        return advertised(urls, self._newest_table().cluster_id)
+
+    def _newest_table(self) -> TableUpdate:
         tables = [it.table for it in (*self.nodes.values(), *self.proxies.values()) if it.table.members]
-        newest = max(tables, key=lambda it: (it.members_index, it.term), default=None)
-        return [] if newest is None else sorted(newest.members, key=lambda it: it.name)
+        return max(tables, key=lambda table: (table.members_index, table.term), default=TableUpdate())
 
     @property
     def leader(self) -> ServerReport | None:
@@ -121,7 +133,7 @@ async def survey(
     ask at the `others` addresses too. The nodes report the times of `revisions`."""
     found = Survey(request=ReportRequest(revisions=revisions, probes_paths=probes_paths))
     await _ask_all(client, client.endpoints, found)
-    unheard = [url for it in found.members if it.id not in found.nodes for url in it.client_urls[:1]]
+    unheard = found.unheard_urls()
     await _ask_all(client, unheard, found)
     if found.leader is None:
         await _ask_all(client, [it for it in others if it not in unheard], found)
@@ -159,6 +171,8 @@ async def _ask(client: Administration, endpoint: str, found: Survey) -> None:
                 found.failures[endpoint] = "it is not a raftd or a proxyd"
     except (KeyValueError, ValueError) as error:
         found.failures[endpoint] = str(error)
+        if isinstance(error, ForeignServer):
+            found.foreign_urls.add(endpoint)
 
 
 def _first(pair: tuple[str, ServerReport]) -> str:

@@ -36,6 +36,8 @@ CALL_ATTEMPTS: Final = 3
 _Result = TypeVar("_Result")
 CredentialsSource = TlsCredentials | Callable[[], Awaitable[TlsCredentials]] | None
 """If this is a function, it is called for each new connection, so that renewed certificates are picked up."""
+ConnectionCheck = Callable[["Channel"], Awaitable[None]]
+"""Gets a channel whose calls all use one connection, and raises Status if that must carry no others."""
 _CLOSED: Final = "the channel was closed"
 
 
@@ -45,6 +47,8 @@ class Server:
     def __init__(self, address: str, credentials: CredentialsSource, options: ClientOptions) -> None:
         self.address = address
         self.channels = 0
+        self.checks: dict[Channel, ConnectionCheck] = {}
+        """Each new connection must pass these, for as long as the channels that added them are open."""
         self._credentials = credentials
         self._options = options
         self._connection: DialedConnection | None = None
@@ -74,6 +78,13 @@ class Server:
                 if not wait_for_ready or self._is_closed:
                     raise
                 await trio.sleep(RETRY_S)
+
+    async def add_check(self, channel: "Channel", check: ConnectionCheck) -> None:
+        """See `Channel.check_connections`."""
+        async with self._connecting:
+            self.checks[channel] = check
+            if self._connection is not None and self._connection.takes_calls:
+                await check(channel.bound_to(self._connection, lambda: None))
 
     def close(self) -> None:
         """Close the connection and fail its calls."""
@@ -147,6 +158,7 @@ class Server:
             )
             connection.start()
             spawn_detached(connection.run, "connection", connection.close)
+            await self._check(connection, on_progress)
             await connection.greeted.wait()
             if connection.takes_calls:
                 return connection
@@ -156,6 +168,28 @@ class Server:
                 connection.close()
             connected.close()
             raise
+
+    async def _check(self, connection: DialedConnection, on_progress: Callable[[], None]) -> None:
+        """Run the checks while the server's settings are on their way, so that they add no round trip."""
+        try:
+            for channel, check in list(self.checks.items()):
+                await check(channel.bound_to(connection, on_progress))
+        except Status:
+            if connection.takes_calls:  # otherwise the connection's own failure explains more
+                raise
+
+
+class _SingleConnection(Server):
+    """A server that is never dialled again. `on_call` is called before each call."""
+
+    def __init__(self, address: str, connection: DialedConnection, on_call: Callable[[], None]) -> None:
+        super().__init__(address, None, CLIENT_OPTIONS)
+        self._only = connection
+        self._on_call = on_call
+
+    async def connection(self, *, wait_for_ready: bool) -> DialedConnection:
+        self._on_call()
+        return self._only
 
 
 class Channel:
@@ -242,6 +276,18 @@ class Channel:
     def _with(self, metadata: Mapping[str, str] | None) -> Mapping[str, str] | None:
         return metadata if self._metadata is None else {**self._metadata, **(metadata or {})}
 
+    async def check_connections(self, check: ConnectionCheck) -> None:
+        """Have each new connection pass `check` before it carries a call; if it does not, the call fails with
+        the check's error. A connection that is already open is checked now, which raises that error."""
+        await self._server.add_check(self, check)
+
+    def bound_to(self, connection: DialedConnection, on_call: Callable[[], None]) -> "Channel":
+        """Return a channel like this one, whose calls all use `connection`.
+
+        :meta private:
+        """
+        return Channel(_SingleConnection(self.address, connection, on_call), self._metadata)
+
     async def ready(self) -> None:
         """Wait until the channel is connected."""
         await self._server.connection(wait_for_ready=True)
@@ -309,9 +355,11 @@ async def connect(
     if server is None:
         server = shared[key] = Server(address, credentials, options)
     server.channels += 1
+    channel = Channel(server, metadata)
     try:
-        yield Channel(server, metadata)
+        yield channel
     finally:
+        server.checks.pop(channel, None)
         server.channels -= 1
         if not server.channels:
             del shared[key]
@@ -349,7 +397,7 @@ def _deadline(timeout: float | None) -> float:
 
 def _copy(failure: Status) -> Status:
     """Copy a failure for another caller, since an exception carries its traceback."""
-    return Status(failure.code, failure.text, failure.known_outcome)
+    return type(failure)(failure.code, failure.text, failure.known_outcome)
 
 
 def _not_sent(reason: str) -> Status:

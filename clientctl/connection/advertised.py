@@ -1,0 +1,57 @@
+"""Dials the addresses that members advertise. Unlike the endpoints that the user has given, such an address
+carries a call only after the server there has shown that it belongs to the cluster."""
+
+from collections.abc import AsyncIterator, Iterable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+
+from clientctl.arguments.endpoints import parse_endpoint
+from clientctl.connection.link import Dial, Link, WrappedLink
+from clientctl.errors import NotDone
+from raftd.shared.discovery.server_check import ExpectedServer
+from raftd.shared.transport.client.channel import Channel
+
+
+class AdvertisedUrl(str):
+    """A member's client URL, with the ids of the server to which it must lead. `Administration` takes it
+    wherever it takes an endpoint."""
+
+    __slots__ = ("cluster_id", "member_id")
+    cluster_id: int
+    member_id: int
+
+
+class ForeignServer(NotDone):
+    """An advertised URL leads to another cluster."""
+
+
+def advertised(urls: Iterable[str], cluster_id: int, member_id: int = 0) -> list[str]:
+    """Return endpoints for the URLs that a cluster has named. Without `member_id` they may lead to any of its
+    members, as a load balancer does."""
+    endpoints: list[str] = []
+    for url in map(AdvertisedUrl, urls):
+        url.cluster_id, url.member_id = cluster_id, member_id
+        endpoints.append(url)
+    return endpoints
+
+
+def dial_endpoint(dial: Dial, endpoint: str) -> AbstractAsyncContextManager[Link]:
+    """Dial a given or an advertised endpoint. Raises ValueError if it is malformed."""
+    address = parse_endpoint(endpoint)
+    if isinstance(endpoint, AdvertisedUrl):
+        return dial_expected(dial, ExpectedServer(address, endpoint.cluster_id, endpoint.member_id))
+    return dial(address)
+
+
+@asynccontextmanager
+async def dial_expected(dial: Dial, expected: ExpectedServer) -> AsyncIterator[Link]:
+    """Open a link that sends nothing to any other server. It raises `WrongServer` instead, on entry or from
+    its calls."""
+    async with dial(expected.address) as link:
+        bare = link
+        while isinstance(bare, WrappedLink):  # the check must reveal no password and no token
+            bare = bare.wrapped
+        if isinstance(bare, Channel):
+            await bare.check_connections(expected.check)
+        else:  # the program's own kind of link, which is one connection
+            await expected.check(bare)
+        yield link

@@ -1,0 +1,1 @@
+"""Finding out which server is at an address, for clients and proxies."""

@@ -1,0 +1,87 @@
+"""Checks which server a connection ends at, before it carries a call.
+
+A member advertises its address as it sees it. From another machine, or through a tunnel, that address may
+lead to an unrelated cluster, and behind a load balancer each connection may end at another member.
+"""
+
+from typing import Any, Final, NamedTuple
+
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.outcomes import Outcome
+from raftd.shared.pb import rpc_pb2, table_pb2
+from raftd.shared.transport.call import NOT_CONNECTED_TEXT
+from raftd.shared.transport.stream import StreamEnded
+
+_TABLE: Final = table_pb2.DESCRIPTOR.services_by_name["LeaderTable"].methods_by_name["Watch"]
+_STATUS: Final = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name["Status"]
+_WATCH: Final = rpc_pb2.DESCRIPTOR.services_by_name["Watch"].methods_by_name["Watch"]
+
+
+class WrongServer(Status):
+    """A call was not sent, because its connection does not end at the expected server."""
+
+
+class WrongCluster(WrongServer):
+    """The server is not even one of the expected cluster."""
+
+
+class ExpectedServer(NamedTuple):
+    """The server to which an address is meant to lead. Without `member_id`, any of the cluster will do. A
+    proxy stands in for every member."""
+
+    address: str
+    cluster_id: int
+    member_id: int = 0
+
+    async def check(self, channel: Any) -> None:
+        """Ask the server for its ids, which needs neither a user nor a quorum. Raises WrongServer or, if it
+        does not tell, the Status of a failed connection."""
+        try:
+            found = await _identify(channel)
+        except StreamEnded:
+            raise self._failure(Status, "it has not named its cluster") from None
+        except Status as failed:
+            raise self._failure(Status, failed.text) from None
+        if not found.cluster_id:
+            raise self._failure(Status, "it does not know its cluster yet")
+        if found.cluster_id != self.cluster_id:
+            raise self._failure(
+                WrongCluster,
+                f"from here it leads to cluster {found.cluster_id:x}, not to {self.cluster_id:x}",
+            )
+        if self.member_id and found.member_id not in (0, self.member_id):
+            raise self._failure(
+                WrongServer, f"from here it leads to member {found.member_id:x}, not to {self.member_id:x}"
+            )
+
+    def _failure(self, kind: type[Status], cause: str) -> Status:
+        text = f"{NOT_CONNECTED_TEXT}; last error: {self.address}: {cause}"
+        return kind(errors.UNAVAILABLE, text, Outcome.NOT_DONE)
+
+
+async def _identify(channel: Any) -> table_pb2.TableUpdate | rpc_pb2.ResponseHeader:
+    """Return a message with the server's ids. Raises Status or StreamEnded."""
+    try:
+        async with channel.stream(_TABLE, table_pb2.WatchTableRequest()) as stream:
+            table: table_pb2.TableUpdate = (await stream.receive_all())[0]
+            return table
+    except Status as failed:
+        if failed.code != errors.UNIMPLEMENTED:
+            raise
+    return await _identify_etcd(channel)
+
+
+async def _identify_etcd(channel: Any) -> rpc_pb2.ResponseHeader:
+    try:
+        reply = await channel.unary(_STATUS, rpc_pb2.StatusRequest())
+    except Status as failed:
+        if failed.code == errors.UNAVAILABLE:
+            raise
+        # Newer releases show their status only to users, but their refusal of a watch has a header too.
+        empty_range = rpc_pb2.WatchCreateRequest(key=b"b", range_end=b"a")
+        async with channel.stream(_WATCH) as stream:
+            await stream.send(rpc_pb2.WatchRequest(create_request=empty_range))
+            reply = (await stream.receive_all())[0]
+    header: rpc_pb2.ResponseHeader = reply.header
+    return header

@@ -1,0 +1,150 @@
+"""Members advertise an address that leads elsewhere: to another cluster, to one member, or to a balancer."""
+
+from contextlib import asynccontextmanager, suppress
+from itertools import chain, cycle, repeat
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from clientctl.client import Client
+from clientctl.connection import link as links
+from clientctl.connection.advertised import advertised, dial_endpoint
+from clientctl.main import run
+from raftd.shared.discovery.server_check import WrongCluster
+from raftd.shared.errors import Status
+from raftd.shared.pb import rpc_pb2
+from raftd.testing import Cluster
+from tests.support.methods import KV
+from tests.support.nodes.serving import proxy_of, serving
+from tests.support.waiting import BOUND_S
+
+
+class Forwarder:
+    """Passes each connection on to the next of `targets`, and records what each target is sent."""
+
+    def __init__(self):
+        self.address = ""
+        self.targets = iter(())
+        self.sent = {}
+        self._connections = []
+
+    def cut(self):
+        for scope in self._connections:
+            scope.cancel()
+
+    async def serve(self, near):
+        target = next(self.targets)
+        host, _, port = target.rpartition(":")
+
+        async def copy(source, sink, record):
+            with suppress(trio.BrokenResourceError):
+                async for data in source:
+                    record.extend(data)
+                    await sink.send_all(data)
+            copying.cancel_scope.cancel()
+
+        with suppress(OSError):
+            async with await trio.open_tcp_stream(host, int(port)) as far, trio.open_nursery() as copying:
+                self._connections.append(copying.cancel_scope)
+                copying.start_soon(copy, near, far, self.sent.setdefault(target, bytearray()))
+                copying.start_soon(copy, far, near, bytearray())
+
+    def has_only_asked_for_ids(self, target):
+        """Our clients do not compress their headers."""
+        sent = self.sent[target]
+        others = (b"/etcdserverpb.", b"/raftd.session", b"/raftd.usage", b"/Report", b"/Counters", b"token")
+        return b"LeaderTable/Watch" in sent and not any(sign in sent for sign in others)
+
+
+@pytest.fixture(scope="module")
+def stranger():
+    with Cluster() as cluster:
+        yield cluster.endpoints[0]
+
+
+@asynccontextmanager
+async def misadvertised(directory):
+    """Yield the forwarder that all three members advertise, and their own addresses, the leader's first."""
+    forwarder = Forwarder()
+    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    forwarder.address = f"127.0.0.1:{listener.socket.getsockname()[1]}"
+    async with trio.open_nursery() as nursery:
+        await nursery.start(trio.serve_listeners, forwarder.serve, [listener])
+        async with serving(directory, 3, advertise_client_urls=(f"http://{forwarder.address}",)) as members:
+            ordered = await members.leader(), *await members.followers()
+            urls = [member.configuration.listen_client_urls[0] for member in ordered]
+            yield forwarder, [url.removeprefix("http://") for url in urls]
+        nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def dial_own_link(address):
+    async with links.dial(address) as channel:
+        yield SimpleNamespace(unary=channel.unary, stream=channel.stream)
+
+
+async def test_the_library_writes_through_its_follower(tmp_path, stranger):
+    async with misadvertised(tmp_path) as (forwarder, (leader, follower, other)):
+        for target in (stranger, follower, other):
+            forwarder.targets = repeat(target)
+            for options in ({}, {"user": "ann", "password": "secret"}, {"dial": dial_own_link}):
+                async with Client([follower], timeout=BOUND_S, **options) as client:
+                    await client.put("key", "value")
+            assert forwarder.has_only_asked_for_ids(target)
+        forwarder.targets = repeat(leader)
+        async with Client([follower], timeout=BOUND_S) as client:
+            assert (await client.put("key", "direct", prev_kv=True)).prev_kv.version == 9
+        assert b"direct" in forwarder.sent[leader]
+
+
+async def test_each_connection_is_checked(tmp_path, stranger):
+    async with misadvertised(tmp_path) as (forwarder, (leader, _, _)):
+        forwarder.targets = chain([leader], repeat(stranger))
+        status = await Client([leader], timeout=BOUND_S).status(leader)
+        (url,) = advertised([forwarder.address], status.header.cluster_id)
+        async with dial_endpoint(links.dial, url) as channel:
+            await channel.unary(KV["Put"], rpc_pb2.PutRequest(key=b"key"))
+            forwarder.cut()
+            with pytest.raises(Status):
+                await channel.ping()
+            with pytest.raises(WrongCluster):
+                await channel.unary(KV["Put"], rpc_pb2.PutRequest(key=b"key"))
+        assert forwarder.has_only_asked_for_ids(stranger)
+
+
+async def test_commands_leave_another_cluster_alone(tmp_path, stranger, capsys):
+    async def clientctl(endpoints, command):
+        arguments = ["--endpoints", endpoints, "--timeout", f"{BOUND_S}s", *command.split()]
+        return await trio.to_thread.run_sync(run, arguments), "".join(capsys.readouterr())
+
+    async with misadvertised(tmp_path) as (forwarder, (leader, follower, _)):
+        forwarder.targets = repeat(stranger)
+        for command in ("endpoint status", "endpoint health", "endpoint hashkv", "defrag"):
+            status, output = await clientctl(follower, f"{command} --cluster --user ann:secret")
+            assert status == 3, output
+            assert "from here it leads to cluster" in output
+        assert (await clientctl(follower, "endpoint caught-up --cluster --timeout 0.2s"))[0] == 3
+        status, output = await clientctl(follower, "doctor")
+        assert output.count("leads from this machine to another cluster") == 2
+        assert (await clientctl(follower, "del old/ --prefix"))[0] == 0
+        assert (await clientctl(follower, "move-leader n1"))[0] == 3
+        assert (await clientctl(f"{follower},{leader}", "move-leader n1"))[0] == 0
+        assert forwarder.has_only_asked_for_ids(stranger)
+        forwarder.targets = repeat(follower)
+        assert (await clientctl(follower, "endpoint status --cluster"))[0] == 0
+
+
+@pytest.mark.parametrize("later", ["stranger", "followers"])
+async def test_a_proxy_assumes_nothing_of_its_second_connection(tmp_path, stranger, later):
+    async with misadvertised(tmp_path) as (forwarder, (leader, *followers)):
+        wrong = [stranger] if later == "stranger" else followers
+        forwarder.targets = chain([leader], cycle(wrong))
+        async with (
+            proxy_of(SimpleNamespace(all=[forwarder])) as proxy,
+            Client([proxy], timeout=BOUND_S, user="ann", password="secret") as client,
+        ):
+            await client.put("key", "value")
+            assert await client.get_value("key") == b"value"
+            assert len((await client.member_list()).members) == 3
+        assert forwarder.has_only_asked_for_ids(wrong[0])
