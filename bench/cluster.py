@@ -32,6 +32,7 @@ from bench.clusters.records import (
 from bench.flags import ROUND_TRIP_OPTION
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.connection.link import Dial, dialling
+from raftd.shared import log_events
 from raftd.shared.process.ports import PortBusy, PortGuard
 
 START_TIMEOUT_S = 60.0
@@ -39,9 +40,6 @@ START_TIMEOUT_S = 60.0
 
 STOP_TIMEOUT_S = 10.0
 """Time between SIGTERM and SIGKILL; raftd needs at most 5 s."""
-
-REMOVED = "this member was removed from its cluster"
-"""The exit message of a node that was removed with `clientctl member remove`."""
 
 NODES_MAX = 9
 PROXIES_MAX = 9
@@ -121,7 +119,7 @@ class Launcher:
         text = f"{planned.name} (pid {child.pid}) {process.how_it_ended(status)}; its log is {planned.log}"
         if not self._serving:
             reason = reason_in(Path(planned.log), self._log_offsets[planned.name])
-            if REMOVED not in reason:
+            if log_events.MEMBER_REMOVED not in reason:
                 raise LaunchFailed(f"{text}: {reason}")
             self._waits[planned.name].cancel()  # the remaining nodes form the cluster
         click.echo(text, err=True)

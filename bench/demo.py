@@ -36,6 +36,7 @@ from bench.trials.probe import Probe
 from bench.trials.timeline import longest_gap
 from bench.trials.version_check import check, read_histories
 from clientctl.client import Client
+from clientctl.tools.backup.objects import VERIFIED
 from raftd.shared.process.ports import PortGuard
 
 START_BOUND_S = 90.0
@@ -190,7 +191,7 @@ async def bring_a_folder_back(client: Client, proxy: str, directory: Path) -> No
     )
     try:
         with fail_after_idle(STEP_BOUND_S):
-            while "verified" not in await trio.Path(log).read_text():
+            while not list(await trio.Path(url).glob(f"*/*.{VERIFIED}")):
                 if uploader.poll() is not None:
                     raise DemonstrationFailed(f"the backup has ended: {await trio.Path(log).read_text()}")
                 await trio.sleep(0.05)

@@ -4,9 +4,13 @@ After `NotDone`, the operation has not changed the store and never will. After `
 have happened, or may still happen for a short while. Reads only fail with `NotDone`.
 """
 
+from collections.abc import Mapping
+from typing import Self
+
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.errors import never_sent as never_sent
+from raftd.shared.reasons import Reason
 from raftd.shared.session.messages import Outcome, ReadResult, Result
 
 __all__ = [
@@ -19,6 +23,8 @@ __all__ = [
     "NoSpace",
     "NotDone",
     "OutcomeUnknown",
+    "Reason",
+    "ReplyLost",
     "WaitTimeout",
     "WatchCanceled",
 ]
@@ -42,15 +48,36 @@ _REJECTED_BEFORE_EXECUTION = (errors.NO_SPACE, errors.CORRUPT, errors.TOO_MANY_R
 
 class KeyValueError(Exception):
     """An operation failed. `code` is the numeric gRPC status code, and `text` is the message. Servers use
-    etcd's texts."""
+    etcd's texts.
+
+    `reason` identifies a failure that etcd does not have, or is None; `details` are its particulars.
+    `cause` is the failure that explains a timeout, if one is known, and has the same attributes.
+    """
+
+    outcome_note = ""
+    """What the message adds to `text` about the operation's effect."""
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(code, text)
         self.code = code
         self.text = text
+        self.reason: Reason | None = None
+        self.details: Mapping[str, str] = {}
+        self.cause: Status | None = None
+
+    @classmethod
+    def from_status(cls, status: Status) -> Self:
+        """Return an exception of this class for a failed call."""
+        error = cls(status.code, status.text)
+        error.reason, error.details, error.cause = status.reason, status.details, status.cause
+        return error
+
+    def as_status(self) -> Status:
+        """Return this failure without its outcome; the inverse of `from_status`."""
+        return Status(self.code, self.text, reason=self.reason, details=self.details, cause=self.cause)
 
     def __str__(self) -> str:
-        return self.text
+        return self.text + self.outcome_note
 
 
 class NotDone(KeyValueError):
@@ -118,10 +145,14 @@ class ClientClosed(RuntimeError):
 class OutcomeUnknown(KeyValueError):
     """The write may or may not have happened. A retry may execute it twice."""
 
-    def __str__(self) -> str:
-        if self.text.endswith("reply gone"):
-            return f"{self.text} (the write has happened, but its reply was too large to store for a retry)"
-        return f"{self.text} (outcome unknown: the write may or may not have happened)"
+    outcome_note = " (outcome unknown: the write may or may not have happened)"
+
+
+class ReplyLost(OutcomeUnknown):
+    """The write has happened, so do not repeat it. Its reply was lost with a connection, and was too large
+    for the cluster to store. For a transaction, it is unknown which branch has run."""
+
+    outcome_note = " (the write has happened, but its reply was too large to store for a retry)"
 
 
 def error_of_result(result: Result) -> KeyValueError | None:
@@ -129,13 +160,13 @@ def error_of_result(result: Result) -> KeyValueError | None:
     if result.outcome == Outcome.DEFINITE and result.code == errors.OK:
         return None
     if result.outcome == Outcome.UNKNOWN:
-        return OutcomeUnknown(result.code, result.text)
-    return not_done(result.code, result.text)
+        return _unknown_error(result.status())
+    return not_done_error(result.status())
 
 
 def error_of_read(result: ReadResult) -> KeyValueError | None:
     """Return the exception for a read's result, or None if the read succeeded."""
-    return None if result.code == errors.OK else not_done(result.code, result.text)
+    return None if result.code == errors.OK else not_done_error(result.status())
 
 
 def error_of_unary_write(status: Status) -> KeyValueError:
@@ -149,20 +180,29 @@ def error_of_unary_write(status: Status) -> KeyValueError:
         status.known_outcome is None and (status.code in _INVALID or _rejected_before_execution(status))
     )
     if is_not_done:
-        return not_done(status.code, status.text)
-    return OutcomeUnknown(status.code, status.text)
+        return not_done_error(status)
+    return _unknown_error(status)
 
 
 def names_no_leader(status: Status) -> bool:
     """True if a call failed because its server knows no leader."""
-    return status.text.endswith(errors.NO_LEADER.text)
+    return errors.NO_LEADER.matches(errors.root_cause(status))
 
 
 def not_done(code: int, text: str) -> NotDone:
     """Return the exception for an operation that had no effect."""
-    if errors.NO_SPACE.matches(errors.Error(code, text)):
-        return NoSpace(code, text)
-    return InvalidRequest(code, text) if code in _INVALID else NotDone(code, text)
+    return not_done_error(Status(code, text))
+
+
+def not_done_error(status: Status) -> NotDone:
+    """Like `not_done`, with the reason and the cause of a failed call."""
+    if errors.NO_SPACE.matches(status):
+        return NoSpace.from_status(status)
+    return (InvalidRequest if status.code in _INVALID else NotDone).from_status(status)
+
+
+def _unknown_error(status: Status) -> OutcomeUnknown:
+    return (ReplyLost if status.reason is Reason.REPLY_LOST else OutcomeUnknown).from_status(status)
 
 
 def _rejected_before_execution(status: Status) -> bool:

@@ -24,7 +24,6 @@ SIGN_IN_S: Final = 30.0
 
 _Received = TypeVar("_Received")
 
-_NOT_ENABLED: Final = "authentication is not enabled"
 _TOKEN_ATTEMPTS: Final = 3
 """Attempts per call: with an expired token, with the placeholder, and without a token."""
 _PLACEHOLDER: Final = {"token": "none"}
@@ -68,9 +67,9 @@ class User:
         try:
             await self.metadata(lambda request: client.call_once(AUTH["Authenticate"], request))
         except InvalidRequest as error:
-            raise SignInFailed(error.code, explained(error)) from None
+            raise SignInFailed.from_status(explained(error)) from None
         except KeyValueError as error:
-            raise NotDone(error.code, error.text) from None
+            raise NotDone.from_status(error.as_status()) from None
 
     async def metadata(
         self, authenticate: Callable[[AuthenticateRequest], Awaitable[Any]]
@@ -85,7 +84,7 @@ class User:
                     self._token = {"token": (await authenticate(self._request)).token}
                     self._is_placeholder_refused = False
                 except (Status, KeyValueError) as error:
-                    if _NOT_ENABLED not in error.text:
+                    if error.text != errors.AUTH_NOT_ENABLED.text:
                         raise
                     # etcd 3.4 rejects unknown tokens even while authentication is disabled.
                     self._token, self.placeholder = {}, {} if self._is_placeholder_refused else _PLACEHOLDER
@@ -109,7 +108,7 @@ def _needs_token(status: Status) -> bool:
 
 def _as_retryable(status: Status) -> Status:
     """Map a token error to UNAVAILABLE, so that callers reopen the stream instead of giving up."""
-    return Status(errors.UNAVAILABLE, status.text) if _needs_token(status) else status
+    return Status(errors.UNAVAILABLE, status.text, reason=status.reason) if _needs_token(status) else status
 
 
 class _UserStream:
@@ -221,8 +220,8 @@ class _UserLink(WrappedLink):
         return await self.wrapped.unary(AUTH["Authenticate"], request, timeout=SIGN_IN_S)
 
 
-def explained(error: KeyValueError) -> str:
-    """Return the message for an error from the Auth service, which some servers do not implement."""
+def explained(error: KeyValueError) -> Status:
+    """Return the failure for an error from the Auth service, which some servers do not implement."""
     if error.code == errors.UNIMPLEMENTED:
-        return f"the server has no users, roles and permissions ({error.text})"
-    return error.text
+        return Status(error.code, f"the server has no users, roles and permissions ({error.text})")
+    return error.as_status()

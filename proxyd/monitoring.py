@@ -11,7 +11,7 @@ from importlib import metadata
 import trio
 from prometheus_client import Metric
 
-from proxyd.cluster.leader_table import HEALTHY
+from proxyd.cluster.leader_table import NodeHealth
 from proxyd.options import ProxyConfiguration
 from proxyd.pages.keys_page import KeysPage
 from proxyd.pages.status_page import StatusPage
@@ -94,7 +94,9 @@ class ProxyMonitoring:
         yield gauges("proxyd_version", "1, for this program's version.", "version", version)
         yield gauge("proxyd_has_leader", "Whether a leader is known.", table.leader is not None)
         yield counter("proxyd_leader_changes_seen_total", "Leader changes seen.", table.leader_changes)
-        healthy = {view.member_id for view in table.live_nodes() if table.health(view, now) == HEALTHY}
+        healthy = {
+            view.member_id for view in table.live_nodes() if table.health(view, now) is NodeHealth.HEALTHY
+        }
         nodes = {member.name: float(member.id in healthy) for member in table.members}
         yield gauges("proxyd_node_healthy", "Whether it keeps up and follows the leader.", "node", nodes)
         views = {table.name_of(view.member_id): view for view in table.live_nodes()}

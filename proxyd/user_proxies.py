@@ -242,7 +242,7 @@ class UserProxies:
             await self._anonymous.proxy.nodes.ask_as(_USER_GET, request, metadata, deadline)
         except Status as refused:
             if not errors.USER_NOT_FOUND.matches(refused):  # only while authentication is off
-                raise Status(refused.code, refused.text, Outcome.NOT_DONE) from None
+                raise refused.with_outcome(Outcome.NOT_DONE) from None
 
     async def _user(self, key: _Credentials, metadata: Mapping[str, str]) -> _User:
         await self._runs.wait()

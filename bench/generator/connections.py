@@ -24,23 +24,28 @@ from raftd.shared import errors
 from raftd.shared.errors import CODE_NAMES, Status
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
+from raftd.shared.reasons import Reason
 from raftd.shared.session.driver import SESSION_STREAM
 from raftd.shared.session.messages import Kind, Read, encode_request, read_results_of
-from raftd.shared.settings.networks import OUTSIDE_TEXT
 from raftd.shared.transport.stream import StreamEnded
 
 
 class OperationFailed(Exception):
     """An operation failed. Errors are counted by `text`. `not_done` is True if it certainly had no effect."""
 
-    def __init__(self, text: str, *, not_done: bool = False) -> None:
+    def __init__(self, text: str, *, not_done: bool = False, reason: Reason | None = None) -> None:
         super().__init__(text)
         self.text = text
         self.not_done = not_done
+        self.reason = reason
 
 
 class NoServer(Exception):
     """No usable server is available for the run. The text is a one-line message for the user."""
+
+
+class Denied(NoServer):
+    """The user lacks the permission for the workload's keys."""
 
 
 class IsEtcd(NoServer):
@@ -166,11 +171,12 @@ class EtcdConnection:
             self._turn += 1
         name = CODE_NAMES[status.code] if 0 <= status.code < len(CODE_NAMES) else f"code {status.code}"
         not_done = status.known_outcome == Outcome.NOT_DONE
-        return OperationFailed(f"{name}: {status.text}", not_done=not_done)
+        return OperationFailed(f"{name}: {status.text}", not_done=not_done, reason=status.reason)
 
 
 def _failed(error: KeyValueError) -> OperationFailed:
-    return OperationFailed(str(error), not_done=isinstance(error, NotDone))
+    reason = errors.root_cause(error.as_status()).reason
+    return OperationFailed(str(error), not_done=isinstance(error, NotDone), reason=reason)
 
 
 def rotated_endpoints(workload: Workload) -> Iterator[tuple[str, ...]]:
@@ -216,6 +222,7 @@ class _Probe:
     trouble: str
     is_fatal: bool = False
     is_etcd: bool = False
+    is_denied: bool = False
 
 
 async def check_endpoints(workload: Workload) -> list[str]:
@@ -234,7 +241,8 @@ async def check_endpoints(workload: Workload) -> list[str]:
             raise (IsEtcd if probe.is_etcd else NoServer)(probe.trouble)
     troubles = [probe.trouble for probe in probes.values() if probe.trouble]
     if len(troubles) == len(probes):
-        raise NoServer("; ".join(troubles))
+        is_denied = any(probe.is_denied for probe in probes.values())
+        raise (Denied if is_denied else NoServer)("; ".join(troubles))
     return troubles
 
 
@@ -248,22 +256,24 @@ async def _probe(endpoint: str, workload: Workload) -> _Probe:
         except StreamEnded:
             return _Probe(f"{endpoint} ended the session stream without an answer")
         except Status as status:
-            if status.text.startswith("etcdserver: "):
-                return _refusal(endpoint, status.text)
-            if "alert certificate required" in status.text:
+            if errors.is_etcd_error(status):
+                return _refusal(endpoint, status)
+            if status.reason is Reason.CERTIFICATE_REQUIRED:
                 return _Probe(f"{endpoint} requires a client certificate; give --cert and --key")
             return _Probe(
-                f"no raftd, proxyd or etcd server at {endpoint}: {status.text}", OUTSIDE_TEXT in status.text
+                f"no raftd, proxyd or etcd server at {endpoint}: {status.text}",
+                is_fatal=status.reason is Reason.PLAINTEXT_FORBIDDEN,
             )
     return _Probe(f"{endpoint} did not answer within {PROBE_TIMEOUT_S:g} s")
 
 
-def _refusal(endpoint: str, text: str) -> _Probe:
-    advice = {
-        errors.USER_EMPTY.text: "; give --user NAME",
-        errors.PERMISSION_DENIED_ERROR.text: "; give a --prefix that this user may write, or another --user",
-    }
-    return _Probe(f"{endpoint} cannot serve: {text}{advice.get(text, '')}")
+def _refusal(endpoint: str, status: Status) -> _Probe:
+    trouble = f"{endpoint} cannot serve: {status.text}"
+    if errors.PERMISSION_DENIED_ERROR.matches(status):
+        return _Probe(
+            f"{trouble}; give a --prefix that this user may write, or another --user", is_denied=True
+        )
+    return _Probe(f"{trouble}; give --user NAME" if errors.USER_EMPTY.matches(status) else trouble)
 
 
 async def _probe_session(endpoint: str, channel: Link, request: RangeRequest) -> _Probe:
@@ -280,9 +290,9 @@ async def _probe_session(endpoint: str, channel: Link, request: RangeRequest) ->
             return other
         text = f"{endpoint} does not speak the session protocol (an etcd?); use --protocol etcd"
         return _Probe(text, is_fatal=True, is_etcd=True)
-    for _, code, text, _ in read_results_of(answers[0]):
-        if code != errors.OK:
-            return _refusal(endpoint, text)
+    for result in read_results_of(answers[0]):
+        if result.code != errors.OK:
+            return _refusal(endpoint, result.status())
     return _Probe("")
 
 

@@ -15,9 +15,11 @@ from bench.config import GRPCIO_THREADS_MAX
 from clientctl.tls import Tls
 from proto.auth_pb2_grpc import AuthStub
 from proto.rpc_pb2_grpc import KVStub
-from raftd.shared.errors import OUTCOMES_BY_TEXT, Status
+from raftd.shared.errors import OUTCOMES_BY_TEXT
 from raftd.shared.outcomes import Outcome
-from raftd.shared.transport.call import NOT_SENT_TEXTS, OUTCOME_TRAILER
+from raftd.shared.reason_codec import REASON_TRAILER, received_status
+from raftd.shared.reasons import NOT_SENT_REASONS
+from raftd.shared.transport.call import OUTCOME_TRAILER
 
 _OPTIONS: Final = (
     ("grpc.use_local_subchannel_pool", 1),  # or channels to one server would share a connection
@@ -50,9 +52,10 @@ class GrpcioChannel:
             text = error.details() or ""
             trailers = {it.key: str(it.value) for it in error.trailing_metadata() or ()}
             outcome = OUTCOMES_BY_TEXT.get(trailers.get(OUTCOME_TRAILER, ""))
-            if text.startswith(NOT_SENT_TEXTS) or outcome is Outcome.NOT_DONE:
-                raise Status(error.code().value[0], text, Outcome.NOT_DONE) from None
-            raise Status(error.code().value[0], text) from None
+            # grpcio words its own failures to connect as earlier releases do.
+            status = received_status(error.code().value[0], text, trailers.get(REASON_TRAILER, ""))
+            is_not_done = status.reason in NOT_SENT_REASONS or outcome is Outcome.NOT_DONE
+            raise status.with_outcome(Outcome.NOT_DONE if is_not_done else None) from None
 
 
 @asynccontextmanager

@@ -9,7 +9,7 @@ import click
 import trio
 
 from bench import config
-from bench.generator.connections import IsEtcd, NoServer, check_endpoints
+from bench.generator.connections import Denied, IsEtcd, NoServer, check_endpoints
 from bench.generator.workload import Workload
 from bench.signals import cancel_at_signal
 from clientctl.cli.own_permissions import explain_denial
@@ -86,7 +86,7 @@ async def announced(workload: Workload, *, may_switch_protocol: bool = False) ->
 
 async def _explained(refusal: NoServer, workload: Workload) -> NoServer:
     """Return the refusal with the user's permissions, if it is for lack of them."""
-    if errors.PERMISSION_DENIED_ERROR.text in str(refusal):
+    if isinstance(refusal, Denied):
         async with workload.credentials.client(workload.endpoints, workload.timeout_s) as client:
             await explain_denial(refusal, client, _settings_of(workload))
     return NoServer(". ".join([str(refusal), *getattr(refusal, "__notes__", ())]))

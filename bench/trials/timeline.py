@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.trials.probe import Write
+from raftd.shared import log_events
 
 MILESTONES = ("detected", "elected", "first_commit", "table_updated", "first_success")
 """The milestones, in their usual order."""
@@ -85,7 +86,7 @@ def change_after(events: Iterable[Event], fault: float, old_leader: str, old_ter
     ordered = sorted((event for event in events if event.at >= fault), key=lambda event: event.at)
     elected: Event | None = None
     for event in ordered:
-        leads = event.name == "role changed" and event.fields.get("role") == "leader"
+        leads = event.name == log_events.ROLE_CHANGED and event.fields.get("role") == "leader"
         if leads and int(event.fields["term"]) > old_term:
             elected = event
     if elected is None:
@@ -94,7 +95,7 @@ def change_after(events: Iterable[Event], fault: float, old_leader: str, old_ter
     detected = next((event.at for event in ordered if _detects_failure(event, old_leader)), None)
     tables: dict[str, float] = {}
     for event in ordered:
-        names_it = event.name == "leader changed" and "address" in event.fields
+        names_it = event.name == log_events.LEADER_CHANGED and "address" in event.fields
         if names_it and event.fields.get("term") == term:
             tables.setdefault(event.process, event.at)
     return Change(elected.process, term, detected, elected.at, tables)
@@ -104,7 +105,7 @@ def _detects_failure(event: Event, old_leader: str) -> bool:
     """True if the event shows a node other than the old leader starting to replace it."""
     return (
         event.process != old_leader
-        and event.name == "role changed"
+        and event.name == log_events.ROLE_CHANGED
         and event.fields.get("role") in ("pre-candidate", "candidate", "leader")
     )
 

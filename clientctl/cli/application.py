@@ -18,7 +18,6 @@ from clientctl.cli.output.streams import (
     USAGE,
     Interrupted,
     NotShown,
-    plain_reason,
     say,
     say_error,
     write_line,
@@ -241,15 +240,15 @@ def _etcdctl_status(error: Exception) -> int:
 def _report_failure(error: Exception, *, as_etcdctl: bool) -> int:
     # Imported lazily: they load protobuf, which usage errors do not need.
     from clientctl.cli.hints import cause_first, hint_for
+    from clientctl.cli.output.failures import describe
     from clientctl.errors import NotDone, OutcomeUnknown
 
     if not isinstance(error, NotDone | OutcomeUnknown):
         raise error
-    reason = plain_reason(str(error))
     if as_etcdctl:
-        say_error(reason)
+        say_error(describe(error))
         return _etcdctl_status(error)
-    say_error(cause_first(reason))
+    say_error(cause_first(error))
     if hint := hint_for(error):
         say(hint)
     return UNKNOWN if isinstance(error, OutcomeUnknown) else NOT_DONE

@@ -92,7 +92,7 @@ def with_client(
 
     from clientctl.cli.connecting import CommandClient
     from clientctl.errors import InvalidRequest, NotDone
-    from raftd.shared.errors import PERMISSION_DENIED_ERROR
+    from raftd.shared.errors import PERMISSION_DENIED_ERROR, root_cause
 
     session = click.get_current_context().find_root().obj
     if session == 0:
@@ -111,7 +111,9 @@ def with_client(
             try:
                 return await operate(client)
             except NotDone as error:
-                if error.text.endswith(PERMISSION_DENIED_ERROR.text) and not settings.as_etcdctl:
+                # A refused watch has etcd's text, but not its code.
+                is_denied = root_cause(error.as_status()).text == PERMISSION_DENIED_ERROR.text
+                if is_denied and not settings.as_etcdctl:
                     from clientctl.cli.own_permissions import explain_denial
 
                     await explain_denial(error, client, settings)

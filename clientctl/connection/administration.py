@@ -22,7 +22,14 @@ from clientctl.connection.advertised import ForeignServer, dial_endpoint
 from clientctl.connection.fork_detection import first_table
 from clientctl.connection.leader_check import find_leader, leader_known_at, needs_leader, with_leader_check
 from clientctl.connection.unary import call_on, was_turned_away
-from clientctl.errors import KeyValueError, error_of_unary_write, names_no_leader, never_sent, not_done
+from clientctl.errors import (
+    KeyValueError,
+    error_of_unary_write,
+    names_no_leader,
+    never_sent,
+    not_done,
+    not_done_error,
+)
 from clientctl.requests import Consistency
 from clientctl.tls import Tls, check_transport, networks_of
 from raftd.shared import errors
@@ -151,7 +158,7 @@ class Administration:
                     endpoints, partial(call_on, _USAGE["Sizes"], request), timeout, _is_unavailable
                 )
             except Status as status:
-                raise not_done(status.code, status.text) from None
+                raise not_done_error(status) from None
             for it in page.folders:
                 keys, live, stored = sums.get(it.name, (0, 0, 0))
                 sums[it.name] = keys + it.keys, live + it.live_bytes, stored + it.stored_bytes
@@ -200,7 +207,7 @@ class Administration:
         except Status as status:
             if status.code == errors.UNIMPLEMENTED:
                 return None
-            raise not_done(status.code, status.text) from None
+            raise not_done_error(status) from None
         raise not_done(errors.DEADLINE_EXCEEDED, "Deadline Exceeded")
 
     async def history(
@@ -220,7 +227,7 @@ class Administration:
                 )
                 return Lineage.of_table(table) if table is not None and table.HasField("history") else None
         except Status as status:
-            raise not_done(status.code, status.text) from None
+            raise not_done_error(status) from None
         raise not_done(*errors.TIMEOUT)
 
     async def hash_kv(
@@ -254,7 +261,7 @@ class Administration:
                     request, metadata = auth_pb2.AuthStatusRequest(), {BACKUP_AGE_METADATA: str(age_ms)}
                     await link.unary(method, request, timeout=self._timeout, metadata=metadata)
         except Status as status:
-            raise not_done(status.code, status.text) from None
+            raise not_done_error(status) from None
 
     async def defragment(self, endpoint: str, *, timeout: Duration | None = None) -> None:
         """Make the server at `endpoint` release the disk space left by deleted data.
@@ -356,7 +363,7 @@ class Administration:
             call = partial(_checked_call, method, request, has_choice=len(candidates) > 1)
             return await self._try_endpoints(candidates, call, timeout, was_turned_away)
         except WrongCluster as foreign:
-            raise ForeignServer(foreign.code, foreign.text) from None
+            raise ForeignServer.from_status(foreign) from None
         except Status as status:
             raise error_of_unary_write(status) from None
 
@@ -385,7 +392,7 @@ class Administration:
             await _in_thread(file.finish)
             return unapplied
         except Status as status:
-            raise not_done(status.code, status.text) from None
+            raise not_done_error(status) from None
         finally:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(file.discard)
@@ -407,7 +414,7 @@ class Administration:
             call = partial(_checked_call, method, request, has_choice=len(endpoints) > 1, is_repeatable=True)
             return await self._try_endpoints(endpoints, call, timeout, _is_unavailable)
         except Status as status:
-            raise not_done(status.code, status.text) from None
+            raise not_done_error(status) from None
 
     async def _try_endpoints(
         self,
@@ -459,7 +466,7 @@ class Administration:
                     silence = status
                     continue
                 cause = silence if silence and status.code == errors.DEADLINE_EXCEEDED else status
-                raise not_done(cause.code, cause.text) from None
+                raise not_done_error(cause) from None
 
 
 async def _checked_call(

@@ -22,7 +22,6 @@ from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.session_pb2 import NotLeader
 from raftd.shared.pb.table_pb2 import WatchTableRequest
 from raftd.shared.session.pipeline import Pipeline
-from raftd.shared.transport.client.connection import NO_ANSWER_TEXT
 from raftd.shared.transport.stream import StreamEnded
 
 _Value = TypeVar("_Value")
@@ -95,7 +94,7 @@ class LeaderCheck:
         if better:
             await trio.sleep_until(answer_due_at)
         if better and moved_bytes == self._pipeline.moved_bytes():
-            shared.failed(link, Status(errors.UNAVAILABLE, NO_ANSWER_TEXT))
+            shared.failed(link, errors.NO_ANSWER.status())
 
 
 async def leader_known_at(link: Link) -> int | None:
@@ -160,7 +159,7 @@ async def with_leader_check(
         finally:
             tasks.cancel_scope.cancel()
     if is_leaderless and isinstance(failure, Status) and _is_timeout(failure):
-        raise Status(failure.code, f"{failure.text}: {errors.NO_LEADER.text}", failure.known_outcome)
+        raise failure.because(errors.NO_LEADER.status())
     raise failure
 
 

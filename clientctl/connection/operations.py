@@ -16,6 +16,7 @@ from clientctl.connection.pipeline_driver import PipelineDriver
 from clientctl.connection.shared_link import SharedLink
 from clientctl.errors import KeyValueError, error_of_read, error_of_result
 from raftd.shared import errors
+from raftd.shared.errors import Status
 from raftd.shared.etcd.transactions import is_serializable
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb.rpc_pb2 import (
@@ -25,6 +26,7 @@ from raftd.shared.pb.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
+from raftd.shared.reasons import Reason
 from raftd.shared.session.messages import Kind, Outcome, ReadResult, Result
 from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.session.reads import WaitingRead
@@ -147,12 +149,12 @@ class Operations:
                 checks_leader=not self._driver.lacks_sessions,
             )
         except KeyValueError as error:
-            raise _with_reason(error, self._side_link.last_error) from None
+            raise _with_cause(error, self._side_link.last_error) from None
 
     def _parse_reply(self, reply: _Reply, body: bytes, error: KeyValueError | None) -> _Reply:
         """Parse the response body into `reply`, or raise `error`."""
         if error is not None:
-            raise self._with_reason(error)
+            raise self._with_cause(error)
         reply.ParseFromString(body)
         self._seen.reply(cast(Any, reply).header)
         return reply
@@ -177,7 +179,7 @@ class Operations:
         else:
             error = error_of_result(result)
             assert error is not None, result
-            callback(self._with_reason(error))
+            callback(self._with_cause(error))
 
     def begin_reads(self, reads: Sequence[CallbackRequest], deadline: float) -> int:
         """Like `begin_writes`, for serialized RangeRequests."""
@@ -193,7 +195,7 @@ class Operations:
                 else:
                     error = error_of_read(ReadResult(number, code, text, body))
                     assert error is not None, results
-                    callback(self._with_reason(error))
+                    callback(self._with_cause(error))
 
         if count:
             batch = [
@@ -219,21 +221,24 @@ class Operations:
                 checks_leader=not self._driver.lacks_sessions,
             )
         except KeyValueError as error:
-            raise _with_reason(error, shared_link.last_error) from None
+            raise _with_cause(error, shared_link.last_error) from None
         assert isinstance(answer, type(reply))
         self._seen.on_lineage(cast(Any, answer).header.cluster_id)
         return answer
 
-    def _with_reason(self, error: KeyValueError) -> KeyValueError:
-        return _with_reason(error, self._driver.timeout_reason())
+    def _with_cause(self, error: KeyValueError) -> KeyValueError:
+        if error.reason is Reason.DIAL_TIMED_OUT:
+            return _with_cause(error, self._driver.link.last_error)
+        return _with_cause(error, self._driver.timeout_cause())
 
 
 def _within_size_limit(operation: CallbackRequest) -> bool:
     return len(operation[0]) <= REQUEST_BYTES_MAX
 
 
-def _with_reason(error: KeyValueError, reason: str | None) -> KeyValueError:
-    """Append `reason` to a client-side timeout. Other errors already carry the server's reason."""
-    if not errors.TIMEOUT.matches(error) or reason in (None, "", error.text):
+def _with_cause(error: KeyValueError, cause: Status | None) -> KeyValueError:
+    """Add `cause` to a client-side timeout that has none. Other errors explain themselves."""
+    is_timeout = errors.TIMEOUT.matches(error) or error.reason is Reason.DIAL_TIMED_OUT
+    if not is_timeout or error.cause is not None or cause is None or errors.TIMEOUT.matches(cause):
         return error
-    return type(error)(error.code, f"{error.text}: {reason}")
+    return error.from_status(error.as_status().because(cause))

@@ -9,12 +9,13 @@ from clientctl.connection.fork_detection import Seen, lineage_at
 from clientctl.connection.hedged_reads import HedgedReads
 from clientctl.connection.leader_check import LeaderCheck
 from clientctl.connection.link import Link
-from clientctl.connection.shared_link import SharedLink
+from clientctl.connection.shared_link import DIAL_TIMED_OUT, SharedLink
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.lineage import CLUSTER_METADATA, differ
 from raftd.shared.pb.session_pb2 import NotLeader
 from raftd.shared.session.driver import SESSION_STREAM, Attempt, keep_driving
+from raftd.shared.session.messages import failure_fields
 from raftd.shared.session.pipeline import DriveResult, Pipeline
 from raftd.shared.session.session import Session
 
@@ -45,14 +46,15 @@ class PipelineDriver:
         self._replies_before = 0
         """The pipeline's `replies_served` when the current stream was opened."""
 
-    def timeout_reason(self) -> str:
-        """Return a reason for an operation that timed out."""
+    def timeout_cause(self) -> Status:
+        """Return why an operation has timed out."""
         if self.leader_check.is_leaderless:
-            return errors.NO_LEADER.text
+            return errors.NO_LEADER.status()
         has_served = self._pipeline.replies_served > self._replies_before
         if self._pipeline.is_connected and (has_served or not self.link.has_met_no_leader):
-            return self._pipeline.unavailable_reason or f"no answer from {self.link.address}"
-        return self.link.last_error or f"no connection to {self.link.address} yet"
+            text = self._pipeline.unavailable_reason or f"no answer from {self.link.address}"
+            return Status(errors.UNAVAILABLE, text)
+        return self.link.last_error or Status(errors.UNAVAILABLE, f"no connection to {self.link.address} yet")
 
     def wake(self) -> None:
         """Connect if necessary. Call this before adding an operation to the pipeline."""
@@ -133,6 +135,6 @@ class PipelineDriver:
             is_denied = end.error.code == errors.PERMISSION_DENIED and self.link.has_tried_all
             self.link.failed(link, end.error)
             if is_denied or end.error.code == errors.INVALID_ARGUMENT:  # or a wrong user name or password
-                self._pipeline.end_all(end.error.code, end.error.text)
+                self._pipeline.end_all(*failure_fields(end.error))
             elif self.link.dial_timed_out:
-                self._pipeline.end_all(errors.UNAVAILABLE, f"no connection: {self.link.last_error}")
+                self._pipeline.end_all(*failure_fields(DIAL_TIMED_OUT.status()))

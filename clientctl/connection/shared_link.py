@@ -7,6 +7,7 @@ first use. It does not see the calls made on it, so callers report their outcome
 import math
 import random
 from collections.abc import Callable, Sequence
+from typing import Final
 
 import trio
 
@@ -20,6 +21,10 @@ from raftd.shared.discovery.server_check import ExpectedServer
 from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.session_pb2 import NotLeader
+from raftd.shared.reasons import Reason
+
+DIAL_TIMED_OUT: Final = errors.OwnError(errors.UNAVAILABLE, "no connection", Reason.DIAL_TIMED_OUT)
+"""Callers get it with the link's `last_error` as its cause."""
 
 
 class SharedLink:
@@ -47,15 +52,15 @@ class SharedLink:
         self._hint: NotLeader | None = None
         # The leader that the last redirect has named, for as long as its address is the one to dial.
         self._expected: ExpectedServer | None = None
-        self._last_error: str | None = None
+        self._last_error: Status | None = None
         # The address of a server that has said that it knows no leader, until there is news of one.
         self._leaderless: str | None = None
 
     @property
-    def last_error(self) -> str | None:
+    def last_error(self) -> Status | None:
         """Why no server serves, for callers that time out. The lack of a leader explains more than another
         endpoint that is down."""
-        return f"{self._leaderless}: {errors.NO_LEADER.text}" if self._leaderless else self._last_error
+        return errors.NO_LEADER.status().at(self._leaderless) if self._leaderless else self._last_error
 
     @property
     def has_met_no_leader(self) -> bool:
@@ -133,7 +138,7 @@ class SharedLink:
         endpoints."""
         if self._link is link:
             self.reached()
-            self._last_error = f"{self.address} is not the leader"
+            self._last_error = Status(errors.UNAVAILABLE, f"{self.address} is not the leader")
             self._leaderless = None if reply.leader else self.address
             self._hint, self._expected = reply, leader
             self._set(None)
@@ -157,7 +162,7 @@ class SharedLink:
         self._failing_since = math.inf
 
     def _record_failure(self, error: Status) -> None:
-        self._last_error = f"{self.address}: {error.text}"
+        self._last_error = error.at(self.address)
         self.has_reached_server |= not never_sent(error)
         if names_no_leader(error):
             self._leaderless = self.address

@@ -11,7 +11,13 @@ from clientctl.config import DEADLINE_GRAIN_S, ClientLimits
 from clientctl.connection.leader_check import needs_leader, with_leader_check
 from clientctl.connection.link import REQUIRE_LEADER, Link
 from clientctl.connection.shared_link import SharedLink
-from clientctl.errors import KeyValueError, error_of_unary_write, names_no_leader, never_sent, not_done
+from clientctl.errors import (
+    KeyValueError,
+    error_of_unary_write,
+    names_no_leader,
+    never_sent,
+    not_done_error,
+)
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
@@ -64,7 +70,7 @@ async def attempt(
 ) -> _Value:
     """Like `call`, for any function that takes a connection and the remaining seconds."""
     pause_s = limits.redial_pause_min_s
-    leaderless: str | None = None
+    leaderless: Status | None = None
     gives_up = is_read and shared_link.has_several_addresses
     while True:
         link = await shared_link.get_by(deadline)
@@ -79,7 +85,7 @@ async def attempt(
             )
         except Status as status:
             if names_no_leader(status):
-                leaderless = f"{address}: {errors.NO_LEADER.text}"
+                leaderless = errors.NO_LEADER.status().at(address)
             if (
                 status.code == errors.UNAVAILABLE
                 and (is_read or was_turned_away(status))
@@ -91,13 +97,13 @@ async def attempt(
             raise (_not_served(status, leaderless) if is_read else error_of_unary_write(status)) from None
 
 
-def _not_served(last: Status, leaderless: str | None) -> KeyValueError:
+def _not_served(last: Status, leaderless: Status | None) -> KeyValueError:
     """Return the error for a call whose last attempt ended with `last`. `leaderless` is an earlier refusal
     for lack of a leader, which explains more than an endpoint that is down or had no time left."""
     is_outage = last.code in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED)
     if leaderless and is_outage and not names_no_leader(last):
-        return not_done(last.code, f"{errors.TIMEOUT.text}: {leaderless}")
-    return not_done(last.code, last.text)
+        return not_done_error(Status(last.code, errors.TIMEOUT.text).because(leaderless))
+    return not_done_error(last)
 
 
 async def _until(deadline: float, operate: Callable[[Link, float], Awaitable[_Value]], link: Link) -> _Value:

@@ -9,9 +9,9 @@ from clientctl.config import WatchLimits
 from clientctl.connection.fork_detection import Seen, lineage_at
 from clientctl.connection.lifetime import CLOSED
 from clientctl.connection.link import REFUSALS, REQUIRE_LEADER, WATCH, Link
-from clientctl.connection.shared_link import SharedLink
+from clientctl.connection.shared_link import DIAL_TIMED_OUT, SharedLink
 from clientctl.connection.watch_position import ALL_WATCHES, WatchPosition
-from clientctl.errors import Compacted, HistoryForked, InvalidRequest, WatchCanceled, not_done
+from clientctl.errors import Compacted, HistoryForked, InvalidRequest, WatchCanceled, not_done, not_done_error
 from clientctl.watch import Stage, Watch
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -75,7 +75,7 @@ class WatchStreams:
             for is_settled in list(self.starting.values()):
                 await is_settled.wait()
             return
-        raise not_done(errors.UNAVAILABLE, f"{errors.TIMEOUT.text}: {self._why_not_created()}")
+        raise not_done_error(errors.TIMEOUT.status().because(self._why_not_created()))
 
     async def run(self) -> None:
         """Serve the watches, until cancelled."""
@@ -98,11 +98,11 @@ class WatchStreams:
             self._on_stream_lost()
         self._link.failed(link, error)
         if error.code in REFUSALS or error.code == errors.INVALID_ARGUMENT:
-            self._end_all(not_done(error.code, error.text))
+            self._end_all(not_done_error(error))
         elif self._link.dial_timed_out:
-            text = f"no connection: {self._link.last_error}"
+            failure = DIAL_TIMED_OUT.status().because(self._why_not_created())
             for watch in [watch for watch in self._watches if not watch.created_revision]:
-                self._end(watch, not_done(errors.UNAVAILABLE, text))
+                self._end(watch, not_done_error(failure))
 
     # Called by watches
 
@@ -125,8 +125,8 @@ class WatchStreams:
             self._send_cancel(watch)
 
     def give_up(self, watch: Watch) -> None:
-        text = f"the watch could not be opened in time: {self._why_not_created()}"
-        self._end(watch, not_done(errors.UNAVAILABLE, text))
+        timeout = Status(errors.UNAVAILABLE, "the watch could not be opened in time")
+        self._end(watch, not_done_error(timeout.because(self._why_not_created())))
 
     def ask_progress(self) -> None:
         self._progress_wanted = True
@@ -314,8 +314,8 @@ class WatchStreams:
         if (is_settled := self.starting.pop(watch, None)) is not None:
             is_settled.set()
 
-    def _why_not_created(self) -> str:
-        return self._link.last_error or f"no answer from {self._link.address}"
+    def _why_not_created(self) -> Status:
+        return self._link.last_error or Status(errors.UNAVAILABLE, f"no answer from {self._link.address}")
 
     def _end_all(self, error: Exception) -> None:
         for watch in list(self._watches):

@@ -40,7 +40,7 @@ class MarkerLeases:
             try:
                 grant = await self._client.lease_grant(math.ceil(seconds + shared_s), timeout=timeout_s)
             except OutcomeUnknown as error:  # the job is certainly not added
-                raise NotDone(error.code, error.text) from error
+                raise NotDone.from_status(error.as_status()) from error
             self._leases = {key: other for key, other in self._leases.items() if now < other.usable_until}
             lease = self._leases[queue, seconds] = _Shared(grant.ID, now + shared_s)
         lease.uses += 1

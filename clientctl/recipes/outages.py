@@ -42,7 +42,8 @@ def timeout_error(trouble: KeyValueError) -> NotDone:
     reported as a timeout, or a full queue would look empty, and a free lock taken."""
     if isinstance(trouble, NoSpace):
         return NoSpace(trouble.code, trouble.text)
-    return WaitTimeout(errors.DEADLINE_EXCEEDED, f"timed out waiting for the cluster: {trouble.text}")
+    timeout = errors.Status(errors.DEADLINE_EXCEEDED, "timed out waiting for the cluster")
+    return WaitTimeout.from_status(timeout.because(trouble.as_status()))
 
 
 def is_loss(error: KeyValueError) -> bool:
@@ -86,7 +87,7 @@ class Outages:
             except KeyValueError as error:
                 if not (is_temporary(error) and self._is_worth_waiting()):
                     if isinstance(error, OutcomeUnknown):  # whatever it has left ends with its lease
-                        raise NotDone(error.code, error.text) from error
+                        raise NotDone.from_status(error.as_status()) from error
                     raise
                 if trio.current_time() + self._pause_s >= deadline:
                     raise timeout_error(error) from error

@@ -13,6 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from enum import Enum
 from typing import Final
 
 import trio
@@ -28,9 +29,18 @@ from raftd.shared.session.hedging import Hedging
 DEFAULT_ELECTION_TIMEOUT_MS: Final = 300
 """Used until a node has reported its own."""
 
-HEALTHY: Final = "healthy"
-LEADERLESS: Final = "leaderless"
-"""There is no leader, or the node is cut off from it."""
+
+class NodeHealth(Enum):
+    """What a proxy thinks of a node. The values appear in status.json."""
+
+    HEALTHY = "healthy"
+    LEADERLESS = "leaderless"
+    """There is no leader, or the node is cut off from it."""
+    BEHIND = "behind"
+    UNRESPONSIVE = "unresponsive"
+    SILENT = "silent"
+    LEAVING = "leaving"
+    UNREACHABLE = "unreachable"
 
 
 @dataclass(frozen=True, slots=True)
@@ -284,19 +294,20 @@ class LeaderTable:
             finally:
                 del self._conditions[scope]
 
-    def health(self, view: NodeView | None, now: float) -> str:
+    def health(self, view: NodeView | None, now: float) -> NodeHealth:
         """Return a node's health, as used by routing, metrics and the status page."""
         if view is None or not view.live:
-            return "unreachable"
+            return NodeHealth.UNREACHABLE
         if view.leaving:
-            return "leaving"
+            return NodeHealth.LEAVING
         if view.silent or now - view.heard_at > view.pause_s + self.election_timeout_s:
-            return "silent"
+            return NodeHealth.SILENT
         if view.is_path_broken:
-            return "unresponsive"
+            return NodeHealth.UNRESPONSIVE
         if view.lag_s > self.election_timeout_s:
-            return "behind"
-        return HEALTHY if self.leader is not None and view.leader == self.leader.member_id else LEADERLESS
+            return NodeHealth.BEHIND
+        follows_leader = self.leader is not None and view.leader == self.leader.member_id
+        return NodeHealth.HEALTHY if follows_leader else NodeHealth.LEADERLESS
 
     def alarms(self, now: float) -> TableAlarms | None:
         """Return the alarms that nodes report, or None if they are unknown. The leader's report is preferred,
@@ -304,13 +315,13 @@ class LeaderTable:
         know other members' alarms, so its report is used only if it contains one."""
         views = sorted(self.live_nodes(), key=lambda view: view.member_id != view.leader)
         for view in views:
-            if view.alarms is not None and self.health(view, now) == HEALTHY:
+            if view.alarms is not None and self.health(view, now) is NodeHealth.HEALTHY:
                 return view.alarms
         return next((view.alarms for view in views if view.alarms is not None and view.alarms.raised), None)
 
     def is_usable(self, view: NodeView, now: float) -> bool:
         """True if the node is healthy, or lacks only contact with a leader."""
-        return self.health(view, now) in (HEALTHY, LEADERLESS)
+        return self.health(view, now) in (NodeHealth.HEALTHY, NodeHealth.LEADERLESS)
 
     def pause_s(self, address: str) -> float:
         """Return the pause that a watched node has announced with its last update."""

@@ -18,16 +18,16 @@ from proxyd import config
 from proxyd.cluster.dial import WATCH_TABLE, Channel, Dial, checked
 from proxyd.cluster.leader_table import ForeignCluster, LeaderTable, Replaced
 from proxyd.cluster.node_link import NodeLink, redial_pause_s
-from raftd.shared import errors
+from raftd.shared import errors, log_events
 from raftd.shared.discovery.server_check import ExpectedServer
 from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S, INTERVAL_S, LEADERLESS_TIMEOUTS
 from raftd.shared.metadata import PROXY_METADATA
 from raftd.shared.pb.table_pb2 import BrokenPath, CountersRequest, PathFault, TableUpdate, WatchTableRequest
+from raftd.shared.reasons import Reason
 from raftd.shared.tasks.awake_clock import Timeout
 from raftd.shared.tasks.containment import start_supervised
 from raftd.shared.tls.handshake_errors import is_refusal
-from raftd.shared.transport.client.connection import NO_ANSWER_TEXT
 from raftd.shared.transport.client.path_probe import COUNTERS, PROBE_BYTES, broken_paths, probe_path
 from raftd.shared.transport.client.round_trips import measure_round_trips
 from raftd.shared.transport.stream import MessageStream, StreamEnded
@@ -111,7 +111,7 @@ class LeaderWatch:
             self._log.warning("no leader", term=self._table.term)
         else:
             name, address = self._table.name_of(leader.member_id), self._table.leader_address()
-            self._log.info("leader changed", leader=name, term=leader.term, address=address)
+            self._log.info(log_events.LEADER_CHANGED, leader=name, term=leader.term, address=address)
 
     def _reconcile(self, nursery: trio.Nursery) -> None:
         """Watch the configured addresses, any members that they do not cover, and where a recovery may have
@@ -198,7 +198,7 @@ class LeaderWatch:
             while True:
                 self._observe(address, await self._next_updates(address, updates, link))
         except Status as status:
-            if status.text == NO_ANSWER_TEXT:  # with a long election timeout, the connection notices first
+            if status.reason is Reason.NO_ANSWER:  # with a long election timeout, the connection is first
                 self._table.silent(address)
             raise
         finally:

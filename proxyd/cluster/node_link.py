@@ -24,6 +24,7 @@ from raftd.shared.limits import RETRY_S
 from raftd.shared.metadata import SMALL_REPLIES
 from raftd.shared.session.driver import SESSION_STREAM, Attempt, keep_driving
 from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD
+from raftd.shared.session.messages import failure_fields
 from raftd.shared.session.pipeline import DriveResult, Pipeline
 from raftd.shared.session.reads import FinishReads, WaitingRead
 from raftd.shared.tasks.containment import start_supervised
@@ -150,7 +151,7 @@ def end_if_refused(pipeline: Pipeline, error: Status | None, refused: Refused = 
     """Fail all operations with their stream's error, if that error is permanent."""
     if error is not None and is_permanent(error):
         refused(error)
-        pipeline.end_all(error.code, error.text)
+        pipeline.end_all(*failure_fields(error))
 
 
 def redial_pause_s() -> float:

@@ -47,10 +47,11 @@ function confirmed(title, parts, done, hasText = () => false) {
 // Calls, by etcd's JSON API.
 
 const NO_ANSWER = "The proxy does not answer.";
+const USER_EMPTY = "etcdserver: user name is empty";  // etcd's errors have no reason: the text is part of its protocol.
 const PERMISSION_DENIED = 7, OUT_OF_RANGE = 11, NOT_SERVED = 12, UNAVAILABLE = 14, UNAUTHENTICATED = 16;
 
 function withoutAnswer(error) {
-  return error.name === "AbortError" ? error : Object.assign(new Error(NO_ANSWER), { code: UNAVAILABLE });
+  return error.name === "AbortError" ? error : Object.assign(new Error(NO_ANSWER), { code: UNAVAILABLE, isUnanswered: true });
 }
 
 async function ask(path, body, signal = leaving.signal) {
@@ -60,7 +61,8 @@ async function ask(path, body, signal = leaving.signal) {
   if (response.ok) return response;
   const answer = await response.json().catch(() => ({}));
   if (response.status === 404 && !answer.code) throw Object.assign(new Error("Keys are not served at this address. Open /keys at the proxy's address for clients (--listen-addr)."), { code: NOT_SERVED });
-  throw Object.assign(new Error(answer.message || `The proxy says: ${response.status}`), { code: answer.code });
+  const reason = response.headers.get("raftd-reason")?.split("?")[0];
+  throw Object.assign(new Error(answer.message || `The proxy says: ${response.status}`), { code: answer.code, reason });
 }
 
 async function call(path, request) {
@@ -68,7 +70,7 @@ async function call(path, request) {
 }
 
 function wantsUser(error) {
-  return error.code === UNAUTHENTICATED || error.message.includes("user name is empty");
+  return error.code === UNAUTHENTICATED || error.message === USER_EMPTY;
 }
 
 // The user. The token lasts as long as the tab, on both pages and over reloads; the password is never stored.

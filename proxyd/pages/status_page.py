@@ -71,7 +71,7 @@ class StatusPage:
             "name": table.name_of(member.id),
             "client_urls": list(member.client_urls),
             "role": "leader" if leads else "follower" if is_live else None,
-            "state": "joining" if member.joining else table.health(view, now),
+            "state": "joining" if member.joining else table.health(view, now).value,
             "entries_behind": table.entries_behind(view) if view is not None and is_live else None,
             "round_trip_s": view.round_trip_s if view is not None and is_live else None,
             "is_nearest": view in table.nearest,

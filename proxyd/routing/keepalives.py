@@ -52,7 +52,7 @@ class _Waiter:
                 responses.append(answer)
                 continue
             if isinstance(answer, Status) and not responses:
-                self.call.end(Status(answer.code, answer.text))
+                self.call.end(answer.with_outcome(None))
                 return
             break
         self._done(responses)

@@ -33,8 +33,9 @@ from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import beginning
 from raftd.shared.limits import INTERVAL_S, REQUEST_BYTES_MAX
+from raftd.shared.reasons import Reason
 from raftd.shared.session.hedging import REFUSALS
-from raftd.shared.session.messages import ReadResult
+from raftd.shared.session.messages import ReadResult, failure_fields
 from raftd.shared.session.reads import FinishReads, WaitingRead
 from raftd.shared.tasks.containment import supervise
 from raftd.shared.tasks.future import Future
@@ -341,9 +342,7 @@ class Reads:
         """Retry the reads that another node, or a separate call, may answer. Return the other results."""
         large: set[int] = set()
         if self._tasks is not None:
-            large = {
-                result.id for result in results if result.code and errors.FETCH_SEPARATELY.matches(result)
-            }
+            large = {result.id for result in results if result.code and _is_too_large(result)}
             for read in batch.reads:
                 if read.id in large and not batch.reader.fetch_separately(read):
                     self._tasks.start_soon(self._fetch_large, batch.reader, read, batch.serializable)
@@ -368,7 +367,7 @@ class Reads:
                 reader.finish([ReadResult(read.id, body=bytes(reply))])
         except Status as status:
             if not reader.has_left:
-                reader.finish([ReadResult(read.id, status.code, status.text)])
+                reader.finish([ReadResult(read.id, *failure_fields(status))])
         except Exception as error:
             reader.fail(error)
 
@@ -388,9 +387,15 @@ class Reads:
         return next_node(nodes, batch.failed_at)
 
 
+def _is_too_large(result: ReadResult) -> bool:
+    """True if a read needs a call of its own. Earlier releases do not tell the two reasons apart."""
+    return result.reason in (Reason.FETCH_SEPARATELY, Reason.REPLY_TOO_LARGE)
+
+
 def _is_answer(result: ReadResult) -> bool:
-    return result.code == errors.OK or result.code in REFUSALS or errors.FETCH_SEPARATELY.matches(result)
+    return result.code == errors.OK or result.code in REFUSALS or _is_too_large(result)
 
 
 def _end(reader: Reader, reads: Iterable[WaitingRead], error: errors.Error) -> None:
-    reader.finish([ReadResult(read.id, *error) for read in reads])
+    fields = failure_fields(error.status())
+    reader.finish([ReadResult(read.id, *fields) for read in reads])

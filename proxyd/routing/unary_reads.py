@@ -12,7 +12,6 @@ from proxyd.routing.large_ranges import LargeRanges
 from proxyd.routing.reads import Reader, Reads
 from raftd.shared import errors
 from raftd.shared.admission.lanes import BUSY_CALLS
-from raftd.shared.errors import Status
 from raftd.shared.frontend.unary_reads import BatchedRead, ReadBatches, end_all
 from raftd.shared.session.messages import ReadResult
 from raftd.shared.session.reads import WaitingRead
@@ -67,9 +66,10 @@ class _Callers(Reader):
         return True
 
     def _finish(self, results: Sequence[ReadResult]) -> None:
-        for index, code, text, body in results:
+        for result in results:
+            index, code, _, body = result
             self._connections[index].reads -= 1
-            self._calls[index].finish(body if code == errors.OK else Status(code, text))
+            self._calls[index].finish(body if code == errors.OK else result.status())
         self._count_finished(len(results))
 
     def _count_finished(self, calls: int) -> None:

@@ -28,8 +28,7 @@ from raftd.shared.etcd.version import API_VERSION
 from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, EventOptions, refusal_of
 from raftd.shared.metadata import CLIENT_API_VERSION
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
-from raftd.shared.transport.client.connection import NO_ANSWER_TEXT
-from raftd.shared.transport.server.active_calls import STOPPING_TEXT
+from raftd.shared.reasons import Reason
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 LOST_TEXT = (
@@ -110,7 +109,7 @@ class Sources:
             self._refused(failure)
             raise failure
         # A process that dies has its connections closed. One that has fallen silent may only be stalled.
-        if view.leaving or view.silent or (failure and failure.text in (STOPPING_TEXT, NO_ANSWER_TEXT)):
+        if view.leaving or view.silent or (failure and failure.reason in (Reason.STOPPING, Reason.NO_ANSWER)):
             return False
         # The leader table may learn of the loss before this stream does.
         return (failure is not None and failure.code == errors.UNAVAILABLE) or not view.live

@@ -7,13 +7,13 @@ from urllib.parse import urlsplit
 
 from raftd import config
 from raftd.core.quorum import majority
-from raftd.peers.joining import OTHER_LINEAGE_TEXT
 from raftd.peers.links import removed_text
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.lineage import differ
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.peer_pb2 import MemberChange
+from raftd.shared.reasons import Reason
 from raftd.shared.settings.configuration import client_url
 from raftd.shared.settings.unix_urls import socket_path
 from raftd.store import ClusterIdentity, Member, MemberRole
@@ -106,7 +106,11 @@ def _check_lineage(cluster: ClusterIdentity, change: MemberChange) -> None:
     if cluster.member(change.id or change.directory_id) is None and (
         is_stranger or differ(change.cluster_id, cluster.cluster_id)
     ):
-        raise _refused(errors.FAILED_PRECONDITION, OTHER_LINEAGE_TEXT)
+        text = (
+            "the cluster has been forced, restored or founded again without this member. It may have writes "
+            "that the cluster lacks, so nothing is deleted: move its data directory aside, and start it empty"
+        )
+        raise _refused(errors.FAILED_PRECONDITION, text, Reason.DATA_OF_OTHER_LINEAGE)
 
 
 def _added(cluster: ClusterIdentity, change: MemberChange, new_id: int) -> tuple[ClusterIdentity, int]:
@@ -126,7 +130,7 @@ def _joined(
     """Bind a data directory to the member that was added with its peer URL, or to a new member that replaces
     a silent one of the same name. Idempotent for the same directory."""
     if change.directory_id in cluster.removed:
-        raise _refused(errors.NOT_FOUND, removed_text(change.directory_id))
+        raise _refused(errors.NOT_FOUND, removed_text(change.directory_id), Reason.MEMBER_REMOVED)
     for member in cluster.members:
         if change.directory_id in (member.id, member.directory_id):
             return cluster, member.id
@@ -193,7 +197,7 @@ def _replaced(
             if not awaited.has_joined and urls & set(awaited.peer_urls):
                 return cluster, awaited.id
     if member is None or change.id not in (0, member.id):
-        raise _refused(errors.NOT_FOUND, removed_text(change.id))
+        raise _refused(errors.NOT_FOUND, removed_text(change.id), Reason.MEMBER_REMOVED)
     if member.id in situation.reachable:
         # It has only just stopped, or another node is running under its name and must not be evicted.
         text = f"member {change.name} is still active: only one node may have this name"
@@ -289,5 +293,5 @@ def _check_room_for_learner(cluster: ClusterIdentity, situation: Situation) -> N
         raise _refused(*errors.UNHEALTHY)
 
 
-def _refused(code: int, text: str) -> Status:
-    return Status(code, text, Outcome.NOT_DONE)
+def _refused(code: int, text: str, reason: Reason | None = None) -> Status:
+    return Status(code, text, Outcome.NOT_DONE, reason=reason)

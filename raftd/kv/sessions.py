@@ -38,6 +38,7 @@ from raftd.kv.schema.metadata import State
 from raftd.kv.schema.tables import Transaction
 from raftd.shared.errors import TOO_MANY_REQUESTS, UNKNOWN
 from raftd.shared.pb import rpc_pb2
+from raftd.shared.reasons import Reason
 
 SESSIONS: Final = "sessions"
 SESSION_AGES: Final = "session_ages"
@@ -139,7 +140,8 @@ class SessionTable:
             return Result(session.id, sequence, *TOO_MANY_REQUESTS, b"", Outcome.UNKNOWN)
         if session.earlier is None:
             session.earlier = self._results(session) | _by_number(session.written)
-        return session.fresh.get(sequence) or session.earlier.get(sequence)
+        stored = session.fresh.get(sequence) or session.earlier.get(sequence)
+        return None if stored is None else _with_reason(stored)
 
     def record(self, session: Session, result: ResultFields) -> None:
         """Store the result of a command that was just executed, without its body if that is too large."""
@@ -273,6 +275,15 @@ def _by_number(written: Sequence[Written]) -> dict[int, ResultFields]:
 
 def _age(session: Session) -> bytes:
     return _be8(session.last_used_ms) + _be8(session.id)
+
+
+def _with_reason(stored: ResultFields) -> ResultFields:
+    """Mark a result whose body was dropped: no other is stored with an unknown outcome. The reason itself is
+    not stored, because members of all releases must have equal tables."""
+    session, sequence, code, text, _, outcome = stored
+    if outcome != Outcome.UNKNOWN:
+        return stored
+    return Result(session, sequence, code, text, Reason.REPLY_LOST.value.encode(), outcome)
 
 
 def _without_body(result: ResultFields) -> ResultFields:

@@ -17,7 +17,7 @@ from raftd.lifecycle.assembly.services import Services
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import address_of
 from raftd.security import Security
-from raftd.shared.errors import STANDS_ASIDE_TEXT, UNAVAILABLE, Error, Status
+from raftd.shared.errors import STOPPING, Status, stands_aside
 from raftd.shared.gateway.application import Gateway
 from raftd.shared.gateway.client_port import ClientPort
 from raftd.shared.gateway.routes import routes
@@ -27,7 +27,6 @@ from raftd.shared.outcomes import Outcome
 from raftd.shared.process.monitoring import Monitoring
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.options import RECEIVE_BYTES
-from raftd.shared.transport.server.active_calls import STOPPING_TEXT
 from raftd.shared.transport.server.grpc_server import serve
 
 log = get_logger()
@@ -66,7 +65,7 @@ class ClientPorts:
                         await trio.sleep(config.SHUTDOWN_SETTLE_S)
                         await self.hand_over_watches()
                         # Unlike a write, a read is better repeated elsewhere than drained.
-                        node.reads.refuse_waiting(Error(UNAVAILABLE, self._why_aside()))
+                        node.reads.refuse_waiting(self._why_aside())
                 finally:
                     gateway.stop(DRAIN_S, self._why_closed())
                 serving.cancel_scope.cancel()  # drains
@@ -111,15 +110,15 @@ class ClientPorts:
             log.info("serving", name=configuration.name, clients=[address_of(url) for url in served])
         return gateway
 
-    def _why_closed(self) -> str:
+    def _why_closed(self) -> Status:
         node = self._core.node
-        return STOPPING_TEXT if node.is_leaving or not self._has_stood_aside else self._why_aside()
+        return STOPPING.status() if node.is_leaving or not self._has_stood_aside else self._why_aside()
 
-    def _why_aside(self) -> str:
-        return STANDS_ASIDE_TEXT.format(self._core.node.health.ailment or "was sick")
+    def _why_aside(self) -> Status:
+        return stands_aside(self._core.node.health.ailment or "was sick")
 
     def _refuse(self, request: object, call: Call) -> None:
-        raise Status(UNAVAILABLE, self._why_aside(), Outcome.NOT_DONE)
+        raise self._why_aside().with_outcome(Outcome.NOT_DONE)
 
 
 def _receive_bytes(configuration: NodeConfiguration) -> int:

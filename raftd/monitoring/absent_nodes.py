@@ -13,8 +13,9 @@ from raftd.node.membership import Membership
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import Dial, clusters_at
 from raftd.peers.links import PeerLinks
+from raftd.shared.errors import Status
 from raftd.shared.log import get_logger
-from raftd.shared.transport.call import DROPPED_TEXT, NOT_SENT_TEXTS
+from raftd.shared.reasons import NOT_SENT_REASONS, Reason
 
 log = get_logger()
 
@@ -33,13 +34,13 @@ class AbsentNodes:
         self._links = links
         self._dial = dial
         self._found: dict[str, int] = {}
-        self._failures: Counter[tuple[str, str]] = Counter()
+        self._failures: Counter[tuple[str, Reason | None]] = Counter()
         """For each name and reason, the enquiries in a row that have failed so."""
 
     async def run(self) -> None:
         """Keep asking, until cancelled."""
         while True:
-            failures: dict[str, str] = {}
+            failures: dict[str, Status] = {}
             found = await clusters_at(self._absent(), self._configuration.name, self._dial, failures)
             self._log_lasting(failures)
             for name, cluster_id in found.items():
@@ -53,14 +54,15 @@ class AbsentNodes:
             self._found = found
             await trio.sleep(ENQUIRY_INTERVAL_S)
 
-    def _log_lasting(self, failures: dict[str, str]) -> None:
+    def _log_lasting(self, failures: dict[str, Status]) -> None:
         """Say once why a node cannot be reached, unless it merely restarts."""
-        self._failures = Counter({failure: self._failures[failure] + 1 for failure in failures.items()})
+        current = [(name, failure.reason) for name, failure in failures.items()]
+        self._failures = Counter({failure: self._failures[failure] + 1 for failure in current})
         for (name, reason), count in self._failures.items():
-            if count == LASTING_FAILURES and reason.startswith(NOT_SENT_TEXTS):
-                is_dropped = reason.endswith(DROPPED_TEXT)
+            if count == LASTING_FAILURES and reason in NOT_SENT_REASONS:
+                is_dropped = reason is Reason.CONNECTION_DROPPED
                 remedy = "start its machine, or open its peer port" if is_dropped else "see its own log"
-                log.warning("cannot connect to a peer", peer=name, reason=reason, remedy=remedy)
+                log.warning("cannot connect to a peer", peer=name, reason=failures[name].text, remedy=remedy)
 
     def clusters(self) -> dict[str, int]:
         """Return the cluster id of each absent node that answers, by name; 0 if it has no cluster."""

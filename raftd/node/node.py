@@ -43,6 +43,7 @@ from raftd.node.slow_work import SlowWork
 from raftd.node.transfers import Transfers
 from raftd.node.write_gates import WriteGates
 from raftd.node.writer_link import StartWriter, WriterLink
+from raftd.shared import log_events
 from raftd.shared.admission.unsent import UnsentBytes
 from raftd.shared.limits import RETRY_S
 from raftd.shared.log import get_logger
@@ -671,7 +672,7 @@ class Node:
         self.announce()
         has_resigned = previous.role is Role.LEADER and soft_state.role is not Role.LEADER
         self._log.info(
-            "role changed" if soft_state.role is not previous.role else "leader changed",
+            log_events.ROLE_CHANGED if soft_state.role is not previous.role else log_events.LEADER_CHANGED,
             role=soft_state.role.value,
             term=soft_state.term,
             leader=f"{soft_state.leader:x}" if soft_state.leader is not None else None,

@@ -201,14 +201,14 @@ class ReadScheduler:
         for read in ahead:
             self._finish(read, errors.REVISION_UNREACHABLE.status())
 
-    def refuse_waiting(self, error: errors.Error) -> None:
+    def refuse_waiting(self, refusal: errors.Status) -> None:
         """Fail the clients' reads that wait for the leader or for entries."""
         refused: list[Read[Any]] = []
         for reads in (self._arrived, self._waiting, *self._rounds.values()):
             refused += [read for read in reads if not read.internal]
             reads[:] = [read for read in reads if read.internal]
         for read in refused:
-            self._finish(read, error.status())
+            self._finish(read, refusal.copy())
 
     def next_due_at(self) -> float:
         """Return when a failed round is to be retried or a deadline checked; infinite if neither is due."""

@@ -7,7 +7,6 @@ empty nodes could form a second cluster with it.
 """
 
 import math
-import re
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
 from typing import Protocol
@@ -21,6 +20,7 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import INTERVAL_S, REQUEST_TIMEOUT_S, RETRY_S, SLOW_INTERVAL_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
+from raftd.shared.reasons import Reason
 from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.tls.handshake_errors import is_refusal
 from raftd.shared.transport.call import Call
@@ -34,11 +34,10 @@ log = get_logger()
 
 Dial = Callable[[str], AbstractAsyncContextManager[Channel]]
 
-_EXISTS = re.compile(r"cluster [0-9a-f]+ knows|node .+ is not a member of cluster")
-"""Matches the refusals that `Introductions.identify` sends, in any release, once the cluster exists."""
-_EMPTY = re.compile(r"node .+ (is waiting to rejoin|has --initial-cluster ')")
-"""Matches those that it sends only while its node has no data."""
-_OTHER_TOKEN = re.compile(r"node .+ has --initial-cluster-token ")
+_EXISTS = (Reason.CLUSTER_EXISTS, Reason.WAITING_TO_REJOIN)
+"""The refusals that `Introductions.identify` sends once the cluster exists."""
+_EMPTY = (Reason.WAITING_TO_REJOIN, Reason.OTHER_INITIAL_CLUSTER)
+"""Those that it sends only while its node has no data."""
 _IDENTIFY = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name["Identify"]
 
 
@@ -74,7 +73,7 @@ def canonical(initial_cluster: Mapping[str, str]) -> str:
 
 
 async def clusters_at(
-    urls: Mapping[str, str], own_name: str, dial: Dial, failures: dict[str, str] | None = None
+    urls: Mapping[str, str], own_name: str, dial: Dial, failures: dict[str, Status] | None = None
 ) -> dict[str, int]:
     """Ask the nodes at these peer URLs which cluster they belong to. Return the ids of those that answer, by
     their names in `urls`; 0 for a node without a cluster. `failures` gets why the others do not answer."""
@@ -87,12 +86,16 @@ async def clusters_at(
                 found[name] = (await channel.unary(_IDENTIFY, request, timeout=REQUEST_TIMEOUT_S)).cluster_id
         except Status as failed:
             if failures is not None:
-                failures[name] = failed.text
+                failures[name] = failed
 
     async with trio.open_nursery() as nursery:
         for name, url in urls.items():
             nursery.start_soon(ask, name, url)
     return found
+
+
+def _refusal(text: str, reason: Reason | None = None) -> Status:
+    return Status(errors.FAILED_PRECONDITION, text, reason=reason)
 
 
 class Introductions:
@@ -155,12 +158,14 @@ class Introductions:
         if request.is_enquiry:
             cluster_id = self._cluster.cluster_id if self._cluster else self._cluster_id() or 0
             return peer_pb2.IdentifyReply(name=self._me.name, cluster_id=cluster_id)
-        if reason := self._objection(request):
-            event = "a node without data asks" if _EXISTS.match(reason) else "a node of another cluster asks"
+        if refusal := self._objection(request):
+            event = (
+                "a node without data asks" if refusal.reason in _EXISTS else "a node of another cluster asks"
+            )
             # A node that waits to rejoin cannot tell whether the caller has data: the last member asks too.
-            if self._cluster is not None or not _EXISTS.match(reason):
-                log.warning(event, peer=request.name, reason=reason)
-            raise Status(errors.FAILED_PRECONDITION, reason)
+            if refusal.reason is not Reason.WAITING_TO_REJOIN:
+                log.warning(event, peer=request.name, reason=refusal.text)
+            raise refusal
         if self._cluster is None and self._cluster_id() is not None:
             raise Status(errors.UNAVAILABLE, f"node {self._me.name} has not loaded its cluster yet")
         return peer_pb2.IdentifyReply(
@@ -179,35 +184,42 @@ class Introductions:
     def _knows_cluster(self) -> bool:
         return self._cluster is not None or self.has_seen_cluster or self._cluster_id() is not None
 
-    def _objection(self, request: peer_pb2.IdentifyRequest) -> str | None:
+    def _objection(self, request: peer_pb2.IdentifyRequest) -> Status | None:
         me = self._me.name
         if request.format != config.PEER_FORMAT:
-            return f"node {me} speaks peer format {config.PEER_FORMAT}, not {request.format}"
+            return _refusal(f"node {me} speaks peer format {config.PEER_FORMAT}, not {request.format}")
         # A member of a restored cluster that has lost its data does not need the snapshot to return.
         is_returning = request.cluster_token == self.token and self._knows_cluster
         if request.cluster_token != self._token and not is_returning:
-            return f"node {me} has --initial-cluster-token {self._token!r}, not {request.cluster_token!r}"
+            text = f"node {me} has --initial-cluster-token {self._token!r}, not {request.cluster_token!r}"
+            return _refusal(text, Reason.OTHER_CLUSTER_TOKEN)
         if self._cluster is not None:
             known = {member.name: member.id for member in self._cluster.members}
             if request.name not in known:
-                return f"node {request.name} is not a member of cluster {self._cluster.cluster_id:x}"
+                text = f"node {request.name} is not a member of cluster {self._cluster.cluster_id:x}"
+                return _refusal(text, Reason.CLUSTER_EXISTS)
             if known[request.name] != request.member_id:
-                return (
+                return _refusal(
                     f"cluster {self._cluster.cluster_id:x} knows {request.name} as member "
                     f"{known[request.name]:x}, but its data directory is {request.member_id:x}: the data was "
                     f"wiped or replaced; put the old directory back, wait for --auto-replace-after, or run "
-                    f"`clientctl member replace {request.name}`"
+                    f"`clientctl member replace {request.name}`",
+                    Reason.CLUSTER_EXISTS,
                 )
         elif self.has_seen_cluster:
-            return (
+            return _refusal(
                 f"node {request.name} is not a member of cluster {self.token!r}, which node {me} is waiting "
-                "to rejoin: if no member has data any more, stop all nodes and empty their data directories"
+                "to rejoin: if no member has data any more, stop all nodes and empty their data directories",
+                Reason.WAITING_TO_REJOIN,
             )
         elif not self._knows_cluster and request.initial_cluster != canonical(self._initial_cluster):
             mine = canonical(self._initial_cluster)
-            return f"node {me} has --initial-cluster {mine!r}, not {request.initial_cluster!r}"
+            text = f"node {me} has --initial-cluster {mine!r}, not {request.initial_cluster!r}"
+            return _refusal(text, Reason.OTHER_INITIAL_CLUSTER)
         if request.member_id == self._me.id and request.name != me:
-            return f"nodes {me} and {request.name} have the same data directory identity: one is a copy"
+            return _refusal(
+                f"nodes {me} and {request.name} have the same data directory identity: one is a copy"
+            )
         return None
 
     async def form(self, on_waiting: Callable[[list[str]], None] = lambda _: None) -> ClusterIdentity:
@@ -302,7 +314,7 @@ class Introductions:
                     reply = await channel.unary(_IDENTIFY, self._request(), timeout=config.IDENTIFY_TIMEOUT_S)
                 is_empty = not reply.cluster_id and reply.member_id != member.id
             except Status as failed:
-                is_empty = failed.code == errors.FAILED_PRECONDITION and bool(_EMPTY.match(failed.text))
+                is_empty = failed.reason in _EMPTY
             if is_empty:
                 empty.add(member.id)
 
@@ -354,11 +366,11 @@ class Introductions:
                 )
         except Status as failed:
             if failed.code == errors.FAILED_PRECONDITION:
-                if self._keeps_restore and _OTHER_TOKEN.match(failed.text):
+                if self._keeps_restore and failed.reason is Reason.OTHER_CLUSTER_TOKEN:
                     raise FormationRefused(
                         f"{failed.text}: stop all nodes of the old cluster, and restore one snapshot on all"
                     ) from failed
-                refusal = ClusterExists if _EXISTS.match(failed.text) else FormationRefused
+                refusal = ClusterExists if failed.reason in _EXISTS else FormationRefused
                 raise refusal(failed.text) from failed
             if is_refusal(failed) and failed.text != self._reasons.get(name):
                 log.warning("a member refuses this node, or is refused", peer=name, reason=failed.text)

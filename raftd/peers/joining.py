@@ -6,12 +6,13 @@ from collections.abc import Collection
 import trio
 
 from raftd.peers.bootstrap import Dial
-from raftd.peers.links import FORKS_LEVEL, removed_text
+from raftd.peers.links import FORKS_LEVEL
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import INTERVAL_S, REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
+from raftd.shared.reasons import Reason
 from raftd.shared.tls.handshake_errors import is_refusal
 from raftd.store import ClusterIdentity, Member, Removed, StoreRefused
 
@@ -20,12 +21,6 @@ log = get_logger()
 _PERMANENT_CODES = (errors.FAILED_PRECONDITION, errors.UNIMPLEMENTED)
 """Status codes of refusals that need an operator's attention."""
 _CHANGE = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name["ChangeMembers"]
-
-OTHER_LINEAGE_TEXT = (
-    "the cluster has been forced, restored or founded again without this member. It may have writes that the "
-    "cluster lacks, so nothing is deleted: move its data directory aside, and start it empty"
-)
-"""The leader's refusal of a node that would give up the data of another lineage."""
 
 
 async def ask_to_join(
@@ -59,7 +54,6 @@ async def ask_members(
     logged once as `event`. Raises Removed if this node was removed, and StoreRefused if its data are of
     another lineage."""
     request.remaining_ms = int(REQUEST_TIMEOUT_S * 1000)
-    removed = removed_text(request.directory_id or request.id)
     logged: set[str] = set()
     while True:
         for address in addresses:
@@ -70,9 +64,9 @@ async def ask_members(
                     )
                     return reply
             except Status as failed:
-                if failed.text == removed:
+                if failed.reason is Reason.MEMBER_REMOVED:
                     raise Removed(failed.text) from None
-                if failed.text == OTHER_LINEAGE_TEXT:
+                if failed.reason is Reason.DATA_OF_OTHER_LINEAGE:
                     raise StoreRefused(failed.text) from None
                 # Transient errors have many different texts, so deduplicate them by address.
                 what = failed.text if failed.code in _PERMANENT_CODES or is_refusal(failed) else address

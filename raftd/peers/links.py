@@ -31,6 +31,7 @@ from raftd.shared.log import get_logger
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import peer_pb2, table_pb2
 from raftd.shared.process.histogram import ROUND_TRIP_BOUNDS_S, Histogram
+from raftd.shared.reasons import Reason
 from raftd.shared.tasks.containment import supervise
 from raftd.shared.tls.handshake_errors import is_refusal
 from raftd.shared.transport.call import Call
@@ -69,7 +70,7 @@ _PATHS_KEY = "raftd-paths"
 """Only 129ee3a3 sends it, and serves `Peer.Echo` too."""
 
 _FORKS_KEY = "raftd-forks"
-"""Present if the sender understands `_left_out_text`. Not sent by earlier releases."""
+"""Present if the sender understands MEMBER_LEFT_OUT. Not sent by earlier releases."""
 
 FORKS_LEVEL: Final = 8
 """The cluster's format level is this or higher only if all members send `_FORKS_KEY`. Among earlier releases,
@@ -482,11 +483,11 @@ class PeerLinks:
     def _note_refusal(self, peer: _Peer, ended: Status | StreamEnded) -> None:
         if isinstance(ended, Status) and (ended.code == errors.FAILED_PRECONDITION or is_refusal(ended)):
             self.counters["peer_refusals_received"] += 1
+            self.is_left_out |= ended.reason is Reason.MEMBER_LEFT_OUT
+            if self.is_left_out or ended.reason is Reason.MEMBER_REMOVED:
+                self.is_removed.set()
             if ended.text != peer.refusal:
                 peer.refusal = ended.text
-                self.is_left_out |= ended.text == _left_out_text(self._identity.node_id)
-                if self.is_left_out or ended.text == removed_text(self._identity.node_id):
-                    self.is_removed.set()
                 log.warning(
                     "a peer refuses this node", peer=f"{peer.node_id:x}", name=peer.name, reason=ended.text
                 )
@@ -563,8 +564,9 @@ class PeerLinks:
                 f"peer format {fields['format']} is not {config.PEER_FORMAT}: the versions do not fit"
             )
         if fields["sender"] in self._removed:  # after --force-new-cluster, it has the former cluster id
-            is_fork = fields["cluster"] != self._identity.cluster_id and _FORKS_KEY in metadata
-            raise self._refuse((_left_out_text if is_fork else removed_text)(fields["sender"]))
+            if fields["cluster"] != self._identity.cluster_id and _FORKS_KEY in metadata:
+                raise self._refuse(_left_out_text(fields["sender"]), Reason.MEMBER_LEFT_OUT)
+            raise self._refuse(removed_text(fields["sender"]), Reason.MEMBER_REMOVED)
         if fields["cluster"] != self._identity.cluster_id:
             raise self._refuse(errors.CLUSTER_ID_MISMATCH.text)
         if fields["receiver"] != self._identity.node_id:
@@ -598,12 +600,12 @@ class PeerLinks:
         peer.knows_changes = members_index.isdecimal()
         return peer
 
-    def _refuse(self, reason: str) -> Status:
+    def _refuse(self, text: str, reason: Reason | None = None) -> Status:
         self.counters["peer_streams_refused"] += 1
-        if reason != self._last_refused:  # a refused node keeps redialing
-            self._last_refused = reason
-            log.warning("peer stream refused", reason=reason)
-        return Status(errors.FAILED_PRECONDITION, reason, Outcome.NOT_DONE)
+        if text != self._last_refused:  # a refused node keeps redialing
+            self._last_refused = text
+            log.warning("peer stream refused", reason=text)
+        return Status(errors.FAILED_PRECONDITION, text, Outcome.NOT_DONE, reason=reason)
 
     def _deliver_replies(self, peer: _Peer, batches: Sequence[bytes]) -> None:
         """Deliver messages from a stream that this node dialed. They show that the peer no longer refuses

@@ -13,13 +13,11 @@ from raftd.kv.schema.log_entry import Group, single
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, execute, refusal_status
 from raftd.peers.links import PeerLinks
-from raftd.services.leader_link import LEADER_TOO_OLD
 from raftd.services.request_decoding import (
     MEMBER_KINDS,
     assign_lease_id,
     check_command,
     has_new_data,
-    not_for_clients,
 )
 from raftd.services.session_writes import SessionWrites
 from raftd.services.writes import Writes
@@ -27,6 +25,7 @@ from raftd.shared import errors, limits
 from raftd.shared.errors import Status
 from raftd.shared.frontend.parsing import off_trio_if_large
 from raftd.shared.pb import peer_pb2
+from raftd.shared.reasons import Reason
 from raftd.shared.session.messages import Kind, Outcome, Result
 from raftd.shared.transport.call import Call
 
@@ -48,7 +47,7 @@ class WritesWithFallback(SessionWrites):
         return bytes(self._complete_reply(result.body, ""))
 
     def _on_failed(self, kind: Kind, request: bytes, call: Call, result: Result) -> None:
-        if not (LEADER_TOO_OLD.matches(result) or not_for_clients(kind).matches(result)):
+        if result.reason not in (Reason.LEADER_TOO_OLD, Reason.NOT_FOR_CLIENTS):
             super()._on_failed(kind, request, call, result)
         elif result.outcome == Outcome.NOT_DONE:
             call.spawn(partial(self._write_without_session, kind, request, call))

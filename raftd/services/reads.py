@@ -109,11 +109,10 @@ def _read_of_unknown_size(
                 return None
         if refuses_large:
             raise errors.FETCH_SEPARATELY.status()
-        code, text = errors.REPLY_TOO_LARGE
         if config.AFFORDABLE_REPLY_BYTES < REPLY_BYTES_MAX:
             size = f"{config.AFFORDABLE_REPLY_BYTES / MIB:.0f} MiB, this node's limit for its memory"
-            text = text.replace(f"{REPLY_BYTES_MAX // MIB} MiB", size)
-        raise Status(code, text)
+            raise errors.reply_too_large(size).status()
+        raise errors.REPLY_TOO_LARGE.status()
 
     return Read(run, cost=Cost.RANGE, linearizable=linearizable)
 

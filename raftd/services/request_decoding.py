@@ -24,8 +24,9 @@ from raftd.shared.errors import Status
 from raftd.shared.etcd.transactions import has_put
 from raftd.shared.frontend.parsing import parse
 from raftd.shared.pb import rpc_pb2
+from raftd.shared.reasons import Reason
 from raftd.shared.session.fast_codec import plain_get, plain_put
-from raftd.shared.session.messages import Batch, Kind, Outcome, Result
+from raftd.shared.session.messages import Batch, Kind, Outcome, Result, failure_fields
 from raftd.shared.session.messages import Read as ReadRequest
 
 _PUT: Final = int(Kind.PUT)
@@ -36,7 +37,8 @@ MEMBER_KINDS: Final = frozenset({Kind.AUTH, Kind.RENEW_TOKENS})
 
 
 def not_for_clients(kind: int) -> errors.Error:
-    return errors.Error(errors.INVALID_ARGUMENT, f"a command of kind {kind:d} cannot be sent by clients")
+    text = f"a command of kind {kind:d} cannot be sent by clients"
+    return errors.OwnError(errors.INVALID_ARGUMENT, text, Reason.NOT_FOR_CLIENTS)
 
 
 def check_command(kind: int, serialized: bytes, limits: Limits = ADMITTED) -> None:
@@ -116,7 +118,7 @@ def check_batch(
         try:
             key, logged = _decode_command(session, kind, request, limits, is_members_own)
         except Status as status:
-            refused.append(Result(session, sequence, status.code, status.text))
+            refused.append(Result(session, sequence, *failure_fields(status)))
             continue
         sequences.append(sequence)
         kinds.append(kind)

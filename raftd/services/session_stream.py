@@ -58,6 +58,7 @@ from raftd.shared.session.messages import (
     ReadResult,
     Result,
     batches_of,
+    failure_fields,
     named,
 )
 from raftd.shared.session.messages import Read as ReadRequest
@@ -293,7 +294,7 @@ class SessionStream(SessionFrontend):
         reads: list[Read[Any]] = list(self._batch_gets(gets))
         for (read_id, _, _, min_revision, remaining_ms, client), read in zip(others, checked, strict=True):
             if isinstance(read, Status):
-                self._replies.add_read_results([ReadResult(read_id, read.code, read.text)])
+                self._replies.add_read_results([ReadResult(read_id, *failure_fields(read))])
                 self._send_after_turn()
                 continue
             read.deadline = self._deadline(remaining_ms)
@@ -406,8 +407,8 @@ class SessionStream(SessionFrontend):
         self._reads.remove(read)
         self._pending_reads -= read.count
         if isinstance(answer, Exception):
-            refused = self._stream.status_of(answer)
-            results = [ReadResult(read_id, refused.code, refused.text) for read_id in ids]
+            refusal = failure_fields(self._stream.status_of(answer))
+            results = [ReadResult(read_id, *refusal) for read_id in ids]
         else:
             prefix = self._service.headers.prefix
             code, text = PERMISSION_DENIED_ERROR

@@ -55,7 +55,7 @@ class SessionWrites(UnaryWrites):
         try:
             await off_trio_if_large((request,), check_command, kind, request, self._writes.limits)
         except Status as refused:
-            raise Status(refused.code, refused.text, Outcome.NOT_DONE) from None
+            raise refused.with_outcome(Outcome.NOT_DONE) from None
         quota = self._streams.quota
         if quota is None or self._may_fit(request):
             return

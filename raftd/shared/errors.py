@@ -1,4 +1,4 @@
-"""The failure of a call: gRPC status code, text and, for writes, the outcome.
+"""The failure of a call: gRPC status code, text, reason and, for writes, the outcome.
 
 Codes and texts are etcd's (`rpctypes/error.go`), because clients match on both. The transport converts a
 `Status` raised by a service into the call's status, and a failed call back into a `Status`. All etcd errors
@@ -8,12 +8,15 @@ come from the table below:
     raise NO_SPACE.not_done()           # the write certainly had no effect
     raise TIMEOUT.unknown()             # the write may have happened
     if TIMEOUT.matches(failure): ...    # for a `Status`, a session's result or the library's exception
+
+Code never reads a text that is our own: it asks for the failure's `Reason`.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple, Protocol
 
 from raftd.shared.outcomes import Outcome
+from raftd.shared.reasons import NOT_CONNECTED_REASONS, Reason
 
 OK: Final = 0
 CANCELLED: Final = 1
@@ -75,9 +78,21 @@ class Status(Exception):
 
     `code` is the numeric gRPC status code, and `text` its message. `known_outcome` is set for writes:
     NOT_DONE (it certainly had no effect) or UNKNOWN (it may have happened). Otherwise it is None.
+
+    `reason` and `details` say for code what the text says for people, and travel with it. `cause` is another
+    failure that explains this one (see `because`), and stays within the process.
     """
 
-    def __init__(self, code: int, text: str, outcome: Outcome | str | None = None) -> None:
+    def __init__(
+        self,
+        code: int,
+        text: str,
+        outcome: Outcome | str | None = None,
+        *,
+        reason: Reason | None = None,
+        details: Mapping[str, str] | None = None,
+        cause: "Status | None" = None,
+    ) -> None:
         if isinstance(outcome, str):
             outcome = OUTCOMES_BY_TEXT[outcome]
         assert outcome is None or outcome in OUTCOME_TEXTS, outcome
@@ -85,6 +100,28 @@ class Status(Exception):
         self.code = code
         self.text = text
         self.known_outcome: Outcome | None = outcome
+        self.reason = reason
+        self.details: Mapping[str, str] = details or {}
+        self.cause = cause
+
+    def with_outcome(self, outcome: Outcome | None) -> "Status":
+        """Return the same failure with another outcome."""
+        return type(self)(
+            self.code, self.text, outcome, reason=self.reason, details=self.details, cause=self.cause
+        )
+
+    def copy(self) -> "Status":
+        """Return the same failure for another caller, since an exception carries its traceback."""
+        return self.with_outcome(self.known_outcome)
+
+    def because(self, cause: "Status") -> "Status":
+        """Return this failure with the one that explains it, whose text is appended after a colon."""
+        text, outcome = f"{self.text}: {cause.text}", self.known_outcome
+        return Status(self.code, text, outcome, reason=self.reason, details=self.details, cause=cause.copy())
+
+    def at(self, address: str) -> "Status":
+        """Return this failure with the address of its server in front."""
+        return Status(self.code, address).because(self)
 
     @property
     def outcome(self) -> str | None:
@@ -109,6 +146,17 @@ class NotConnected(Status):
 
 class NotTaken(Status):
     """The server has certainly not processed the call, so it may be retried on another connection."""
+
+
+def own_text(failure: Failure) -> str:
+    """Return a failure's text without that of its cause."""
+    cause: Status | None = getattr(failure, "cause", None)
+    return failure.text if cause is None else failure.text.removesuffix(f": {cause.text}")
+
+
+def root_cause(status: Status) -> Status:
+    """Return the last of a failure's causes, or the failure itself if it has none."""
+    return status if status.cause is None else root_cause(status.cause)
 
 
 def without_groups(error: Exception) -> Exception:
@@ -149,21 +197,52 @@ class Error(NamedTuple):
     code: int
     text: str
 
+    @property
+    def reason(self) -> Reason | None:
+        return None
+
     def status(self) -> Status:
         """Return this error as an exception that says nothing about an outcome."""
-        return Status(self.code, self.text)
+        return Status(self.code, self.text, reason=self.reason)
 
     def not_done(self) -> Status:
         """Return this error as the exception for a call that certainly had no effect."""
-        return Status(self.code, self.text, Outcome.NOT_DONE)
+        return Status(self.code, self.text, Outcome.NOT_DONE, reason=self.reason)
 
     def unknown(self) -> Status:
         """Return this error as the exception for a write that may have happened."""
-        return Status(self.code, self.text, Outcome.UNKNOWN)
+        return Status(self.code, self.text, Outcome.UNKNOWN, reason=self.reason)
 
     def matches(self, failure: Failure) -> bool:
-        """True if `failure` reports this error, whatever its outcome."""
-        return failure.code == self.code and failure.text == self.text
+        """True if `failure` reports this error, whatever its outcome and its cause."""
+        if failure.code != self.code:
+            return False
+        if self.reason is not None and (reason := getattr(failure, "reason", None)) is not None:
+            return reason is self.reason
+        return own_text(failure) == self.text
+
+
+class OwnError(Error):
+    """An error that etcd does not have, and that code recognizes by its reason. Like any `Error`, it unpacks
+    into only the code and the text."""
+
+    _reason: Reason | None = None
+
+    def __new__(cls, code: int, text: str, reason: Reason | None = None) -> "OwnError":
+        error = super().__new__(cls, code, text)
+        error._reason = reason
+        return error
+
+    @property
+    def reason(self) -> Reason | None:
+        return self._reason
+
+
+def reply_too_large(limit: str) -> Error:
+    """Return the error for a read whose reply would exceed `limit`, such as "512 MiB"."""
+    advice = "ask for pages, each after the last key of the one before"
+    text = f"raftd: the reply would be larger than {limit}: {advice}"
+    return OwnError(RESOURCE_EXHAUSTED, text, Reason.REPLY_TOO_LARGE)
 
 
 # Key-value requests.
@@ -176,11 +255,8 @@ TOO_MUCH_TO_READ: Final = Error(
     RESOURCE_EXHAUSTED,
     "raftd: there would be too much to read: ask for less at a time",
 )
-REPLY_TOO_LARGE: Final = Error(
-    RESOURCE_EXHAUSTED,
-    "raftd: the reply would be larger than 512 MiB: ask for pages, each after the last key of the one before",
-)
-FETCH_SEPARATELY: Final = Error(*REPLY_TOO_LARGE)
+REPLY_TOO_LARGE: Final = reply_too_large("512 MiB")
+FETCH_SEPARATELY: Final = OwnError(*REPLY_TOO_LARGE, Reason.FETCH_SEPARATELY)
 """From a node to a proxy, which repeats the read as a call of its own: it would hold up a stream that many
 clients share. No client sees it. Earlier proxies know it only by this text."""
 DUPLICATE_KEY: Final = Error(INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request")
@@ -246,7 +322,9 @@ PERMISSION_NOT_GRANTED: Final = Error(
 AUTH_NOT_ENABLED: Final = Error(FAILED_PRECONDITION, "etcdserver: authentication is not enabled")
 PERMISSION_DENIED_ERROR: Final = Error(PERMISSION_DENIED, "etcdserver: permission denied")
 INVALID_AUTH_TOKEN: Final = Error(UNAUTHENTICATED, "etcdserver: invalid auth token")
-USERS_CHANGED: Final = Error(UNAVAILABLE, "raftd: users or roles have changed: make the call again")
+USERS_CHANGED: Final = OwnError(
+    UNAVAILABLE, "raftd: users or roles have changed: make the call again", Reason.USERS_CHANGED
+)
 SIGN_IN_NEEDED: Final = (INVALID_AUTH_TOKEN, USER_EMPTY)
 """Errors that reject a caller's credentials, after which clients sign in again."""
 
@@ -265,17 +343,31 @@ TIMEOUT_APPLIED_INDEX: Final = Error(
     "etcdserver: request timed out, waiting for the applied index took too long",
 )
 CORRUPT: Final = Error(DATA_LOSS, "etcdserver: corrupt cluster")
+STOPPING: Final = OwnError(UNAVAILABLE, "the server is stopping", Reason.STOPPING)
+NO_ANSWER: Final = OwnError(UNAVAILABLE, "the server does not answer", Reason.NO_ANSWER)
 STANDS_ASIDE_TEXT: Final = "raftd: this member {}, so it stands aside: use another one"
 """What a sick member tells its clients. The blank is for its ailment."""
-REVISION_UNREACHABLE: Final = Error(
+REVISION_UNREACHABLE: Final = OwnError(
     UNAVAILABLE,
     "raftd: there is no quorum, and this member lacks a revision that the connection has already seen",
+    Reason.REVISION_UNREACHABLE,
 )
 WRONG_DATA: Final = Error(
     UNAVAILABLE,
     "raftd: the data of this node differ from the others': it is replacing them",
 )
 WATCH_CANCELED: Final = Error(CANCELLED, "etcdserver: watch canceled")
+
+
+def stands_aside(ailment: str) -> Status:
+    """Return what a sick member tells its clients."""
+    text = STANDS_ASIDE_TEXT.format(ailment)
+    return Status(UNAVAILABLE, text, reason=Reason.STANDS_ASIDE, details={"ailment": ailment})
+
+
+def is_etcd_error(failure: Failure) -> bool:
+    """True if a server has answered with one of etcd's errors."""
+    return failure.text.startswith("etcdserver: ")
 
 
 def needs_sign_in(failure: Failure) -> bool:
@@ -292,8 +384,8 @@ def is_refusal(status: Status) -> bool:
 def never_sent(status: Status) -> bool:
     """True if the call failed for lack of a connection, so that no server saw it.
 
-    The text alone is no proof, because a server may forward another server's error. The transport therefore
+    The reason alone is no proof, because a server may forward another server's error. The transport therefore
     marks its own errors with an outcome.
     """
     unavailable = status.code == UNAVAILABLE and status.known_outcome == Outcome.NOT_DONE
-    return unavailable and status.text.startswith("failed to connect")
+    return unavailable and status.reason in NOT_CONNECTED_REASONS

@@ -21,7 +21,7 @@ from bench.trials.timeline import longest_gap
 from raftd.shared.errors import DEADLINE_EXCEEDED, Status
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import RangeResponse, TxnResponse
-from raftd.shared.transport.call import NOT_CONNECTED_TEXT
+from raftd.shared.reasons import Reason
 
 MODES = ("put", "get", "mixed", "watch")
 NEVER = (0.0, 0.0)
@@ -201,7 +201,7 @@ async def test_reads_that_find_no_key_are_reported(autojump_clock):
 
 class Unreachable:
     async def put(self, key, value):
-        raise OperationFailed(f"UNAVAILABLE: {NOT_CONNECTED_TEXT}", not_done=True)
+        raise OperationFailed("any words", not_done=True, reason=Reason.CONNECTION_REFUSED)
 
 
 async def probed(members):

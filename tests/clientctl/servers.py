@@ -25,7 +25,9 @@ from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
 from raftd.shared.pb.table_pb2 import TableUpdate
+from raftd.shared.reasons import Reason
 from raftd.shared.session.messages import Command, Kind, ReadResult, Result, encode_reply
+from raftd.shared.transport.client.channel import not_connected
 from raftd.shared.transport.stream import StreamEnded
 from tests.support.kv.memory_transaction import MemoryTransaction
 from tests.support.kv.replica import named
@@ -274,6 +276,5 @@ class _Link:
         if self._nursery.cancel_scope.cancel_called:  # like a real channel that another task has closed
             raise Status(errors.UNAVAILABLE, "the channel is closed", Outcome.NOT_DONE)
         if self._node is None or not self._node.up:
-            text = f"failed to connect to all addresses; last error: {self._address} refused"
-            raise Status(errors.UNAVAILABLE, text, Outcome.NOT_DONE)
+            raise not_connected(self._address, Reason.CONNECTION_REFUSED, "refused")
         return self._node

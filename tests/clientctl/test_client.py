@@ -212,9 +212,9 @@ async def test_not_an_endpoint() -> None:
 
 async def test_an_unreachable_server_means_not_done_with_a_reason(autojump_clock: MockClock) -> None:
     async with Client(["n9:1"], dial=Network({}).dial, timeout=2) as client:
-        with pytest.raises(NotDone, match="n9:1 refused"):
+        with pytest.raises(NotDone, match="n9:1: refused"):
             await client.put("k", "v")
-        with pytest.raises(NotDone, match="n9:1 refused"):
+        with pytest.raises(NotDone, match="n9:1: refused"):
             await client.get("k")
     assert trio.current_time() == pytest.approx(4.0, abs=0.02)
 
@@ -232,9 +232,9 @@ async def test_status_and_admin_calls_wait_for_a_server_too(autojump_clock: Mock
 
 async def test_status_and_admin_calls_give_up_after_the_dial_timeout(autojump_clock: MockClock) -> None:
     async with Client(["n9:1"], dial=Network({}).dial, timeout=60, dial_timeout=2) as client:
-        with pytest.raises(NotDone, match="n9:1 refused"):
+        with pytest.raises(NotDone, match="n9:1: refused"):
             await client.member_list()
-        with pytest.raises(NotDone, match="n9:1 refused"):
+        with pytest.raises(NotDone, match="n9:1: refused"):
             await client.member_remove(1)
     assert 3 < trio.current_time() < 5
 

@@ -73,7 +73,7 @@ BUGS = {
         "raftd.shared.session", "Outcome.UNKNOWN if is_uncertain else if_not_done", "if_not_done"
     ),
     "proxy-calls-an-unknown-outcome-not-done": Bug(
-        "raftd.shared.frontend", "TIMEOUT_CONNECTION_LOST).unknown()", "TIMEOUT_CONNECTION_LOST).not_done()"
+        "raftd.shared.frontend", "with_outcome(Outcome.UNKNOWN)", "with_outcome(Outcome.NOT_DONE)"
     ),
     "proxy-stays-with-a-deposed-leader": Bug(
         "proxyd", "table.leader is None or self._route() == self._tried", "True"
@@ -143,7 +143,7 @@ BUGS = {
         "proxyd", "if can_ask else self._reported()", "if can_ask else []"
     ),
     "proxy-shows-a-node-that-is-cut-off-as-healthy": Bug(
-        "proxyd", "view.leader == self.leader.member_id else LEADERLESS", "True else LEADERLESS"
+        "proxyd", "HEALTHY if follows_leader else", "HEALTHY if self.leader is not None else"
     ),
     "node-reports-health-without-asking-the-leader": Bug(
         "raftd.shared.process", 'checks = self._checks["readyz"]', 'checks = self._checks["livez"]'

@@ -5,7 +5,7 @@ import itertools
 
 import pytest
 
-from clientctl.errors import OutcomeUnknown
+from clientctl.errors import error_of_result
 from raftd.kv.limits import Limits
 from raftd.kv.schema.log_entry import Command, Group, Kind, Outcome, Result, Written
 from raftd.shared.errors import FAILED_PRECONDITION, RESOURCE_EXHAUSTED
@@ -197,9 +197,9 @@ def test_a_retry_of_a_large_reply_only_reports_that_it_was_applied(same_entry: b
     else:
         (first,), (second,) = replica.apply(sent), replica.apply(sent)
     assert len(first.body) > 200
-    assert (second.outcome, second.body) == (UNKNOWN, b"")
+    assert (second.outcome, second.body) == (UNKNOWN, b"reply-lost")
     assert second.text == "raftd: applied at revision 3, reply gone"
-    assert "the write has happened" in str(OutcomeUnknown(second.code, second.text))
+    assert "the write has happened" in str(error_of_result(second))
     assert current_revision(replica) == 3
     check_sessions(replica.transaction)
 

@@ -25,10 +25,10 @@ from clientctl.tools.certificates.issuing import CertificateDirectory, Holder
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import election_pb2, health_pb2, lock_pb2, peer_pb2, rpc_pb2, session_pb2, table_pb2
+from raftd.shared.reasons import NOT_SENT_REASONS
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.identity import IDENTITY_METADATA, Identity, Role
 from raftd.shared.tls.method_roles import ALLOWED_ROLES
-from raftd.shared.transport.call import NOT_SENT_TEXTS
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.method import path_of
 from raftd.shared.transport.options import CLIENT_OPTIONS
@@ -209,7 +209,7 @@ async def outcome(
 
 
 def verdict(status: Status) -> str:
-    if status.text.startswith(NOT_SENT_TEXTS):
+    if status.reason in NOT_SENT_REASONS:
         return UNTRUSTED
     if status.code in (errors.UNAUTHENTICATED, errors.PERMISSION_DENIED):
         return REFUSED

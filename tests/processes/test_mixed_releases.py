@@ -10,13 +10,17 @@ from itertools import cycle
 from pathlib import Path
 
 import pytest
+import trio
 
 from bench.clusters import process
+from clientctl.errors import ReplyLost
 from clientctl.requests import compare, put_request, range_request
 from clientctl.sync import Client
+from raftd.config import LARGE_REPLY_BYTES
 from raftd.shared.process.ports import PortGuard
 from tests.support.processes.commands import patient_environment
 from tests.support.programs import unpack_release
+from tests.support.retries import overwrite_and_retry
 from tests.support.waiting import BOUND_S, block_until
 
 pytestmark = pytest.mark.processes
@@ -38,11 +42,14 @@ class Mixture:
         }
         self.addresses = {name: f"127.0.0.1:{port}" for name, (port, _) in self._ports.items()}
 
+    def peer_url(self, name: str) -> str:
+        return f"http://127.0.0.1:{self._ports[name][1]}"
+
     def start(self, release: Path, name: str, *more: str) -> None:
         port, peer_port = self._ports[name]
         nodes = [it for it in self._ports if it[0] == "n"]
         if name in nodes:
-            members = ",".join(f"{it}=http://127.0.0.1:{self._ports[it][1]}" for it in nodes)
+            members = ",".join(f"{it}={self.peer_url(it)}" for it in nodes)
             own = f"--listen-client-urls=http://127.0.0.1:{port} --listen-peer-urls=http://127.0.0.1:{peer_port}"
             flags = [f"--name={name}", f"--data-dir={self._directory / name}", *own.split()]
             argv = ["raftd", *flags, f"--initial-cluster={members}", *more]
@@ -168,6 +175,68 @@ def test_a_rolling_upgrade_with_authentication(mixture: Mixture) -> None:
         mixture.command(mixture.present, "p2", "--user=root:secret", "put", "key", name)
         assert mixture.command(mixture.earlier, "p1", "--user=root:secret", "get", "key") == f"key\n{name}"
         assert mixture.command(mixture.present, name, "--user=root:secret", "get", "key") == f"key\n{name}"
+
+
+def voters(client: Client) -> dict[str, int]:
+    return {member.name: member.ID for member in client.member_list().members if not member.isLearner}
+
+
+@pytest.mark.parametrize("mixture", ["bc946fcd"], indirect=True)
+@pytest.mark.parametrize("majority", ["earlier", "present"])
+def test_a_member_of_the_other_release_founds_leaves_and_joins(mixture, tmp_path, majority):
+    """Only one of the releases sends reasons, and the other reads only sentences."""
+    most, other = mixture.releases if majority == "earlier" else mixture.releases[::-1]
+    for name, release in ("n1", most), ("n2", most), ("n3", other):
+        mixture.start(release, name)
+    with Client([mixture.addresses["n1"], mixture.addresses["n2"]], timeout=BOUND_S) as client:
+
+        def remove_while_stopped() -> None:
+            """The node then learns of its removal from a refusal, and not from its log."""
+            mixture.stop("n3")
+            mixture.command(other, "n1", "member", "remove", f"{voters(client)['n3']:x}")
+
+        def add_again() -> None:
+            mixture.command(other, "n2", "member", "add", "n3", f"--peer-urls={mixture.peer_url('n3')}")
+            block_until(lambda: "n3" in voters(client))
+            assert mixture.command(most, "n3", "get", "key", "--print-value-only") == "formed"
+
+        mixture.command(most, "n3", "put", "key", "formed")
+        remove_while_stopped()
+        mixture.start(other, "n3")
+        assert "this member was removed" in mixture.refusal("n3")
+        mixture.start(other, "n3", "--rejoin-if-removed")
+        block_until((tmp_path / "n3/FORMER-MEMBER").exists)
+        add_again()
+
+        remove_while_stopped()
+        shutil.rmtree(tmp_path / "n3")
+        mixture.start(other, "n3")  # as a founder, until the others say that the cluster exists
+        add_again()
+
+
+@pytest.mark.parametrize("mixture", ["bc946fcd"], indirect=True)
+@pytest.mark.parametrize("nodes", ["earlier", "present"])
+def test_clients_and_proxies_of_both_releases_get_the_same_answers(mixture, nodes):
+    for name in ("n1", "n2", "n3"):
+        mixture.start(getattr(mixture, nodes), name)
+    mixture.start(mixture.earlier, "p1")
+    mixture.start(mixture.present, "p2")
+    large = bytes(LARGE_REPLY_BYTES // 2)
+    for name in ("n1", "p1", "p2"):
+        endpoints = [mixture.addresses[name]]
+        with Client(endpoints, timeout=BOUND_S) as client:
+            for number in range(3):
+                client.put(f"large/{number}", large)
+        refusals = set()
+        for release in mixture.releases:
+            mixture.command(release, name, "put", "large/writer", release.name)
+            values = mixture.command(release, name, "get", "large/", "--prefix", "--print-value-only")
+            assert values.split("\n") == [*[large.decode()] * 3, release.name]
+            refused = mixture.run(release, name, "put", "key", "value", "--lease=abc")
+            refusals.add((refused.returncode, refused.stderr))
+        assert refusals == {(3, "Error: etcdserver: requested lease not found\n")}
+        with pytest.raises(ReplyLost):
+            trio.run(overwrite_and_retry, mixture.addresses[name], "large/0")
 
 
 @pytest.mark.parametrize("mixture", ["bd962956"], indirect=True)

@@ -198,6 +198,6 @@ async def test_what_depends_on_the_table_ends_with_the_change_or_does_not_begin(
 def test_an_announced_pause_is_not_silence():
     table = LeaderTable()
     say(table, N1, 5, 1, pause_ms=400)
-    assert [table.health(view(table, N1), now) for now in (0.6, 0.8)] == ["healthy", "silent"]
+    assert [table.health(view(table, N1), now).value for now in (0.6, 0.8)] == ["healthy", "silent"]
     say(table, N1, 5, 1, now=1.0)
-    assert table.health(view(table, N1), 1.4) == "silent"
+    assert table.health(view(table, N1), 1.4).value == "silent"

@@ -11,11 +11,10 @@ from proxyd import config
 from proxyd.watch.events import EventBatch, Part
 from proxyd.watch.feed import ClientWatch, Feed, Kept
 from proxyd.watch.upstream import LOST_TEXT
-from raftd.shared.errors import UNAVAILABLE, Status
+from raftd.shared.errors import NO_ANSWER
 from raftd.shared.limits import ATTEMPT_S, INTERVAL_S
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchResponse
-from raftd.shared.transport.client.connection import NO_ANSWER_TEXT
 from tests.proxyd.conftest import Setting
 from tests.proxyd.fake_nodes import FakeNode
 from tests.proxyd.watching import WatchClient
@@ -483,7 +482,7 @@ async def test_a_node_that_stalls_is_not_taken_for_one_that_has_crashed(autojump
 
     async def stall(stream):
         if notices == "the connection":
-            raise Status(UNAVAILABLE, NO_ANSWER_TEXT)
+            raise NO_ANSWER.status()
         setting.cluster.nodes[view.member_id].muted = True
         await until(lambda: not view.live)
 

@@ -299,8 +299,8 @@ EDITS = (
         0,
         "a node that is cut off is shown as healthy",
         "proxyd/cluster/leader_table.py",
-        "view.leader == self.leader.member_id else LEADERLESS",
-        "True else LEADERLESS",
+        "HEALTHY if follows_leader else",
+        "HEALTHY if self.leader is not None else",
         "tests/proxyd/test_status_page.py",
     ),
     Edit(

@@ -98,7 +98,7 @@ class InMemoryStream:
 
     def _end(self) -> Exception:
         error = self._error
-        return StreamEnded() if error is None else Status(error.code, error.text, error.known_outcome)
+        return StreamEnded() if error is None else error.copy()
 
 
 def in_memory_pair(

@@ -1,6 +1,5 @@
 """Finds the network paths that do not work, and the members that stand aside, for `clientctl doctor`."""
 
-import re
 from collections.abc import Iterator, Mapping
 from typing import Final
 
@@ -21,7 +20,6 @@ _REMEDIES: Final[Mapping[int, str]] = {
     table_pb2.NO_CONNECTION: "check the firewalls and routes between them, and the MTU if they use TLS",
     table_pb2.LOSES_LARGE_MESSAGES: "lower the MTU of both machines, or let the network pass ICMP",
 }
-_ASIDE: Final = re.compile(errors.STANDS_ASIDE_TEXT.format("(.+?)"))
 
 
 async def survey_with_paths(client: Administration) -> Survey:
@@ -48,10 +46,10 @@ async def survey_with_paths(client: Administration) -> Survey:
     return found
 
 
-def ailment_in(failure: str) -> str:
+def ailment_in(failure: KeyValueError) -> str:
     """Return the ailment that a member has named when it turned this client away; empty if it is another
     failure."""
-    return found[1] if (found := _ASIDE.search(failure)) else ""
+    return errors.root_cause(failure.as_status()).details.get("ailment", "")
 
 
 def broken_paths(found: Survey) -> Iterator[Finding]:

@@ -7,7 +7,8 @@ import click
 
 from clientctl.cli.admin.endpoint import CLUSTER, servers
 from clientctl.cli.command import subcommand, with_client
-from clientctl.cli.output.streams import DONE, plain_reason, say, write_line
+from clientctl.cli.output.failures import describe
+from clientctl.cli.output.streams import DONE, say, write_line
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
@@ -38,7 +39,7 @@ def _defrag(settings: Settings, cluster: bool, data_dir: str) -> int:
             try:
                 await client.defragment(endpoint)
             except KeyValueError as error:
-                say(f"Failed to defragment etcd member[{endpoint}] ({plain_reason(str(error))})")
+                say(f"Failed to defragment etcd member[{endpoint}] ({describe(error)})")
                 failed.append(endpoint)
             else:
                 write_line(f"Finished defragmenting etcd member[{endpoint}]")

@@ -6,15 +6,16 @@ from typing import Final, NamedTuple
 
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.cli.admin.broken_paths import ailment_in, broken_paths, has_broken_path
-from clientctl.cli.output.streams import plain_reason
+from clientctl.cli.output.failures import describe
 from clientctl.tools.members.steps import MemberState
 from clientctl.tools.members.survey import LAGGING_ENTRIES, Survey
 from clientctl.tools.members.survey import Problem as Problem
+from clientctl.tools.remedies import DELIVER, SETUP, Command, Remedy
 from raftd.shared.limits import BACKUP_REPORT_LASTS_S, MIB
+from raftd.shared.older_texts import kind_of_warning
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.table_pb2 import NodeReport, ServerReport, TableMember
-from raftd.shared.tls.limits import NOT_RELOADED
-from raftd.shared.transport.call import DROPPED_TEXT
+from raftd.shared.reasons import Reason, WarningKind
 
 SLOW_SYNC_US: Final = 128_000
 """Above the 100 ms of the alert RaftdSlowDisk, at a bound of the nodes' histogram."""
@@ -23,7 +24,6 @@ NEARLY_FULL_SHARE: Final = 0.9
 BACKUP_AGE_MAX_MS: Final = 300_000
 BACKUP_LOST_MS: Final = 10**12
 """An uploader whose backup cannot be restored reports it as complete up to 1970."""
-DELIVER: Final = "clientctl deliver"
 
 
 class Diagnosis(NamedTuple):
@@ -38,6 +38,17 @@ _STOP_STRANGER: Final = (
 )
 _CURE: Final = 'read its log, and see "Sick members" in the guide to operating'
 _READ_UPLOADERS_LOG: Final = "see `sudo journalctl -u raftd-backup` on the uploader's machine"
+_RENEW: Final = (
+    "run ",
+    SETUP,
+    " and ",
+    DELIVER,
+    "; if a timer has failed, `sudo journalctl -u raftd-renewal` on its machine says why",
+)
+_CERTIFICATE_REMEDIES: Final = {
+    WarningKind.NOT_RELOADED.value: "correct the file before this server restarts; it is then reloaded",
+    WarningKind.AUTHORITY_EXPIRES.value: 'see "Revoke and replace" in the security guide',
+}
 _NO_NODE: Final = Problem(
     "cluster",
     "no node serves, so all are down or waiting",
@@ -73,13 +84,13 @@ def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
         if report.HasField("node"):
             problems += (*_timing(name, report), *_space(name, report.node))
         elif not report.table.member_id and has_leader and not report.table.leader:
-            remedy = f"run `{DELIVER}`; if this lasts, check its endpoints, and its way to the nodes"
+            remedy = ("run ", DELIVER, "; if this lasts, check its endpoints, and its way to the nodes")
             problems.append(Problem(name, "knows no leader", remedy))
-        problems += (_certificate(name, warning) for warning in report.warnings)
+        problems += _certificates(name, report)
         problems += _failing_tasks(name, report)
         problems += _event_loop(name, report)
     if survey.own_warning:
-        problems.append(_certificate("this client", survey.own_warning))
+        problems.append(Problem("this client", survey.own_warning, _RENEW))
     problems += _revocation_lists(survey)
     problems += _releases(survey)
     problems += _backup(survey) if expects_backup else ()
@@ -118,13 +129,13 @@ def _takes_part(survey: Survey, member_id: int) -> bool:
 def _endpoints(survey: Survey) -> Iterator[Problem]:
     """Yield the endpoints that failed, except those of members, which have their own lines."""
     of_members = {parse_endpoint(url) for member in survey.members for url in member.client_urls}
-    for endpoint, reason in sorted(survey.failures.items()):
+    for endpoint, failure in sorted(survey.failures.items()):
         if parse_endpoint(endpoint) in of_members:
             continue
-        if ailment := ailment_in(reason):
+        if ailment := ailment_in(failure):
             yield Problem(endpoint, f"{ailment}, so it serves no clients", _CURE)
         else:
-            problem = f"does not answer ({plain_reason(reason)})"
+            problem = f"does not answer ({describe(failure)})"
             yield Problem(endpoint, problem, "start it, or correct the endpoints")
 
 
@@ -139,7 +150,9 @@ def _mixed_clusters(survey: Survey) -> Iterator[Problem]:
     of_nodes = {report.table.cluster_id for report in survey.nodes.values()} - {0}
     if len(names) > 1 and len(of_nodes) == 1:
         remedy = (
-            f"if the nodes have the right data, run `{DELIVER}`, or `sudo systemctl restart proxyd` there"
+            "if the nodes have the right data, run ",
+            DELIVER,
+            ", or `sudo systemctl restart proxyd` there",
         )
         for cluster_id in names.keys() - of_nodes:
             for name in names[cluster_id]:
@@ -188,7 +201,7 @@ def _quorum(
         )
     elif voters == 2:
         yield Problem(
-            "cluster", "has two voters, and stops if either fails", f"list a third node, and run `{DELIVER}`"
+            "cluster", "has two voters, and stops if either fails", ("list a third node, and run ", DELIVER)
         )
 
 
@@ -202,7 +215,11 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
     if report is None and survey.is_foreign(name):
         return  # `_outsiders` has its line
     if not member.name:
-        remedy = f"{_how_to_start(survey, name)}; or run `clientctl member remove {member.id:x}`"
+        remedy: Remedy = (
+            _how_to_start(survey, name),
+            "; or run ",
+            Command("member remove", f"{member.id:x}"),
+        )
         yield Problem(name, "was added, but has not started", remedy)
     elif member.id in view.joining:
         yield Problem(name, "is joining, and does not vote yet", "wait; if this lasts, read its log")
@@ -260,14 +277,15 @@ def _silent(survey: Survey, name: str) -> Problem:
         return Problem(name, "does not answer", remedy)
     if survey.leader is None:
         return Problem(name, "waits without data", "it joins by itself once the cluster has a leader")
-    remedy = f"wait until it has replaced its member, or run `clientctl member replace {name}`"
-    return Problem(name, "waits without data", remedy)
+    replace = Command("member replace", name)
+    return Problem(name, "waits without data", ("wait until it has replaced its member, or run ", replace))
 
 
 def _is_dropped(survey: Survey, name: str) -> bool:
     """True if connections to the member's client port are lost, whereas a stopped node's would be refused."""
     urls = {parse_endpoint(url) for it in survey.members if it.name == name for url in it.client_urls}
-    return any(DROPPED_TEXT in text for url, text in survey.failures.items() if parse_endpoint(url) in urls)
+    failures = (failure for url, failure in survey.failures.items() if parse_endpoint(url) in urls)
+    return any(failure.reason is Reason.CONNECTION_DROPPED for failure in failures)
 
 
 def _outsiders(survey: Survey) -> Iterator[Problem]:
@@ -277,7 +295,7 @@ def _outsiders(survey: Survey) -> Iterator[Problem]:
         if survey.is_foreign(name):
             yield Problem(name, f"belongs to another cluster, {cluster_id:x}", _STOP_STRANGER)
         elif name not in members and not cluster_id:
-            remedy = f"run `{DELIVER}`, or `clientctl member add {name} --peer-urls URL`"
+            remedy = ("run ", DELIVER, ", or ", Command("member add", name, "--peer-urls", "URL"))
             yield Problem(name, "waits without data, and is not a member", remedy)
 
 
@@ -305,7 +323,13 @@ def _declaration(survey: Survey, view: NodeReport) -> Iterator[Problem]:
             differences.append(f"{name} is not {f'at {url}' if name in present else 'a member'}")
     if view.declared and differences:
         problem = f"differs from its declaration: {', '.join(differences)}"
-        remedy = "declare the members that you want, by `clientctl member apply`, `clientctl deliver` or Helm"
+        remedy = (
+            "declare the members that you want, by ",
+            Command("member apply"),
+            ", ",
+            DELIVER,
+            " or Helm",
+        )
         yield Problem("cluster", problem, remedy)
 
 
@@ -325,13 +349,13 @@ def _alarms(survey: Survey) -> Iterator[Problem]:
     for member_id, alarm in _raised(survey):
         name = survey.name_of(member_id) if member_id else "cluster"
         if alarm == rpc_pb2.CORRUPT:
-            remedy = 'wait for its repair; if this lasts, see "corrupt cluster" in the runbook'
+            remedy: Remedy = 'wait for its repair; if this lasts, see "corrupt cluster" in the runbook'
             yield Problem(name, "has the alarm CORRUPT", remedy)
         else:
             remedy = (
                 'delete keys and compact, or enlarge its disk; see "space exceeded" in the runbook'
                 if member_id
-                else "run `clientctl alarm disarm`"
+                else ("run ", Command("alarm disarm"))
             )
             yield Problem(name, "has the alarm NOSPACE, so puts are refused", remedy)
 
@@ -383,16 +407,10 @@ def _event_loop(name: str, report: ServerReport) -> Iterator[Problem]:
         yield Problem(name, problem, "install the Trio that its log names at startup, and restart it")
 
 
-def _certificate(name: str, warning: str) -> Problem:
-    if warning.startswith(NOT_RELOADED):
-        return Problem(name, warning, "correct the file before this server restarts; it is then reloaded")
-    if warning.startswith("authority"):
-        return Problem(name, warning, 'see "Revoke and replace" in the security guide')
-    remedy = (
-        f"run `clientctl setup` and `{DELIVER}`; "
-        "if a timer has failed, `sudo journalctl -u raftd-renewal` on its machine says why"
-    )
-    return Problem(name, warning, remedy)
+def _certificates(name: str, report: ServerReport) -> Iterator[Problem]:
+    kinds = report.warning_kinds or [kind_of_warning(warning).value for warning in report.warnings]
+    for warning, kind in zip(report.warnings, kinds, strict=False):
+        yield Problem(name, warning, _CERTIFICATE_REMEDIES.get(kind, _RENEW))
 
 
 def _revocation_lists(survey: Survey) -> Iterator[Problem]:
@@ -403,14 +421,14 @@ def _revocation_lists(survey: Survey) -> Iterator[Problem]:
     for name, report in survey.servers():
         if any((it.issued_s, it.entries) < newest[it.issuer] for it in report.revocation_lists):
             problem = "its revocation list is out of date, so it may accept revoked certificates"
-            yield Problem(name, problem, f"run `{DELIVER}`, or copy the .crl files to it")
+            yield Problem(name, problem, ("run ", DELIVER, ", or copy the .crl files to it"))
 
 
 def _releases(survey: Survey) -> Iterator[Problem]:
     names: defaultdict[str, list[str]] = defaultdict(list)
     for name, report in survey.servers():
         names[report.release or "an earlier one"].append(name)
-    if len(names) > 1 or "an earlier one" in names:
+    if len(names) > 1 or not all(report.release for _, report in survey.servers()):
         listed = "; ".join(f"{release} on {', '.join(servers)}" for release, servers in sorted(names.items()))
         problem = (
             "runs different releases" if len(names) > 1 else "runs a release that cannot be fully checked"

@@ -1,17 +1,14 @@
 """The `doctor` command: collects the servers' reports, and prints what `diagnosis` finds in them."""
 
 import os
-import re
-import shlex
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
 from clientctl.arguments.endpoints import host_of
-from clientctl.cli.admin.plans import DIRECTORIES, find_directory
-from clientctl.cli.admin.remedies import CLUSTER_COMMAND, remedy_at
+from clientctl.cli.admin.plans import DIRECTORIES
+from clientctl.cli.admin.remedies import place_beside, place_of
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.global_flags import names_cluster, settings_of
 from clientctl.cli.output.formats import refuse_formats
@@ -71,8 +68,8 @@ def _doctor(settings: Settings, no_backup: bool, directory: Path | None) -> int:
     is_described = not IS_WINDOWS and (directory is not None or not names_cluster(context))
     has_none = not no_backup and _has_no_backup(found, directory, is_described=is_described)
     diagnosis = diagnose(found, expects_backup=not (no_backup or has_none))
-    adapt = partial(remedy_at, settings) if directory is None else partial(remedy_beside, directory)
-    adapted = [it._replace(remedy=adapt(it.remedy)) for it in diagnosis.problems]
+    place = place_of(settings) if directory is None else place_beside(directory)
+    adapted = [problem._replace(remedy=place.format(problem.remedy)) for problem in diagnosis.problems]
     diagnosis = diagnosis._replace(problems=adapted)
     if has_none:
         diagnosis = diagnosis._replace(summary=f"{diagnosis.summary} No backup is set up.")
@@ -85,15 +82,6 @@ def _doctor(settings: Settings, no_backup: bool, directory: Path | None) -> int:
         printable = ("".join(it if it.isprintable() else "?" for it in line) for line in lines)
         write("".join(f"{line}\n" for line in printable).encode())
     return NEGATIVE if diagnosis.problems else DONE
-
-
-def remedy_beside(directory: Path, remedy: str) -> str:
-    """Adapt a remedy's commands to a computer that has the directory of `setup`, but no client settings."""
-    remedy = re.sub(CLUSTER_COMMAND, r"`sudo \1` on a node", remedy)
-    if directory.resolve() != find_directory(None).resolve():
-        for command in ("`clientctl setup", "`clientctl deliver"):
-            remedy = remedy.replace(command, f"{command} --dir {shlex.quote(str(directory))}")
-    return remedy
 
 
 def _has_no_backup(found: "Survey", directory: Path | None, *, is_described: bool) -> bool:

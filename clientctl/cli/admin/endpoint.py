@@ -10,9 +10,10 @@ import click
 from clientctl.cli.admin import caught_up
 from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.options import INT64
+from clientctl.cli.output.failures import describe
 from clientctl.cli.output.formats import refuse_formats, write_rows
 from clientctl.cli.output.health_text import healthy_line
-from clientctl.cli.output.streams import DONE, plain_reason, say, say_error, write
+from clientctl.cli.output.streams import DONE, say, say_error, write
 from clientctl.cli.output.tables import printable
 from clientctl.cli.settings import Settings
 from clientctl.config import ETCDCTL_VERSION
@@ -256,7 +257,7 @@ def _query_each(
         try:
             await query(client, response)
         except KeyValueError as error:
-            response.error = plain_reason(str(error))
+            response.error = describe(error)
         response.took_s = trio.current_time() - start
 
     async def query_all(client: "Client") -> Sequence[_Response]:

@@ -8,13 +8,14 @@ import click
 
 from clientctl.arguments.flags_and_toml import is_text
 from clientctl.cli.admin import member_apply
-from clientctl.cli.admin.remedies import remedy_at
+from clientctl.cli.admin.remedies import place_of
 from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.options import parse_text
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE
 from clientctl.cli.output.tables import printable
 from clientctl.cli.settings import Settings
+from clientctl.tools.remedies import Command
 
 if TYPE_CHECKING:
     from clientctl.client import Client
@@ -28,11 +29,6 @@ _PEER_URLS = click.option(
     help="URLs at which the other members reach it.",
 )
 _MEMBER = click.argument("member", metavar="ID|NAME")
-
-_NOT_REPLACED = (
-    ". If it was removed, add it again: run `clientctl deliver --replace {name}`, or `clientctl member add "
-    "{name} --peer-urls URL`"
-)
 
 
 def add_commands(group: click.Group) -> None:
@@ -98,7 +94,9 @@ def _add(settings: Settings, name: str, peer_urls: str, learner: bool) -> int:
 def _check_new(settings: Settings, name: str, listed: "MemberListResponse") -> None:
     """Raise click's UsageError if a member has this name already, because the new one could not join."""
     if any(member.name == name for member in listed.members):
-        remedy = remedy_at(settings, f"run `clientctl member replace {name}` if the other one is lost")
+        remedy = place_of(settings).format(
+            ("run ", Command("member replace", name), " if the other one is lost")
+        )
         raise click.UsageError(
             f"there is a member {name} already: give the new one another name, or {remedy}"
         )
@@ -161,7 +159,9 @@ def _replace(settings: Settings, member: str) -> int:
     refuse_formats(settings, "table")
 
     async def replace(client: "Client") -> Any:
-        remedy = remedy_at(settings, _NOT_REPLACED.format(name=member))
+        deliver = Command("deliver", "--replace", member)
+        add = Command("member add", member, "--peer-urls", "URL")
+        remedy = place_of(settings).format((". If it was removed, add it again: run ", deliver, ", or ", add))
         found = find_member(await client.member_list(), member, remedy=remedy)
         return found, await replaced(client, found)
 

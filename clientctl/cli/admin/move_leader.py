@@ -68,5 +68,5 @@ async def _leader(client: "Client", listed: "MemberListResponse") -> tuple[int, 
                 await client.call_once(MAINTENANCE["Status"], StatusRequest(), endpoint=url)
                 return status.leader, url
         except KeyValueError as error:
-            failure = NotDone(error.code, error.text) if isinstance(error, OutcomeUnknown) else error
+            failure = NotDone.from_status(error.as_status()) if isinstance(error, OutcomeUnknown) else error
     raise failure

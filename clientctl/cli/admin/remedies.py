@@ -1,20 +1,21 @@
-"""Adapts the commands that a message suggests, so that they reach the cluster that it is about."""
+"""Finds out how the commands that a message suggests reach the cluster that it is about."""
 
-import re
-import shlex
-from typing import Final
+from pathlib import Path
 
 import click
 
+from clientctl.cli.admin.plans import find_directory
 from clientctl.cli.global_flags import names_cluster
 from clientctl.cli.settings import Settings
+from clientctl.tools.remedies import Place
 
-CLUSTER_COMMAND: Final = r"`(clientctl (?:member|alarm) [^`]+)`"
+
+def place_of(settings: Settings) -> Place:
+    """Return the place of a client with these settings. This machine's default cluster needs no flags."""
+    return Place(settings.cluster_flags() if names_cluster(click.get_current_context()) else ())
 
 
-def remedy_at(settings: Settings, remedy: str) -> str:
-    """Add the cluster's flags to a remedy's commands, unless it is this machine's default cluster."""
-    if not names_cluster(click.get_current_context()):
-        return remedy
-    flags = shlex.join(settings.cluster_flags())
-    return re.sub(CLUSTER_COMMAND, lambda found: f"`{found[1]} {flags}`", remedy)
+def place_beside(directory: Path) -> Place:
+    """Return the place of a computer that has the directory of `setup`, but no client settings."""
+    is_default = directory.resolve() == find_directory(None).resolve()
+    return Place(directory=None if is_default else directory, has_client_settings=False)

@@ -10,8 +10,9 @@ import click
 
 from clientctl.cli.admin.endpoint import CLUSTER, servers
 from clientctl.cli.command import subcommand, until_signal, with_client
+from clientctl.cli.output.failures import describe
 from clientctl.cli.output.formats import refuse_formats
-from clientctl.cli.output.streams import DONE, plain_reason, say, write
+from clientctl.cli.output.streams import DONE, say, write
 from clientctl.cli.output.tables import columns, printable
 from clientctl.cli.settings import Settings
 from raftd.shared.settings.units import format_size
@@ -88,7 +89,7 @@ async def _ask(client: "Client", endpoints: Sequence[str], rows: int, *, must_su
         try:
             answers[endpoint] = await client.top(endpoint, rows=rows)
         except KeyValueError as error:
-            answers[endpoint] = plain_reason(str(error))
+            answers[endpoint] = describe(error)
             failures.append(error)
 
     async with trio.open_nursery() as nursery:

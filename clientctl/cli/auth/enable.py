@@ -34,7 +34,7 @@ async def call(client: "Client", method: str, **fields: object) -> Any:
     try:
         return await client.call_once(AUTH[method], GetMessageClass(AUTH[method].input_type)(**fields))
     except InvalidRequest as error:
-        raise InvalidRequest(error.code, explained(error)) from None
+        raise InvalidRequest.from_status(explained(error)) from None
 
 
 def show(settings: Settings, method: str, simple: Callable[[Any], bytes], **fields: object) -> int:
@@ -59,13 +59,20 @@ def one_per_line(names: Iterable[str]) -> bytes:
 
 def _enable(settings: Settings) -> int:
     """Enable authentication. The user root must exist, and is granted the role root."""
+    from clientctl.cli.admin.remedies import place_of
     from clientctl.errors import InvalidRequest
+    from clientctl.tools.remedies import Command
+    from raftd.shared import errors
 
     async def enable(client: "Client") -> None:
         try:
             await call(client, "AuthEnable")
         except InvalidRequest as error:
-            if "root user does not have root role" not in error.text:
+            if errors.ROOT_USER_NOT_EXIST.matches(error):
+                error.add_note(
+                    f"Create it first: {place_of(settings).command_line(Command('user add', 'root'))}"
+                )
+            if not errors.ROOT_ROLE_NOT_EXIST.matches(error):
                 raise
             await call(client, "RoleAdd", name="root")
             await call(client, "UserGrantRole", user="root", role="root")

@@ -310,10 +310,9 @@ async def _show_range(client: "Client", request: "RangeRequest", output: "RangeO
             count = count or page.count
             shown += len(page.kvs)
     except NotDone as error:
-        if not shown:
-            raise
-        text = f"{error.text}; the output is incomplete: it ends after {shown} keys"
-        raise NotDone(error.code, text) from None
+        if shown:
+            error.outcome_note = f"; the output is incomplete: it ends after {shown} keys"
+        raise
     write(output.end())
     return count
 

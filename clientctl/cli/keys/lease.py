@@ -57,8 +57,9 @@ def _revoke(settings: Settings, lease: int) -> int:
     try:
         reply = with_client(settings, lambda client: client.lease_revoke(lease), writes=True)
     except InvalidRequest as error:
-        text = f"failed to revoke lease ({error.text})" if settings.as_etcdctl else error.text
-        raise InvalidRequest(error.code, text) from None
+        if not settings.as_etcdctl:
+            raise
+        raise InvalidRequest(error.code, f"failed to revoke lease ({error.text})") from None
     write_reply(settings, reply, lambda: b"lease %016x revoked\n" % lease)
     return DONE
 

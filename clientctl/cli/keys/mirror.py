@@ -139,8 +139,10 @@ def _destination_client(
     try:
         return CommandClient(dest_settings)
     except click.UsageError as error:
-        # The destination's flags have the prefix --dest-.
-        message = error.message.replace("--", "--dest-").replace("--dest-plaintext-", "--plaintext-")
+        from raftd.shared.settings.sources import Given, respelled
+
+        flags = ("cacert", "cert", "key", "user", "password", "insecure-transport")
+        message = respelled(error.message, {flag: Given("", f"--dest-{flag}") for flag in flags}, flags)
         raise click.UsageError(f"DESTINATION: {message}") from None
 
 
@@ -168,11 +170,12 @@ def _resume_hint(mirror: "Mirror") -> str:
 
 
 def _explained(error: "InvalidRequest", mirror: "Mirror") -> str:
+    from clientctl.errors import Compacted
     from raftd.shared import errors
 
     if errors.TOO_MANY_OPERATIONS.matches(error):
         return f"{error.text}: give a smaller --max-txn-ops"
-    if error.code != errors.COMPACTED.code or not error.text.startswith(errors.COMPACTED.text):
+    if not (isinstance(error, Compacted) or errors.COMPACTED.matches(error)):
         return error.text
     if not mirror.next_revision:
         return (

@@ -2,7 +2,6 @@
 
 import errno
 import os
-import re
 import sys
 from typing import Final, Self
 
@@ -28,9 +27,6 @@ ETCDCTL_BAD_ARGUMENTS: Final = 128
 COMMAND_NOT_RUN: Final = 127
 """The shell's exit status for a command that cannot be run."""
 
-_LAST_ERROR: Final = r"(no connection: \S+: )?failed to connect to all addresses; last error: "
-_ONLY_ERROR: Final = r"no connection: (\S+): failed to connect to all addresses: "
-_SERVERS_ERROR: Final = r"^no connection: \S+: (?=etcdserver: )"
 _RED_ERROR: Final = "\x1b[31mError:\x1b[0m"
 
 
@@ -88,13 +84,6 @@ def is_read_by_person(*, as_etcdctl: bool) -> bool:
     """True if hints are wanted: the output goes to a terminal, and need not be exactly etcdctl's."""
     streams = (sys.stdout, sys.stderr)
     return not as_etcdctl and all(stream is not None and stream.isatty() for stream in streams)
-
-
-def plain_reason(text: str) -> str:
-    """Shorten a connection error's text, which the library words for the case of many addresses."""
-    text = re.sub(_LAST_ERROR, "failed to connect to ", text)
-    text = re.sub(_SERVERS_ERROR, "", text)  # the server was reached, and refused the stream
-    return re.sub(_ONLY_ERROR, r"failed to connect to \1: ", text)
 
 
 def say_error(text: str) -> None:

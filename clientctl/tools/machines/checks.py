@@ -13,9 +13,10 @@ from clientctl.tools.machines.raftd_python.nginx import instances
 from clientctl.tools.machines.ssh.logins import Logins
 from clientctl.tools.machines.system_python import inspection, renewer
 from clientctl.tools.machines.system_python.host import Refused
-from clientctl.tools.machines.system_python.inspection import OPEN, REFUSED, Facts
+from clientctl.tools.machines.system_python.inspection import Attempt, Facts
 from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT
 from clientctl.tools.members.survey import Problem
+from clientctl.tools.remedies import SETUP, Command
 from raftd.shared.tls.identity import Role
 
 CLOCK_SKEW_MAX_S: Final = 120
@@ -29,6 +30,12 @@ PROCESSORS: Final = ("x86_64", "aarch64")
 THIS_COMPUTER: Final = "(this computer)"
 _PORTS: Final = {Role.NODE: (CLIENT_PORT, PEER_PORT), Role.PROXY: (PROXY_PORT,)}
 _SUPPORTED: Final = "use Debian 12 or later, Ubuntu 24.04 or later, or Amazon Linux 2023"
+_GIVE_PRIVATE_ADDRESS: Final = (
+    "give ",
+    SETUP,
+    " the machine's private address, and a public one only with --ssh",
+)
+_FIREWALL_ERRORS: Final = ("ECONNREFUSED", "ETIMEDOUT", "EHOSTUNREACH", "EPERM")
 
 
 class _Path(NamedTuple):
@@ -47,6 +54,15 @@ class Inspection:
     problems: list[Problem] = field(default_factory=list)
     cut_off: set[str] = field(default_factory=set)
     """The nodes that have a working peer connection neither to nor from any other."""
+    misaddressed: set[str] = field(default_factory=set)
+    """The machines that do not have the address on which they should listen."""
+
+    def note_cannot_listen(self, name: str, attempt: Attempt) -> None:
+        if attempt["error"] == "EADDRNOTAVAIL":
+            self.misaddressed.add(name)
+            self.problems.append(Problem(name, attempt["text"], _GIVE_PRIVATE_ADDRESS))
+        else:
+            self.problems.append(Problem(name, attempt["text"], "stop that, and disable it"))
 
 
 def server_unit(machine: Machine) -> str:
@@ -78,8 +94,8 @@ def inspect(description: Description, logins: Logins, *, stands_in: bool) -> Ins
             if unit := server_unit(machine):
                 is_stopped = {unit, NGINX_UNIT}.isdisjoint(facts["running"])
                 ports = _PORTS[machine.role] if stands_in and is_stopped else ()
-                texts = connection.call(inspection.listen, host=listening_host(machine), ports=ports)
-                found.problems += [Problem(machine.name, *text.split("; ", 1)) for text in texts]
+                for attempt in connection.call(inspection.listen, host=listening_host(machine), ports=ports):
+                    found.note_cannot_listen(machine.name, attempt)
             found.renewals[machine.name] = connection.call(renewer.part)
             found.facts[machine.name] = facts
         except Refused as refused:
@@ -121,7 +137,9 @@ def shared_destinations(machines: Sequence[Machine]) -> Iterator[Problem]:
     for machine in (machine for machine in machines if machine.ssh):
         if others := [it.name for it in machines if it.ssh == machine.ssh and it != machine]:
             problem = f"it shares the SSH address {machine.ssh} with {', '.join(others)}"
-            yield Problem(machine.name, problem, "give each its own with `clientctl setup --ssh NAME=HOST`")
+            yield Problem(
+                machine.name, problem, ("give each its own with ", Command("setup", "--ssh", "NAME=HOST"))
+            )
 
 
 def _skew_s(asked_at: float, theirs: float, answered_at: float) -> float:
@@ -133,7 +151,7 @@ def _clocks(skews_s: Mapping[str, float]) -> Iterator[Problem]:
     wrong = {name: skew_s for name, skew_s in skews_s.items() if abs(skew_s) > CLOCK_SKEW_MAX_S}
     if wrong and len(wrong) == len(skews_s) and max(wrong.values()) - min(wrong.values()) < CLOCK_SKEW_MAX_S:
         problem = f"its clock is {_difference(-max(wrong.values()))} the machines' clocks"
-        yield Problem(THIS_COMPUTER, problem, "correct it, and run `clientctl setup` again")
+        yield Problem(THIS_COMPUTER, problem, ("correct it, and run ", SETUP, " again"))
         return
     for name, skew_s in sorted(wrong.items()):
         problem = f"its clock is {_difference(skew_s)} this computer's, so certificates may look invalid"
@@ -146,9 +164,8 @@ def _difference(skew_s: float) -> str:
 
 def _needed_paths(description: Description, reached: Sequence[Machine], found: Inspection) -> list[_Path]:
     """Each target also tries its own port, which tells whether anything listens there."""
-    ailing = {problem.subject for problem in found.problems if problem.problem.startswith("no interface")}
     paths = []
-    for target in (machine for machine in reached if machine.name not in ailing):
+    for target in (machine for machine in reached if machine.name not in found.misaddressed):
         for source in reached:
             ports = list(_PORTS.get(target.role, ()))
             if source.role is not Role.NODE and PEER_PORT in ports:
@@ -162,7 +179,7 @@ def _needed_paths(description: Description, reached: Sequence[Machine], found: I
 
 
 def _try_paths(paths: Sequence[_Path], logins: Logins, found: Inspection) -> None:
-    results: dict[_Path, str] = {}
+    results: dict[_Path, Attempt] = {}
 
     def probe_from(source: Machine) -> None:
         own = [path for path in paths if path.source == source]
@@ -171,20 +188,22 @@ def _try_paths(paths: Sequence[_Path], logins: Logins, found: Inspection) -> Non
             results.update(zip(own, logins.to(source).call(inspection.probe, targets=targets), strict=True))
 
     logins.each(probe_from, {path.source for path in paths})
-    sources: defaultdict[tuple[str, str, int, str], list[str]] = defaultdict(list)
+    sources: defaultdict[tuple[str, str, int, str, str], list[str]] = defaultdict(list)
     working: set[str] = set()
+    open_paths = {path for path, attempt in results.items() if not attempt["error"]}
     for path in (path for path in paths if path in results and path.source != path.target):
-        source, target, result = path.source.name, path.target.name, results[path]
-        is_down = result == REFUSED and results.get(path._replace(source=path.target)) != OPEN
-        if result != OPEN and not is_down:
+        source, target = path.source.name, path.target.name
+        error, text = results[path]["error"], results[path]["text"]
+        is_down = error == "ECONNREFUSED" and path._replace(source=path.target) not in open_paths
+        if error and not is_down:
             # A new machine is to blame rather than one that serves.
             is_source_new = found.facts[target]["is_configured"] and not found.facts[source]["is_configured"]
-            sources[source if is_source_new else target, target, path.port, result].append(source)
+            sources[source if is_source_new else target, target, path.port, error, text].append(source)
         elif path.port == PEER_PORT:
             working |= {source, target}
-    found.cut_off = {target for _, target, port, _ in sources if port == PEER_PORT} - working
-    for (subject, target, port, result), names in sources.items():
-        problem = f"{', '.join(names)} cannot reach {target} on port {port} ({result})"
-        is_blocked = result in (REFUSED, inspection.DROPPED, "No route to host", "Operation not permitted")
+    found.cut_off = {target for _, target, port, _, _ in sources if port == PEER_PORT} - working
+    for (subject, target, port, error, text), names in sources.items():
+        problem = f"{', '.join(names)} cannot reach {target} on port {port} ({text})"
+        is_blocked = error in _FIREWALL_ERRORS
         remedy = "allow it in the security group or firewall" if is_blocked else "check its address"
         found.problems.append(Problem(subject, problem, remedy))

@@ -28,11 +28,12 @@ from clientctl.tools.machines.system_python.host import Refused, read_text
 from clientctl.tools.machines.system_python.inspection import RENEWAL_UNIT, Renewal, Unit
 from clientctl.tools.machines.system_python.systemd import NGINX_UNIT
 from clientctl.tools.members.survey import Problem, Survey
+from clientctl.tools.remedies import DELIVER, SETUP
 from raftd.shared.tls.identity import Role
 
 MONTH: Final = timedelta(days=31)
 _DELIVERED: Final = Path("/etc/raftd/delivered")
-_DELIVER: Final = "run `clientctl deliver`"
+_DELIVER: Final = ("run ", DELIVER)
 
 
 def examine(
@@ -150,7 +151,5 @@ def _of_lifetimes(description: Description, certificates: CertificateDirectory) 
     ends = [end for name, _, _, end, _ in certificates.show() if name in delivered]
     if ends and min(ends) < datetime.now(UTC) + MONTH:
         problem = f"stops on {min(ends):%Y-%m-%d}, because nothing renews its certificates"
-        remedy = (
-            "run `clientctl setup` with --renew-on NAME or --lifetime 1825d, and then `clientctl deliver`"
-        )
+        remedy = ("run ", SETUP, " with --renew-on NAME or --lifetime 1825d, and then ", DELIVER)
         yield Problem("cluster", problem, remedy)

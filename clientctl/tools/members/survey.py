@@ -9,7 +9,8 @@ import trio
 from clientctl.connection.administration import Administration
 from clientctl.connection.advertised import ForeignServer, advertised
 from clientctl.connection.link import LEADER_TABLE
-from clientctl.errors import KeyValueError
+from clientctl.errors import KeyValueError, NotDone
+from clientctl.tools.remedies import Place, Remedy
 from raftd.shared import errors
 from raftd.shared.pb.table_pb2 import ReportRequest, RevocationList, ServerReport, TableMember, TableUpdate
 
@@ -23,10 +24,10 @@ HUNG_SYNC_MS: Final = 10_000
 class Problem(NamedTuple):
     subject: str
     problem: str
-    remedy: str
+    remedy: Remedy
 
     def __str__(self) -> str:
-        return f"{self.problem}; {self.remedy}"
+        return f"{self.problem}; {Place().format(self.remedy)}"
 
 
 @dataclass
@@ -35,7 +36,7 @@ class Survey:
 
     nodes: dict[int, ServerReport] = field(default_factory=dict)
     proxies: dict[str, ServerReport] = field(default_factory=dict)
-    failures: dict[str, str] = field(default_factory=dict)
+    failures: dict[str, KeyValueError] = field(default_factory=dict)
     own_warning: str = ""
     """About the caller's certificate."""
     own_lists: Sequence[RevocationList] = ()
@@ -168,11 +169,13 @@ async def _ask(client: Administration, endpoint: str, found: Survey) -> None:
             if table := await client.leader_table(endpoint, timeout=REPORT_TIMEOUT_S):
                 found.add(endpoint, [ServerReport(table=table)])
             else:
-                found.failures[endpoint] = "it is not a raftd or a proxyd"
-    except (KeyValueError, ValueError) as error:
-        found.failures[endpoint] = str(error)
+                found.failures[endpoint] = NotDone(errors.UNIMPLEMENTED, "it is not a raftd or a proxyd")
+    except KeyValueError as error:
+        found.failures[endpoint] = error
         if isinstance(error, ForeignServer):
             found.foreign_urls.add(endpoint)
+    except ValueError as error:
+        found.failures[endpoint] = NotDone(errors.INVALID_ARGUMENT, str(error))
 
 
 def _first(pair: tuple[str, ServerReport]) -> str:

@@ -18,6 +18,7 @@ from raftd.peers.links import PeerIdentity, PeerLinks
 from raftd.security import Security
 from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
+from raftd.shared import log_events
 from raftd.shared.admission.admission import FairAdmission
 from raftd.shared.lineage import Lineage
 from raftd.shared.usage.registry import Clients
@@ -25,7 +26,7 @@ from raftd.shared.usage.slow_log import milliseconds
 from raftd.store import ClusterIdentity, Recovered, Removed, Store
 
 REMOVED_TEXT = (
-    "this member was removed from its cluster: to use the machine again, run `clientctl deliver --replace "
+    f"{log_events.MEMBER_REMOVED}: to use the machine again, run `clientctl deliver --replace "
     "NAME`, or begin with an empty data directory and run `clientctl member add`"
 )
 

@@ -237,7 +237,7 @@ class Authenticator:
         try:
             policy = await self.latest_policy(call.deadline, token_in(call.metadata))
         except Status as failed:
-            raise Status(failed.code, failed.text, Outcome.NOT_DONE) from None
+            raise failed.with_outcome(Outcome.NOT_DONE) from None
         refusal = self._refusal(call, need, policy)
         is_no_user = refusal == errors.PERMISSION_DENIED_ERROR and need is not Need.ROOT
         if (is_no_user or refusal == errors.INVALID_AUTH_TOKEN) and self._node.quorum.is_lost:

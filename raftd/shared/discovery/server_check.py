@@ -8,9 +8,9 @@ from typing import Any, Final, NamedTuple
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import rpc_pb2, table_pb2
-from raftd.shared.transport.call import NOT_CONNECTED_TEXT
+from raftd.shared.reasons import Reason
+from raftd.shared.transport.client.channel import not_connected
 from raftd.shared.transport.stream import StreamEnded
 
 _TABLE: Final = table_pb2.DESCRIPTOR.services_by_name["LeaderTable"].methods_by_name["Watch"]
@@ -42,7 +42,7 @@ class ExpectedServer(NamedTuple):
         except StreamEnded:
             raise self._failure(Status, "it has not named its cluster") from None
         except Status as failed:
-            raise self._failure(Status, failed.text) from None
+            raise self._failure(Status, failed.text, failed.copy()) from None
         if not found.cluster_id:
             raise self._failure(Status, "it does not know its cluster yet")
         if found.cluster_id != self.cluster_id:
@@ -55,9 +55,9 @@ class ExpectedServer(NamedTuple):
                 WrongServer, f"from here it leads to member {found.member_id:x}, not to {self.member_id:x}"
             )
 
-    def _failure(self, kind: type[Status], cause: str) -> Status:
-        text = f"{NOT_CONNECTED_TEXT}; last error: {self.address}: {cause}"
-        return kind(errors.UNAVAILABLE, text, Outcome.NOT_DONE)
+    def _failure(self, kind: type[Status], problem: str, cause: Status | None = None) -> Status:
+        plain = not_connected(self.address, Reason.CONNECTION_FAILED, problem)
+        return kind(*plain.args, reason=plain.reason, details=plain.details, cause=cause)
 
 
 async def _identify(channel: Any) -> table_pb2.TableUpdate | rpc_pb2.ResponseHeader:

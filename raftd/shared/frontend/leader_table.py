@@ -89,7 +89,9 @@ class TableFrontend(ABC):
             untested_trio=untested_trio(),
         )
         if self._certificates is not None:
-            own.warnings.extend(self._certificates.warnings())
+            for warning, kind in self._certificates.warnings_with_kinds():
+                own.warnings.append(warning)
+                own.warning_kinds.append(kind.value)
             own.plaintext_networks.extend(self._certificates.plaintext_networks)
             for version in self._certificates.revocation_lists():
                 own.revocation_lists.add(

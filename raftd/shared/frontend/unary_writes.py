@@ -90,15 +90,17 @@ class UnaryWrites(ABC):
     def _status_of(self, result: Result) -> Status:
         """Return what a stock client is told about a result other than success. Such a client may ignore the
         outcome in the trailer, so the code alone must not mislead it."""
-        error = errors.Error(result.code or errors.UNAVAILABLE, result.text or errors.TIMEOUT.text)
+        code, text = result.code or errors.UNAVAILABLE, result.text or errors.TIMEOUT.text
+        error = result._replace(code=code, text=text).status()
         if result.outcome == Outcome.UNKNOWN:
             # Stock clients take any other code for a rejection, and might retry a write that was done.
-            is_understood = error.code in (errors.UNKNOWN, errors.UNAVAILABLE)
-            return (error if is_understood else errors.TIMEOUT_CONNECTION_LOST).unknown()
+            if code not in (errors.UNKNOWN, errors.UNAVAILABLE):
+                error = errors.TIMEOUT_CONNECTION_LOST.status()
+            return error.with_outcome(Outcome.UNKNOWN)
         if result.outcome == Outcome.NOT_DONE and errors.TIMEOUT.matches(result):
             return self._timeout_error().not_done()
         # A command that was refused has changed nothing, because all checks precede all writes.
-        return error.not_done()
+        return error.with_outcome(Outcome.NOT_DONE)
 
     # Implemented by nodes and proxies.
 

@@ -23,7 +23,6 @@ from raftd.shared.gateway.routes import Route
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.tls.limits import CERTIFICATES_POLL_S
 from raftd.shared.transport.local_calls import AwaitedCall, log_unexpected
-from raftd.shared.transport.server.active_calls import STOPPING_TEXT
 from raftd.shared.transport.server.asgi import Receive, Scope, Send
 from raftd.shared.transport.server.call_counters import Traffic
 
@@ -61,13 +60,13 @@ class Gateway:
         self._health = health
         self._stopping = trio.Event()
         self._grace_s = 0.0
-        self._stop_reason = STOPPING_TEXT
+        self._refusal = errors.STOPPING.status()
         self._renderer = Renderer()
         self._parsers = trio.CapacityLimiter(PARSER_THREADS)
 
-    def stop(self, grace_s: float, reason: str = STOPPING_TEXT) -> None:
+    def stop(self, grace_s: float, refusal: Status | None = None) -> None:
         """End streams now and other calls after `grace_s`, as the gRPC server does."""
-        self._grace_s, self._stop_reason = grace_s, reason
+        self._grace_s, self._refusal = grace_s, refusal or self._refusal
         self._stopping.set()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -206,7 +205,7 @@ class Gateway:
         await self._stopping.wait()
         if not route.method.is_open_ended:
             await trio.sleep(self._grace_s)
-        raise Status(errors.UNAVAILABLE, self._stop_reason)
+        raise self._refusal.copy()
 
 
 async def _end_when_unauthorized(exchange: Exchange, route: Route) -> None:

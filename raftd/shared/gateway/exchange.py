@@ -14,6 +14,7 @@ from raftd.shared.gateway.encoding import compact
 from raftd.shared.gateway.origin_checks import check_host, check_site
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
+from raftd.shared.reason_codec import REASON_TRAILER, encode_reason
 from raftd.shared.tasks.awake_clock import Timeout
 from raftd.shared.tls.identity import Identity
 from raftd.shared.transport.admission import Account
@@ -159,10 +160,13 @@ class Exchange:
             await self._send({"type": "http.response.body", "body": line.encode()})
         else:
             error = {"error": status.text, "code": status.code, "message": status.text}
-            await self.respond(http_status, compact(error))
+            await self._start(http_status, encoded_reason=encode_reason(status))
+            await self._send({"type": "http.response.body", "body": compact(error).encode()})
 
-    async def _start(self, status: int, content_type: bytes = _JSON) -> None:
+    async def _start(self, status: int, content_type: bytes = _JSON, encoded_reason: str = "") -> None:
         headers = [(b"content-type", content_type)]
+        if encoded_reason:
+            headers.append((REASON_TRAILER.encode(), encoded_reason.encode()))
         await self._send({"type": "http.response.start", "status": status, "headers": headers})
 
 

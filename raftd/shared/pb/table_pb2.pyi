@@ -406,6 +406,7 @@ class ServerReport(_message.Message):
 
     RELEASE_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    WARNING_KINDS_FIELD_NUMBER: _builtins.int
     BACKUP_AGE_MS_FIELD_NUMBER: _builtins.int
     BACKUP_REPORT_AGE_MS_FIELD_NUMBER: _builtins.int
     TABLE_FIELD_NUMBER: _builtins.int
@@ -427,6 +428,10 @@ class ServerReport(_message.Message):
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Certificates that need attention, each as a sentence."""
+
+    @_builtins.property
+    def warning_kinds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The kind of each warning: "not-reloaded", "authority-expires" or "renewal-due". None from earlier releases."""
 
     @_builtins.property
     def table(self) -> Global___TableUpdate:
@@ -461,6 +466,7 @@ class ServerReport(_message.Message):
         *,
         release: _builtins.str = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        warning_kinds: _abc.Iterable[_builtins.str] | None = ...,
         backup_age_ms: _builtins.int | None = ...,
         backup_report_age_ms: _builtins.int = ...,
         table: Global___TableUpdate | None = ...,
@@ -474,7 +480,7 @@ class ServerReport(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "node", b"node", "resources", b"resources", "table", b"table"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_report_age_ms", b"backup_report_age_ms", "broken_paths", b"broken_paths", "failing_tasks", b"failing_tasks", "node", b"node", "plaintext_networks", b"plaintext_networks", "release", b"release", "resources", b"resources", "revocation_lists", b"revocation_lists", "table", b"table", "untested_trio", b"untested_trio", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_report_age_ms", b"backup_report_age_ms", "broken_paths", b"broken_paths", "failing_tasks", b"failing_tasks", "node", b"node", "plaintext_networks", b"plaintext_networks", "release", b"release", "resources", b"resources", "revocation_lists", b"revocation_lists", "table", b"table", "untested_trio", b"untested_trio", "warning_kinds", b"warning_kinds", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__backup_age_ms: _TypeAlias = _typing.Literal["backup_age_ms"]  # noqa: Y015
     _WhichOneofArgType__backup_age_ms: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms"]  # noqa: Y015

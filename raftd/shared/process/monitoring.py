@@ -16,7 +16,7 @@ import trio
 from prometheus_client import Metric
 from prometheus_client.core import CounterMetricFamily
 
-from raftd.shared.errors import NO_LEADER, Status
+from raftd.shared.errors import NO_LEADER, UNAVAILABLE, Status
 from raftd.shared.gateway.encoding import compact
 from raftd.shared.gateway.exchange import Exchange, not_found_text
 from raftd.shared.limits import CHECK_S
@@ -139,17 +139,20 @@ class Monitoring:
                 if check_name in (*self._checks["livez"], SERIALIZABLE_READ)
             }
 
-        async def no_alarm() -> str:
-            raised = await self._alarms() if self._alarms else ()
-            return next((f"ALARM {name}" for name in raised if name not in parameters.get("exclude", ())), "")
+        alarms: list[str] = []
 
-        failures = await _failures({"alarms": no_alarm, **checks})
-        if failures.get("alarms", "").startswith("ALARM"):
-            reason = failures["alarms"]
-        elif NO_LEADER.text in failures.values():
+        async def read_alarms() -> str:
+            raised = await self._alarms() if self._alarms else ()
+            alarms.extend(name for name in raised if name not in parameters.get("exclude", ()))
+            return ""
+
+        failures = await _failures({"alarms": read_alarms, **checks})
+        if alarms:
+            reason = f"ALARM {alarms[0]}"
+        elif any(map(NO_LEADER.matches, failures.values())):
             reason = "RAFT NO LEADER"
         else:
-            reason = "; ".join(f"{name}: {why}" for name, why in failures.items())
+            reason = "; ".join(f"{name}: {why.text}" for name, why in failures.items())
         self._health_successes += not reason
         self._health_failures += bool(reason)
         body = compact({"health": "false" if reason else "true", "reason": reason})
@@ -209,7 +212,7 @@ class Monitoring:
             (kind, check_name, "error" if check_name in failures else "success") for check_name in checks
         )
         lines = [
-            f"[-]{check_name} failed: {failures[check_name]}"
+            f"[-]{check_name} failed: {failures[check_name].text}"
             if check_name in failures
             else f"[+]{check_name} ok"
             for check_name in checks
@@ -241,19 +244,19 @@ class Monitoring:
         yield checks
 
 
-async def _failures(checks: Mapping[str, Check]) -> dict[str, str]:
+async def _failures(checks: Mapping[str, Check]) -> dict[str, Status]:
     """Run the checks concurrently, and return the reasons of those that fail, in their original order."""
-    found: dict[str, str] = {}
+    found: dict[str, Status] = {}
 
     async def run(name: str, check: Check) -> None:
-        found[name] = f"no answer within {CHECK_TIMEOUT_S:g} s"
+        found[name] = Status(UNAVAILABLE, f"no answer within {CHECK_TIMEOUT_S:g} s")
         with trio.move_on_after(CHECK_TIMEOUT_S):
             try:
-                found[name] = await check()
+                found[name] = Status(UNAVAILABLE, await check())
             except Status as status:
-                found[name] = status.text
+                found[name] = status
 
     async with trio.open_nursery() as nursery:
         for name, check in checks.items():
             nursery.start_soon(run, name, check)
-    return {name: found[name] for name in checks if found[name]}
+    return {name: found[name] for name in checks if found[name].text}

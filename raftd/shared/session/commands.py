@@ -320,10 +320,10 @@ class PendingCommands:
                 self._totals.nearest = min(self._totals.nearest, nearest)
         return [self._end(session, numbers, *errors.TIMEOUT) for session, numbers in due]
 
-    def end_all(self, code: int, text: str) -> list[Ended]:
-        """Fail all commands with `code` and `text`, as not done or unknown."""
+    def end_all(self, code: int, text: str, body: bytes = b"") -> list[Ended]:
+        """Fail all commands with these `failure_fields`, as not done or unknown."""
         return [
-            self._end(session, [*session.sent, *session.unsent], code, text)
+            self._end(session, [*session.sent, *session.unsent], code, text, body=body)
             for session in list(self._sessions.values())
         ]
 
@@ -342,12 +342,13 @@ class PendingCommands:
         code: int,
         text: str,
         if_not_done: Outcome = Outcome.NOT_DONE,
+        body: bytes = b"",
     ) -> Ended:
         results = []
         for number in numbers:
             is_uncertain = number in session.sent or number in session.uncertain_attempts
             outcome = Outcome.UNKNOWN if is_uncertain else if_not_done
-            results.append(Result(session.id, number, code, text, outcome=outcome))
+            results.append(Result(session.id, number, code, text, body, outcome))
         self._remove(session, numbers)
         return session.finish, results
 

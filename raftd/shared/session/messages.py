@@ -15,6 +15,8 @@ from raftd.shared.encoding.msgpack_packer import pack
 from raftd.shared.errors import INTERNAL, OK, Status
 from raftd.shared.outcomes import Outcome as Outcome
 from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
+from raftd.shared.reason_codec import encode_reason, received_status
+from raftd.shared.reasons import Reason
 from raftd.shared.session.fast_codec import headers_only
 from raftd.shared.session.kinds import Kind as Kind
 
@@ -89,7 +91,7 @@ class Read(NamedTuple):
 
 class Result(NamedTuple):
     """The result of a command. `code` is a gRPC status code; if it is 0 (OK), `body` is the serialized etcd
-    response."""
+    response, and otherwise the encoded reason, if there is one."""
 
     session: Number = 0
     sequence: Number = 0
@@ -97,6 +99,14 @@ class Result(NamedTuple):
     text: str = ""
     body: bytes = b""
     outcome: Number = Outcome.DEFINITE
+
+    @property
+    def reason(self) -> Reason | None:
+        return self.status().reason if self.code else None
+
+    def status(self) -> Status:
+        """Return a failed result as an exception that says nothing about an outcome."""
+        return received_status(self.code, self.text, self.body.decode("ascii", "replace"))
 
 
 class Written(NamedTuple):
@@ -135,6 +145,19 @@ class ReadResult(NamedTuple):
     code: Number = 0
     text: str = ""
     body: bytes = b""
+
+    @property
+    def reason(self) -> Reason | None:
+        return self.status().reason if self.code else None
+
+    def status(self) -> Status:
+        """Return a failed result as an exception that says nothing about an outcome."""
+        return received_status(self.code, self.text, self.body.decode("ascii", "replace"))
+
+
+def failure_fields(status: Status) -> tuple[int, str, bytes]:
+    """Return the code, text and body with which a result reports this failure."""
+    return status.code, status.text, encode_reason(status).encode()
 
 
 BATCHES_MAX: Final = 4_096

@@ -114,9 +114,9 @@ class PendingOperations:
             self.totals.nearest = math.inf
             _deliver(self.commands.expire(now), self.reads.expire(now))
 
-    def end_all(self, code: int, text: str) -> None:
+    def end_all(self, code: int, text: str, body: bytes = b"") -> None:
         """Fail all operations with `code` and `text`; commands fail as not done or unknown."""
-        _deliver(self.commands.end_all(code, text), self.reads.end_all(code, text))
+        _deliver(self.commands.end_all(code, text, body), self.reads.end_all(code, text, body))
 
     def expire_sessions(self, code: int, text: str) -> None:
         """Fail the commands of all sessions, as unknown or as SESSION_EXPIRED."""

@@ -249,10 +249,10 @@ class Pipeline:
 
     # All operations
 
-    def end_all(self, code: int, text: str) -> None:
-        """Fail all operations with `code` and `text`, as not done or unknown."""
-        self.queues.end_all(code, text)
-        self._pending.end_all(code, text)
+    def end_all(self, code: int, text: str, body: bytes = b"") -> None:
+        """Fail all operations with these `failure_fields`, as not done or unknown."""
+        self.queues.end_all(code, text, body)
+        self._pending.end_all(code, text, body)
         self._on_capacity_freed()
 
     def expire_sessions(self, code: int, text: str) -> None:

@@ -16,7 +16,7 @@ class CommandQueue(ABC):
         """Fail the commands whose deadlines have passed, and return the nearest other deadline."""
 
     @abstractmethod
-    def end_all(self, code: int, text: str) -> None:
+    def end_all(self, code: int, text: str, body: bytes = b"") -> None:
         """Fail all commands as not done."""
 
 
@@ -62,6 +62,6 @@ class CommandQueues:
             nearest = min([math.inf, *[queue.expire(now) for queue in self.blocked | self.gathering]])
             self.deadline = min(self.deadline, nearest)  # the callbacks may have added commands
 
-    def end_all(self, code: int, text: str) -> None:
+    def end_all(self, code: int, text: str, body: bytes = b"") -> None:
         for queue in self.blocked | self.gathering:
-            queue.end_all(code, text)
+            queue.end_all(code, text, body)

@@ -171,15 +171,15 @@ class PendingReads:
                 self._totals.nearest = min(self._totals.nearest, read.deadline)
         return self._end(due, *errors.TIMEOUT)
 
-    def end_all(self, code: int, text: str) -> list[EndedReads]:
-        """Fail all reads with `code` and `text`."""
-        return self._end([*self._sent, *self.unsent], code, text)
+    def end_all(self, code: int, text: str, body: bytes = b"") -> list[EndedReads]:
+        """Fail all reads with these `failure_fields`."""
+        return self._end([*self._sent, *self.unsent], code, text, body)
 
-    def _end(self, numbers: Iterable[int], code: int, text: str) -> list[EndedReads]:
+    def _end(self, numbers: Iterable[int], code: int, text: str, body: bytes = b"") -> list[EndedReads]:
         deliveries: list[EndedReads] = []
         for number in numbers:
             waiting = self._sent if number in self._sent else self.unsent
             read, finish = waiting.pop(number)
             self._subtract((read,))
-            deliveries.append((finish, [ReadResult(read.id, code, text)]))
+            deliveries.append((finish, [ReadResult(read.id, code, text, body)]))
         return deliveries

@@ -291,8 +291,8 @@ class Session(CommandQueue):
         self._end([command for command in self._queue if command.deadline <= now], _TIMED_OUT)
         return min([math.inf, *[command.deadline for command in self._queue]])
 
-    def end_all(self, code: int, text: str) -> None:
-        self._end(list(self._queue), _not_done(code, text))
+    def end_all(self, code: int, text: str, body: bytes = b"") -> None:
+        self._end(list(self._queue), _not_done(code, text, body))
 
     def _end(self, commands: list[_Command], result: Result) -> None:
         for command in commands:
@@ -387,7 +387,7 @@ class Session(CommandQueue):
             self.cluster_id = registered.cluster_id
         elif not errors.TIMEOUT.matches(result):  # after a timeout, `fill` tries again
             # Even if the registration's own outcome is unknown, the commands that need it were never sent.
-            self.end_all(result.code or errors.UNAVAILABLE, result.text)
+            self.end_all(result.code or errors.UNAVAILABLE, result.text, result.body)
 
 
 def how_many_fit(sizes: Sequence[int], has_capacity: Callable[[int, int], bool]) -> int:
@@ -402,8 +402,8 @@ def how_many_fit(sizes: Sequence[int], has_capacity: Callable[[int, int], bool])
     return count
 
 
-def _not_done(code: int, text: str) -> Result:
-    return Result(code=code, text=text, outcome=Outcome.NOT_DONE)
+def _not_done(code: int, text: str, body: bytes = b"") -> Result:
+    return Result(code=code, text=text, body=body, outcome=Outcome.NOT_DONE)
 
 
 _TIMED_OUT: Final = _not_done(*errors.TIMEOUT)

@@ -109,8 +109,9 @@ class Given:
 
 def respelled(problem: str, given: Mapping[str, Given], flags: Iterable[str]) -> str:
     """Rewrite the `flags` that a message names as the variables or keys that the person has used. A flag
-    that was not given is spelt like the first one in the message that was."""
-    pattern = rf"--({'|'.join(sorted(set(flags) - {'config-file'}))})(?![\w-])"
+    that was not given is spelt like the first one in the message that was. The flags serve as placeholders:
+    the words around them do not matter."""
+    pattern = rf"(?<![\w-])--({'|'.join(sorted(set(flags) - {'config-file'}))})(?![\w-])"
     model = next((given[flag] for flag in re.findall(pattern, problem) if flag in given), None)
     if model is None:
         return problem

@@ -16,6 +16,7 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import CACHE_ENTRIES
 from raftd.shared.log import get_logger
 from raftd.shared.outcomes import Outcome
+from raftd.shared.reasons import Reason
 from raftd.shared.settings.networks import Networks, allows
 from raftd.shared.tls.etcd_peers import PeerRules
 from raftd.shared.tls.identity import (
@@ -169,14 +170,12 @@ class Guard:
         reason = held.problem or validity_error(held.not_before, held.not_after, datetime.now(UTC))
         if reason and not held.problem:
             reason = validity_error(held.not_before, held.not_after, own.steady_time.now())
-        if not reason and held.serial in own.material.revocations.serials:
-            reason = "it is revoked"
-        return reason
+        return reason or ("it is revoked" if _is_revoked(held, own) else "")
 
     def expelled(self, path: str, certificate: bytes, reason: str) -> Status:
         """Log the refusal of a stream's certificate, which was valid earlier, and return the status to end it
         with."""
-        return self._refuse(path, f"certificate: {reason}", self._read(certificate).identity)
+        return self._refuse_certificate(path, reason, self._read(certificate))
 
     def refused_connection(self, reason: str, peer: str) -> None:
         """Count and log a connection from `peer` that cannot be served."""
@@ -190,15 +189,15 @@ class Guard:
         held = self._read(certificate)
         identity = held.identity
         if reason := self._objection(held, own):
-            raise self._refuse(path, f"certificate: {reason}", identity)
+            raise self._refuse_certificate(path, reason, held)
         assert identity is not None, "or it has a problem"
         me = own.material.identity
         cluster = self._cluster if me is None else me.cluster
         if identity.cluster != cluster and cluster and identity.cluster:
-            raise self._refuse(path, f"certificate: it is for another cluster, not {cluster}", identity)
+            raise self._refuse_certificate(path, f"it is for another cluster, not {cluster}", held)
         if identity.role not in self._roles:
             wanted = ", ".join(sorted(self._roles))
-            raise self._refuse(path, f"certificate: wrong role, allowed here: {wanted}", identity)
+            raise self._refuse_certificate(path, f"wrong role, allowed here: {wanted}", held)
         return identity
 
     def _forwarded_identity(self, path: str, caller: Identity, claimed: str | bytes, user: str) -> Identity:
@@ -214,13 +213,26 @@ class Guard:
         return identity
 
     def _refuse(self, path: str, reason: str, identity: Identity | None = None, **more: object) -> Status:
+        self._report(path, reason, identity, **more)
+        return errors.PERMISSION_DENIED_ERROR.not_done()
+
+    def _refuse_certificate(self, path: str, objection: str, held: _Certificate) -> Status:
+        self._report(path, f"certificate: {objection}", held.identity)
+        is_revoked = self.certificates is not None and _is_revoked(held, self.certificates)
+        reason = Reason.CERTIFICATE_REVOKED if is_revoked else Reason.CERTIFICATE_REFUSED
+        return Status(
+            errors.UNAUTHENTICATED, f"the certificate: {objection}", Outcome.NOT_DONE, reason=reason
+        )
+
+    def _report(self, path: str, reason: str, identity: Identity | None, **more: object) -> None:
         fields = {**more, "listener": self._listener, "method": path, "reason": reason}
         if identity is not None:
             fields["identity"] = str(identity)
         self._refusals.report("call refused", **fields)
-        if reason.startswith("certificate: "):
-            return Status(errors.UNAUTHENTICATED, f"the {reason}", Outcome.NOT_DONE)
-        return errors.PERMISSION_DENIED_ERROR.not_done()
+
+
+def _is_revoked(held: _Certificate, own: Certificates) -> bool:
+    return held.serial in own.material.revocations.serials
 
 
 def _read(

@@ -5,6 +5,7 @@ from contextlib import suppress
 import trio
 
 from raftd.shared.log import get_logger
+from raftd.shared.reasons import WarningKind
 from raftd.shared.settings.networks import Networks
 from raftd.shared.settings.secret_files import is_in_private_directory, mode_if_exposed
 from raftd.shared.tasks.containment import start_supervised
@@ -55,4 +56,7 @@ class DaemonCertificates:
 
     def warnings(self) -> list[str]:
         """Return problems that need an operator's attention, for Maintenance.Status."""
-        return [warning for certificates in self._in_use.values() for warning in certificates.warnings]
+        return [warning for warning, _ in self.warnings_with_kinds()]
+
+    def warnings_with_kinds(self) -> list[tuple[str, WarningKind]]:
+        return [pair for certificates in self._in_use.values() for pair in certificates.warnings.items()]

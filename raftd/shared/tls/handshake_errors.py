@@ -4,8 +4,7 @@ import ssl
 from typing import Final
 
 from raftd.shared.errors import PERMISSION_DENIED, UNAUTHENTICATED, Status
-
-FAILED: Final = "TLS handshake failed: "
+from raftd.shared.reasons import HANDSHAKE_REASONS, Reason
 
 _WORDS: Final = {
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "the other side showed no certificate",
@@ -29,7 +28,13 @@ _ADVICE: Final = {
 
 def is_refusal(status: Status) -> bool:
     """True if a call failed because either side rejected the other's certificate."""
-    return status.code in (UNAUTHENTICATED, PERMISSION_DENIED) or FAILED in status.text
+    return status.code in (UNAUTHENTICATED, PERMISSION_DENIED) or status.reason in HANDSHAKE_REASONS
+
+
+def reason_of(error: ssl.SSLError) -> Reason:
+    """Return the reason for a call whose handshake has failed with this error."""
+    lacks_certificate = error.reason == "TLSV13_ALERT_CERTIFICATE_REQUIRED"
+    return Reason.CERTIFICATE_REQUIRED if lacks_certificate else Reason.HANDSHAKE_FAILED
 
 
 def explained(error: ssl.SSLError) -> str:

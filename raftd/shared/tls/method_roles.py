@@ -9,6 +9,7 @@ from typing import Final
 
 from raftd.shared.errors import PERMISSION_DENIED_ERROR, Status
 from raftd.shared.outcomes import Outcome
+from raftd.shared.reasons import Reason
 from raftd.shared.tls.identity import ADMIN_ROLES, CLIENT_ROLES, Role
 
 _ALL: Final = CLIENT_ROLES | {Role.PROXY}
@@ -24,7 +25,10 @@ def admin_needed(role: Role) -> Status:
     code, text = PERMISSION_DENIED_ERROR
     how = "issue one under a new name: clientctl certs issue --admin NAME"
     return Status(
-        code, f"{text}: this needs a certificate with the role admin, not {role}; {how}", Outcome.NOT_DONE
+        code,
+        f"{text}: this needs a certificate with the role admin, not {role}; {how}",
+        Outcome.NOT_DONE,
+        reason=Reason.ADMIN_NEEDED,
     )
 
 

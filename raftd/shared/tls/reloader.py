@@ -15,6 +15,7 @@ import trio
 
 from raftd.shared.limits import REMINDER_S
 from raftd.shared.log import get_logger
+from raftd.shared.reasons import WarningKind
 from raftd.shared.tasks.containment import report
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.identity import Identity
@@ -161,10 +162,25 @@ class Certificates:
         return int(self.material.not_after.timestamp())
 
     @property
-    def warnings(self) -> list[str]:
-        """The problems that need an operator's attention."""
+    def warnings(self) -> dict[str, WarningKind]:
+        """The problems that need an operator's attention, each with its kind."""
         refusal = self._refusal and f"{NOT_RELOADED}: {self._refusal}"
-        return [warning for warning in (refusal, self._outdated_list, self.warning) if warning]
+        kinds = dict.fromkeys((refusal, self._outdated_list), WarningKind.NOT_RELOADED)
+        kinds[self.warning] = (
+            WarningKind.AUTHORITY_EXPIRES if self._authority_warning else WarningKind.RENEWAL_DUE
+        )
+        return {warning: kind for warning, kind in kinds.items() if warning}
+
+    @property
+    def _authority_warning(self) -> str:
+        if self.material.authority_validity is None:
+            return ""
+        (start, end), now = self.material.authority_validity, datetime.now(UTC)
+        if end - now >= min(AUTHORITY_WARNING, RENEWAL_DUE * (end - start)):
+            return ""
+        return (
+            f"authority {self._files.authorities} {'expires' if end > now else 'expired'} at {as_text(end)}"
+        )
 
     @property
     def _outdated_list(self) -> str:
@@ -180,11 +196,8 @@ class Certificates:
         """What is due for renewal; empty if nothing is."""
         material, now = self.material, datetime.now(UTC)
         # First, because no certificate outlives its authority, so renewing would not help.
-        if material.authority_validity is not None:
-            start, end = material.authority_validity
-            if end - now < min(AUTHORITY_WARNING, RENEWAL_DUE * (end - start)):
-                verb = "expires" if end > now else "expired"
-                return f"authority {self._files.authorities} {verb} at {as_text(end)}"
+        if warning := self._authority_warning:
+            return warning
         if warning := expiry_warning(self._files.certificate, material.not_before, material.not_after, now):
             return warning
         update = material.revocations.next_update

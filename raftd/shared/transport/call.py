@@ -31,13 +31,6 @@ and must arrange for `call.finish` to be called. An exception fails the call."""
 OUTCOME_TRAILER: Final = "outcome"
 """The trailer that carries `Status.known_outcome`."""
 
-NOT_CONNECTED_TEXT: Final = "failed to connect to all addresses"
-NOT_RESOLVED_TEXT: Final = "errors resolving "
-NOT_SENT_TEXTS: Final = (NOT_CONNECTED_TEXT, NOT_RESOLVED_TEXT)
-"""The prefixes of the UNAVAILABLE texts with which gRPC itself fails a call before sending anything."""
-DROPPED_TEXT: Final = "no answer, not even a refusal"
-"""Ends the text of a connection attempt that was dropped, by a firewall or for a machine that is off."""
-
 _NEVER: Final = float("inf")
 
 

@@ -12,9 +12,13 @@ import trio
 import trio.testing
 
 from clientctl.cli.command import until_stdout_closes
-from clientctl.cli.output.streams import plain_reason
+from clientctl.cli.output.failures import describe
 from clientctl.connection import link
+from clientctl.connection.shared_link import DIAL_TIMED_OUT
+from clientctl.errors import NotDone
 from raftd.shared import errors
+from raftd.shared.reasons import Reason
+from raftd.shared.transport.client.channel import not_connected
 from tests.clientctl.command_line import CommandLine
 from tests.clientctl.servers import Network
 from tests.support.session_messages import answered
@@ -434,15 +438,17 @@ async def test_a_watch_ends_with_the_reader_of_its_pipe(monkeypatch: pytest.Monk
 
 def test_one_clear_line_if_no_server_is_reached(clientctl: CommandLine) -> None:
     assert clientctl("get", "k", "--endpoints", "127.0.1.2:1", "--dial-timeout=10ms") == (3, b"")
-    assert clientctl.stderr == "Error: failed to connect to 127.0.1.2:1 refused\n"
+    assert clientctl.stderr == "Error: failed to connect to 127.0.1.2:1: refused\n"
 
 
 def test_why_no_server_was_reached_is_reported_once() -> None:
-    refused = "no connection: h:1: failed to connect to all addresses; last error: h:1: Connection refused"
-    assert plain_reason(refused) == "failed to connect to h:1: Connection refused"
-    unknown = "no connection: h:1: failed to connect to all addresses: TLS handshake failed: unknown ca"
-    assert plain_reason(unknown) == "failed to connect to h:1: TLS handshake failed: unknown ca"
-    assert plain_reason("etcdserver: no leader") == "etcdserver: no leader"
+    for cause, shown in (
+        (not_connected("h:1", Reason.CONNECTION_REFUSED, "refused"), "failed to connect to h:1: refused"),
+        (not_connected("h:1", Reason.HANDSHAKE_FAILED, "unknown ca"), "failed to connect to h:1: unknown ca"),
+        (errors.NO_LEADER.status(), "etcdserver: no leader"),
+        (errors.STOPPING.status(), "no connection: h:1: the server is stopping"),
+    ):
+        assert describe(NotDone.from_status(DIAL_TIMED_OUT.status().because(cause.at("h:1")))) == shown
 
 
 def test_control_characters_do_not_break_a_table(clientctl: CommandLine) -> None:

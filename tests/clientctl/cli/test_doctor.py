@@ -11,11 +11,14 @@ from structlog.testing import capture_logs
 
 from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.client import Client
+from clientctl.errors import NotDone
 from clientctl.tools.members.reconciliation import observe, reconcile
 from clientctl.tools.members.survey import Survey, survey
+from clientctl.tools.remedies import Place
 from raftd.core.messages import Heartbeat
 from raftd.monitoring.report import growth_per_day
 from raftd.node.contradictions import CONTRADICTION_EVENT
+from raftd.shared.errors import UNAVAILABLE
 from raftd.shared.limits import MIB
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.table_pb2 import NodeReport, RevocationList, ServerReport, TableMember, TableUpdate
@@ -119,7 +122,7 @@ def report(**fields: object) -> Callable[[Survey], None]:
 
 def down(found: Survey) -> None:
     del found.nodes[2], found.nodes[1].node.entries_behind[2]
-    found.failures["n2:2379"] = "refused"
+    found.failures["n2:2379"] = NotDone(UNAVAILABLE, "refused")
     found.nodes[1].node.disconnected.append(2)
 
 
@@ -185,7 +188,7 @@ CASES = {
     "this client: certificate": (lambda it: setattr(it, "own_warning", "certificate y expires"), 1),
     "cluster: runs different releases": (lambda it: setattr(it.nodes[2], "release", ""), 1),
     "proxy p:1: knows no leader": (lambda it: setattr(it.proxies["p:1"].table, "leader", 0), 1),
-    "p:2: does not answer": (lambda it: it.failures.update({"p:2": "refused"}), 1),
+    "p:2: does not answer": (lambda it: it.failures.update({"p:2": NotDone(UNAVAILABLE, "refused")}), 1),
     "backup: is lost or damaged": (partial(old_backup, age_ms=1_800_000_000_000), 1),
     "backup: is 60 minutes old": (old_backup, 1),
 }
@@ -215,7 +218,7 @@ def test_a_proxy_of_another_cluster_is_named():
     found = healthy()
     found.proxies["p:1"].table.cluster_id = 8
     ((subject, _, remedy),) = diagnose(found).problems
-    assert (subject, "restart proxyd" in remedy) == ("proxy p:1", True)
+    assert (subject, "restart proxyd" in Place().format(remedy)) == ("proxy p:1", True)
 
 
 def test_a_bulk_load_is_no_trend() -> None:

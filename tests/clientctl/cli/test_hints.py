@@ -11,6 +11,8 @@ from clientctl.errors import NotDone
 from clientctl.main import run
 from raftd.shared import errors
 from raftd.shared.pb.auth_pb2 import Permission
+from raftd.shared.reasons import Reason
+from raftd.shared.transport.client.channel import not_connected
 from tests.bench.commands import bench
 from tests.support.nodes.serving import serving
 from tests.support.tls import client_ports
@@ -32,7 +34,8 @@ def typed(capfd):
 
 
 @pytest.mark.parametrize(
-    ("line", "hint"), [("put a b --lease 60", "give --ttl 60"), ("auth enable", "clientctl user add root")]
+    ("line", "hint"),
+    [("put a b --lease 60", "give --ttl 60"), ("auth enable", "clientctl user add root --endpoints=")],
 )
 async def test_a_refusal_names_its_remedy(tmp_path, typed, line, hint):
     async with serving(tmp_path, 1) as members:
@@ -134,17 +137,17 @@ def test_no_permissions_and_very_many_are_described_briefly():
 
 
 @pytest.mark.parametrize(
-    ("text", "hint"),
+    ("reason", "hint"),
     [
-        ("failed to connect to 127.0.0.1:2379: Connection refused", "Start one with `raftd`"),
-        ("Method not found: /etcdserverpb.KV/Range", "peer port"),
-        ("TLS handshake failed: tlsv13 alert certificate required", "--cert and --key"),
+        (Reason.CONNECTION_REFUSED, "Start one with `raftd`"),
+        (Reason.CERTIFICATE_REQUIRED, "--cert and --key"),
     ],
 )
-def test_a_wrong_endpoint_is_explained(text, hint):
-    assert hint in hint_for(NotDone(errors.UNAVAILABLE, text))
+def test_a_wrong_endpoint_is_explained(reason, hint):
+    assert hint in hint_for(NotDone.from_status(not_connected("127.0.0.1:2379", reason, "any words")))
 
 
 def test_a_revocation_comes_before_the_timeout_that_it_causes():
-    reason = f"{errors.TIMEOUT.text}: n1:1: the certificate: it is revoked"
-    assert cause_first(reason).startswith("the certificate is revoked")
+    revoked = errors.Status(errors.UNAUTHENTICATED, "any words", reason=Reason.CERTIFICATE_REVOKED)
+    error = NotDone.from_status(errors.TIMEOUT.status().because(revoked.at("n1:1")))
+    assert cause_first(error).startswith("the certificate is revoked")

@@ -4,9 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from clientctl.cli.admin.doctor import remedy_beside
+from clientctl.cli.admin.remedies import place_beside
 from clientctl.tools.machines.examination import examine
 from clientctl.tools.members.survey import Survey
+from clientctl.tools.remedies import DELIVER, Command
 
 
 def test_without_ssh_a_silent_cluster_is_not_called_down(made, monkeypatch):
@@ -20,16 +21,20 @@ def test_without_ssh_a_silent_cluster_is_not_called_down(made, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("directory", "remedy", "expected"),
+    ("directory", "command", "expected"),
     [
-        ("certs", "run `clientctl deliver`", "run `clientctl deliver`"),
-        ("my certs", "run `clientctl deliver`", "run `clientctl deliver --dir 'my certs'`"),
-        ("other", "run `clientctl setup --ssh-user a`", "run `clientctl setup --dir other --ssh-user a`"),
-        ("certs", "run `clientctl alarm disarm`", "run `sudo clientctl alarm disarm` on a node"),
-        ("certs", "or `clientctl member remove 1f`", "or `sudo clientctl member remove 1f` on a node"),
+        ("certs", DELIVER, "`clientctl deliver`"),
+        ("my certs", DELIVER, "`clientctl deliver --dir 'my certs'`"),
+        ("other", Command("setup", "--ssh-user", "a"), "`clientctl setup --dir other --ssh-user a`"),
+        ("certs", Command("alarm disarm"), "`sudo clientctl alarm disarm` on a node"),
+        (
+            "certs",
+            Command("member replace", "my node"),
+            "`sudo clientctl member replace 'my node'` on a node",
+        ),
     ],
 )
-def test_a_remedy_works_where_it_is_printed(tmp_path, monkeypatch, directory, remedy, expected):
+def test_a_remedy_works_where_it_is_printed(tmp_path, monkeypatch, directory, command, expected):
     monkeypatch.chdir(tmp_path)
     Path("certs").mkdir()
-    assert remedy_beside(Path(directory), remedy) == expected
+    assert place_beside(Path(directory)).format(("run ", command)) == f"run {expected}"

@@ -105,8 +105,10 @@ def test_a_taken_port_is_told_from_a_free_one(connection):
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
         (problem,) = connection.call(inspection.listen, host="127.0.0.1", ports=[0, port])
-        assert problem.startswith(f"port {port} is in use by ")
-        assert connection.call(inspection.probe, targets=[("127.0.0.1", port)]) == [inspection.OPEN]
+        assert problem["text"].startswith(f"port {port} is in use by ")
+        assert connection.call(inspection.probe, targets=[("127.0.0.1", port)]) == [
+            {"error": "", "text": "open"}
+        ]
 
 
 @pytest.mark.parametrize("path", SESSION_MODULES)

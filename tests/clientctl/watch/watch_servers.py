@@ -11,7 +11,6 @@ from google.protobuf.descriptor import MethodDescriptor
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import (
     LeaseKeepAliveResponse,
@@ -20,6 +19,8 @@ from raftd.shared.pb.rpc_pb2 import (
     WatchRequest,
     WatchResponse,
 )
+from raftd.shared.reasons import Reason
+from raftd.shared.transport.client.channel import not_connected
 from raftd.shared.transport.stream import StreamEnded
 from tests.support.streams import InMemoryStream, in_memory_pair
 
@@ -225,7 +226,6 @@ class _Link:
         if self._server.up:
             self._nursery.start_soon(self._server.serve, method.name, theirs)
         else:
-            text = f"failed to connect to all addresses; last error: {self._address} refused"
-            theirs.close(Status(errors.UNAVAILABLE, text, Outcome.NOT_DONE))
+            theirs.close(not_connected(self._address, Reason.CONNECTION_REFUSED, "refused"))
         yield ours
         ours.close()

@@ -16,40 +16,17 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import MIB
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.table_pb2 import WatchTableRequest
-from raftd.shared.transport.client.channel import connect
-from raftd.store import Store
 from tests.support.http import get
 from tests.support.methods import KV, MAINTENANCE
 from tests.support.nodes.calls import refused
 from tests.support.nodes.monitoring import metrics
 from tests.support.nodes.serving import FAST, serving
+from tests.support.nodes.sickness import full as full
+from tests.support.nodes.sickness import is_open, until_closed
 from tests.support.nodes.space import NO_SPACE, alarms, mib
 from tests.support.waiting import BOUND_S, until
 
 PUT = rpc_pb2.PutRequest(key=b"k", value=b"v")
-
-
-@pytest.fixture
-def full(monkeypatch):
-    """The members whose disks another program has filled."""
-    members = set()
-
-    def space(store):
-        return mib(1, 0 if store.directory.name in {it.configuration.name for it in members} else 10_000)
-
-    monkeypatch.setattr(Store, "space", space)
-    monkeypatch.setattr("raftd.duties.space_alarm.SPACE_CHECK_S", 0.02)
-    monkeypatch.setattr("raftd.duties.health.check.GRACE_S", 0.0)
-    return members
-
-
-async def is_open(member):
-    try:
-        async with connect(member.address, isolated=True) as channel:
-            await channel.unary(MAINTENANCE["Status"], rpc_pb2.StatusRequest(), timeout=BOUND_S)
-    except Status:
-        return False
-    return True
 
 
 async def answers(address):
@@ -57,13 +34,6 @@ async def answers(address):
         return await get(address, "/livez")
     except (OSError, trio.BrokenResourceError, h11.RemoteProtocolError):
         return None
-
-
-async def until_closed(member):
-    async def is_closed():
-        return not await is_open(member)
-
-    await until(is_closed)
 
 
 async def tells_only_its_ailment(member):

@@ -11,6 +11,7 @@ from structlog.testing import capture_logs
 from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.client import Client
 from clientctl.tools.members.survey import survey
+from clientctl.tools.remedies import Place
 from raftd.backup.__main__ import main as restore_offline
 from raftd.peers.bootstrap import Introductions
 from raftd.shared.limits import BUMP_REVISION_AUTO
@@ -42,7 +43,9 @@ async def until_diagnosed(member, line):
         with trio.fail_after(BOUND_S):
             while True:
                 problems = diagnose(await survey(client), expects_backup=False).problems
-                lines = [f"{each.subject}: {each.problem}. {each.remedy}" for each in problems]
+                lines = [
+                    f"{each.subject}: {each.problem}. {Place().format(each.remedy)}" for each in problems
+                ]
                 if any(each.startswith(line) for each in lines):
                     return lines
                 await trio.sleep(0.05)

@@ -14,12 +14,11 @@ from raftd.lifecycle.member_replacement import started_over
 from raftd.peers import links
 from raftd.store import Removed, Store
 from raftd.store.files.directory import LOG_FILE
+from tests.node.lifecycle.former_members import JOINING, is_refused_with_its_data, lose_log
 from tests.node.lifecycle.recoveries import crash, force, start
 from tests.support.nodes.growing import add, growing, join
 from tests.support.nodes.serving import serving
 from tests.support.waiting import BOUND_S, until
-
-JOINING = "joining the cluster"
 
 
 @pytest.mark.parametrize("state", ["running", "stopped", "damaged", "without data"])
@@ -111,22 +110,11 @@ async def test_members_that_a_forced_cluster_left_out_keep_their_data(tmp_path):
         assert await others[0].get(b"key") == b"only here"
 
 
-def lose_log(member):
-    (member.configuration.directory / LOG_FILE).unlink()
-
-
 def damage_tables(member):
     with Store.open(member.configuration.directory, tables=TABLES) as store:
         with store.data.lmdb.begin(write=True) as transaction:
             keys = store.data.lmdb.open_db(b"keys", txn=transaction)
             transaction.drop(keys, delete=False)
-
-
-async def is_refused_with_its_data(members, member):
-    member.may_be_refused = True
-    members.start(member)
-    await until(lambda: member.ended.is_set() or (member.configuration.directory / "FORMER-MEMBER").exists())
-    return member.refusal is not None and (member.configuration.directory / "data.mdb").exists()
 
 
 @pytest.mark.parametrize("harm", [lose_log, damage_tables])

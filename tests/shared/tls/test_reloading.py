@@ -172,11 +172,13 @@ async def test_files_that_no_longer_belong_together_need_a_restart(tmp_path, usa
     write_files(tmp_path, issue(signer), authority_pem(trusted))
     await certificates.reload()
     assert certificates.material is before
-    assert f"{files.authorities} would no longer vouch for {files.certificate}" in certificates.warnings[0]
+    assert f"{files.authorities} would no longer vouch for {files.certificate}" in next(
+        iter(certificates.warnings)
+    )
     assert start(files, usages).material != before
     write_files(tmp_path, issue(other), authority_pem(other))
     await certificates.reload()
-    assert (certificates.material is before, certificates.warnings) == (False, [])
+    assert (certificates.material is before, certificates.warnings) == (False, {})
 
 
 @pytest.mark.injects_bugs
@@ -185,7 +187,7 @@ async def test_a_bug_in_a_reload_changes_nothing(listener, monkeypatch):
     before = listener.certificates.material
     await listener.certificates.reload()
     assert listener.certificates.material is before
-    assert "unexpected TypeError" in listener.certificates.warnings[0]
+    assert "unexpected TypeError" in next(iter(listener.certificates.warnings))
 
 
 IRREGULAR = {

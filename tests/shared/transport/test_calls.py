@@ -22,6 +22,7 @@ from raftd.shared.errors import (
 )
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import kv_pb2, peer_pb2, rpc_pb2
+from raftd.shared.reasons import Reason
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.server.grpc_server import serve
@@ -230,7 +231,11 @@ async def test_a_forwarded_connect_failure_says_nothing_of_the_outcome() -> None
     sent."""
 
     async def put(request: Any, call: Call) -> None:
-        raise Status(UNAVAILABLE, "failed to connect to all addresses; last error: ...")
+        raise Status(
+            UNAVAILABLE,
+            "failed to connect to all addresses; last error: ...",
+            reason=Reason.CONNECTION_FAILED,
+        )
 
     with trio.fail_after(BOUND_S):
         async with trio.open_nursery() as nursery:

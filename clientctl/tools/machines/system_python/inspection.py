@@ -32,7 +32,6 @@ PROBE_TIMEOUT_S: Final = 4.0
 SETTLING_POLLS: Final = 100
 SETTLING_POLL_S: Final = 0.2
 PARALLEL_PROBES: Final = 64
-OPEN, REFUSED, DROPPED = "open", "connection refused", "no answer"
 """What a probe finds, unless it is another error, such as an unknown host name."""
 _MIB: Final = 1024 * 1024
 _listeners: Final[list[socket.socket]] = []
@@ -51,6 +50,14 @@ class Renewal(TypedDict):
     """The directory whose certificates the machine's timer renews; empty if the timer is not enabled."""
     failure: str
     """Why the last renewal has failed; empty if it has not."""
+
+
+class Attempt(TypedDict):
+    """The result of listening or connecting."""
+
+    error: str
+    """The name of the errno, whose number may be another on the operator's system; empty for success."""
+    text: str
 
 
 class Facts(TypedDict):
@@ -164,7 +171,7 @@ def renewal() -> Renewal:
     return Renewal(directory=["", *directories][-1], failure=failure)
 
 
-def listen(host: str, ports: list[int]) -> list[str]:
+def listen(host: str, ports: list[int]) -> list[Attempt]:
     """Listen in the place of a server that does not run, until `release`, so that other machines can try its
     ports. Returns why the server could not listen. Without `ports`, this checks only the address."""
     problems = []
@@ -174,13 +181,10 @@ def listen(host: str, ports: list[int]) -> list[str]:
             _listeners.append(socket.create_server((host, port), family=family, backlog=PARALLEL_PROBES))
         except OSError as error:
             if error.errno == errno.EADDRNOTAVAIL:
-                return [
-                    f"no interface has the address {host}{_own_addresses()}; give `clientctl setup` the "
-                    "machine's private address, and a public one only with --ssh"
-                ]
+                return [_attempt(error.errno, f"no interface has the address {host}{_own_addresses()}")]
             if error.errno != errno.EADDRINUSE:
                 raise
-            problems.append(f"port {port} is in use by {_owner_of(port)}; stop that, and disable it")
+            problems.append(_attempt(error.errno, f"port {port} is in use by {_owner_of(port)}"))
     return problems
 
 
@@ -189,20 +193,24 @@ def release() -> None:
         _listeners.pop().close()
 
 
-def probe(targets: list[tuple[str, int]]) -> list[str]:
+def probe(targets: list[tuple[str, int]]) -> list[Attempt]:
     """Connect to each host and port, and return what was found."""
     with ThreadPoolExecutor(PARALLEL_PROBES) as pool:
         return list(pool.map(lambda target: _probe(*target), targets))
 
 
-def _probe(host: str, port: int) -> str:
+def _probe(host: str, port: int) -> Attempt:
     try:
         socket.create_connection((host, port), PROBE_TIMEOUT_S).close()
     except ConnectionRefusedError:
-        return REFUSED
+        return _attempt(errno.ECONNREFUSED, "connection refused")
     except OSError as error:
-        return error.strerror or DROPPED
-    return OPEN
+        return _attempt(error.errno or errno.ETIMEDOUT, error.strerror or "no answer")
+    return Attempt(error="", text="open")
+
+
+def _attempt(number: int, text: str) -> Attempt:
+    return Attempt(error=errno.errorcode.get(number, str(number)), text=text)
 
 
 def _newest_python() -> str:

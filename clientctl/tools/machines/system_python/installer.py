@@ -47,7 +47,11 @@ _HAS_HEADERS: Final = "import os, sysconfig; os.stat(sysconfig.get_path('include
 
 
 class _Busy(Refused):
-    """Another package manager holds the lock."""
+    """Another package manager holds the lock. `holder` is the line in which the program says so."""
+
+    def __init__(self, text: str, holder: str) -> None:
+        super().__init__(text)
+        self.holder = holder
 
 
 def prepare() -> str:
@@ -166,7 +170,7 @@ def _when_free(*argv: str) -> None:
         except _Busy as refused:
             if time.monotonic() > deadline or hung_up.wait(BUSY_PAUSE_S):
                 raise
-            if holder != (holder := str(refused).partition("; ")[0]):
+            if holder != (holder := refused.holder):
                 progress(f"waiting for another package manager ({holder})")
 
 
@@ -220,9 +224,10 @@ def _run(*argv: str, may_abandon: bool = False) -> None:
         raise Refused(f"{argv[0]} was killed, probably for lack of memory; add swap, or use a larger machine")
     if process.returncode:
         errors = [line for line in lines if _ERROR.match(line) or _BUSY.search(line)] or list(lines)
-        reason = "; ".join(errors[-REASON_LINES:]) or f"{argv[0]} ended with status {process.returncode}"
+        shown = errors[-REASON_LINES:] or [f"{argv[0]} ended with status {process.returncode}"]
+        reason = "; ".join(shown)
         is_busy = (argv[0], process.returncode) == ("dnf", _DNF_LOCKED) or _BUSY.search(reason)
-        raise _Busy(reason) if is_busy else Refused(reason)
+        raise _Busy(reason, shown[0]) if is_busy else Refused(reason)
 
 
 def _kill(process: subprocess.Popen[str]) -> None:

@@ -11,8 +11,8 @@ import trio
 from raftd.shared.errors import UNAVAILABLE, Status
 from raftd.shared.limits import CACHE_ENTRIES
 from raftd.shared.outcomes import Outcome
+from raftd.shared.reasons import Reason
 from raftd.shared.tasks.awake_clock import Timeout
-from raftd.shared.transport.call import NOT_RESOLVED_TEXT
 from raftd.shared.transport.options import CONNECT_S_MAX
 
 SLOW_DNS_S: Final = 0.9
@@ -36,7 +36,8 @@ async def resolve(address: str, logs_slow_dns: bool) -> list[str]:
             if logs_slow_dns and (took_s := trio.current_time() - began_at) >= SLOW_DNS_S:
                 _log_slow_lookup(host, took_s)
             return list(dict.fromkeys([_host_of(sockaddr) for _, _, _, _, sockaddr in found]))
-    raise Status(UNAVAILABLE, f"{NOT_RESOLVED_TEXT}{address}: {reason}", Outcome.NOT_DONE)
+    text = f"errors resolving {address}: {reason}"
+    raise Status(UNAVAILABLE, text, Outcome.NOT_DONE, reason=Reason.NAME_NOT_RESOLVED)
 
 
 def _host_of(sockaddr: tuple[object, ...]) -> str:

@@ -13,6 +13,7 @@ from google.protobuf.descriptor import MethodDescriptor
 from raftd.shared.errors import DEADLINE_EXCEEDED, UNAVAILABLE, NotTaken, Status
 from raftd.shared.limits import RETRY_S
 from raftd.shared.outcomes import Outcome
+from raftd.shared.reasons import HANDSHAKE_REASONS, Reason
 from raftd.shared.settings.networks import OUTSIDE_TEXT, Networks, allows
 from raftd.shared.settings.unix_urls import server_name, socket_path
 from raftd.shared.systems import refuse_on_windows, socket_error_text
@@ -20,8 +21,7 @@ from raftd.shared.tasks.awake_clock import Timeout, awake_time
 from raftd.shared.tasks.containment import spawn_detached
 from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.credentials import TlsCredentials
-from raftd.shared.tls.handshake_errors import FAILED, explained
-from raftd.shared.transport.call import DROPPED_TEXT, NOT_CONNECTED_TEXT
+from raftd.shared.tls.handshake_errors import explained, reason_of
 from raftd.shared.transport.client.addresses import connect_to_any, resolve
 from raftd.shared.transport.client.connection import DialedConnection, DialedStream
 from raftd.shared.transport.http2_stream import decoded
@@ -72,7 +72,7 @@ class Server:
                         if self._is_closed:
                             raise Status(UNAVAILABLE, _CLOSED, Outcome.NOT_DONE)
                         if self._failures > failures:  # an attempt failed while this call waited
-                            raise _copy(self._last_failure)
+                            raise self._last_failure.copy()
                         self._connection = await self._attempt()
             except Status:
                 if not wait_for_ready or self._is_closed:
@@ -107,7 +107,7 @@ class Server:
 
     async def _connect(self) -> DialedConnection:
         """Raises Status."""
-        reason = DROPPED_TEXT
+        reason, problem = Reason.CONNECTION_DROPPED, "no answer, not even a refusal"
         is_resolved_here = not socket_path(self.address) and self._options.tunnel is None
         hosts = await resolve(self.address, self._options.logs_slow_dns) if is_resolved_here else []
         if hosts and self._credentials is None:
@@ -116,17 +116,17 @@ class Server:
         with Timeout(CONNECT_S) as waiting:
 
             def on_progress() -> None:
-                nonlocal reason
-                reason = "no answer"
+                nonlocal reason, problem
+                reason, problem = Reason.CONNECTION_FAILED, "no answer"
                 waiting.restart(min(CONNECT_S, latest - awake_time()))
 
             try:
                 return await self._open(hosts, on_progress)
             except ssl.SSLError as error:
-                raise _not_sent(f": {FAILED}{explained(error)}") from None
+                reason, problem = reason_of(error), f"TLS handshake failed: {explained(error)}"
             except OSError as error:
-                reason = _reason(error)
-        raise _not_sent(f"; last error: {self.address}: {reason}")
+                reason, problem = _socket_failure(error)
+        raise not_connected(self.address, reason, problem)
 
     async def _open(self, hosts: list[str], on_progress: Callable[[], None]) -> DialedConnection:
         """Connect and wait for the server's settings, since the kernel accepts connections even for a hung
@@ -162,7 +162,9 @@ class Server:
             await connection.greeted.wait()
             if connection.takes_calls:
                 return connection
-            raise connection.failure or ConnectionResetError("the other side has hung up")
+            if isinstance(failure := connection.failure, Status):
+                raise not_connected(self.address, Reason.CONNECTION_FAILED, failure.text, failure.details)
+            raise failure or ConnectionResetError("the other side has hung up")
         except BaseException:
             if connection is not None:
                 connection.close()
@@ -382,7 +384,8 @@ def _plaintext_hosts(address: str, hosts: list[str], networks: Networks) -> list
     """Return those of a server's IP addresses to which plaintext may go. Raises Status if there are none."""
     if allowed := [host for host in hosts if allows(networks, host)]:
         return allowed
-    raise _not_sent(f"; last error: {address}: {hosts[0]} {OUTSIDE_TEXT}; see --plaintext-networks")
+    problem = f"{hosts[0]} {OUTSIDE_TEXT}; see --plaintext-networks"
+    raise not_connected(address, Reason.PLAINTEXT_FORBIDDEN, problem)
 
 
 async def _expire(stream: DialedStream, deadline: float, timer: trio.CancelScope) -> None:
@@ -395,21 +398,25 @@ def _deadline(timeout: float | None) -> float:
     return math.inf if timeout is None else trio.current_time() + timeout
 
 
-def _copy(failure: Status) -> Status:
-    """Copy a failure for another caller, since an exception carries its traceback."""
-    return type(failure)(failure.code, failure.text, failure.known_outcome)
+def not_connected(
+    address: str, reason: Reason, problem: str, details: Mapping[str, str] | None = None
+) -> Status:
+    """Return the failure of a call for which no connection could be made, worded as gRPC's client does."""
+    where = "" if reason in HANDSHAKE_REASONS else f"; last error: {address}"
+    text = f"failed to connect to all addresses{where}: {problem}"
+    details = {**(details or {}), "address": address, "problem": problem}
+    return Status(UNAVAILABLE, text, Outcome.NOT_DONE, reason=reason, details=details)
 
 
-def _not_sent(reason: str) -> Status:
-    return Status(UNAVAILABLE, NOT_CONNECTED_TEXT + reason, Outcome.NOT_DONE)
-
-
-def _reason(error: OSError) -> str:
-    """Describe a connection error. `trio.open_tcp_stream` reports the real reason as the cause, possibly in a
-    group."""
+def _socket_failure(error: OSError) -> tuple[Reason, str]:
+    """Classify and describe a connection error. `trio.open_tcp_stream` reports the real error as the cause,
+    possibly in a group."""
     cause = error.__cause__
     while isinstance(cause, BaseExceptionGroup):
         cause = cause.exceptions[-1]
     if isinstance(cause, OSError):
         error = cause
-    return socket_error_text(error.errno) if error.errno else str(error)
+    reason = (
+        Reason.CONNECTION_REFUSED if isinstance(error, ConnectionRefusedError) else Reason.CONNECTION_FAILED
+    )
+    return reason, socket_error_text(error.errno) if error.errno else str(error)

@@ -8,7 +8,15 @@ from typing import Final
 
 import trio
 
-from raftd.shared.errors import CANCELLED, INTERNAL, OUTCOMES_BY_TEXT, UNAVAILABLE, NotTaken, Status
+from raftd.shared.errors import (
+    CANCELLED,
+    INTERNAL,
+    NO_ANSWER,
+    OUTCOMES_BY_TEXT,
+    UNAVAILABLE,
+    NotTaken,
+    Status,
+)
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.http2.client import ClientConnection, Ended, meaning_of_reset
 from raftd.shared.http2.events import Broken, GoingAway, Ponged, Received, Refused, Reset, Writable
@@ -18,6 +26,8 @@ from raftd.shared.http2.grpc import Metadata, request_block, timeout_header
 from raftd.shared.http2.header_blocks import encoded
 from raftd.shared.limits import CACHE_ENTRIES
 from raftd.shared.outcomes import Outcome
+from raftd.shared.reason_codec import REASON_TRAILER, received_status
+from raftd.shared.reasons import Reason
 from raftd.shared.tasks.awake_clock import awake_time, sleep_awake
 from raftd.shared.tasks.interrupts import uninterrupted
 from raftd.shared.transport.call import OUTCOME_TRAILER, text_metadata
@@ -29,7 +39,6 @@ from raftd.shared.transport.sockets import REPLIES_READ_BYTES, Socket
 from raftd.shared.transport.stream import StreamEnded
 from raftd.shared.transport.write_coalescing import Output
 
-NO_ANSWER_TEXT: Final = "the server does not answer"
 _LOST: Final = Status(UNAVAILABLE, "the connection was lost")
 
 
@@ -83,7 +92,7 @@ class DialedStream(StreamMessages):
     def _end(self) -> Exception:
         assert self._is_finished, "the stream is used after its block"
         error = self._error
-        return StreamEnded() if error is None else Status(error.code, error.text, error.known_outcome)
+        return StreamEnded() if error is None else error.copy()
 
 
 class DialedConnection:
@@ -111,7 +120,7 @@ class DialedConnection:
         self._slots = trio.lowlevel.ParkingLot()
         self._pings: deque[trio.Event] = deque()
         """One event for each unacknowledged ping, in order."""
-        self._broken: ConnectionAbortedError | None = None
+        self._broken: Status | None = None
 
     @property
     def read_bytes(self) -> int:
@@ -125,7 +134,7 @@ class DialedConnection:
         return self._output.unsent_bytes
 
     @property
-    def failure(self) -> OSError | None:
+    def failure(self) -> Status | OSError | None:
         """Why the connection ended; None if the server simply closed it."""
         return self._broken or self._socket.failure
 
@@ -242,11 +251,8 @@ class DialedConnection:
             elif kind is GoingAway:
                 self._go_away(event)
             elif kind is Broken:
-                message = _http1_message(data) or event.text
-                is_explained = message.startswith("raftd: ")
-                text = message if is_explained else f"the server does not speak HTTP/2: {message}"
-                self._broken = ConnectionAbortedError(text)
-                self.close(Status(UNAVAILABLE, str(self._broken)))
+                self._broken = _not_http2(data, event.text)
+                self.close(self._broken)
         if self._http2.is_greeted and not self.greeted.is_set():
             self.greeted.set()
         self._output.send()
@@ -297,7 +303,7 @@ class DialedConnection:
                 while self._received_at < asked_at:
                     left_s = self._socket.progress_at() + timeout_s - awake_time()
                     if left_s <= 0:
-                        self.close(Status(UNAVAILABLE, NO_ANSWER_TEXT))
+                        self.close(NO_ANSWER.status())
                     await sleep_awake(left_s)
             else:
                 await trio.sleep(max(after_s, pause_s))
@@ -351,7 +357,7 @@ class DialedConnection:
         streams = list(self._http2.streams.values())
         self._http2.streams.clear()
         for stream in streams:
-            self._finish(stream, Status(reason.code, reason.text, reason.known_outcome))
+            self._finish(stream, reason.copy())
         self._output.close()
         self._watching.cancel()
         while self._pings:
@@ -360,10 +366,11 @@ class DialedConnection:
 
 
 def _status(code: int, text: str, metadata: Metadata) -> Status:
-    outcome = OUTCOMES_BY_TEXT.get(text_metadata(metadata).get(OUTCOME_TRAILER, ""))
+    trailers = text_metadata(metadata)
+    outcome = OUTCOMES_BY_TEXT.get(trailers.get(OUTCOME_TRAILER, ""))
     if code == CANCELLED:
         code, text = UNAVAILABLE, f"the server ended the call ({text})"
-    return Status(code, text, outcome)
+    return received_status(code, text, trailers.get(REASON_TRAILER, ""), outcome)
 
 
 def _status_of_reset(code: int) -> Status:
@@ -372,11 +379,17 @@ def _status_of_reset(code: int) -> Status:
     return _status(*meaning_of_reset(code), ())
 
 
-def _http1_message(data: bytes) -> str:
-    """Return the first line of an HTTP/1 response's body, where our own server explains the problem."""
-    if not data.startswith(b"HTTP/1."):
-        return ""
-    return data.partition(b"\r\n\r\n")[2][:200].partition(b"\n")[0].decode("ascii", "replace").strip()
+def _not_http2(data: bytes, violation: str) -> Status:
+    """Return the failure for data that are not HTTP/2. Our own server explains itself in HTTP/1."""
+    head, _, body = (data.decode("ascii", "replace") if data.startswith(b"HTTP/1.") else "").partition(
+        "\r\n\r\n"
+    )
+    message = body[:200].partition("\n")[0].strip() or violation
+    reason = head.partition(f"\r\n{REASON_TRAILER}: ")[2].partition("\r\n")[0]
+    refusal = received_status(UNAVAILABLE, message, reason)
+    if refusal.reason is Reason.STANDS_ASIDE:
+        return refusal
+    return Status(UNAVAILABLE, f"the server does not speak HTTP/2: {message}")
 
 
 def _notify_writable(stream: Stream) -> None:

@@ -2,11 +2,11 @@
 becomes invalid."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import trio
 
-from raftd.shared.errors import UNAVAILABLE, Status
+from raftd.shared.errors import STOPPING, Status
 from raftd.shared.tls.limits import CERTIFICATES_POLL_S
 from raftd.shared.transport.call import Call
 
@@ -14,15 +14,12 @@ if TYPE_CHECKING:  # it imports the certificate library, which a plaintext clien
     from raftd.shared.tls.access_control import Guard
 
 
-STOPPING_TEXT: Final = "the server is stopping"
-
-
 class Calls:
     """The calls in flight. `guard` is the access control that admitted them, if any. `why_closed` returns
-    the text with which they end when the port is closed."""
+    the status with which they end when the port is closed."""
 
     def __init__(self, guard: "Guard | None") -> None:
-        self.why_closed: Callable[[], str] = lambda: STOPPING_TEXT
+        self.why_closed: Callable[[], Status] = STOPPING.status
         self._guard = guard
         self.in_flight: set[Call] = set()
 
@@ -33,7 +30,7 @@ class Calls:
                 call.end(self.refusal())
 
     def refusal(self) -> Status:
-        return Status(UNAVAILABLE, self.why_closed())
+        return self.why_closed()
 
     async def expel(self) -> None:
         """Until cancelled: end the calls whose certificates have expired or been revoked."""

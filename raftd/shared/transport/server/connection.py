@@ -17,11 +17,13 @@ from raftd.shared.http2.grpc import Request
 from raftd.shared.http2.server import Requested, ServerConnection
 from raftd.shared.limits import CHECK_S, INTERVAL_S
 from raftd.shared.outcomes import Outcome
+from raftd.shared.reason_codec import REASON_TRAILER, encode_reason
+from raftd.shared.reasons import NOT_SENT_REASONS, Reason
 from raftd.shared.tasks.awake_clock import awake_time
 from raftd.shared.tasks.containment import Contained
 from raftd.shared.tasks.steps import NOTED_S, long_steps
 from raftd.shared.transport import options
-from raftd.shared.transport.call import NOT_SENT_TEXTS, OUTCOME_TRAILER, Call, Metadata, client_left
+from raftd.shared.transport.call import OUTCOME_TRAILER, Call, Metadata, client_left
 from raftd.shared.transport.server import asgi
 from raftd.shared.transport.server.call_counters import MethodCalls, Route
 from raftd.shared.transport.server.http2_asgi import Http2Responder, page_method
@@ -260,7 +262,8 @@ class ServedConnection:
             return
         route = port.routes.get(request.path)
         if route is None:
-            self._end(stream, Status(UNIMPLEMENTED, f"Method not found: {request.path}"))
+            text, details = f"Method not found: {request.path}", {"method": request.path}
+            self._end(stream, Status(UNIMPLEMENTED, text, reason=Reason.METHOD_NOT_FOUND, details=details))
             return
         route.calls.started += 1
         if request.api_version:
@@ -373,11 +376,13 @@ class ServedConnection:
 
     def _end(self, stream: Stream, status: Status) -> None:
         outcome = status.known_outcome
-        if outcome is None and status.text.startswith(NOT_SENT_TEXTS):
+        if outcome is None and status.reason in NOT_SENT_REASONS:
             # This is another call's failure being passed on. Our client would mistake it for its own, and
             # conclude that nothing was done.
             outcome = Outcome.UNKNOWN
         trailers = {} if outcome is None else {OUTCOME_TRAILER: OUTCOME_TEXTS[outcome]}
+        if status.reason is not None:
+            trailers[REASON_TRAILER] = encode_reason(status)
         block = grpc.trailers if stream.is_answered else grpc.refusal
         text = status.text.encode()[:STATUS_TEXT_BYTES].decode("utf-8", "ignore")
         self._http2.end(stream, block(status.code, text, trailers))

@@ -14,8 +14,10 @@ import trio
 
 from raftd.shared import budgets
 from raftd.shared.budgets import STALL_S
+from raftd.shared.errors import Status
 from raftd.shared.http2.frames import PREFACE
 from raftd.shared.limits import SHUTDOWN_STEP_S, SLOW_INTERVAL_S
+from raftd.shared.reason_codec import encode_reason
 from raftd.shared.tasks.awake_clock import Timeout
 from raftd.shared.tasks.containment import Contained, start_supervised
 from raftd.shared.tls.contexts import server_context
@@ -70,7 +72,7 @@ async def serve(
     receive_bytes: int = options.RECEIVE_BYTES,
     streams_max: int = 0,
     serves_http2: bool = True,
-    why_closed: Callable[[], str] | None = None,
+    why_closed: Callable[[], Status] | None = None,
     traffic: Traffic | None = None,
     priority: Priority = Priority.CLIENTS,
     task_status: trio.TaskStatus[list[int]] = trio.TASK_STATUS_IGNORED,
@@ -85,7 +87,7 @@ async def serve(
     decides when each call runs, by default at once. `traffic` counts calls and bytes.
     Messages are limited to `receive_bytes`, connections by `priority`, and the calls of each by
     `streams_max`, unless that is 0. Without `serves_http2`, such connections are closed before they
-    are established. `why_closed` returns the reason that they, and the calls that the drain ends, are given.
+    are established. `why_closed` returns the status that they, and the calls that the drain ends, are given.
     Raises `AddressInUse` or `CannotListen`.
     """
     admission = admission or Admission()
@@ -205,7 +207,8 @@ class GrpcServer:
             self._silent.discard(opening)
             if data[:1] == PREFACE[:1] and not is_http1(data):
                 if not self._serves_http2:
-                    wrapped.send(answer_in_text(self._port.calls.why_closed()))
+                    refusal = self._port.calls.refusal()
+                    wrapped.send(answer_in_text(refusal.text, encode_reason(refusal)))
                     raise ConnectionResetError
                 if reason := self._port.why_not(certificate):
                     self._port.on_handshake_failed(reason, peer)  # its calls fail with the same reason

@@ -14,6 +14,7 @@ from raftd.shared.budgets import SMALL_BYTES, STALL_S
 from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import Chunks, Serialized, pieces_of
 from raftd.shared.http2.header_blocks import Headers
+from raftd.shared.reason_codec import REASON_TRAILER
 from raftd.shared.tasks.awake_clock import Timeout, awake_time
 from raftd.shared.tls.identity import Identity
 from raftd.shared.transport.admission import Admission
@@ -45,10 +46,12 @@ def may_become_http1(data: bytes) -> bool:
     return bool(data) and any(method.startswith(data) for method in _METHODS) and not is_http1(data)
 
 
-def answer_in_text(reason: str) -> bytes:
+def answer_in_text(message: str, encoded_reason: str = "") -> bytes:
     """Return a plain-text 400 response for a client that has come to the wrong port."""
-    text = f"{reason}\n".encode()
+    text = f"{message}\n".encode()
     head = f"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\ncontent-length: {len(text)}\r\n"
+    if encoded_reason:
+        head += f"{REASON_TRAILER}: {encoded_reason}\r\n"
     return head.encode() + b"connection: close\r\n\r\n" + text
 
 

@@ -1,0 +1,35 @@
+"""Words a failed call for the command line."""
+
+from typing import TYPE_CHECKING
+
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.reasons import HANDSHAKE_REASONS, Reason
+
+if TYPE_CHECKING:  # it loads protobuf, which --help does not need
+    from clientctl.errors import KeyValueError
+
+
+def describe(error: "KeyValueError") -> str:
+    """Return an error's message. A connection error is shorter than in the library, which words it for the
+    case of many addresses."""
+    return _short_text(error.as_status()) + error.outcome_note
+
+
+def _short_text(failure: Status) -> str:
+    if failure.reason is Reason.DIAL_TIMED_OUT and failure.cause is not None:
+        last = failure.cause.cause or failure.cause  # without its server's address
+        if errors.is_etcd_error(last):
+            return last.text  # the server was reached, and refused the stream
+        if text := _not_connected(last):
+            return text
+    if failure.reason not in HANDSHAKE_REASONS and (text := _not_connected(failure)):
+        return text
+    if failure.cause is None:
+        return failure.text
+    return f"{errors.own_text(failure)}: {_short_text(failure.cause)}"
+
+
+def _not_connected(failure: Status) -> str:
+    address, problem = failure.details.get("address"), failure.details.get("problem")
+    return f"failed to connect to {address}: {problem}" if address and problem else ""

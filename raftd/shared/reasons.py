@@ -1,0 +1,85 @@
+"""The reasons for which calls fail, in a form that code can read.
+
+etcd's errors have none: their codes and texts are part of its protocol, and `Error.matches` compares those.
+Our own texts are only for people, so a failure needs a reason as soon as any code tells it from others.
+"""
+
+from enum import Enum
+from typing import Final
+
+
+class Reason(Enum):
+    """Why a call has failed. The values appear on the wire. Names in backquotes are keys of the failure's
+    `details`."""
+
+    # No connection could be made. All but the first have the `address` and the `problem`.
+    NAME_NOT_RESOLVED = "name-not-resolved"
+    CONNECTION_REFUSED = "connection-refused"
+    CONNECTION_DROPPED = "connection-dropped"
+    """Not even a refusal came back, as behind a firewall or from a machine that is off."""
+    PLAINTEXT_FORBIDDEN = "plaintext-forbidden"
+    CERTIFICATE_REQUIRED = "certificate-required"
+    HANDSHAKE_FAILED = "handshake-failed"
+    CONNECTION_FAILED = "connection-failed"
+    """In any other way. If the member stands aside, there is its `ailment` too."""
+
+    # A server does not serve.
+    DIAL_TIMED_OUT = "dial-timed-out"
+    """No endpoint has taken a client's stream for its whole dial timeout."""
+    NO_ANSWER = "no-answer"
+    """The server has fallen silent on an open connection."""
+    STOPPING = "stopping"
+    STANDS_ASIDE = "stands-aside"
+    """The member has an `ailment`, and leaves its clients to the others."""
+    METHOD_NOT_FOUND = "method-not-found"
+    """This port does not serve the `method`."""
+
+    # A caller is refused.
+    CERTIFICATE_REVOKED = "certificate-revoked"
+    CERTIFICATE_REFUSED = "certificate-refused"
+    """On any other ground, although the handshake has accepted it."""
+    ADMIN_NEEDED = "admin-needed"
+    """The method needs a certificate with the role admin."""
+    USERS_CHANGED = "users-changed"
+
+    # Reads and writes.
+    REPLY_TOO_LARGE = "reply-too-large"
+    FETCH_SEPARATELY = "fetch-separately"
+    REVISION_UNREACHABLE = "revision-unreachable"
+    REPLY_LOST = "reply-lost"
+    """The write has happened, but its reply was too large to store for a retry."""
+    LEADER_TOO_OLD = "leader-too-old"
+    NOT_FOR_CLIENTS = "not-for-clients"
+
+    # Between members.
+    CLUSTER_EXISTS = "cluster-exists"
+    """The node belongs to a cluster that has formed without the caller's data directory."""
+    WAITING_TO_REJOIN = "waiting-to-rejoin"
+    """The node has no data, but knows that the cluster exists."""
+    OTHER_INITIAL_CLUSTER = "other-initial-cluster"
+    """The node has no data, and would found a cluster with other members."""
+    OTHER_CLUSTER_TOKEN = "other-cluster-token"
+    MEMBER_REMOVED = "member-removed"
+    """The cluster has removed the caller, which may therefore delete its data."""
+    MEMBER_LEFT_OUT = "member-left-out"
+    """The cluster was forced without the caller, which may have writes that the cluster lacks."""
+    DATA_OF_OTHER_LINEAGE = "data-of-other-lineage"
+    """The caller would give up data that are not this cluster's."""
+
+
+class WarningKind(Enum):
+    """What a server's warning about its certificates is about. The values appear on the wire."""
+
+    NOT_RELOADED = "not-reloaded"
+    AUTHORITY_EXPIRES = "authority-expires"
+    RENEWAL_DUE = "renewal-due"
+
+
+HANDSHAKE_REASONS: Final = frozenset({Reason.CERTIFICATE_REQUIRED, Reason.HANDSHAKE_FAILED})
+NOT_CONNECTED_REASONS: Final = HANDSHAKE_REASONS | {
+    Reason.CONNECTION_REFUSED,
+    Reason.CONNECTION_DROPPED,
+    Reason.PLAINTEXT_FORBIDDEN,
+    Reason.CONNECTION_FAILED,
+}
+NOT_SENT_REASONS: Final = NOT_CONNECTED_REASONS | {Reason.NAME_NOT_RESOLVED}
