@@ -106,6 +106,7 @@ async def test_an_admins_method_is_refused_to_a_client(tmp_path: Path, program: 
         refused = await port.post("/v3/maintenance/hash", {})
         assert (refused.status, json.loads(refused.text)["code"]) == (403, errors.PERMISSION_DENIED)
         alarm = await port.post("/v3/maintenance/alarm", {"action": "DEACTIVATE"})
+        assert refused.headers["raftd-reason"] == alarm.headers["raftd-reason"] == "admin-needed"
         for text in (refused.text, alarm.text):
             message = json.loads(text)["message"]
             assert message.startswith(

@@ -11,8 +11,10 @@ import pytest
 from clientctl.cli.admin.broken_paths import ailment_in
 from clientctl.cli.hints import hint_for
 from clientctl.client import Client
+from clientctl.connection.link import dialling
 from clientctl.errors import NotDone, ReplyLost
 from clientctl.tools.members.survey import survey
+from clientctl.user import User
 from raftd.config import LARGE_REPLY_BYTES
 from raftd.node.health import Ailment
 from raftd.peers.bootstrap import ClusterExists, FormationRefused, address_of
@@ -31,10 +33,9 @@ from tests.support.nodes.serving import proxy_of, serving
 from tests.support.nodes.sickness import full as full
 from tests.support.nodes.sickness import until_closed
 from tests.support.retries import overwrite_and_retry
+from tests.support.tls import client_ports
+from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
 from tests.support.waiting import BOUND_S, until
-
-SENDERS = ("transport.server.connection", "transport.server.grpc_server", "session.messages")
-"""The modules of `raftd.shared` that put reasons on the wire."""
 
 
 def reword(monkeypatch):
@@ -54,8 +55,11 @@ def reword(monkeypatch):
 
 
 def send_no_reasons(monkeypatch):
-    for module in SENDERS:
-        monkeypatch.setattr(f"raftd.shared.{module}.encode_reason", lambda status: "")
+    for module in ("connection", "grpc_server"):
+        monkeypatch.setattr(f"raftd.shared.transport.server.{module}.encode_reason", lambda status: "")
+    monkeypatch.setattr(
+        "raftd.services.session_stream.failure_fields", lambda status: (status.code, status.text)
+    )
     monkeypatch.setattr("raftd.kv.sessions._with_reason", lambda stored: stored)
 
 
@@ -159,6 +163,20 @@ async def test_a_peer_port_is_recognized(tmp_path):
                 await client.get("key")
     assert refused.value.reason is Reason.METHOD_NOT_FOUND
     assert "peer port" in hint_for(refused.value)
+
+
+@pytest.mark.parametrize("has_password", [False, True])
+async def test_a_revoked_certificate_is_named_as_the_cause(tmp_path, has_password):
+    authority = EtcdAuthority(tmp_path, TOOLS["openssl"])
+    authority.revoke(tmp_path / "revoked.crl", authority.issue("app", {"CN": "app"}))
+    flags = ["--client-cert-auth", f"--client-crl-file={tmp_path / 'revoked.crl'}"]
+    async with client_ports.serving("raftd", authority, flags) as port:
+        dial = dialling(port.tls("app"))
+        dial = User("app", "secret").dialling(dial) if has_password else dial
+        async with Client([port.address], dial=dial, timeout=BOUND_S, dial_timeout=0.01) as client:
+            with pytest.raises(NotDone) as refused:
+                await client.get("key")
+    assert "new certificate" in hint_for(refused.value)
 
 
 async def test_doctor_learns_the_ailment_of_a_member_that_stands_aside(tmp_path, full):

@@ -46,6 +46,22 @@ def test_all_is_well() -> None:
     )
 
 
+@pytest.mark.parametrize(
+    ("kind", "remedy"),
+    [
+        ("not-reloaded", "correct the file"),
+        ("authority-expires", "Revoke and replace"),
+        ("later", "clientctl setup"),
+    ],
+)
+def test_a_warning_gets_the_remedy_for_its_kind_whatever_its_words(kind, remedy):
+    found = healthy()
+    found.nodes[2].warnings.append("any words")
+    found.nodes[2].warning_kinds.append(kind)
+    (problem,) = diagnose(found).problems
+    assert remedy in str(problem)
+
+
 def test_a_failing_task_and_refused_certificates_are_problems():
     found = healthy()
     found.nodes[2].failing_tasks["Leases.run"] = "KeyError"

@@ -14,6 +14,7 @@ from cryptography import x509
 from clientctl.main import run
 from clientctl.tools.certificates.authority import Period
 from raftd.options.declarations import PEER_TLS
+from raftd.shared.reasons import WarningKind
 from raftd.shared.tls import reloader
 from raftd.shared.tls.loader import Usage
 from raftd.shared.tls.options import CertificateFiles
@@ -162,3 +163,4 @@ def test_an_authority_warns_half_a_year_ahead(
     later = reloader.datetime.now(reloader.UTC) + reloader.timedelta(days=days_gone)
     monkeypatch.setattr(reloader, "datetime", type("Clock", (), {"now": lambda zone: later}))
     assert in_use.warning.startswith("authority") is warns
+    assert (WarningKind.AUTHORITY_EXPIRES in in_use.warnings.values()) is warns

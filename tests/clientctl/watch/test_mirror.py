@@ -238,6 +238,8 @@ async def test_the_count_is_shown_every_half_minute(
         ),
         (["127.0.1.1:1", "--dest-insecure-transport=x"], "neither true nor false"),
         (["https://127.0.1.1:1"], "give --dest-cacert, --dest-cert and --dest-key"),
+        (["127.0.1.1:1", "--dest-cacert=absent--cert.pem"], "absent--cert.pem"),
+        (["https://127.0.1.1:1", "--insecure-skip-tls-verify"], ": --insecure-skip-tls-verify is not"),
         ([], "missing argument DESTINATION"),
     ],
 )
