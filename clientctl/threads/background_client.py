@@ -16,6 +16,7 @@ from typing import Any, Generic, TypeVar
 
 from clientctl.client import Client
 from clientctl.errors import ClientClosed
+from clientctl.threads import mod_wsgi
 from clientctl.threads.promise import Promise
 from clientctl.threads.trio_thread import HeldContext, TrioThread
 
@@ -57,9 +58,15 @@ class _Running:
 
     @asynccontextmanager
     async def _open(self, make: Callable[[], Client]) -> AsyncIterator[Client]:
-        async with make() as self.client:
-            yield self.client
-            await self.thread.begin_closing(self.context)  # a waiter needs the client to leave its queue
+        try:
+            with mod_wsgi.explained_imports():
+                client = make()
+            async with client as self.client:
+                yield self.client
+                await self.thread.begin_closing(self.context)  # a waiter needs the client to leave its queue
+        except Exception as error:
+            self.thread.failure = error
+            raise
 
 
 class Background:

@@ -16,7 +16,7 @@ from typing import Any, Generic, TypeVar
 
 import trio
 
-from clientctl.threads import forks, greenlets
+from clientctl.threads import forks, greenlets, mod_wsgi
 from clientctl.threads.promise import Promise
 from raftd.shared.tasks import event_loop
 
@@ -41,6 +41,7 @@ class _SharedRun:
     def __init__(self) -> None:
         greenlets.check_trio()
         self.pid = os.getpid()
+        self.users: weakref.WeakSet[TrioThread] = weakref.WeakSet()
         self._started: Future[trio.lowlevel.TrioToken] = Future()
         _start_thread(self._run, Context())
         self.token = self._started.result()
@@ -52,9 +53,18 @@ class _SharedRun:
         return cls._current
 
     def _run(self) -> None:
-        with ExitStack() as start:
-            start.enter_context(greenlets.signals_kept())
-            trio.run(self._run_forever, start)
+        try:
+            with ExitStack() as start:
+                start.enter_context(greenlets.signals_kept())
+                trio.run(self._run_forever, start)
+        except BaseException as error:
+            _SharedRun._current = None
+            if not self._started.done():
+                self._started.set_exception(error)
+            for user in list(self.users):
+                user._on_died(error)
+            if not isinstance(error, Exception):
+                raise  # the hub passes Ctrl-C and SystemExit on to the main greenlet
 
     async def _run_forever(self, start: ExitStack) -> None:
         start.close()
@@ -64,7 +74,8 @@ class _SharedRun:
 
 class TrioThread:
     """A thread that runs Trio until `stop` is called or the process exits. Using it afterwards raises the
-    exception that `ended` returns. With a `clock`, the thread runs without the event loop's fast path."""
+    exception that `ended` returns. If the thread dies, so do all pending calls, with its error as the cause.
+    With a `clock`, the thread runs without the event loop's fast path."""
 
     def __init__(
         self,
@@ -75,7 +86,12 @@ class TrioThread:
     ) -> None:
         forks.forget_parents_threads()
         forks.warn_if_uwsgi_will_fork()
-        self._ended = ended
+        mod_wsgi.leave_signals_to_apache()
+        self._make_ended = ended
+        self.failure: BaseException | None = None
+        """The error that has ended the thread, if any."""
+        self._pending: dict[trio.CancelScope, Callable[[Exception], None]] = {}
+        """How to fail each unfinished call. Whoever removes an entry reports that call's result."""
         self._pid = os.getpid()
         self._stopping: trio.Event
         self._nursery: trio.Nursery
@@ -85,38 +101,58 @@ class TrioThread:
         self._is_closing = False
         self._blocks: set[HeldContext[Any]] = set()
         """The context managers that are being entered, held or exited."""
-        started: Promise[None] = Promise()
+        self._started: Promise[None] = Promise()
         if greenlets.are_threads_replaced():
-            run = partial(trio.lowlevel.spawn_system_task, self._run, started, context=context)
-            _SharedRun.get().token.run_sync_soon(run)
+            shared = _SharedRun.get()
+            shared.users.add(self)
+            shared.token.run_sync_soon(partial(trio.lowlevel.spawn_system_task, self._run, context=context))
         else:
-            _start_thread(partial(self._run_loop, started, clock), context or Context())
-        started.result()
+            _start_thread(partial(self._run_loop, clock), context or Context())
+        self._started.result()
 
-    def _run_loop(self, started: Promise[None], clock: trio.abc.Clock | None) -> None:
+    def _run_loop(self, clock: trio.abc.Clock | None) -> None:
         try:
             if clock is None:
-                event_loop.run(self._run, started)
+                event_loop.run(self._run)
             else:
-                trio.run(self._run, started, clock=clock)
-        except OSError as error:
-            if started.is_set:
-                raise
-            started.set(error)  # such as EMFILE
+                trio.run(self._run, clock=clock)
+        except BaseException as error:
+            self._on_died(error)
 
-    async def _run(self, started: Promise[None]) -> None:
+    def _on_died(self, error: BaseException) -> None:
+        """Pass the error on to everybody who waits. Trio may have ended without unwinding its tasks."""
+        self.failure = error
+        self._over.set()
+        self._started.set(error if isinstance(error, Exception) else self._ended())
+        for block in list(self._blocks):
+            block.ending.set(None)
+        for scope in list(self._pending):
+            self._fail_call(scope, self._ended())
+
+    def _fail_call(self, scope: trio.CancelScope, error: Exception) -> None:
+        if (fail := self._pending.pop(scope, None)) is not None:
+            fail(error)
+
+    def _ended(self) -> Exception:
+        ended = self._make_ended()
+        if self.failure is not None:
+            ended.args = (f"the background thread has failed: {self.failure!r}",)
+            ended.__cause__ = self.failure
+        return ended
+
+    async def _run(self) -> None:
         self._call_on_trio = event_loop.call_from_thread()
         self._ident = threading.get_ident()
         self._stopping = trio.Event()
-        try:
-            async with trio.open_nursery() as self._nursery:
-                started.set(None)
+        async with trio.open_nursery() as self._nursery:
+            self._started.set(None)
+            try:
                 await self._stopping.wait()
+            finally:
                 for block in self._blocks:
                     block._leaving.set()
-                self._nursery.cancel_scope.cancel()
-        finally:
-            self._over.set()
+            self._nursery.cancel_scope.cancel()
+        self._over.set()
 
     @property
     def is_inherited(self) -> bool:
@@ -128,6 +164,10 @@ class TrioThread:
     def is_gone(self) -> bool:
         """True in a forked child and during interpreter shutdown, where waiting for the thread would hang."""
         return self.is_inherited or sys.is_finalizing()
+
+    @property
+    def _is_ending(self) -> bool:
+        return self._stopping.is_set() or self._nursery.cancel_scope.cancel_called
 
     @property
     def is_current(self) -> bool:
@@ -157,33 +197,38 @@ class TrioThread:
         """Run an async function within `scope` as a task, which calls either `finish` or `fail`."""
         if self.is_inherited:
             raise RuntimeError(FORKED_TEXT)
-        if self._over.is_set() or sys.is_finalizing():
-            raise self._ended()
+
+        def give_up() -> None:
+            # Otherwise the thread is dying, and `_on_died` will know why.
+            if scope.cancel_called or self._stopping.is_set():
+                self._fail_call(scope, self._ended())
 
         async def run() -> None:
-            is_done = False
             try:
                 with scope:
-                    value = await function()
-                    is_done = True
-                    finish(value)
+                    finish(await function())
+                    self._pending.pop(scope, None)
             except Exception as error:
-                is_done = True
-                fail(self._public(error))
+                self._fail_call(scope, self._public(error))
             finally:
-                if not is_done:
-                    fail(self._ended())
+                if scope in self._pending:
+                    give_up()
 
         def begin() -> None:
             try:
                 self._nursery.start_soon(run)
             except RuntimeError:  # the thread is shutting down
-                fail(self._ended())
+                give_up()
 
-        try:
-            self._call_on_trio(begin)
-        except trio.RunFinishedError:
-            raise self._ended() from None
+        self._pending[scope] = fail  # first, so that either `_on_died` sees the call or this sees the end
+        if not (self._over.is_set() or sys.is_finalizing()):
+            try:
+                self._call_on_trio(begin)
+                return
+            except trio.RunFinishedError:
+                pass
+        self._pending.pop(scope, None)
+        raise self._ended()
 
     def _public(self, error: Exception) -> Exception:
         return self._ended() if self._is_closing and isinstance(error, trio.ClosedResourceError) else error
@@ -307,7 +352,7 @@ class HeldContext(Generic[_T]):
             await self._leaving.wait()
         finally:
             self.ending.set(None)
-            if self._waits_for_leave and not self._thread._stopping.is_set():
+            if self._waits_for_leave and not self._thread._is_ending:
                 with trio.CancelScope(shield=True):
                     await self._leaving.wait()
 
