@@ -6,6 +6,7 @@ import trio
 from google.protobuf.message import DecodeError
 
 from proxyd.cluster.leader_table import LeaderTable
+from proxyd.routing.failover import pause
 from proxyd.routing.unary_calls import Nodes
 from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S
@@ -29,10 +30,17 @@ class Alarms:
     async def raised(self) -> list[tuple[int, str]] | None:
         """Return the member and the name of each alarm, such as NOSPACE; None if they are unknown."""
         can_ask = self._table.leader is not None and not self._table.has_users
-        raised = await self._ask_leader() if can_ask else self._reported()
+        raised = await self._ask_leader() if can_ask else await self._await_report()
         if raised is None:
             return None
         return [(member, _NAMES.get(alarm, str(alarm))) for member, alarm in raised]
+
+    async def _await_report(self) -> list[tuple[int, int]] | None:
+        """A node that has just started reports its leader a moment before the alarms."""
+        deadline = trio.current_time() + ASK_LEADER_S
+        while self._table.has_leader and self._reported() is None and trio.current_time() < deadline:
+            await pause(self._table, deadline)
+        return self._reported()
 
     def _reported(self) -> list[tuple[int, int]] | None:
         alarms = self._table.alarms(trio.current_time())

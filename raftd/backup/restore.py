@@ -16,6 +16,7 @@ from raftd.backup.snapshot_reader import (
 )
 from raftd.kv.schema.metadata import STATE
 from raftd.shared.log import get_logger
+from raftd.shared.presence import is_present
 from raftd.snapshots.compact_copy import missing_bytes
 from raftd.store import DiskFull, Store, StoreRefused
 from raftd.store.bulk_load import fill
@@ -53,7 +54,7 @@ def import_etcd_restore(store: Store) -> None:
     """Fill the tables from what `etcdutl snapshot restore` has written into the data directory, if anything.
     Raises StoreRefused."""
     member = store.files / ETCD_DIRECTORY
-    if not member.exists():
+    if not is_present(member):
         return
     if store.identity.cluster_id is not None:
         raise StoreRefused(

@@ -10,6 +10,7 @@ As in etcd, an operator may also raise NOSPACE for member 0. This *cluster-wide*
 that received the request.
 """
 
+import math
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Final
@@ -17,6 +18,7 @@ from typing import Final
 import trio
 
 from raftd import config
+from raftd.core.quorum import majority
 from raftd.duties.compactor import has_old_versions
 from raftd.duties.corrupt_alarm import CorruptAlarm
 from raftd.duties.space_alarm import SpaceAlarm
@@ -27,7 +29,7 @@ from raftd.node.read import Read, read_nothing, run_read
 from raftd.peers.links import PeerLinks
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.limits import ATTEMPT_S
+from raftd.shared.limits import ATTEMPT_S, RETRY_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.tasks.awake_clock import awake_time
@@ -38,6 +40,9 @@ log = get_logger()
 _TELL = peer_pb2.AlarmRequest.TELL
 CLUSTER_WIDE: Final = 0
 """The member id of the cluster-wide alarm."""
+
+FIRST_REPORTS_S: Final = ATTEMPT_S / 2
+"""How long a leader that has just started waits for the other voters to report their alarms."""
 
 NO_SUCH_CALL = (errors.UNIMPLEMENTED, errors.PERMISSION_DENIED)
 """The status codes from releases without alarms; the second occurs with TLS. Those releases log every such
@@ -74,6 +79,10 @@ class Alarms:
         """The members whose verdict is UNDECIDED, with expiry times. Known only to the leader."""
         self._older_leader = (0, 0)
         """The id and term of the last leader whose release lacks the alarm call."""
+        self._reporters: set[int] = set()
+        """The members that have reported to this node, while it does not know the alarms yet."""
+        self._reports_due_at = math.inf
+        node.gates.stall_writes(True)
         # An alarm from before a restart must apply to the very first read.
         self._publish_own_verdict()
         node.applier.after_apply.append(self._check_divergence)
@@ -101,8 +110,34 @@ class Alarms:
             space = await trio.to_thread.run_sync(self._store.space)
             self._check_space(space)
             await self.exchange()
-            with trio.move_on_after(self.own.check_after_s(space)):
+            is_learning = not self.are_known and self._node.has_leader
+            with trio.move_on_after(RETRY_S if is_learning else self.own.check_after_s(space)):
                 await changed.wait()
+
+    @property
+    def are_known(self) -> bool:
+        """False from this node's start until it has heard of the other members' alarms."""
+        return self._node.gates.alarms_known.is_set()
+
+    async def until_known(self, deadline: float) -> None:
+        """Wait until `are_known`. Raises Status without a quorum, or at the deadline."""
+        if not self.are_known:
+            with trio.CancelScope(deadline=deadline) as scope, self._node.quorum.cancelling(scope):
+                await self._node.gates.alarms_known.wait()
+        if not self.are_known:
+            raise (errors.TIMEOUT if self._node.has_leader else errors.NO_LEADER).not_done()
+
+    def _has_first_reports(self) -> bool:
+        """True if this node leads, and the voters that are running have reported, or have had the time."""
+        node, now = self._node, trio.current_time()
+        if not node.is_leader:
+            self._reports_due_at = math.inf
+            return False
+        self._reports_due_at = min(self._reports_due_at, now + FIRST_REPORTS_S)
+        silent = set(node.voters) - self._reporters - {node.node_id}
+        has_majority = len(node.voters) - len(silent) >= majority(len(node.voters))
+        is_complete = has_majority and not any(self._links.connected().get(voter) for voter in silent)
+        return is_complete or now >= self._reports_due_at
 
     def raised(self) -> list[int]:
         """Return the members known to be out of space, and `CLUSTER_WIDE` if that alarm is raised."""
@@ -150,6 +185,7 @@ class Alarms:
         except Status as failed:
             if failed.code in NO_SUCH_CALL:
                 self._older_leader = leader, term
+                self._node.gates.alarms_known.set()
             log.debug("could not report alarms to the leader", reason=failed.text)
             return
         if not reply.not_leader:
@@ -158,6 +194,7 @@ class Alarms:
             self._others_corrupt = {member: until for member in reply.corrupt if member != own_id}
             self._others_on_reserve = {member: until for member in reply.on_reserve if member != own_id}
             self._others_cluster_wide = {}
+            self._node.gates.alarms_known.set()
             if not self._links.knows_vitals(leader):
                 self._node.health.note_leaders_view(reply.healthy, dict(reply.ailments))
                 self._node.health.note_majority_slow(reply.is_quorum_slow)
@@ -204,6 +241,11 @@ class Alarms:
                 alarms.pop(request.sender, None)
                 if is_raised:
                     alarms[request.sender] = until
+            if not self.are_known:
+                self._reporters.add(request.sender)
+                self._publish()
+                with trio.move_on_after(FIRST_REPORTS_S):  # the sender takes the reply for complete
+                    await self._node.gates.alarms_known.wait()
         self._publish()
         health = self._node.health
         return peer_pb2.AlarmReply(
@@ -312,11 +354,13 @@ class Alarms:
 
     def _publish(self) -> None:
         node, verdict = self._node, self.own_data.verdict
+        if not self.are_known and self._has_first_reports():
+            node.gates.alarms_known.set()
         # Learners do not count: they can still be replaced by a node with more space.
         node.gates.lacks_space = not {CLUSTER_WIDE, *node.voters}.isdisjoint(self.raised())
         node.reserve.set_in_use(not set(node.voters).isdisjoint(self._on_reserve()))
         reclaiming = self._with_own(self.own.is_reclaiming, self._others_reclaiming)
-        node.gates.stall_writes(not set(node.voters).isdisjoint(reclaiming))
+        node.gates.stall_writes(not self.are_known or not set(node.voters).isdisjoint(reclaiming))
         node.gates.is_corrupt = bool(self._with_own(verdict == peer_pb2.UNDECIDED, self._undecided))
         self._publish_own_verdict()
 

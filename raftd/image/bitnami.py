@@ -1,11 +1,13 @@
-"""Who may reach a node whose settings were written for Bitnami's image. `raftd.etcd_options` has that image's
-`ETCD_…` variables."""
+"""Who may reach a node whose settings were written for Bitnami's image, and which cluster it enters.
+`raftd.etcd_options` has that image's `ETCD_…` variables."""
 
+import os
 from collections.abc import Callable, Mapping
 from typing import Final
 
 from raftd.etcd_options import ETCD
 from raftd.options import NodeConfiguration
+from raftd.shared.presence import is_present
 from raftd.shared.settings.configuration import ConfigurationError
 from raftd.shared.settings.sources import SWITCHED_OFF
 from raftd.shared.settings.variables import value_in_file
@@ -15,6 +17,14 @@ CONFIGURATION_FILE: Final = "/opt/bitnami/etcd/conf/etcd.yaml"
 CLIENT_URL: Final = "http://0.0.0.0:2379"
 
 _ALLOW_NONE: Final = "ALLOW_NONE_AUTHENTICATION"
+
+
+def has_configuration_file() -> bool:
+    """True if `CONFIGURATION_FILE` is there, or may be."""
+    try:
+        return is_present(CONFIGURATION_FILE) and os.path.isfile(CONFIGURATION_FILE)
+    except OSError:  # reading it reports the cause
+        return True
 
 
 def without_file_keys(environ: Mapping[str, str]) -> dict[str, str]:
@@ -31,9 +41,27 @@ def check_restrictions(node: NodeConfiguration, plain: NodeConfiguration) -> Non
         if flag in ETCD.restrictions and flag not in node.given
         if (setting.value.lower() in SWITCHED_OFF) == (flag == "enable-grpc-gateway")  # it restricts when off
     ]
-    if lifted:
+    _refuse_to_ignore(lifted)
+
+
+def check_members(node: NodeConfiguration, plain: NodeConfiguration) -> None:
+    """Raise ConfigurationError if a node without data would found a cluster of its own merely because
+    `CONFIGURATION_FILE` is there. `plain` is the configuration without that file."""
+    if len(node.members) <= 1 and (len(plain.members) > 1 or plain.initial_cluster_state == "existing"):
+        flags = ("initial-cluster", "initial-cluster-state")
+        _refuse_to_ignore(
+            [
+                plain.given[flag].name
+                for flag in flags
+                if flag in plain.given and plain.given[flag] != node.given.get(flag)
+            ]
+        )
+
+
+def _refuse_to_ignore(settings: list[str]) -> None:
+    if settings:
         raise ConfigurationError(
-            f"{', '.join(lifted)} would be ignored because {CONFIGURATION_FILE} exists: move the settings "
+            f"{', '.join(settings)} would be ignored because {CONFIGURATION_FILE} exists: move the settings "
             "into that file, or do not mount it"
         )
 

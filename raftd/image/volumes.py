@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from raftd.options import NodeConfiguration
+from raftd.shared.presence import is_present
 from raftd.shared.settings.configuration import ConfigurationError
 from raftd.store.files.directory import DATA_FILE, FORMER_MEMBER_FILE, JOURNAL_FILE, LOG_FILE
 from raftd.store.files.etcd_directory import ETCD_DIRECTORY
@@ -63,10 +64,12 @@ def _other_places(node: NodeConfiguration) -> list[Path]:
 
 
 def has_data(directory: Path) -> bool:
-    """True if raftd or etcd has used the directory."""
+    """True if raftd or etcd has used the directory, or may have."""
     names = (DATA_FILE, LOG_FILE, JOURNAL_FILE, FORMER_MEMBER_FILE, ETCD_DIRECTORY)
-    is_closed = os.path.isdir(directory) and not os.access(directory, os.X_OK)  # another user's data
-    return is_closed or any(os.path.exists(directory / name) for name in names)
+    try:
+        return any(is_present(directory / name) for name in names)
+    except OSError:  # another user's data, or a failing disk
+        return True
 
 
 def is_on_volume(directory: Path) -> bool:

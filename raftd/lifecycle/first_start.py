@@ -17,6 +17,7 @@ from raftd.peers.links import PeerIdentity, PeerLinks
 from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb.peer_pb2 import MemberChangeReply
+from raftd.shared.presence import is_present
 from raftd.shared.process.daemon import Daemon
 from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.store import ClusterIdentity, Member, Removed, Store, StoreRefused
@@ -33,7 +34,7 @@ R = TypeVar("R")
 def check_first_start(configuration: NodeConfiguration, store: Store) -> None:
     """Raise StoreRefused if an empty directory is used with --force-new-cluster, or is to join a cluster
     whose members are not given, or if the directory's member has split off. Blocks."""
-    if (store.files / SPLIT_OFF_FILE).exists():
+    if is_present(store.files / SPLIT_OFF_FILE):
         raise SplitOff
     record_state(store)
     if store.identity.cluster_id is not None:
@@ -63,7 +64,7 @@ def check_first_start(configuration: NodeConfiguration, store: Store) -> None:
 
 def is_former_member(store: Store) -> bool:
     """True if the directory belongs to no cluster, but has. Blocks."""
-    return store.identity.cluster_id is None and (store.files / FORMER_MEMBER_FILE).exists()
+    return store.identity.cluster_id is None and is_present(store.files / FORMER_MEMBER_FILE)
 
 
 def warn_if_members_unlisted(configuration: NodeConfiguration, members: Iterable[Member]) -> None:

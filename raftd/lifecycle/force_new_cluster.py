@@ -31,6 +31,7 @@ from raftd.lifecycle.repair import other_members, stored_cluster
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import Dial, Introductions, address_of, clusters_at
 from raftd.shared.log import get_logger
+from raftd.shared.presence import is_present
 from raftd.store import (
     ClusterIdentity,
     Member,
@@ -134,7 +135,7 @@ def force_new_cluster(store: Store, empty: Collection[int] = ()) -> None:
     whose nodes are `empty`.
     """
     mark = store.files / FORCED_NEW_CLUSTER_FILE
-    if mark.exists() and not _is_retry(mark):
+    if is_present(mark) and not _is_retry(mark):
         log.warning(
             "--force-new-cluster has no effect any more: remove it; a start without it allows the next use"
         )
@@ -142,7 +143,7 @@ def force_new_cluster(store: Store, empty: Collection[int] = ()) -> None:
     cluster = stored_cluster(store) if store.has_log else None
     me = None if cluster is None else cluster.member(store.identity.member_id)
     if cluster is not None and me is not None and (live := _reachable_majority(cluster, me, empty)):
-        if not mark.exists():
+        if not is_present(mark):
             _write_mark(mark, f"{boot_id()} {int(time.monotonic())}")
         raise StoreRefused(
             f"--force-new-cluster would lose data: {', '.join(live)} can be reached, so the majority is not "

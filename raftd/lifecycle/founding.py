@@ -10,6 +10,7 @@ All functions block.
 
 from raftd.backup.restore import restored_from
 from raftd.options import NodeConfiguration
+from raftd.shared.presence import is_present
 from raftd.store import Store
 from raftd.store.files.directory import NEW_CLUSTER_FILE, NO_DATA_FILE, mark_directory, unmark_directory
 
@@ -20,7 +21,7 @@ def may_found(configuration: NodeConfiguration, store: Store) -> bool:
         return False
     # --restore does not count, because it stays in the configuration and would fill each empty volume again.
     is_restored = configuration.restore is None and bool(restored_from(store))
-    is_permitted = (store.files / NEW_CLUSTER_FILE).exists()
+    is_permitted = is_present(store.files / NEW_CLUSTER_FILE)
     return configuration.initial_cluster_state == "new" or is_restored or is_permitted
 
 

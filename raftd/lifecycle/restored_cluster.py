@@ -6,6 +6,7 @@ node's flags decided, each node would found a cluster of its own from the same d
 the flags count again, because they are all that a node has after the loss of its volume.
 """
 
+import os
 from dataclasses import replace
 from pathlib import Path
 
@@ -15,9 +16,10 @@ from raftd.options import NodeConfiguration
 from raftd.options.rules import may_lead_to
 from raftd.peers.bootstrap import Dial, clusters_at
 from raftd.shared.log import get_logger
+from raftd.shared.presence import is_present
 from raftd.shared.settings.configuration import member_urls
 from raftd.store import Store, StoreRefused
-from raftd.store.files.directory import RESTORED_MEMBERS_FILE, refused_on_error
+from raftd.store.files.directory import LOG_FILE, RESTORED_MEMBERS_FILE, refused_on_error
 from raftd.store.files.etcd_directory import ETCD_DIRECTORY, is_fresh_restore
 
 log = get_logger()
@@ -25,16 +27,26 @@ log = get_logger()
 
 def refuse_overlooked_restore(configuration: NodeConfiguration) -> None:
     """Raise StoreRefused if no data directory is named, and a restore lies where the tools put it by default,
-    which is not where this node would look. Blocks."""
+    which is not where this node would look. A new node also refuses if it cannot tell. Blocks."""
     if configuration.data_dir is not None and not configuration.is_default("data-dir"):
         return
     for directory in (Path(f"{configuration.name}.{suffix}").absolute() for suffix in ("etcd", "raftd")):
+        if os.path.realpath(directory) == os.path.realpath(configuration.directory):
+            continue
         try:
-            is_restore = (directory / RESTORED_MEMBERS_FILE).exists()
+            is_restore = is_present(directory / RESTORED_MEMBERS_FILE)
             is_restore = is_restore or is_fresh_restore(directory / ETCD_DIRECTORY)
-        except OSError:
-            continue  # this user could not start from it either
-        if is_restore and directory.resolve() != configuration.directory.resolve():
+        except OSError as error:
+            doubt = (
+                f"{directory} may hold a restored snapshot, but cannot be read ({error.strerror}): give "
+                f"--data-dir {directory} to start from it, or else --data-dir {configuration.directory}"
+            )
+            with refused_on_error(configuration.directory):
+                if not is_present(configuration.directory / LOG_FILE):
+                    raise StoreRefused(doubt) from None
+            log.warning(doubt)
+            continue
+        if is_restore:
             raise StoreRefused(
                 f"{directory} holds a restored snapshot, but the data directory is "
                 f"{configuration.directory}: give --data-dir {directory} to start from it, or remove it"
@@ -44,7 +56,7 @@ def refuse_overlooked_restore(configuration: NodeConfiguration) -> None:
 def awaits_founding(store: Store) -> bool:
     """True if `snapshot restore` has filled the directory, and it has no cluster yet. Blocks."""
     # The file outlasts the data of a former member, whose tables --restore may have filled again.
-    is_marked = (store.files / RESTORED_MEMBERS_FILE).exists() and not is_former_member(store)
+    is_marked = is_present(store.files / RESTORED_MEMBERS_FILE) and not is_former_member(store)
     return store.identity.cluster_id is None and is_marked and bool(restored_from(store))
 
 
@@ -111,7 +123,7 @@ def _read_members(directory: Path) -> tuple[tuple[str, str], ...]:
     path = directory / RESTORED_MEMBERS_FILE
     try:
         with refused_on_error(directory):
-            listed = path.read_text("utf-8-sig").strip() if path.exists() else ""
+            listed = path.read_text("utf-8-sig").strip() if is_present(path) else ""
         return member_urls(listed) if listed else ()
     except ValueError:
         raise StoreRefused(

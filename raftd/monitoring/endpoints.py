@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Iterator, Mapping
 
+import trio
 from prometheus_client import Metric
 
 from raftd.monitoring.liveness import why_not_alive
@@ -11,6 +12,7 @@ from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.node.read import Read, read_nothing, run_read
 from raftd.shared import errors
+from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.process.monitoring import SERIALIZABLE_READ, Check, Monitoring
 from raftd.store import MemberRole, Store
 
@@ -51,6 +53,9 @@ class NodeMonitoring:
     async def _alarms(self) -> list[str]:
         if (node := self._node) is None:
             return []
+        if node.has_leader:
+            with trio.move_on_after(ATTEMPT_S):
+                await node.gates.alarms_known.wait()
         alarms = {"NOSPACE": node.gates.lacks_space, "CORRUPT": node.gates.is_corrupt or node.has_wrong_data}
         return [name for name, is_raised in alarms.items() if is_raised]
 

@@ -13,7 +13,12 @@ class WriteGates:
     """True if members have different data and no majority agrees. A leader then refuses all clients'
     writes."""
     write_stall: trio.Event | None = None
-    """While a member is reclaiming space: the event that a leader's session streams wait for."""
+    """While a member is reclaiming space, or the alarms are not known yet: the event that a leader's session
+    streams wait for."""
+
+    def __init__(self) -> None:
+        self.alarms_known = trio.Event()
+        """Set once this node has learned the other members' alarms, which it forgets when it stops."""
 
     def stall_writes(self, is_stalled: bool) -> None:
         """Begin or end a write stall."""

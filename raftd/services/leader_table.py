@@ -26,7 +26,7 @@ class LeaderTable(TableFrontend):
         lineage: Lineage,
         election_timeout_ms: int,
         counters: Callable[[], dict[str, int]],
-        alarms: Callable[[], list[AlarmMember]],
+        alarms: Callable[[], list[AlarmMember] | None],
         quorum_round_trip_s: Callable[[], float],
         certificates: DaemonCertificates | None,
         backup_age: BackupAge,
@@ -63,9 +63,8 @@ class LeaderTable(TableFrontend):
 
     def _view(self, *, with_members: bool) -> table_pb2.TableUpdate:
         state, policy = self._node.soft_state, self._node.policy
-        raised = [
-            table_pb2.TableAlarm(member_id=alarm.memberID, alarm=alarm.alarm) for alarm in self._alarms()
-        ]
+        alarms = self._alarms()
+        raised = [table_pb2.TableAlarm(member_id=alarm.memberID, alarm=alarm.alarm) for alarm in alarms or ()]
         return table_pb2.TableUpdate(
             cluster_id=self._membership.cluster_id,
             member_id=self._node.node_id,
@@ -79,7 +78,7 @@ class LeaderTable(TableFrontend):
             compacted_revision=self._node.tables.compacted_revision,
             policy=policy.revision if policy.enabled else 0,
             quorum_round_trip_us=int(self._quorum_round_trip_s() * 1e6),
-            alarms=table_pb2.TableAlarms(raised=raised),
+            alarms=None if alarms is None else table_pb2.TableAlarms(raised=raised),
             members=map(_to_proto, self._membership.members) if with_members else None,
             history=self._lineage.to_message() if with_members else None,
             members_index=self._membership.changed_at.entry if with_members else 0,

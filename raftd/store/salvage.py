@@ -7,6 +7,7 @@ from typing import Any
 
 import lmdb
 
+from raftd.shared.presence import is_present
 from raftd.store.errors import StoreRefused
 from raftd.store.files.directory import DATA_FILE, FIRST_START_FILE, LOG_FILE, sync_directory
 from raftd.store.files.environment import META, Environment
@@ -45,7 +46,7 @@ def first_cluster_of(directory: Path) -> ClusterIdentity | None:
 
 
 def _record(directory: Path, file: str, table: str, key: bytes) -> bytes | None:
-    if (directory / file).exists():
+    if is_present(directory / file):
         with (
             suppress(StoreRefused, lmdb.Error),
             closing(Environment(directory, file, (), MAP_SIZE_BYTES)) as environment,

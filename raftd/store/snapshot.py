@@ -14,6 +14,7 @@ import google_crc32c
 import lmdb
 
 from raftd.shared.log import get_logger
+from raftd.shared.presence import is_present
 from raftd.store.errors import CorruptRecord, StoreRefused
 from raftd.store.files.directory import (
     DATA_FILE,
@@ -134,7 +135,7 @@ def discard_part(directory: Path) -> None:
 
 def is_ready(directory: Path) -> bool:
     """True if a snapshot is staged for the next start."""
-    return (directory / SNAPSHOT_FILE).exists()
+    return is_present(directory / SNAPSHOT_FILE)
 
 
 def install_staged(directory: Path) -> None:
@@ -143,7 +144,7 @@ def install_staged(directory: Path) -> None:
     with refused_on_error(directory):
         discard_part(directory)  # left over from a crash
         ready, tables = directory / SNAPSHOT_FILE, directory / DATA_FILE
-        if not ready.exists():
+        if not is_present(ready):
             return
         if not _is_for_this_member(directory):
             log.warning("a staged snapshot of another member is discarded", file=str(ready))

@@ -134,3 +134,13 @@ def test_the_health_check_follows_the_settings(launch, tmp_path, flag):
 
 def test_the_default_retention_gives_way_to_another_mode(launch):
     assert launch(ETCD_AUTO_COMPACTION_MODE="revision").retention is None
+
+
+def test_bitnamis_file_does_not_make_a_member_found_its_own_cluster(launch):
+    members = "n1=http://localhost:2380,n2=http://localhost:2480"
+    for variables in ({"ETCD_INITIAL_CLUSTER": members}, {"ETCD_INITIAL_CLUSTER_STATE": "existing"}):
+        with pytest.raises(ConfigurationError, match=f"{min(variables)} would be ignored"):
+            launch(yaml="name: n1", **variables)
+        launch(yaml="name: n1", data=[OWN], **variables)
+        assert len(launch(yaml=f"name: n1\ninitial-cluster: {members}", **variables).members) == 2
+    launch(yaml="name: n1", ETCD_INITIAL_CLUSTER="n1=http://localhost:2380")

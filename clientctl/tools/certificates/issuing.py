@@ -31,6 +31,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from clientctl.arguments.output_file import write_output
 from clientctl.tools.certificates.authority import Authority, CertificatesRefused, Period, general_name
 from clientctl.tools.certificates.revocation_lists import lists_by, revoked_by
+from raftd.shared.presence import is_present
 from raftd.shared.tls.identity import Identity, Role
 from raftd.shared.tls.limits import RENEWAL_DUE
 from raftd.shared.tls.loader import ListVersion, identity_of, version_of
@@ -97,7 +98,7 @@ class CertificateDirectory:
     @property
     def exists(self) -> bool:
         """True once the authorities have been created."""
-        return self._register.exists()
+        return is_present(self._register)
 
     @property
     def cluster(self) -> str:
@@ -134,7 +135,7 @@ class CertificateDirectory:
         self, cluster: str, holders: Sequence[Holder], days: float, authority_days: float = AUTHORITY_DAYS
     ) -> None:
         """Create the authorities, and issue certificates to each holder."""
-        if self._register.exists():
+        if is_present(self._register):
             raise CertificatesRefused(f"{self.directory} has authorities already; use certs issue, or renew")
         check_holders(holders)
         if not cluster:
@@ -234,14 +235,14 @@ class CertificateDirectory:
         A revocable certificate also keeps its serial number, so that a revocation covers all its extensions
         without their being in the register.
         """
-        paths = {kind: path for kind in AUTHORITIES if (path := folder / f"{kind}.crt").exists()}
+        paths = {kind: path for kind in AUTHORITIES if is_present(path := folder / f"{kind}.crt")}
         if not paths:
             raise CertificatesRefused(f"{folder} has no certificates; name the folder of a holder")
         period, extended = Period.from_now(CERTIFICATE_DAYS if days is None else days), {}
         for kind, path in paths.items():
             old = _read_certificate(path, "certs renew recreates it")
             lists = (self._authority_path(kind, "crl"), folder / f"{kind}.crl")
-            if any(_is_listed(old, listed) for listed in lists if listed.exists()):
+            if any(_is_listed(old, listed) for listed in lists if is_present(listed)):
                 return False
             serial = old.serial_number if kind in REVOCABLE else x509.random_serial_number()
             authority = self.authority(kind)
@@ -595,7 +596,7 @@ def _lists_all(path: Path, serials: Iterable[int]) -> bool:
 
 def _has_own_operator(folder: Path) -> bool:
     """True if a holder's folder has an operator's certificate that no other machine has."""
-    if not (path := folder / OPERATOR_FOLDER / f"{CLIENT}.crt").exists():
+    if not is_present(path := folder / OPERATOR_FOLDER / f"{CLIENT}.crt"):
         return False
     certificate = _read_certificate(path, "delete it, and run clientctl setup")
     return identity_of(certificate).name != OPERATOR

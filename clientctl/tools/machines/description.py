@@ -23,6 +23,7 @@ from clientctl.tools.machines.raftd_python.nginx import COUNTS
 from clientctl.tools.machines.raftd_python.toml_text import as_toml, with_value
 from clientctl.tools.machines.system_python.host import read_text
 from raftd.shared.encoding.text_files import decode_text
+from raftd.shared.presence import is_present
 from raftd.shared.settings.units import parse_duration
 from raftd.shared.tls.identity import Role
 
@@ -118,7 +119,7 @@ class DescriptionFile:
     def __init__(self, directory: Path, cluster: str = DEFAULT_CLUSTER) -> None:
         """Read the file. If there is none, begin one for `cluster`."""
         self.path = directory / DESCRIPTION_FILE
-        self.exists = self.path.exists()
+        self.exists = is_present(self.path)
         try:
             self._saved = decode_text(self.path.read_bytes()) if self.exists else ""
         except UnicodeDecodeError:

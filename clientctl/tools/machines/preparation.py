@@ -47,6 +47,7 @@ from clientctl.tools.machines.raftd_python.receiver import FOUNDED_FILE
 from clientctl.tools.machines.raftd_python.settings_files import BACKUP_FILE, backup_url, with_backup_url
 from clientctl.tools.machines.raftd_python.toml_text import as_toml, with_value
 from raftd.shared.encoding.text_files import decode_text
+from raftd.shared.presence import is_present
 from raftd.shared.tls.identity import Role
 
 SSH_FILE: Final = "ssh-destination"
@@ -89,11 +90,11 @@ class MachineFolders:
     @property
     def is_founded(self) -> bool:
         """True once a delivery has seen the cluster run."""
-        return (self._directory / FOUNDED_FILE).exists()
+        return is_present(self._directory / FOUNDED_FILE)
 
     def note_founded(self) -> None:
         for folder in ("", *(node.name for node in self.description.of(Role.NODE))):
-            if not (path := self._directory / folder / FOUNDED_FILE).exists():
+            if not is_present(path := self._directory / folder / FOUNDED_FILE):
                 write_output(path, b"", 0o644)
 
     def forget_founding(self) -> None:
@@ -231,7 +232,7 @@ class MachineFolders:
                 wanted[folder / BACKUP_FILE] = with_backup_url(text, description.backup)
         wanted |= {path: _with_settings(path, content) for path, content in settings.items()}
         for path, content in wanted.items():
-            if content is None and path.exists():
+            if content is None and is_present(path):
                 yield Change(path.parent.name, f"removed {path.name}", path.unlink)
             elif content is not None and content != _read(path):
                 mode = 0o600 if path.name == BACKUP_FILE else 0o644
@@ -258,11 +259,11 @@ def adopt(certificates: CertificateDirectory) -> DescriptionFile:
     """Return a description of a directory that has certificates, but no description yet."""
     directory = certificates.directory
     file = DescriptionFile(directory, certificates.cluster)
-    is_of_setup = (directory / OPERATOR / "clientctl.toml").exists()
+    is_of_setup = is_present(directory / OPERATOR / "clientctl.toml")
     for holder in certificates.holders():
         folder = directory / holder.name
         ssh = _read(folder / SSH_FILE)
-        if ssh is None and (not is_of_setup or (folder / "clientctl.toml").exists()):
+        if ssh is None and (not is_of_setup or is_present(folder / "clientctl.toml")):
             ssh = ""  # it has been served by other means
         if holder.role is Role.CLIENT and ssh and not holder.hosts:
             holder = replace(holder, hosts=(re.sub(r".*@", "", ssh.strip()),))
@@ -275,7 +276,7 @@ def adopt(certificates: CertificateDirectory) -> DescriptionFile:
 
 
 def _has_keys(folder: Path, *kinds: str) -> bool:
-    return all((folder / f"{kind}.{ending}").exists() for kind in kinds for ending in ("crt", "key"))
+    return all(is_present(folder / f"{kind}.{ending}") for kind in kinds for ending in ("crt", "key"))
 
 
 def _with_settings(path: Path, settings: Mapping[str, str]) -> str:

@@ -183,7 +183,7 @@ def _operator_services(
         lineage=core.lineage,
         election_timeout_ms=core.configuration.election_timeout_ms,
         counters=partial(_counters, core, security),
-        alarms=alarms.raised,
+        alarms=alarms.reported,
         quorum_round_trip_s=core.quorum_round_trip_s,
         certificates=security,
         backup_age=backup_age,

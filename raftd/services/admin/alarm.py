@@ -37,11 +37,18 @@ class AlarmCalls:
             *(_alarm_member(member, rpc_pb2.CORRUPT) for member in self._alarms.corrupt()),
         ]
 
+    def reported(self) -> list[rpc_pb2.AlarmMember] | None:
+        """Like `raised`, but None instead of an empty list if this node has not learned the alarms yet."""
+        raised = self.raised()
+        return raised if raised or self._alarms.are_known else None
+
     async def answer(self, request: Request, call: Call) -> list[rpc_pb2.AlarmMember]:
         """Return the active alarms, or those that the request raised or cleared. NOSPACE without a member's
         id is a separate, cluster-wide alarm. Raises Status."""
         await self._alarms.exchange()
         if request.action == _GET:
+            if self.reported() is None:  # an operator can list and clear a member's own without a quorum
+                await self._alarms.until_known(self._writes.deadline(call.deadline))
             return [it for it in self.raised() if request.alarm in (rpc_pb2.NONE, it.alarm)]
         if call.identity is not None and call.identity.role not in ADMIN_ROLES:
             raise admin_needed(call.identity.role)

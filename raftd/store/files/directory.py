@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from raftd.shared.log import get_logger
+from raftd.shared.presence import is_present
 from raftd.store.errors import StoreRefused
 from raftd.store.files.disk_usage import NO_SPACE, disk_full
 from raftd.store.files.etcd_directory import ETCD_DIRECTORY, IMPORTED_DIRECTORY, is_fresh_restore
@@ -87,15 +88,16 @@ def resolve_symlink(directory: Path) -> Path:
     if not directory.is_symlink():
         return directory
     target = directory.resolve()
-    if not target.exists():  # a disk may be missing; do not create an empty directory
-        raise StoreRefused(f"data directory {directory} is a link to {target}, which does not exist")
+    with refused_on_error(directory):
+        if not is_present(target):  # a disk may be missing; do not create an empty directory
+            raise StoreRefused(f"data directory {directory} is a link to {target}, which does not exist")
     return target
 
 
 def prepare_directory(directory: Path) -> None:
     """Create the directory if needed, check it, and restrict it to its owner. Raises `StoreRefused`."""
     with refused_on_error(directory):
-        missing = [path for path in directory.parents if not path.exists()]
+        missing = [path for path in directory.parents if not is_present(path)]
         if not os.path.lexists(directory):
             directory.parent.mkdir(parents=True, exist_ok=True)
             directory.mkdir(mode=0o700)
@@ -127,7 +129,7 @@ def begin_first_start(directory: Path) -> None:
         mark = directory / FIRST_START_FILE
         # A journal without databases may hold acknowledged writes. Keep it: opening it then fails.
         kept = (*_DATABASE_FILES, JOURNAL_FILE)
-        if not mark.exists() and any((directory / name).exists() for name in kept):
+        if not is_present(mark) and any(is_present(directory / name) for name in kept):
             return
         mark.touch(mode=0o600)
         sync_directory(directory)
@@ -139,7 +141,7 @@ def end_first_start(directory: Path) -> None:
     nothing on later starts."""
     with refused_on_error(directory):
         mark = directory / FIRST_START_FILE
-        if not mark.exists():
+        if not is_present(mark):
             return
         mark.unlink()
         sync_directory(directory)
@@ -288,7 +290,7 @@ class DirectoryLock:
                 raise StoreRefused(
                     f"data directory {directory} is in use by another raftd (process {holder or 'unknown'})"
                 ) from None
-            if not path.exists() or path.stat().st_ino != os.fstat(self._descriptor).st_ino:
+            if not is_present(path) or path.stat().st_ino != os.fstat(self._descriptor).st_ino:
                 os.close(self._descriptor)
                 raise StoreRefused(f"data directory {directory} was just emptied by another raftd: try again")
             with suppress(OSError):  # the next write reports a full or failing disk

@@ -11,6 +11,8 @@ from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message import DecodeError
 from google.protobuf.unknown_fields import UnknownFieldSet
 
+from raftd.shared.presence import is_present
+
 ETCD_DIRECTORY: Final = "member"
 IMPORTED_DIRECTORY: Final = "member.imported"
 """The name of etcd's directory after its import, under which etcd no longer finds it."""
@@ -29,8 +31,9 @@ JSON."""
 def is_fresh_restore(member: Path) -> bool:
     """True if etcd's directory `member` is as a restore leaves it: its log has one hard state, which only the
     snapshot's record follows. Raises OSError."""
-    logs = list((member / "wal").glob("*.wal"))
-    if [log.name for log in logs] != [_FIRST_LOG] or not (member / ETCD_DATABASE).is_file():
+    if not (is_present(member / "wal" / _FIRST_LOG) and is_present(member / ETCD_DATABASE)):
+        return False
+    if [log.name for log in (member / "wal").iterdir() if log.suffix == ".wal"] != [_FIRST_LOG]:
         return False
     types = [_type_of(record) for record in _records(member)]
     return types.count(_STATE) == 1 and types[-2:] == [_STATE, _SNAPSHOT]

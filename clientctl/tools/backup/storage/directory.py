@@ -11,6 +11,7 @@ from typing import IO, Final
 
 from clientctl.tools.backup.config import CHUNK_BYTES
 from clientctl.tools.backup.errors import Damaged, StorageError
+from raftd.shared.presence import is_present
 
 PARTIAL: Final = ".part"
 """The suffix of a file that is still being written."""
@@ -30,13 +31,13 @@ class Directory:
         with self._translated_errors():
             self.check_mounted()
             for name in [folder] if folder else filter(lambda it: it[0].isdigit(), _names_in(self._path)):
-                if (self._path / name).is_dir():
+                if is_present(self._path / name) and (self._path / name).is_dir():
                     files = (f"{name}/{it}" for it in _names_in(self._path / name))
                     yield from ((it, _size_of(self._path / it)) for it in files if it >= start)
 
     def exists(self, name: str) -> bool:
         with self._translated_errors():
-            return (self._path / name).exists()
+            return is_present(self._path / name)
 
     def read(self, name: str) -> Iterator[bytes]:
         with self._translated_errors():
@@ -51,7 +52,7 @@ class Directory:
         path = self._path / name
         partial = path.with_name(path.name + PARTIAL)
         with self._translated_errors():
-            if not path.parent.exists():
+            if not is_present(path.parent):
                 self._create(path.parent)
             try:
                 with partial.open("wb") as file:
@@ -80,7 +81,7 @@ class Directory:
         self.check_mounted()
         if not self._path.parent.is_dir():
             raise StorageError(f"{self._path.parent} is not a directory: mount its volume, or create it")
-        if not self._path.exists():
+        if not is_present(self._path):
             self._path.mkdir(exist_ok=True)
             sync(self._path.parent)
         folder.mkdir(0o700, exist_ok=True)
