@@ -17,6 +17,8 @@ import trio
 
 from proxyd import config
 from proxyd.proxy import Proxy
+from proxyd.routing.deadlines import check_leader_wanted
+from proxyd.routing.first_news import until_users_known
 from proxyd.user_proxy import UserProxy
 from raftd.shared import errors
 from raftd.shared.admission.admission import identify_again
@@ -163,7 +165,10 @@ class UserProxies:
 
     async def _identify(self, call: Call) -> _User:
         try:
-            user = await self._checked_user(call)
+            if not self._table.knows_users:
+                check_leader_wanted(self._table, call)
+                await until_users_known(self._table, call.deadline)
+            user = self._known_user(call) or await self._checked_user(call)
         except Status as refused:
             if call.method.path != WATCH_METHOD:
                 raise
@@ -207,12 +212,16 @@ class UserProxies:
         return None if user is None else _name_in(credentials)
 
     def _known_user(self, call: Call) -> _User | None:
-        """Return the call's user, or None if a node must check its credentials first."""
+        """Return the call's user, or None if a node must first check its credentials, or tell
+        whether they count."""
         token = token_in(call.metadata)
         if token and named_in(token) is not None:
             return self._users.get(token)  # the table may not show yet that authentication is enabled
         if not self._table.has_users:
-            return self._anonymous
+            has_credentials = token or (call.identity is not None and call.identity.user)
+            # Without a valid endpoint every call fails, whoever makes it.
+            is_settled = self._table.knows_users or self._table.no_endpoint
+            return None if has_credentials and not is_settled else self._anonymous
         return None if token or call.identity is None else self._users.get(call.identity)
 
     async def _checked_user(self, call: Call) -> _User:

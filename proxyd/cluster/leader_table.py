@@ -9,6 +9,7 @@ Invariants:
   starts over with a new table.
 """
 
+import math
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -22,6 +23,7 @@ from proxyd.cluster.dial import address_of_url
 from proxyd.cluster.nearest import AUTO, nearest
 from proxyd.cluster.node_view import NodeView as NodeView
 from raftd.shared.backlog import Backlog
+from raftd.shared.limits import LEADERLESS_TIMEOUTS
 from raftd.shared.lineage import ANCESTORS_MAX, Lineage
 from raftd.shared.pb.table_pb2 import TableAlarms, TableMember, TableUpdate
 from raftd.shared.session.hedging import Hedging
@@ -78,6 +80,8 @@ class LeaderTable:
     """There is no history below this revision."""
     has_users: bool = False
     """True if authentication is enabled, according to the node that has applied the most."""
+    knows_users: bool = False
+    """False from the proxy's start until `has_users` can be relied on."""
     no_endpoint: str = ""
     read_from: str = AUTO
     """The value of --read-from."""
@@ -102,6 +106,7 @@ class LeaderTable:
     """The other cluster that last answered at an address, and when it first did."""
     _led_at: float = 0.0
     """When a leader of this cluster last reported."""
+    _first_heard_at: float = math.inf
     _members_at: tuple[int, int] = (0, 0)
     _leader_term: int = 0
     _applied: Backlog = field(default_factory=Backlog)
@@ -165,10 +170,21 @@ class LeaderTable:
         self.on_compacted(update.compacted_revision)
         self.election_timeout_ms = update.election_timeout_ms or self.election_timeout_ms
         notable |= self._update_members(update)
+        self._first_heard_at = min(self._first_heard_at, now)
+        if not self.knows_users and self._settles_users(update, now):
+            self.knows_users = notable = True
         usable = self.is_usable(view, now)
         notable |= usable != view.was_usable
         view.was_usable = usable
         self._recompute(notable)
+
+    def _settles_users(self, update: TableUpdate, now: float) -> bool:
+        """True if this update tells whether authentication is enabled. A node that has just started, or lags,
+        may have missed that it is. Without a quorum it is believed in the end, as it believes itself."""
+        has_caught_up = bool(update.leader) and update.applied_index >= update.commit_index
+        is_current = has_caught_up or update.leader == update.member_id
+        has_waited = now - self._first_heard_at >= LEADERLESS_TIMEOUTS * self.election_timeout_s
+        return bool(update.policy) or is_current or has_waited
 
     def _may_show_successor(self, address: str, update: TableUpdate) -> bool:
         """True for an endpoint, which the operator has chosen. An address that a member advertises may lead

@@ -1,10 +1,12 @@
 """The web page for browsing keys and their history. It calls etcd's JSON API with the visitor's token or
 certificate, so it has only their permissions."""
 
+import math
 from collections.abc import Mapping
 
 from proxyd.pages.responses import html_page, json_page
 from proxyd.proxy import Proxy
+from proxyd.routing.first_news import until_users_known
 from raftd.shared.process.monitoring import Page
 
 
@@ -20,6 +22,7 @@ class KeysPage:
         return {"/keys": html_page("keys_page.html"), "/keys.json": json_page(self.permissions)}
 
     async def permissions(self) -> dict[str, bool]:
-        """Return whether the page should offer changes and signing in."""
+        """Return whether the page should offer changes and signing in. Raises Status."""
+        await until_users_known(self._proxy.table, math.inf)
         has_users = self._proxy.table.has_users
         return {"may_change": self._may_change or has_users, "has_users": has_users}

@@ -49,7 +49,7 @@ class UsageService:
         return ReportResponse()
 
     async def top(self, request: TopRequest, call: Call) -> TopResponse:
-        if self._table.has_users or not self._table.members:
+        if self._table.has_users or not self._table.knows_users:
             await self._nodes.ask_any(_AUTH_STATUS, b"", call)  # only root may call it
         return self._admission.top(request.rows)
 

@@ -403,10 +403,9 @@ class PeerLinks:
         return all(peer.takes_member_kinds for peer in self._peers.values())
 
     def too_old_for_large_requests(self) -> bool:
-        """True if a member runs a release that would refuse to apply requests above etcd's default limits.
+        """True if a member may run a release that refuses to apply requests above etcd's default limits.
         Those releases are recognized by their older entry format."""
-        formats = [peer.payload_format for peer in self._peers.values()]
-        return any(known is not None and known < WRITE_SETS_FORMAT for known in formats)
+        return self.payload_format < WRITE_SETS_FORMAT
 
     async def run(self) -> None:
         """Maintain both streams to every peer, until cancelled."""

@@ -140,7 +140,7 @@ BUGS = {
     ),
     "tokens-survive-auth-disable": Bug("raftd.kv", "enabled=False, token_key=token_key", "enabled=False"),
     "proxy-sees-no-alarms-with-users": Bug(
-        "proxyd", "if can_ask else self._reported()", "if can_ask else []"
+        "proxyd", "if can_ask else await self._await_report()", "if can_ask else []"
     ),
     "proxy-shows-a-node-that-is-cut-off-as-healthy": Bug(
         "proxyd", "HEALTHY if follows_leader else", "HEALTHY if self.leader is not None else"

@@ -62,6 +62,7 @@ class FakeNode:
         self.term = 0
         self.leader = 0
         self.behind = 0
+        self.policy = 0
         self.revision: int | None = None
         self.muted = self.deaf = self.forgets_replies = self.refuses_reads = self.leaving = False
         self.answers_after_s = self.round_trip_s = 0.0
@@ -96,6 +97,7 @@ class FakeNode:
             commit_index=self.cluster.commit_index,
             applied_index=self.cluster.commit_index - self.behind,
             leaving=self.leaving,
+            policy=self.policy,
             revision=self.cluster.revision if self.revision is None else self.revision,
             election_timeout_ms=ELECTION_TIMEOUT_MS,
             compacted_revision=self.cluster.history.compacted,

@@ -192,7 +192,7 @@ class Monitoring:
         if self._in_flight > MAX_MONITORING_REQUESTS:
             return 503, _TEXT, b"too many requests\n"
         if page is not None:
-            return 200, page.content_type, await page.body()
+            return await _render(page)
         kind, *name = scope["path"].removeprefix("/").split("/", 1)
         parameters = scope["query_string"]
         if kind == "metrics" and not name:
@@ -242,6 +242,13 @@ class Monitoring:
         for labels, count in self._check_results.items():
             checks.add_metric(labels, count)
         yield checks
+
+
+async def _render(page: Page) -> tuple[int, str, bytes]:
+    try:
+        return 200, page.content_type, await page.body()
+    except Status as unavailable:
+        return 503, _TEXT, f"{unavailable.text}\n".encode()
 
 
 async def _failures(checks: Mapping[str, Check]) -> dict[str, Status]:

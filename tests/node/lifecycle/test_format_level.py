@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftd.kv.schema.log_entry import PAYLOAD_FORMAT, USERS_FORMAT, WRITE_SETS_FORMAT
+from raftd.kv.schema.log_entry import COMMANDS_FORMAT, PAYLOAD_FORMAT, USERS_FORMAT, WRITE_SETS_FORMAT
 from raftd.peers import bootstrap, links
 from raftd.shared.errors import Status
 from tests.node.lifecycle.recoveries import add_root, crash, start
@@ -32,7 +32,10 @@ async def test_a_stopped_member_does_not_count_as_old(tmp_path, monkeypatch, fou
         )
 
 
-async def test_the_level_falls_with_a_member_that_goes_back_to_an_older_release(tmp_path, monkeypatch):
+@pytest.mark.parametrize("its_format", [WRITE_SETS_FORMAT, COMMANDS_FORMAT])
+async def test_the_level_falls_with_a_member_that_goes_back_to_an_older_release(
+    tmp_path, monkeypatch, its_format
+):
     monkeypatch.setattr("raftd.duties.member_changes.INTERVAL_S", 0.01)
     async with serving(tmp_path, 3) as members:
         older = (await members.followers())[0]
@@ -40,7 +43,7 @@ async def test_the_level_falls_with_a_member_that_goes_back_to_an_older_release(
 
         def announce_older(self, peer):
             is_older = self._identity.node_id == older.node.raft.node_id
-            return announce(self, peer) | ({"raftd-payload": str(WRITE_SETS_FORMAT)} if is_older else {})
+            return announce(self, peer) | ({"raftd-payload": str(its_format)} if is_older else {})
 
         await older.stop()
         monkeypatch.setattr(links.PeerLinks, "_metadata", announce_older)
@@ -51,3 +54,4 @@ async def test_the_level_falls_with_a_member_that_goes_back_to_an_older_release(
         await start(members, *others)
         with pytest.raises(Status, match="older release"):
             await add_root(others[0])
+        assert others[0].server.core.links.too_old_for_large_requests() == (its_format == COMMANDS_FORMAT)
