@@ -226,7 +226,7 @@ class TrioThread:
                 self._call_on_trio(begin)
                 return
             except trio.RunFinishedError:
-                pass
+                pass  # the thread has ended since the check
         self._pending.pop(scope, None)
         raise self._ended()
 

@@ -291,7 +291,7 @@ EDITS = (
         0,
         "a proxy sees no alarms while authentication is on",
         "proxyd/services/alarms.py",
-        "if can_ask else self._reported()",
+        "if can_ask else await self._await_report()",
         "if can_ask else []",
         "tests/cluster/test_health.py",
     ),
