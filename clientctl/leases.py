@@ -5,7 +5,6 @@ was sent, because the server may expire it then. Client and server each measure 
 so the clocks need not agree.
 """
 
-import heapq
 from collections import deque
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
@@ -19,6 +18,7 @@ from clientctl.errors import LeaseLost, not_done
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, ResponseHeader
+from raftd.shared.tasks.timer_heap import TimerHeap
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 __all__ = ["Lease"]
@@ -142,7 +142,7 @@ class LeaseKeeper:
         self._leases: dict[int, Lease] = {}
         # A heap of (due time, tie-breaker, lease). An entry is stale, and ignored, if its time differs from
         # the lease's `due_at`.
-        self._due: list[tuple[float, int, Lease]] = []
+        self._due = TimerHeap(self._is_active)
         self._entries = 0
         # The leases with a renewal in flight, oldest first. One may have been left, and its id be kept again.
         self._unanswered: dict[int, Lease] = {}
@@ -167,6 +167,7 @@ class LeaseKeeper:
                 yield lease
             finally:
                 del self._leases[lease_id]
+                self._due.on_cancelled()
                 was_lost = not lease.remaining_s
                 lease.refused()  # locks in other tasks must end before the lease is revoked
         if was_lost:
@@ -231,7 +232,7 @@ class LeaseKeeper:
                 self._work = trio.Event()
                 if not await self._renew_due(stream):
                     return Status(errors.UNAVAILABLE, "the server does not answer lease keepalives")
-                with trio.CancelScope(deadline=self._due[0][0] if self._due else float("inf")):
+                with trio.CancelScope(deadline=self._due.peek()[0] if self._due else float("inf")):
                     await self._work.wait()
         except (StreamEnded, Status):
             # `_receive` fails with the same error, and returns it.
@@ -241,9 +242,9 @@ class LeaseKeeper:
         """Send the renewals that are due. False if the last renewal of a lease is still unanswered."""
         limits, now = self._limits, trio.current_time()
         sent = 0
-        while self._due and self._due[0][0] <= now and sent < limits.renewals_max:
-            due_at, _, lease = heapq.heappop(self._due)
-            if self._leases.get(lease.id) is not lease or lease.due_at != due_at:
+        while self._due and self._due.peek()[0] <= now and sent < limits.renewals_max:
+            _, _, lease = timer = self._due.pop()
+            if not self._is_active(timer):
                 continue
             if not lease.remaining_s:
                 lease.refused()
@@ -272,14 +273,18 @@ class LeaseKeeper:
         except Status as error:
             return error
 
+    def _is_active(self, timer: tuple[float, int, Lease]) -> bool:
+        due_at, _, lease = timer
+        return self._leases.get(lease.id) is lease and lease.due_at == due_at
+
     def _schedule(self, lease: Lease) -> None:
         self._entries += 1
-        heapq.heappush(self._due, (lease.due_at, self._entries, lease))
+        self._due.push((lease.due_at, self._entries, lease))
         self._work.set()
 
     def _on_stream_lost(self) -> None:
         """After the stream is lost, schedule unanswered renewals to be resent immediately."""
-        self._due.clear()
+        self._due = TimerHeap(self._is_active)
         self._unanswered.clear()
         for lease in self._leases.values():
             if lease.sent:

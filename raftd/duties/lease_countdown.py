@@ -6,16 +6,20 @@ reached. So a hundred thousand idle leases cost nothing, and a renewal costs one
 `raftd.duties.leases` keeps a countdown while its node is the leader.
 """
 
-import heapq
 from collections.abc import Iterable, Sequence
+from functools import partial
 from itertools import islice
 from typing import Final
 
 from raftd.kv.schema.lease_rows import SHORT_TTL_MAX_S, Lease, LeaseChange
+from raftd.shared.tasks.timer_heap import TimerHeap
 
 RENEWAL_WINDOW_MS: Final = 30_000
 """A new leader assumes that a long lease was renewed this long after its last recorded renewal. So the
 renewals within that window need not be recorded."""
+
+_Timer = tuple[int, int, int]
+"""A time, and the id and the grant of a lease."""
 
 
 class _Countdown:
@@ -44,7 +48,7 @@ class LeaseCountdown:
         """Count each lease from the latest time at which an earlier leader may have renewed it, and add
         `grace_ms`. For a short lease, and for all before the first checkpoint, that time is now."""
         self._countdowns: dict[int, _Countdown] = {}
-        self._heap: list[tuple[int, int, int]] = []
+        timers: list[_Timer] = []
         self._long_leases = 0
         for lease in leases:  # all renewals wait for this loop, so it avoids calls
             lease_id, ttl_s, grant, recorded_ms = lease
@@ -56,8 +60,10 @@ class LeaseCountdown:
                     renewed_ms = recorded_ms + RENEWAL_WINDOW_MS
             deadline_ms = renewed_ms + ttl_s * 1000 + grace_ms
             self._countdowns[lease_id] = _Countdown(lease, deadline_ms)
-            self._heap.append((deadline_ms, lease_id, grant))
-        heapq.heapify(self._heap)
+            timers.append((deadline_ms, lease_id, grant))
+        # Not a method: in a reference cycle, all leases would stay until the next full garbage collection.
+        self._is_active = partial(_is_active, self._countdowns)
+        self._heap = TimerHeap[_Timer](self._is_active, timers)
 
     def __len__(self) -> int:
         return len(self._countdowns)
@@ -73,11 +79,11 @@ class LeaseCountdown:
             known = earlier._countdowns.get(lease_id)
             if known is not None and known.lease.grant == countdown.lease.grant:
                 countdown.deadline_ms, countdown.is_expired = known.deadline_ms, known.is_expired
-        self._heap = [
+        timers = [
             (countdown.deadline_ms, lease_id, countdown.lease.grant)
             for lease_id, countdown in self._countdowns.items()
         ]
-        heapq.heapify(self._heap)
+        self._heap = TimerHeap(self._is_active, timers)
 
     def postpone(self, by_ms: int) -> None:
         """Extend all deadlines by `by_ms`."""
@@ -92,11 +98,12 @@ class LeaseCountdown:
             if known is not None and known.lease.grant == lease.grant:
                 del self._countdowns[lease.id]
                 self._long_leases -= lease.is_long
+                self._heap.on_cancelled()
         elif known is None or known.lease.grant < lease.grant:
             self._long_leases += lease.is_long - (known is not None and known.lease.is_long)
             deadline_ms = now_ms + _ms(lease)
             self._countdowns[lease.id] = _Countdown(lease, deadline_ms)
-            heapq.heappush(self._heap, (deadline_ms, lease.id, lease.grant))
+            self._heap.push((deadline_ms, lease.id, lease.grant))
 
     def renew(self, lease_id: int, now_ms: int) -> int:
         """Restart the lease's countdown and return its TTL in seconds, or 0 if there is no such lease."""
@@ -134,21 +141,21 @@ class LeaseCountdown:
 
     def due_at_ms(self) -> int | None:
         """Return a lower bound for the next expiry; None if there are no leases."""
-        return self._heap[0][0] if self._heap else None
+        return self._heap.peek()[0] if self._heap else None
 
     def take_due(self, now_ms: int, limit: int) -> Sequence[Lease]:
         """Mark due leases as expired and return them, examining at most `limit` heap entries. They stay known
         until they are revoked."""
         due = []
         for _ in range(limit):
-            if not self._heap or self._heap[0][0] > now_ms:
+            if not self._heap or self._heap.peek()[0] > now_ms:
                 break
-            _, lease_id, grant = heapq.heappop(self._heap)
-            countdown = self._countdowns.get(lease_id)
-            if countdown is None or countdown.lease.grant != grant:
+            _, lease_id, grant = timer = self._heap.pop()
+            if not self._is_active(timer):
                 continue
+            countdown = self._countdowns[lease_id]
             if countdown.deadline_ms > now_ms:
-                heapq.heappush(self._heap, (countdown.deadline_ms, lease_id, grant))
+                self._heap.push((countdown.deadline_ms, lease_id, grant))
             else:
                 countdown.is_expired = True
                 due.append(countdown.lease)
@@ -159,7 +166,12 @@ class LeaseCountdown:
         for lease in leases:
             countdown = self._countdowns.get(lease.id)
             if countdown is not None and countdown.lease.grant == lease.grant:
-                heapq.heappush(self._heap, (now_ms, lease.id, lease.grant))
+                self._heap.push((now_ms, lease.id, lease.grant))
+
+
+def _is_active(countdowns: dict[int, _Countdown], timer: _Timer) -> bool:
+    _, lease_id, grant = timer
+    return lease_id in countdowns and countdowns[lease_id].lease.grant == grant
 
 
 def _ms(lease: Lease) -> int:

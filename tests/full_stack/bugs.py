@@ -97,7 +97,7 @@ BUGS = {
         "raftd.duties", "max(countdown.deadline_ms, now_ms + _ms(countdown.lease))", "countdown.deadline_ms"
     ),
     "lease-is-forgotten-by-a-new-leader": Bug(
-        "raftd.duties", "self._heap.append((deadline_ms, lease_id, grant))", "pass"
+        "raftd.duties", "timers.append((deadline_ms, lease_id, grant))", "pass"
     ),
     "renewal-of-a-long-lease-is-forgotten": Bug(
         "raftd.kv", "save_lease(self._transaction, self._renewed(lease))", "pass"

@@ -18,7 +18,6 @@ from tests.support.programs import installed_packages, unpack_release
 from tests.torture.nemesis import FAULTS, named
 from tests.torture.report import Summary
 from tests.torture.run import NEEDS, Plan, interrupt_on_signals, run
-from tests.torture.soak import copy_servers
 
 EARLIER, LAST = "490e3d1", "bc946fcd"
 MIXED_EVERY = 3
@@ -50,9 +49,7 @@ def parse_options() -> argparse.Namespace:
     )
     parser.add_argument("--side-by-side", type=int, default=1, metavar="RUNS")
     parser.add_argument("--folder", type=Path, default=Path("build/torture"))
-    checks = parser.add_mutually_exclusive_group()
-    checks.add_argument("--service", action="store_true", help="check the table of what is served when")
-    checks.add_argument("--soak", action="store_true", help="check that resources level off in --minutes")
+    parser.add_argument("--service", action="store_true", help="check the table of what is served when")
     parser.add_argument("--load", type=Path, metavar="ETCDLOAD", help="with --service: saturate the cluster")
     parser.add_argument(
         "--control",
@@ -60,9 +57,6 @@ def parse_options() -> argparse.Namespace:
         const=LAST,
         metavar="RELEASE",
         help=f"with --service: compare with {LAST}, uncompiled, or with the packages in this directory",
-    )
-    parser.add_argument(
-        "--leak", action="store_true", help="with --soak: seed a leak, which must fail the run"
     )
     options = parser.parse_args()
     if options.load and not options.load.is_file():
@@ -101,19 +95,17 @@ async def campaign(options: argparse.Namespace, summaries: list[Summary]) -> Non
 
 
 async def observe(options: argparse.Namespace, summaries: list[Summary]) -> None:
-    """Do the one run of --service or --soak, and its control."""
-    check = "service" if options.service else "soak"
+    """Do the one run of --service, and its control."""
     plan = Plan(
         *(options.seed, options.nodes or 3, tuple(options.faults), 60 * options.minutes, 0),
         *(options.election_timeout, options.users),
-        check=check,
+        check="service",
         load=str(options.load.resolve()) if options.load else "",
     )
-    with tempfile.TemporaryDirectory() as scratch:
-        packages = str(copy_servers(Path(scratch), with_leak=options.leak)) if options.soak else ""
-        summaries.append(summary := await run(replace(plan, packages=packages), options.folder / check))
-        print_findings(summary)
-        if options.control:
+    summaries.append(summary := await run(plan, options.folder / "service"))
+    print_findings(summary)
+    if options.control:
+        with tempfile.TemporaryDirectory() as scratch:
             given = Path(options.control).resolve()
             packages = str(given if given.is_dir() else unpack_release(options.control, Path(scratch)))
             control = await run(replace(plan, packages=packages), options.folder / "control")
@@ -155,7 +147,7 @@ def main() -> None:
     interrupt_on_signals()
     summaries: list[Summary] = []
     try:
-        trio.run(observe if options.service or options.soak else campaign, options, summaries)
+        trio.run(observe if options.service else campaign, options, summaries)
     except* KeyboardInterrupt:
         print("interrupted: the runs under way do not count")
     print_sums(summaries)

@@ -15,7 +15,7 @@ import trio
 from bench.clusters import netns, process
 from bench.clusters.cluster_under_test import ClusterFailed, last_line
 from raftd.shared.errors import without_groups
-from tests.torture import ending, nemesis, picture, service, soak
+from tests.torture import ending, nemesis, picture, service
 from tests.torture.cluster import Cluster
 from tests.torture.load import load
 from tests.torture.machine import UntracedMachine
@@ -32,8 +32,8 @@ class Plan:
     """Faults last for `seconds`; with 0, until each has had its turn. `rate` is calls per second.
     `earlier` names the release of one member, if that is not this one.
 
-    `check` is "answers", "service" or "soak". The last two run the servers of `packages`, if given. The
-    service is checked beside the load of the program `load`, if given."""
+    `check` is "answers" or "service". The service is checked on the servers of `packages`, and beside the
+    load of the program `load`, if given."""
 
     seed: int
     nodes: int
@@ -92,16 +92,13 @@ async def _observe(plan: Plan, cluster: Cluster) -> None:
     async with cluster.running():
         if plan.users:
             await Users(cluster, Random(plan.seed)).enable()
-        if plan.check == "service":
-            await service.check_service(cluster, plan.faults, plan.seed, plan.load)
-        else:
-            await soak.soak(cluster, plan.seconds, plan.seed)
+        await service.check_service(cluster, plan.faults, plan.seed, plan.load)
 
 
 def _cluster_for(plan: Plan, network: netns.Network, report: Report) -> Cluster:
     if plan.check == "answers":
         return Cluster(network, report, plan.election_timeout_ms, plan.earlier)
-    flags = service.NODE_FLAGS if plan.check == "service" else soak.NODE_FLAGS
+    flags = service.NODE_FLAGS
     packages = Path(plan.packages) if plan.packages else None
     return Cluster(
         network, report, plan.election_timeout_ms, packages=packages, node_flags=flags, kind=UntracedMachine

@@ -17,7 +17,6 @@ from tests.torture.hardware import Hardware, build_library
 
 pytestmark = [
     pytest.mark.processes,
-    pytest.mark.on_demand,
     pytest.mark.needs("root", "mount", "mkfs.ext4", "mkfs.xfs", "gcc"),
 ]
 NODES = ("n1", "n2", "n3")

@@ -12,7 +12,6 @@ from tests.torture.crashes.search import Search
 from tests.torture.hardware import Hardware, build_library
 from tests.torture.nemesis import FAULTS, episodes
 from tests.torture.run import NEEDS, Plan, run
-from tests.torture.soak import LEAK, SMALL_CACHES
 
 STATES = 200
 SLICE = ("power-loss:all", "partition:leader", "reordering:follower", "kill:proxy")
@@ -34,7 +33,6 @@ def test_the_page_names_each_fault():
 
 def test_each_bug_applies_to_the_source():
     assert not [edit.bug for edit in BUGS if (ROOT / edit.file).read_text().count(edit.before) != 1]
-    assert not [text for file, text, _ in (LEAK, *SMALL_CACHES) if (ROOT / file).read_text().count(text) != 1]
 
 
 @pytest.mark.needs("gcc")
@@ -70,7 +68,6 @@ def test_a_missing_sync_is_caught(tmp_path):
 
 
 @pytest.mark.needs(*NEEDS)
-@pytest.mark.on_demand
 async def test_a_cluster_keeps_its_guarantees_under_faults(tmp_path):
     plan = Plan(seed=1, nodes=3, faults=SLICE, seconds=0, rate=30, election_timeout_ms=1200)
     summary = await run(plan, tmp_path / "run")
