@@ -3,6 +3,18 @@
 # The supported versions of Python, the newest first.
 PYTHONS := 3.14 3.13 3.12 3.11
 VENV ?= .venv
+# Where the programs are installed as they ship.
+INSTALLED ?= build/compiled
+# `PY=3.12` takes that version of Python. Each has a directory here, with the interpreter, an environment and an installation.
+OTHER_PYTHONS ?= build/pythons
+PY =
+ifneq ($(PY),)
+INTERPRETER := $(OTHER_PYTHONS)/$(PY)/python
+override PYTHON = $$(realpath $(INTERPRETER))
+override VENV := $(OTHER_PYTHONS)/$(PY)/venv
+override INSTALLED := $(OTHER_PYTHONS)/$(PY)/compiled
+unexport PYTHON
+endif
 # What to install beside the project; `aws` checks the CloudFormation template as well.
 EXTRAS ?= dev
 BIN := $(VENV)/bin
@@ -10,8 +22,6 @@ BIN := $(VENV)/bin
 RUNNABLE := $(VENV)/.runnable
 READY := $(VENV)/.ready-$(EXTRAS)
 UV := build/uv/bin/uv
-# Each version of Python has a directory here: `python` is the interpreter, and `venv` the environment for the tests.
-OTHER_PYTHONS ?= build/pythons
 # Generated code needs libraries at least as new as its protoc, so this version sets the lower bounds in setup.cfg.
 GRPCIO_TOOLS := 1.62.3
 PROTOC := $(OTHER_PYTHONS)/$(lastword $(PYTHONS))/protoc-$(GRPCIO_TOOLS)
@@ -19,7 +29,7 @@ PACKAGES := proto raftd proxyd clientctl bench
 # Allow bytecode caching: otherwise each process would recompile all modules.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: newest-python compiled-newest-python help programs venv demo test test-slow test-processes test-all test-machines test-pods test-oldest test-newest-python test-compiled test-compiled-newest-python test-pythons campaign torture service lint docs reference figures missing-figures wheel release proto requirements clean
+.PHONY: help programs venv demo check test test-all installed oldest test-pods campaign torture service lint docs reference figures missing-figures wheel release proto requirements clean
 
 help:
 	@echo 'Try and install:'
@@ -28,23 +38,15 @@ help:
 	@echo '  make docs                 build the manual as a searchable site, in build/site'
 	@echo
 	@echo 'Develop:'
+	@echo '  make check                before a commit: lint, test, and the tests that the changed paths call for'
 	@echo '  make test                 run the tests in process, a sample of each simulation and one real cluster'
+	@echo '  make test-all             before a release: all but the searches, in steps; resumes with those that have not passed'
 	@echo '  make lint                 run ruff and mypy'
 	@echo '  make venv                 install the programs and the development tools into $(VENV)'
 	@echo '  make clean                remove $(VENV) and all caches'
 	@echo
-	@echo 'Test further:'
-	@echo '  make test-slow            the seeds, matrices and seeded bugs that make test only samples'
-	@echo '  make test-processes       real programs: kills, upgrades, stock clients, the package'
-	@echo '  make test-oldest          part of make test, with the oldest dependencies that setup.cfg allows'
-	@echo '  make test-pythons         make test on the other supported Pythons, and the compiled demo'
-	@echo '  make test-all             all the above, and all other tests of real programs, compiled as they ship'
-	@echo '  make test-newest-python   make test on Python $(firstword $(PYTHONS)), from micromamba unless it is installed'
-	@echo '  make test-compiled        the unit tests that patch nothing, compiled on that Python'
+	@echo 'Search for bugs (all but the first as root):'
 	@echo '  make campaign MINUTES=30  new random simulations, exhaustive searches, comparisons with etcd'
-	@echo
-	@echo 'Test as root:'
-	@echo '  make test-machines        the part of test-all that runs on a real systemd'
 	@echo '  make test-pods            the image, the Helm chart and kubeadm on a real Kubernetes (12 minutes)'
 	@echo '  make torture MINUTES=30   real clusters on links and disks that fail, and power losses'
 	@echo '  make service              how long each kind of call waits under each fault (30 minutes)'
@@ -81,7 +83,7 @@ endef
 
 # Python compiles the few modules that are used when it first imports them; pip would compile all.
 PIP_INSTALL = $(BIN)/python -m pip install -qq --disable-pip-version-check --no-compile
-$(RUNNABLE): setup.cfg pyproject.toml
+$(RUNNABLE): setup.cfg pyproject.toml | $(INTERPRETER)
 	$(create_venv)
 	@echo 'Installing raftd and the packages that it runs on'
 	@$(PIP_INSTALL) --editable .
@@ -95,34 +97,48 @@ $(READY): $(RUNNABLE)
 demo: $(RUNNABLE)
 	@$(BIN)/python -m bench demo
 
-PYTEST = $(BIN)/python -m pytest --quiet --dist loadgroup --durations=5
-QUICK = not slow and not processes and not campaign
-test: $(READY)
-	@echo 'make test: in process, with simulated clusters and one real one; make test-all runs all'
-	@$(PYTEST) --numprocesses auto -m '$(QUICK)$(if $(WITHOUT), and not $(WITHOUT))' $(ARGS)
+SINCE = HEAD
+check: $(READY)
+	@$(BIN)/python -m tests.tiers check --since $(SINCE)
 
-test-slow: $(READY) $(PROTOC)/.ready
-	@echo 'make test-slow: the seeds, matrices and seeded bugs that make test only samples'
-	@$(PYTEST) --numprocesses auto -m 'slow and not processes and not campaign' $(ARGS)
+STEPS =
+test-all: $(READY)
+	@$(BIN)/python -m tests.tiers all $(STEPS)
 
-# The programs run from an installation, compiled if possible, which takes minutes after each change. `INSTALL=--pure`
-# skips compiling, and `ON_DEMAND=yes` adds the tests that are too long for CI.
-INSTALLED = build/compiled
-INSTALL_PROGRAMS = deploy/install.sh --root $(INSTALLED) --python $(BIN)/python $(INSTALL)
-PROCESS_TESTS = processes and not pods and not campaign$(if $(ON_DEMAND),, and not on_demand)
-test-processes: $(READY)
-	@echo 'make test-processes: real programs, installations, stock clients'
-	@$(INSTALL_PROGRAMS)
-	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(PYTEST) --numprocesses auto -m '$(PROCESS_TESTS)' $(ARGS)
+# PART names sets of tests (tests/tiers/parts.py). WITH=installed starts the programs of an installation instead of this
+# checkout's, and WITH=oldest takes the oldest dependencies.
+PART = quick
+WITH =
+WORKERS = auto
+OLDEST = build/oldest
+RAFTD_MACHINES_CACHE ?= build/machines
+export RAFTD_MACHINES_CACHE
+PYTEST_FLAGS = --quiet --dist loadgroup --durations=5
+PYTEST = $(BIN)/python -m pytest $(PYTEST_FLAGS)
+PYTEST_installed = RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(PYTEST)
+# Only later versions of click have PowerShell completion, and clientctl says so.
+PYTEST_oldest = $(OLDEST)/bin/python -m pytest $(PYTEST_FLAGS) -k 'not powershell'
+ifeq ($(PART),compiled)
+WITH = installed
+# The installation comes first on the path, and pytest appends this checkout, for the tests.
+PYTEST_installed = PYTHONMALLOC=debug PYTHONPATH=$$(realpath $(INSTALLED)/opt/raftd/venv/lib/python*/site-packages) \
+  $(BIN)/pytest $(PYTEST_FLAGS) --import-mode append
+endif
+test: $(READY) $(WITH) $(if $(filter slow,$(PART)),$(PROTOC)/.ready)
+	@echo 'make test: $(if $(filter-out quick,$(PART)),$(PART),in process and with one real cluster; make test-all runs all)'
+	@$(PYTEST$(WITH:%=_%)) --numprocesses $(WORKERS) $(PART:%=--part %) $(ARGS)
 
-# The tests on machines take longest and mostly wait, so they start first, and `make -j2` runs the others beside them.
-test-all:
-	@$(MAKE) --no-print-directory --keep-going test-processes test test-slow test-oldest test-pythons ON_DEMAND=yes MYPYC_OPT_LEVEL=
+# Compiles if it can, which takes minutes after each change. INSTALL=--pure leaves that out.
+installed: $(RUNNABLE)
+	@deploy/install.sh --root $(INSTALLED) --python $(BIN)/python $(INSTALL)
 
-test-machines: $(READY)
-	@echo 'make test-machines: the guides, the package and the EC2 stack on machines with a real systemd'
-	@$(INSTALL_PROGRAMS)
-	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(PYTEST) tests/machines $(ARGS)
+# The extra `dev` would silently raise the versions, so only the tools that the part `versions` needs are added.
+OLDEST_TOOLS = pytest pytest-trio pytest-xdist pytest-timeout hypothesis greenlet pytz h2 grpcio-reflection
+oldest: $(UV)
+	@$(BIN)/python -m venv --clear --without-pip $(OLDEST)
+	@VIRTUAL_ENV=$(OLDEST) $(UV) pip install --quiet --resolution lowest-direct --editable .
+	@VIRTUAL_ENV=$(OLDEST) $(UV) pip freeze --exclude-editable >$(OLDEST)/bounds.txt
+	@VIRTUAL_ENV=$(OLDEST) $(UV) pip install --quiet --constraints $(OLDEST)/bounds.txt $(OLDEST_TOOLS)
 
 # PODS keeps the downloads and the image's layers between runs.
 PODS ?= build/pods
@@ -132,23 +148,6 @@ test-pods: $(READY)
 	@tests/kubernetes/pods/node.sh build $(PODS) >$(PODS)/build.log
 	@PODS=$(PODS) $(BIN)/python -m pytest --quiet --capture=no tests/kubernetes/pods $(ARGS)
 
-# Runs the tests most sensitive to old dependencies: the commands (click), TLS (cryptography) and in-process servers (all
-# others). Only later versions of click have PowerShell completion, and clientctl says so.
-# The extra `dev` would silently raise the versions, so only the tools that these tests need are added.
-OLDEST = build/oldest
-OLDEST_TOOLS = pytest pytest-trio pytest-xdist pytest-timeout hypothesis greenlet pytz h2 grpcio-reflection
-test-oldest: $(UV)
-	@echo 'make test-oldest: with the oldest versions that setup.cfg allows'
-	@$(BIN)/python -m venv --clear $(OLDEST)
-	@VIRTUAL_ENV=$(OLDEST) $(UV) pip install --quiet --resolution lowest-direct --editable .
-	@VIRTUAL_ENV=$(OLDEST) $(UV) pip freeze --exclude-editable >$(OLDEST)/bounds.txt
-	@VIRTUAL_ENV=$(OLDEST) $(UV) pip install --quiet --constraints $(OLDEST)/bounds.txt $(OLDEST_TOOLS)
-	@$(OLDEST)/bin/python -m pytest --quiet --dist loadgroup --numprocesses auto -k 'not powershell' $(ARGS) \
-	  tests/clientctl/cli/test_command_line.py tests/clientctl/cli/test_verbs.py tests/shared/tls/test_tls.py tests/testing \
-	  tests/shared/test_event_loop.py tests/cluster/test_grpcio.py tests/clientctl/recipes tests/clientctl/test_three_clients.py \
-	  tests/shared/gateway
-
-NEWEST := $(OTHER_PYTHONS)/$(firstword $(PYTHONS))
 .PRECIOUS: $(OTHER_PYTHONS)/%/python
 $(OTHER_PYTHONS)/%/python:
 	@mkdir -p $(@D)
@@ -157,54 +156,36 @@ $(OTHER_PYTHONS)/%/python:
 	  micromamba create --quiet --yes --prefix $(abspath $(@D))/conda --channel conda-forge python=$* && ln -sf conda/bin/python $@; \
 	else echo 'make: this needs python$* with its venv, or micromamba' >&2; exit 1; fi
 
-test-python-%: $(OTHER_PYTHONS)/%/python
-	@$(MAKE) --no-print-directory VENV=$(<D)/venv PYTHON=$$(realpath $<) EXTRAS=dev test
-
-test-newest-python: test-python-$(firstword $(PYTHONS))
-
-# The wheel is built first, because an installation would fall back to plain Python if compiling failed.
-$(NEWEST)/compiled/.ready: setup.py $(shell find $(PACKAGES) -name '*.py') | $(NEWEST)/python
-	@rm -rf $(NEWEST)/dist
-	@deploy/install.sh --build $(NEWEST)/dist --compiled --python $$(realpath $|)
-	@deploy/install.sh --root $(@D) --wheel $(NEWEST)/dist/*.whl --python $$(realpath $|)
-	@touch $@
-
-newest-python: $(NEWEST)/python
-compiled-newest-python: $(NEWEST)/compiled/.ready
-
-# The installation comes first on the path, and pytest appends this checkout, for the tests.
-test-compiled: $(NEWEST)/compiled/.ready
-	@$(MAKE) --no-print-directory VENV=$(NEWEST)/venv PYTHON=$$(realpath $(NEWEST)/python) EXTRAS=dev venv
-	@echo 'make test-compiled: the unit tests that patch nothing, compiled by mypyc on Python $(firstword $(PYTHONS))'
-	@PYTHONMALLOC=debug PYTHONPATH=$$(realpath $(<D)/opt/raftd/venv/lib/python*/site-packages) $(NEWEST)/venv/bin/pytest \
-	  --quiet --dist loadgroup --numprocesses auto --import-mode append --compiled -m 'compiled and $(QUICK)' $(ARGS)
-
-test-compiled-newest-python: test-compiled
-	@echo 'make test-compiled-newest-python: the demo, likewise'
-	@cd $(NEWEST) && compiled/opt/raftd/venv/bin/bench demo
-
-# `make test` covers the version of $(VENV).
-test-pythons: $(READY)
-	@own=$$($(BIN)/python -c 'import sys; print("%d.%d" % sys.version_info[:2])'); \
-	$(MAKE) --no-print-directory --keep-going $$(printf 'test-python-%s\n' $(PYTHONS) | grep -vxF test-python-$$own) \
-	  test-compiled-newest-python
+# Aliases.
+NEWEST = $(firstword $(PYTHONS))
+MACHINES = installs upgrades recoveries
+AGAIN = @$(MAKE) --no-print-directory
+test-slow: ; $(AGAIN) test PART=slow
+test-processes: ; $(AGAIN) test WITH=installed PART='clusters programs promises $(if $(ON_DEMAND),image $(MACHINES))'
+test-machines: ; $(AGAIN) test WITH=installed PART='$(MACHINES)' WORKERS=2
+test-oldest: ; $(AGAIN) test WITH=oldest PART=versions
+test-python-%: ; $(AGAIN) test PY=$*
+test-pythons: $(PYTHONS:%=test-python-%) test-compiled-newest-python
+test-newest-python: test-python-$(NEWEST)
+test-compiled: ; $(AGAIN) test PY=$(NEWEST) PART=compiled
+test-compiled-newest-python: test-compiled ; $(AGAIN) test PY=$(NEWEST) WITH=installed PART=clusters ARGS=tests/processes/test_demo.py
+newest-python: $(OTHER_PYTHONS)/$(NEWEST)/python
+compiled-newest-python: ; $(AGAIN) installed PY=$(NEWEST) INSTALL=--compiled
 
 MINUTES ?= 10
 campaign: $(READY)
 	@echo 'make campaign: random simulations, examples and comparisons with etcd, each for MINUTES=$(MINUTES)'
-	@$(PYTEST) --numprocesses auto --minutes $(MINUTES) -m 'campaign or hypothesis or kills' $(ARGS)
+	@$(PYTEST) --numprocesses auto --minutes $(MINUTES) --part campaign $(ARGS)
 
 STATES ?= 10000
-torture: $(READY)
+torture: $(READY) installed
 	@echo 'make torture: real clusters under faults for MINUTES=$(MINUTES), STATES=$(STATES) power losses of the store, and power cuts on ext4 and XFS'
-	@$(INSTALL_PROGRAMS)
 	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(BIN)/python -m tests.torture --minutes $(MINUTES) $(ARGS)
 	@$(BIN)/python -m tests.torture.crashes --states $(STATES)
 	@RAFTD_NO_SKIPS=1 $(PYTEST) tests/torture/test_power_cuts.py
 
-service: $(READY) build/etcdload
+service: $(READY) build/etcdload installed
 	@echo 'make service: each kind of call under each fault, beside a saturating load'
-	@$(INSTALL_PROGRAMS)
 	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(BIN)/python -m tests.torture --service --load build/etcdload $(ARGS)
 
 lint: $(READY)
@@ -258,7 +239,7 @@ figures:
 missing-figures: $(READY) build/etcdload
 	@$(BIN)/python -c 'from bench.clusters import etcd; print("make figures: beside etcd", etcd.version(etcd.find()))'
 	@$(PIP_INSTALL) 'matplotlib >= 3.8'
-	@$(INSTALL_PROGRAMS)
+	$(AGAIN) installed
 	@$(COMPILED_BIN)/raftd --version | grep -qF '(compiled)' || \
 	  { echo 'make figures: raftd is not compiled; this needs a C compiler, and no INSTALL=--pure' >&2; exit 1; }
 	-@$(MAKE) --no-print-directory --jobs 1 --keep-going $(COMPARISONS:%=build/figures/%.json)

@@ -1,4 +1,4 @@
-"""Command-line options, tiers and checks of the whole run that all tests share."""
+"""Command-line options and checks of the whole run that all tests share."""
 
 import gc
 import itertools
@@ -20,16 +20,16 @@ from hypothesis import strategies as st
 from raftd.shared.process.daemon import GC_THRESHOLDS
 from raftd.shared.tasks.containment import contained_errors
 from tests.support import steady_clock, temporary_files
-from tests.support.needs import reason_to_skip
 from tests.support.programs import environment_of, installed_packages
 from tests.support.waiting import block_until
+from tests.tiers import plugin as tiers
+from tests.tiers.parts import Kind
 
 RUN = "RUN_OF_TESTS"
 """Environment variable by which processes that a test started are found."""
 TESTS = Path(__file__).parent
 OF_PROGRAMS = ("bench", "clientctl", "kubernetes", "processes", "auth/test_authentication.py")
 """Tests that use the programs as users do, and change nothing inside them."""
-OF_COMPILED_MODULES = ("core", "http2", "kv", "node", "proxyd", "shared", "store")
 DIRECTORY_NUMBERS = itertools.count()
 EXAMPLES_PER_MINUTE = 200
 KILLS_PER_MINUTE = 10
@@ -46,10 +46,12 @@ temporary_files.keep_in_memory()
 # Tests start many processes, and each would recompile all modules.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
+# Tests that run make must not inherit the arguments of `make test`.
+os.environ.pop("MAKEFLAGS", None)
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--compiled", action="store_true", help="fail unless the modules are compiled")
+def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
+    pluginmanager.register(tiers)
     parser.addoption(
         "--rewrite",
         action="store_true",
@@ -70,9 +72,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    if config.getoption("--compiled"):
-        for name in ("raftd.core.raft", "proxyd.routing.reads"):
-            assert not import_module(name).__file__.endswith(".py"), f"{name} is not compiled"
     minutes = config.getoption("--minutes")
     # Tests that need more examples than the others multiply the number given here.
     settings.register_profile("tests", derandomize=True, deadline=None, max_examples=100)
@@ -89,27 +88,19 @@ def pytest_xdist_auto_num_workers() -> int:
     return 1 + (len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1)
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Apply the markers `needs` and `sample`. This comes before the selection by `-m`."""
-    for item in items:
-        if not is_in_sample(item):
-            item.add_marker(pytest.mark.slow)
-        if patches_nothing(item):
-            item.add_marker(pytest.mark.compiled)
-        names = [name for marker in item.iter_markers("needs") for name in marker.args]
-        if names:
-            item.add_marker(pytest.mark.processes)
-        for reason in filter(None, map(reason_to_skip, names)):
-            item.add_marker(pytest.mark.skip(reason=reason))
-        if item.config.getoption("--minutes"):
-            item.add_marker(pytest.mark.timeout(0))
+def shares_a_fixture(item: pytest.Item) -> bool:
+    fixtures = item._fixtureinfo.name2fixturedefs
+    return any(fixtures[name][-1].scope == "module" for name in fixtures.keys() - {"installed_programs"})
 
 
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    if config.getoption("--compiled") and collection_path.parent == TESTS:
-        return collection_path.name not in OF_COMPILED_MODULES or None
-    return None
+@pytest.hookimpl(trylast=True)
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Keep the tests that share real programs on one worker, or each worker would start its own."""
+    _, kind = tiers.name_and_kind(item)
+    if kind is Kind.PROCESSES and shares_a_fixture(item) and not item.get_closest_marker("xdist_group"):
+        item.add_marker(pytest.mark.xdist_group(item.path.stem))
+    if item.config.getoption("--minutes"):
+        item.add_marker(pytest.mark.timeout(0))
 
 
 @pytest.hookimpl(wrapper=True)
@@ -127,29 +118,13 @@ def import_share_of_worker(config: pytest.Config) -> None:
     """Let each worker compile its share of the test modules first, and load the others' bytecode. In a fresh
     clone they would otherwise all compile every module, in lockstep."""
     worker = getattr(config, "workerinput", None)
-    if worker is None or config.getoption("file_or_dir") or config.getoption("--compiled"):
+    if worker is None or config.getoption("file_or_dir"):
         return
     first = int(worker["workerid"].removeprefix("gw"))
-    for path in sorted(TESTS.rglob("test_*.py"))[first :: worker["workercount"]]:
+    paths = [path for path in sorted(TESTS.rglob("test_*.py")) if tiers.may_have_tests_in(path, config)]
+    for path in paths[first :: worker["workercount"]]:
         with suppress(Exception, pytest.skip.Exception):  # the collection reports it
             import_module(".".join(path.relative_to(TESTS.parent).with_suffix("").parts))
-
-
-def patches_nothing(item: pytest.Item) -> bool:
-    """Return True for a unit test that also works on compiled modules, which ignore or refuse patches."""
-    is_unit_test = item.path.relative_to(TESTS).parts[0] in OF_COMPILED_MODULES
-    return (
-        is_unit_test and "monkeypatch" not in item.fixturenames and not item.get_closest_marker("interpreted")
-    )
-
-
-def is_in_sample(item: pytest.Item) -> bool:
-    """Return False for the cases of a parametrized test that its marker `sample` leaves out."""
-    marker = item.get_closest_marker("sample")
-    if marker is None:
-        return True
-    case = item.callspec
-    return case.id in marker.args or max(case.indices.values()) < marker.kwargs.get("first", 0)
 
 
 def pytest_collection_finish() -> None:
@@ -181,7 +156,7 @@ def warm_page_cache() -> Iterator[None]:
 @pytest.fixture(scope="module", autouse=True)
 def installed_programs(request: pytest.FixtureRequest) -> Iterator[None]:
     """Let tests of processes start the programs of the installation that RAFTD_INSTALLED names, which
-    `make test-processes` has compiled if it could. The tests themselves run this checkout."""
+    `make test WITH=installed` has compiled if it could. The tests themselves run this checkout."""
     packages = installed_packages()
     with pytest.MonkeyPatch.context() as patch:
         if packages and any(request.path.is_relative_to(TESTS / it) for it in OF_PROGRAMS):

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Puts the S3 server that test_s3.py runs, MinIO from conda-forge, into DIR, and changes nothing outside DIR.
 #
-#   tests/backup/install_s3.sh DIR && S3_SERVER=DIR/minio make test-processes
+#   tests/backup/install_s3.sh DIR && S3_SERVER=DIR/minio make test-all
 set -euo pipefail
 
 fail() {

@@ -20,7 +20,7 @@ from tests.support.processes.commands import until_text
 from tests.support.processes.real_etcd import free_ports
 from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.needs("minio", "boto3"), pytest.mark.xdist_group("s3")]
+pytestmark = pytest.mark.needs("minio", "boto3")
 
 USER, PASSWORD = "tester", "of the tester"
 

@@ -22,7 +22,6 @@ def check_trials(document: Any, fault: str) -> None:
 
 @pytest.mark.processes
 @pytest.mark.parametrize("fault", ["kill", pytest.param("partition", marks=pytest.mark.needs("root", "ip"))])
-@pytest.mark.on_demand
 async def test_a_leader_fails_and_no_write_is_lost(fault: str, tmp_path: Path) -> None:
     """Hazards 82 and 87: unknown is not undone, and repeated is not done twice."""
     path, page = tmp_path / "failover.json", tmp_path / "failover.md"
@@ -44,7 +43,6 @@ async def test_a_leader_fails_and_no_write_is_lost(fault: str, tmp_path: Path) -
 
 
 @pytest.mark.processes
-@pytest.mark.on_demand
 async def test_all_faults_that_are_possible_are_one_run(tmp_path: Path) -> None:
     """On a cluster of somebody else's nothing can be cut off."""
     json_path, directory = tmp_path / "all.json", tmp_path / "cluster"
@@ -69,7 +67,6 @@ async def test_all_faults_that_are_possible_are_one_run(tmp_path: Path) -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.on_demand
 async def test_a_cluster_forms_and_fails_over_across_long_links(tmp_path):
     path = tmp_path / "failover.json"
     status, _, complaint = await bench(

@@ -26,7 +26,6 @@ def test_flags_for_an_etcd_need_one() -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.on_demand
 async def test_both_clusters_are_filled_loaded_and_their_nodes_restarted(tmp_path: Path) -> None:
     path, page = tmp_path / "growth.json", tmp_path / "growth.md"
     status, output, complaint = await bench(
@@ -60,7 +59,6 @@ async def test_both_clusters_are_filled_loaded_and_their_nodes_restarted(tmp_pat
 
 
 @pytest.mark.needs("etcd")
-@pytest.mark.on_demand
 async def test_operations_on_all_keys_beside_an_etcd(tmp_path: Path) -> None:
     """What it refuses is shown: it takes no transaction of 100 puts here."""
     path = tmp_path / "growth.json"
@@ -90,7 +88,6 @@ async def test_operations_on_all_keys_beside_an_etcd(tmp_path: Path) -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.on_demand
 async def test_ctrl_c_leaves_the_finished_figures(tmp_path: Path) -> None:
     path = tmp_path / "growth.json"
     process = await trio.lowlevel.open_process(

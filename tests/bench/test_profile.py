@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.processes.commands import run_python
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("profile"), pytest.mark.on_demand]
+pytestmark = pytest.mark.processes
 
 
 async def test_each_part_has_its_share() -> None:

@@ -13,7 +13,6 @@ from tests.deploy.stack import DEPLOY, IMAGE, REGION, TEMPLATE, ZONES, Stack, cr
 
 pytestmark = [
     needs_aws,
-    pytest.mark.xdist_group("moto"),
     pytest.mark.filterwarnings("ignore:Tried to parse:UserWarning"),
 ]
 

@@ -1,6 +1,8 @@
 """install.sh compiles the modules of the hot path, and a cluster of compiled programs serves as any other."""
 
+import os
 import sys
+from pathlib import Path
 
 import pytest
 import trio
@@ -19,8 +21,10 @@ from tests.support.waiting import BOUND_S
 
 pytestmark = [pytest.mark.processes, pytest.mark.needs("gcc"), pytest.mark.timeout(1800)]
 
-INSTALLED = DEPLOY.parent / "build" / "compiled"
-"""`make test-processes` has compiled it already. It stays for the next run: compiling takes minutes."""
+INSTALLED = Path(DEPLOY.parent, os.environ.get("RAFTD_INSTALLED") or "build/compiled/opt/raftd/venv").parents[
+    2
+]
+"""`make installed` has compiled it already. It stays for the next run: compiling takes minutes."""
 
 
 async def install(*arguments):

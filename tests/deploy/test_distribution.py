@@ -13,7 +13,7 @@ import pytest
 from tests.deploy.stack import DEPLOY
 from tests.support.archives import unpack
 
-pytestmark = [pytest.mark.processes, pytest.mark.on_demand]
+pytestmark = pytest.mark.processes
 
 BUILD = "from setuptools import build_meta; build_meta.build_%s('dist')"
 PACKAGES = ("proto", "raftd", "proxyd", "clientctl", "bench")

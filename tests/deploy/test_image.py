@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.waiting import BOUND_S, block_until
 
-pytestmark = [pytest.mark.on_demand, pytest.mark.processes, pytest.mark.needs("image", "root")]
+pytestmark = [pytest.mark.processes, pytest.mark.needs("image", "root")]
 
 
 def engine(*arguments):

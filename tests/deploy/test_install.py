@@ -99,7 +99,6 @@ def run(*arguments: str) -> str:
 
 
 @pytest.mark.processes
-@pytest.mark.on_demand
 def test_installing_twice_and_removing_beneath_a_directory(tmp_path: Path) -> None:
     """Packages come from the registry. Nothing outside of the directory changes, and root is not needed."""
     root = tmp_path / "root"

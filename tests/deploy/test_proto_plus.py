@@ -10,7 +10,7 @@ import pytest
 
 from tests.deploy.stack import DEPLOY
 
-pytestmark = [pytest.mark.processes, pytest.mark.on_demand]
+pytestmark = pytest.mark.processes
 
 PROGRAM = """
 import proto

@@ -223,7 +223,7 @@ def test_a_broken_recipe_is_noticed(bug: str, failure: str) -> None:
     assert f"FAILED: {failure}" in simulate("--replay", STORIES / "coordination.txt", "--bug", bug, status=1)
 
 
-@pytest.mark.processes
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [

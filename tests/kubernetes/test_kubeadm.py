@@ -19,7 +19,6 @@ from tests.support.waiting import BOUND_S
 pytestmark = [
     pytest.mark.processes,
     pytest.mark.needs("kubernetes", "root", "ip", "curl"),
-    pytest.mark.on_demand,
 ]
 
 NUMBERS = (1, 2, 3)

@@ -19,7 +19,7 @@ from tests.kubernetes.trial import Trial
 from tests.support.processes.cluster import LocalCluster, running_cluster
 from tests.support.processes.commands import run, run_python
 
-pytestmark = [pytest.mark.processes, pytest.mark.needs("kubernetes"), pytest.mark.on_demand]
+pytestmark = [pytest.mark.processes, pytest.mark.needs("kubernetes")]
 
 FAULTS_S = 30.0
 KINDS = (

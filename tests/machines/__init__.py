@@ -2,8 +2,7 @@ import pytest
 
 ON_MACHINES = [
     pytest.mark.needs("root", "ip", "unshare", "debootstrap", "systemd-nspawn"),
-    # One worker builds the images, within the time limit of its first test.
-    pytest.mark.xdist_group("machines"),
+    # The first test builds the images.
     pytest.mark.timeout(1800),
 ]
 WITH_PACKAGE = [*ON_MACHINES, pytest.mark.needs("dh")]

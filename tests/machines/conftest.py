@@ -16,6 +16,10 @@ JOURNAL_LINES = 40
 FAILED = pytest.StashKey[str]()
 
 
+def pytest_itemcollected(item):
+    item.add_marker(pytest.mark.xdist_group(item.path.stem))
+
+
 def pytest_runtest_setup(item):
     if failed := item.parent.stash.get(FAILED, ""):
         pytest.fail(f"{failed} has failed before", pytrace=False)

@@ -24,7 +24,7 @@ SOURCES = (
     *("proto", "raftd", "proxyd", "clientctl", "bench", "deploy"),
     *("setup.cfg", "setup.py", "pyproject.toml", "README.md", "LICENSE"),
 )
-EARLIER, LAST = "7c876be1", "129ee3a3"
+EARLIER, BEFORE_EDITIONS, LAST = "7c876be1", "129ee3a3", "bc946fcd"
 INSTALL = """
 mount -t overlay overlay -o "lowerdir=$1,upperdir=$2/upper,workdir=$2/work" "$2/root"
 mount --bind /dev "$2/root/dev"
@@ -77,9 +77,11 @@ class Images:
             (layer / "etc").mkdir(parents=True)
             (layer / "etc/pip.conf").write_text("[global]\nno-index = true\nfind-links = /srv/wheels\n")
             with TemporaryDirectory(dir=self._cache) as scratch:
-                call("tar", "-xf", TESTS / f"releases/{LAST}-installer.tar.xz", "-C", scratch)
+                for release in BEFORE_EDITIONS, LAST:
+                    archive = TESTS / f"releases/{release}-installer.tar.xz"
+                    call("tar", "-xf", archive, "-C", scratch, f"--one-top-level={release}")
                 own = {
-                    it.read_text(): it for it in (*Path(scratch, "deploy").glob("requirements*.txt"), *lists)
+                    it.read_text(): it for it in (*Path(scratch).glob("*/deploy/requirements*.txt"), *lists)
                 }
                 for file in own.values():
                     _download(file, debian.PYTHONS[suite], layer / "srv/wheels")
@@ -102,7 +104,7 @@ class Images:
 
     def packaged(self):
         """What `make release` builds of this tree. It compiles nothing: it takes the compiled wheel of `make
-        test-processes`, or else the portable one."""
+        installed`, or else the portable one."""
         wheel = _compiled_wheel() or next(self.present().layer.glob("releases/*/raftd-*.whl"))
 
         def build(layer):

@@ -15,7 +15,7 @@ from tests.machines import debian
 from tests.machines.commands import call
 from tests.machines.debian import USER
 from tests.machines.fleet import DELIVERY_BOUND_S, each
-from tests.machines.images import LAST, ROOT, SOURCES
+from tests.machines.images import ROOT, SOURCES
 from tests.machines.manual import NODES, follow
 from tests.manual.console import Step, sections
 from tests.support.programs import TESTS
@@ -26,8 +26,6 @@ FIVE = (*NODES, "p1", "app")
 SERVERS = (*NODES, "p1")
 LAPTOP = "10.0.9.9"
 HOME = f"/home/{USER}"
-LAST_RELEASE = f"{HOME}/{LAST}"
-"""A checkout of the last release, on the laptop."""
 INSTALL = sections("guides/install.md")
 NO_ROOT = (
     "no-port-forwarding,no-agent-forwarding,no-X11-forwarding,command=\"echo 'Please login as the user "
@@ -94,12 +92,17 @@ class Site:
         files = ("--exclude=__pycache__", *SOURCES, "docs", "Makefile")
         source = subprocess.run(["tar", "-c", *files], cwd=ROOT, capture_output=True, check=True).stdout
         self.laptop.run("runuser", "-u", USER, "--", "tar", "-x", "-C", "/checkout", stdin=source)
-        self.laptop.shell(f"mkdir {LAST_RELEASE}")
-        for part in ("programs", "installer"):
-            archive = subprocess.check_output(["xz", "-dc", TESTS / f"releases/{LAST}-{part}.tar.xz"])
-            self.laptop.run("runuser", "-u", USER, "--", "tar", "-x", "-C", LAST_RELEASE, stdin=archive)
         # Each line is typed into a new shell.
         self.laptop.shell("echo '. /checkout/.venv/bin/activate 2>/dev/null' >>~/.profile")
+
+    def check_out_release(self, commit):
+        """Put a checkout of an earlier release on the laptop, and return its path."""
+        checkout = f"{HOME}/{commit}"
+        self.laptop.shell(f"mkdir {checkout}")
+        for part in ("programs", "installer"):
+            archive = subprocess.check_output(["xz", "-dc", TESTS / f"releases/{commit}-{part}.tar.xz"])
+            self.laptop.run("runuser", "-u", USER, "--", "tar", "-x", "-C", checkout, stdin=archive)
+        return checkout
 
     def launch(self, names, *, open_ports=OPEN_PORTS, small=True):
         """Start new machines, in the place of those that have these names."""

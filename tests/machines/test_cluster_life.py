@@ -16,12 +16,13 @@ import pytest
 
 from tests.machines import ON_MACHINES
 from tests.machines.fleet import each
+from tests.machines.images import LAST
 from tests.machines.load import Load, restored_revision
-from tests.machines.site import FIVE, INSTALL, LAST_RELEASE, Site
+from tests.machines.site import FIVE, INSTALL, Site
 from tests.manual.console import sections
 from tests.support.waiting import block_until
 
-pytestmark = [*ON_MACHINES, pytest.mark.on_demand]
+pytestmark = ON_MACHINES
 
 LATER = ("n4", "n5", "p2")
 CERTS = "/checkout/certs"
@@ -36,6 +37,7 @@ DAY_S = 24 * 3600
 class Life(Site):
     def __init__(self, fleet, images, directory):
         super().__init__(fleet, images)
+        self.last_release = self.check_out_release(LAST)
         self.launch(FIVE)
         self.trust_host_keys()
         self.prober = self["n1"]
@@ -139,7 +141,7 @@ def site(fleet, images, tmp_path_factory):
 def test_the_install_guide(site):
     make, setup, deliver, *others = INSTALL["Five machines"]
     site.follow(
-        [make, setup, replace(deliver, command=f"{deliver.command} --software {LAST_RELEASE}"), *others]
+        [make, setup, replace(deliver, command=f"{deliver.command} --software {site.last_release}"), *others]
     )
     site.load.start()
 
@@ -156,9 +158,8 @@ def test_another_delivery_changes_nothing(site):
 def test_two_nodes_and_a_proxy_are_added(site):
     before = site.invocations()
     site.launch(LATER, small=False)
-    for name in LATER:  # which takes a fraction of the time
-        site[name].write("/etc/sudoers.d/quick", "Defaults env_file=/etc/quick\n", 0o440)
-        site[name].write("/etc/quick", "MYPYC_OPT_LEVEL=0\n")
+    # One module shows that the delivery compiles. All of them would take ten minutes.
+    site.laptop.shell("""sed -i '/^INTERPRETED =/i COMPILED = ["raftd/shared/http2/frames.py"]' setup.py""")
     setup, deliver, doctor = MEMBERS["Add machines"]
     steps = [setup, replace(deliver, command=f"{deliver.command} --software .")]
     assert site.follow(steps).count("installed raftd (compiled)") == len(LATER)
@@ -217,7 +218,7 @@ def test_an_upgrade_that_is_interrupted_is_finished_by_the_next(site):
 
 def test_a_rollback_and_another_upgrade(site):
     present = site.releases()
-    site.laptop.shell(f"{DELIVER} --upgrade --pure --software {LAST_RELEASE}")
+    site.laptop.shell(f"{DELIVER} --upgrade --pure --software {site.last_release}")
     assert len(site.releases() - present) == len(site.releases()) == 1
     site.check_that_all_is_well()
     site.follow([UPGRADE])

@@ -9,7 +9,7 @@ from tests.machines import ON_MACHINES
 from tests.machines.commands import call
 from tests.machines.fleet import each
 
-pytestmark = [*ON_MACHINES, pytest.mark.on_demand]
+pytestmark = ON_MACHINES
 
 ADDRESSES = {"admin": "10.0.1.5", "n1": "10.0.1.11", "n2": "10.0.1.12", "n3": "10.0.1.13"}
 

@@ -1,10 +1,8 @@
 """Machines that were set up by hand from the folders of an earlier release come under a description."""
 
-import pytest
-
 from tests.machines import ON_MACHINES
 
-pytestmark = [*ON_MACHINES, pytest.mark.on_demand]
+pytestmark = ON_MACHINES
 
 DIRECTORY = "--dir /etc/raftd/certs"
 

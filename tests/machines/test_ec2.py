@@ -18,7 +18,6 @@ from tests.support.waiting import block_until
 
 pytestmark = [
     *ON_MACHINES,
-    pytest.mark.on_demand,
     needs_aws,
     pytest.mark.needs("flask", "nft"),
     pytest.mark.filterwarnings("ignore:Tried to parse:UserWarning"),

@@ -1,6 +1,7 @@
 """The install guide as typed, on machines like a cloud's, and what goes wrong there.
 
-The tests of a suite share their machines and depend on their order.
+The machines have Debian 13, since the other modules follow the guide on Debian 12. The tests share them, and
+depend on their order.
 """
 
 import re
@@ -8,7 +9,6 @@ import re
 import pytest
 
 from tests.machines import ON_MACHINES
-from tests.machines import fleet as fleets
 from tests.machines.debian import USER
 from tests.machines.fleet import each
 from tests.machines.manual import NODES
@@ -39,13 +39,12 @@ Host bastion
 """
 
 
-@pytest.fixture(scope="module", params=["bookworm", pytest.param("trixie", marks=pytest.mark.on_demand)])
-def site(images, request):
-    with fleets.fleet(images.debian) as fleet:
-        made = Site(fleet, images, suite=request.param)
-        made.launch(FIVE, open_ports="")
-        made.follow([MAKE, SETUP])
-        yield made
+@pytest.fixture(scope="module")
+def site(fleet, images):
+    made = Site(fleet, images, suite="trixie")
+    made.launch(FIVE, open_ports="")
+    made.follow([MAKE, SETUP])
+    return made
 
 
 def failures(done):
@@ -205,7 +204,6 @@ def test_doctor_finds_what_a_reboot_or_a_month_would_show(site):
     site.check_that_all_is_well()
 
 
-@pytest.mark.on_demand
 def test_a_long_lifetime_takes_the_place_of_the_renewal(site):
     assert "deleted the authorities' keys" in site.laptop.shell(
         "clientctl setup --renew-on ''; clientctl deliver"
@@ -216,7 +214,6 @@ def test_a_long_lifetime_takes_the_place_of_the_renewal(site):
     site.check_that_all_is_well()
 
 
-@pytest.mark.on_demand
 def test_machines_return_after_two_months_at_other_addresses(site):
     each(lambda name: site[name].halt(), FIVE)
     site.laptop.shell("faketime '2 months ago' clientctl certs extend --days 30")

@@ -1,6 +1,6 @@
 """What people do to a running cluster after its first day, until they take it down.
 
-The last release delivers it, and a client writes until the authorities are replaced.
+A release without editions delivers it, and a client writes until the authorities are replaced.
 """
 
 import re
@@ -10,11 +10,12 @@ import pytest
 
 from tests.machines import ON_MACHINES
 from tests.machines.fleet import each
+from tests.machines.images import BEFORE_EDITIONS
 from tests.machines.load import Load
-from tests.machines.site import ADDRESSES, FIVE, HOME, INSTALL, LAST_RELEASE, Site
+from tests.machines.site import ADDRESSES, FIVE, HOME, INSTALL, Site
 from tests.manual.console import blocks, sections
 
-pytestmark = [*ON_MACHINES, pytest.mark.on_demand]
+pytestmark = ON_MACHINES
 
 MAKE, SETUP, _, *USE = INSTALL["Five machines"]
 WITHOUT_BACKUP = SETUP.command.replace("--backup /var/lib/raftd-backup", "")
@@ -52,17 +53,17 @@ def release_of(machine):
     return machine.shell("cat /opt/raftd/venv/delivered-from")
 
 
-def test_a_cluster_of_the_last_release_is_adopted_without_a_question(site):
+def test_a_cluster_without_editions_is_adopted_without_a_question(site):
     site.follow([MAKE])
-    last = f"export PYTHONPATH={LAST_RELEASE}"
-    site.laptop.shell(f"{last}; {WITHOUT_BACKUP} && {DELIVER} --enable-auth && ! test -e certs/edition.json")
+    old = f"export PYTHONPATH={site.check_out_release(BEFORE_EDITIONS)}"
+    site.laptop.shell(f"{old}; {WITHOUT_BACKUP} && {DELIVER} --enable-auth && ! test -e certs/edition.json")
     site.load.start()
     status, shown = site.in_terminal(DELIVER, {"Continue?": "n\n"})
     assert (status, shown.count("up to date")) == (0, len(FIVE)), shown
     assert "No backup is set up" in site.follow(USE)
 
 
-def test_an_upgrade_from_the_last_release(site):
+def test_an_upgrade_from_that_release(site):
     before = release_of(site["n1"])
     assert site.follow(sections("guides/operate.md")["Upgrade"]).count("restarted") == 4
     assert release_of(site["n1"]) != before

@@ -11,7 +11,7 @@ from tests.machines.site import Site
 from tests.manual.console import sections
 from tests.support.waiting import block_until
 
-pytestmark = [*ON_MACHINES, pytest.mark.on_demand]
+pytestmark = ON_MACHINES
 
 GUIDE = sections("guides/measure.md")
 (CAUSED,) = GUIDE["Let it fail the leader"]

@@ -148,7 +148,6 @@ def test_removing_and_purging_keep_the_data(machine):
     assert machine.shell(f"{CLIENTCTL} get greeting") == "greeting\nhello\n"
 
 
-@pytest.mark.on_demand
 def test_an_upgrade_leaves_the_running_services_and_their_files_alone(upgradable):
     before, release = invocations(upgradable), running_release(upgradable)
     files = checksums(upgradable, release, "/etc/raftd")
@@ -161,7 +160,6 @@ def test_an_upgrade_leaves_the_running_services_and_their_files_alone(upgradable
     assert upgradable.shell(f"{CLIENTCTL} get greeting") == "greeting\nhello\n"
 
 
-@pytest.mark.on_demand
 def test_a_rollback_keeps_a_unit_of_the_administrator(upgradable):
     own = "/etc/systemd/system/proxyd.service"
     upgradable.shell(f"cp /usr/lib/systemd/system/proxyd.service {own}")
@@ -171,7 +169,6 @@ def test_a_rollback_keeps_a_unit_of_the_administrator(upgradable):
     upgradable.shell(f"rm {own} && systemctl daemon-reload")
 
 
-@pytest.mark.on_demand
 def test_the_package_takes_over_from_the_installer(fleet, images):
     release = images.present()
     machine = fleet.create("script", "10.0.1.2", release, images.next_package())

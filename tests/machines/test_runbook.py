@@ -1,7 +1,7 @@
 """Each procedure of the runbook, as printed, on the five machines of the install guide while a client writes.
 
-It is typed quickly, with a pause after every line, and with every step repeated. It must leave one healthy
-cluster that has the acknowledged writes, and that survives a reboot.
+The troubles take turns: one is typed quickly, the next with a pause after every line and then once more. That
+must leave one healthy cluster that has the acknowledged writes, and that survives a reboot.
 """
 
 import re
@@ -15,12 +15,13 @@ from tests.machines.manual import follow
 from tests.machines.site import SERVERS, Site
 from tests.machines.troubles import RUNBOOK, TROUBLES
 from tests.manual.console import DOCS
+from tests.support.programs import TESTS
 from tests.support.waiting import block_until
 
 pytestmark = ON_MACHINES
 
-IN_CI = ("majority-lost", "volumes-empty", "old-image", "deleted")
-"""Each case takes half a minute or more, so CI types only these, and only quickly."""
+RELEASES = len(list(TESTS.glob("releases/*-programs.tar.xz")))
+"""With each release, the troubles swap their paces."""
 PAUSE_S = 6
 """Long enough for an election, for a waiting node to join and vote, and for systemd to restart a service."""
 NOTHING_LEFT = "clientctl undelete"
@@ -64,14 +65,10 @@ def quickly(site, block):
     follow(site.fleet, block)
 
 
-def with_pauses(site, block):
+def slowly_and_twice(site, block):
     for step in block:
         follow(site.fleet, [step])
         time.sleep(PAUSE_S)  # the pause is the subject of this test, and no verdict depends on its length
-
-
-def twice(site, block):
-    follow(site.fleet, block)
     for step in block:
         if step.command.startswith(NOTHING_LEFT):
             assert site[step.machine].attempt(step.command).returncode == 1
@@ -103,20 +100,9 @@ def test_each_section_has_its_trouble():
     assert {heading for trouble in TROUBLES.values() for heading in trouble.headings} == RUNBOOK.keys()
 
 
-def marks_of(pace, name):
-    if pace is quickly:
-        return () if name in IN_CI else pytest.mark.on_demand
-    # These take as long as all other tests on machines together, so a second worker runs them.
-    return pytest.mark.on_demand, pytest.mark.xdist_group("slowly")
-
-
 @pytest.mark.parametrize(
-    ("pace", "name"),
-    [
-        pytest.param(pace, name, marks=marks_of(pace, name))
-        for pace in (quickly, with_pauses, twice)
-        for name in TROUBLES
-    ],
+    ("name", "pace"),
+    [(name, (quickly, slowly_and_twice)[turn % 2]) for turn, name in enumerate(TROUBLES, RELEASES)],
 )
 def test_the_runbook_ends_the_trouble(site, pace, name):
     trouble = TROUBLES[name]

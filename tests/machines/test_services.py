@@ -14,7 +14,7 @@ from tests.machines.fleet import Machine
 from tests.machines.load import Load
 from tests.support.waiting import block_until
 
-pytestmark = [*ON_MACHINES, pytest.mark.on_demand]
+pytestmark = ON_MACHINES
 
 NAMES = ("n1", "n2", "n3")
 INSTALL = "/releases/present/deploy/install.sh"

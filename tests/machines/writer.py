@@ -14,7 +14,7 @@ from clientctl.errors import KeyValueError
 from clientctl.sync import Client
 from clientctl.tls import Tls
 
-PAUSE_S = 0.1
+PAUSE_S = 0.3
 """Leaves CPU time to the services under test."""
 TIMEOUT_S = 90
 

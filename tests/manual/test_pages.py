@@ -31,7 +31,6 @@ def test_a_step_accepts_only_the_output_that_it_shows():
 
 @pytest.mark.processes
 @pytest.mark.needs("root", "unshare", "ip", "curl")
-@pytest.mark.on_demand
 @pytest.mark.parametrize("page", ["../README.md", "tutorial.md"], ids=["readme", "tutorial"])
 def test_a_first_use(page, tmp_path):
     """These pages use fixed ports, so they run in their own namespaces, which also end all processes."""

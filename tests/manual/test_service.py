@@ -83,7 +83,6 @@ class Service:
 
 
 @pytest.mark.processes
-@pytest.mark.on_demand
 async def test_the_service_loses_no_job_and_soon_has_a_leader_again(tmp_path, record_property):
     (tmp_path / "service.py").write_text(PROGRAMS[SERVICE])
     async with running_cluster(tmp_path / "cluster", nodes=3, proxies=0) as cluster:

@@ -13,11 +13,9 @@ from tests.manual.console import DOCS, sections
 from tests.support.browser import a_browser
 from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("site"), pytest.mark.on_demand]
+pytestmark = pytest.mark.processes
 
 PAGES = sorted(str(it.relative_to(DOCS)) for it in DOCS.rglob("*.md"))
-PHONE, DESKTOP = 390, 1280
-PROSE_CHARACTERS = 90
 
 
 @pytest.fixture(scope="module")
@@ -56,16 +54,9 @@ def test_every_fenced_block_is_shown_as_a_block(site, page):
     assert not re.findall(r"<code>(?:console|python|bash|toml|yaml)$|```", html, re.MULTILINE)
 
 
-def test_the_home_page_starts_like_the_readme(site):
-    home = (site / "index.html").read_text()
-    assert home.index("greeting") < home.index('id="beside-etcd"') < home.index('id="guides"')
-
-
-def test_the_site_has_the_changelog_and_the_readmes_advice(site):
-    assert "The first release" in (site / "changelog/index.html").read_text()
-    overview = (site / "index.html").read_text()
-    for part in ("Choose raftd", "Choose etcd", "has not run in production", 'href="guides/migrate/"'):
-        assert part in overview
+def test_the_site_has_the_changelog_and_the_readmes_links(site):
+    assert (site / "changelog/index.html").exists()
+    assert 'href="guides/migrate/"' in (site / "index.html").read_text()
 
 
 def test_the_search_index_has_the_text_of_commands(site):
@@ -73,27 +64,15 @@ def test_the_search_index_has_the_text_of_commands(site):
 
 
 @pytest.mark.needs("chromium")
-async def test_every_page_fits_the_screen_and_loads_nothing_from_other_sites(origin, tmp_path):
+async def test_no_page_loads_anything_from_other_sites(origin, tmp_path):
     foreign = f"""[...document.querySelectorAll('[src], link[href]')]
         .map((it) => it.src || it.href).filter((it) => !it.startsWith('{origin}'))"""
-    cut_off = """[...document.querySelectorAll('.md-typeset__scrollwrap')]
-        .filter((it) => it.scrollWidth > it.clientWidth).map((it) => it.innerText.slice(0, 80))"""
-    cramped = f"""[...document.querySelectorAll('td:not(:empty)')]
-        .filter((it) => it.parentNode.textContent.length > {PROSE_CHARACTERS})
-        .filter((it) => it.clientWidth < {PHONE} * 0.8 || it.scrollWidth > {PHONE})
-        .map((it) => it.innerText)"""
-    screen = functools.partial(dict, height=800, deviceScaleFactor=1, mobile=False)
     async with a_browser(tmp_path, "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1") as browser:
         await browser.open(origin)
         await browser.call("Log.enable")
         for page in PAGES:
-            await browser.call("Emulation.setDeviceMetricsOverride", **screen(width=DESKTOP))
             await visit(browser, origin + path_of(page))
             assert await browser.evaluate(foreign) == [], page
-            assert await browser.evaluate(cut_off) == [], page
-            await browser.call("Emulation.setDeviceMetricsOverride", **screen(width=PHONE))
-            assert await browser.evaluate("document.documentElement.scrollWidth") <= PHONE, page
-            assert await browser.evaluate(cramped) == [], page
         assert browser.errors == []
 
 

@@ -19,7 +19,7 @@ from tests.support.processes.cluster import running_cluster
 from tests.support.processes.commands import run, until_text
 from tests.support.waiting import BOUND_S, until
 
-pytestmark = [pytest.mark.processes, pytest.mark.kills]
+pytestmark = pytest.mark.processes
 
 WRITES_PER_KILL = 20
 

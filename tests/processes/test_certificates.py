@@ -25,7 +25,7 @@ from tests.support.processes.load import Load
 from tests.support.tls.certificates import CALLING, Issued, issue, period
 from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("certificates")]
+pytestmark = pytest.mark.processes
 
 ACKNOWLEDGED_PER_WRITER = 20
 FAILURE, USAGE = 1, 2
@@ -127,7 +127,6 @@ async def test_a_revoked_client_loses_what_it_has_open(cluster: LocalCluster, ta
 
 
 @pytest.mark.parametrize(("target", "role"), [("n1", Role.NODE), ("p1", Role.PROXY)])
-@pytest.mark.on_demand
 async def test_certificate_expiry_is_visible_in_advance(
     cluster: LocalCluster, target: str, role: Role
 ) -> None:

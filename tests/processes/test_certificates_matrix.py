@@ -46,7 +46,7 @@ from tests.support.tls.certificates import (
 )
 from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("certificates matrix")]
+pytestmark = pytest.mark.processes
 
 MODULES: tuple[Any, ...] = (rpc_pb2, lock_pb2, election_pb2, session_pb2, table_pb2, health_pb2, peer_pb2)
 METHODS = [

@@ -12,7 +12,7 @@ from bench.clusters.slow_syncs import delaying_prefixes
 from tests.support.processes.commands import patient_environment
 from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.needs("etcd", "etcdctl", "strace"), pytest.mark.on_demand]
+pytestmark = [pytest.mark.processes, pytest.mark.needs("etcd", "etcdctl", "strace")]
 
 LOAD = """
 import json, subprocess, sys

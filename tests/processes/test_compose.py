@@ -15,7 +15,7 @@ from tests.deploy.stack import DEPLOY
 from tests.support.processes.containers import INSIDE, MEMBERS, NETWORKS, OUTSIDE, PROXY, composed
 from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.needs("root", "ip"), pytest.mark.xdist_group("compose")]
+pytestmark = [pytest.mark.processes, pytest.mark.needs("root", "ip")]
 
 ENDPOINT = f"http://{MEMBERS[0]}:2379"
 FETCH = """import sys, urllib.request as web

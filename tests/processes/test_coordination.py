@@ -8,7 +8,7 @@ from clientctl.errors import LeaseLost
 from tests.support.processes.cluster import LocalCluster
 from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("coordination")]
+pytestmark = pytest.mark.processes
 
 
 async def test_a_lock_outlives_the_leader_and_is_held_by_one(cluster: LocalCluster) -> None:

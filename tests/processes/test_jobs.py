@@ -16,7 +16,7 @@ from raftd.testing import Cluster
 from tests.support.processes.commands import patient_environment
 from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("jobs")]
+pytestmark = pytest.mark.processes
 
 WORKER = """
 import os, signal, sys

@@ -15,7 +15,7 @@ from tests.support.processes.cluster import LocalCluster, running_cluster, start
 from tests.support.processes.commands import run_python, until_dead, until_text
 from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.on_demand]
+pytestmark = pytest.mark.processes
 
 
 async def put(cluster: LocalCluster, key: bytes, value: bytes) -> None:

@@ -14,7 +14,7 @@ from tests.support.processes.cluster import lasting_cluster
 from tests.support.processes.commands import patient_environment
 from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("like_windows")]
+pytestmark = pytest.mark.processes
 
 ROOT = Path(__file__).parents[2]
 USE_WSL = "is not supported on Windows; use WSL"

@@ -9,7 +9,7 @@ from tests.support.large_requests import ALL, READS, fill, in_grpc, watch_deleti
 from tests.support.methods import KV
 from tests.support.processes.cluster import running_cluster
 
-pytestmark = [pytest.mark.processes, pytest.mark.on_demand]
+pytestmark = pytest.mark.processes
 
 KEYS = 1_000_000
 

@@ -108,7 +108,6 @@ def machines(tmp_path: Path) -> Iterator[Machines]:
         ports.close()
 
 
-@pytest.mark.on_demand
 async def test_from_one_to_five_and_back_to_three(machines: Machines) -> None:
     """The first node, which every other one and the proxy began with, is gone in the end, and disturbs nobody
     (hazard 49)."""
@@ -138,7 +137,6 @@ async def test_from_one_to_five_and_back_to_three(machines: Machines) -> None:
         await load.check(machines.address(name))
 
 
-@pytest.mark.on_demand
 async def test_the_members_follow_a_declaration(machines):
     def listed(*names):
         return ",".join(f"{name}={machines.peer_url(name)}" for name in names)

@@ -17,7 +17,7 @@ from tests.support.processes.cluster import LocalCluster
 from tests.support.processes.real_etcd import free_ports, start_etcd, until_it_serves
 from tests.support.waiting import BOUND_S, until
 
-pytestmark = [pytest.mark.processes, pytest.mark.needs("etcd"), pytest.mark.on_demand]
+pytestmark = [pytest.mark.processes, pytest.mark.needs("etcd")]
 
 
 class SingleEtcd:

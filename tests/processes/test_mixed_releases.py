@@ -129,7 +129,6 @@ def mixture(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Mixture]
         yield made
 
 
-@pytest.mark.on_demand
 def test_a_rolling_upgrade(mixture: Mixture) -> None:
     """Each release is the leader at some stage. The earlier one refuses migrated data."""
     for release, names in ((mixture.earlier, ("n1", "n2", "p1")), (mixture.present, ("n3", "p2"))):
@@ -151,10 +150,7 @@ def test_a_rolling_upgrade(mixture: Mixture) -> None:
 @pytest.mark.parametrize(
     "mixture",
     [
-        *(
-            pytest.param(release, marks=pytest.mark.on_demand)
-            for release in ("490e3d1", "7c876be1", "c13b7514", "bd962956", "129ee3a3")
-        ),
+        *("490e3d1", "7c876be1", "c13b7514", "bd962956", "129ee3a3"),
         "bc946fcd",
     ],
     indirect=True,
@@ -265,7 +261,6 @@ def test_a_long_lease_prevents_a_rollback_only_after_the_whole_upgrade(mixture):
 @pytest.mark.parametrize(
     "mixture", ["7c876be1", "c13b7514", "bd962956", "129ee3a3", "bc946fcd"], indirect=True
 )
-@pytest.mark.on_demand
 def test_a_member_can_go_back_to_an_earlier_release(mixture):
     """It ignores the format level in the membership."""
     for name in mixture.addresses:
@@ -278,7 +273,6 @@ def test_a_member_can_go_back_to_an_earlier_release(mixture):
 
 
 @pytest.mark.parametrize("mixture", ["7c876be1"], indirect=True)
-@pytest.mark.on_demand
 def test_clients_outlive_the_restore_of_a_mixed_cluster(mixture, tmp_path):
     """They use a proxy of the earlier release, which checks no history."""
     nodes = {"n1": mixture.earlier, "n2": mixture.earlier, "n3": mixture.present}
@@ -302,7 +296,6 @@ def test_clients_outlive_the_restore_of_a_mixed_cluster(mixture, tmp_path):
 
 
 @pytest.mark.parametrize("mixture", ["7c876be1"], indirect=True)
-@pytest.mark.on_demand
 def test_an_earlier_release_refuses_a_directory_until_its_automatic_bump_is_done(mixture, tmp_path):
     """It would skip the bump, and so differ from the other members."""
     nodes, snapshot = ("n1", "n2", "n3"), str(tmp_path / "backup.db")

@@ -21,7 +21,7 @@ from tests.support.processes.commands import run
 from tests.support.processes.load import Load
 from tests.support.waiting import BOUND_S, until
 
-pytestmark = [pytest.mark.processes, pytest.mark.needs("nginx", "openssl"), pytest.mark.on_demand]
+pytestmark = [pytest.mark.processes, pytest.mark.needs("nginx", "openssl")]
 
 ACKNOWLEDGED_PER_WRITER = 20
 

@@ -22,7 +22,7 @@ from tests.support.methods import MAINTENANCE
 from tests.support.processes.cluster import lasting_cluster
 from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("python programs")]
+pytestmark = pytest.mark.processes
 
 PROLOGUE = """
 import os, sys

@@ -10,7 +10,7 @@ from tests.support.processes.cluster import LocalCluster
 from tests.support.processes.commands import run_python
 from tests.support.waiting import BOUND_S, until
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("etcdctl")]
+pytestmark = pytest.mark.processes
 
 GETS = 300
 

@@ -20,8 +20,6 @@ from tests.support.waiting import BOUND_S
 pytestmark = [
     pytest.mark.processes,
     pytest.mark.needs("etcdctl", "etcd"),
-    pytest.mark.on_demand,
-    pytest.mark.xdist_group("snapshot"),
 ]
 
 ALL = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0")

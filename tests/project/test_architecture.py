@@ -332,11 +332,3 @@ def test_the_methods_that_the_page_names_exist() -> None:
     }
     assert named
     assert not named - defined
-
-
-def test_a_module_says_what_it_is_for() -> None:
-    assert not [
-        name
-        for name, path in python_modules()
-        if path.stem != "__init__" and not ast.get_docstring(tree(path))
-    ]

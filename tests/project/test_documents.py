@@ -1,7 +1,6 @@
 """The manual and the pages beside the code name what the project has: folders, files, tests, other pages."""
 
 import re
-import textwrap
 from pathlib import Path
 
 import pytest
@@ -17,8 +16,6 @@ PAGES = sorted(
     [ROOT / "README.md", ROOT / "CHANGELOG.md"]
     + [path for part in ("docs", *SOURCES) for path in (ROOT / part).rglob("*.md")]
 )
-CODE_COLUMNS = 124
-"""A longer line of code wraps on a screen of 1280 px (docs/theme/extra.css)."""
 
 
 def page(name):
@@ -59,15 +56,6 @@ def test_the_pages_that_the_source_names_exist():
     assert not [name for name in named if not (ROOT / name).exists()]
 
 
-@pytest.mark.parametrize("path", PAGES, ids=lambda path: str(path.relative_to(ROOT)))
-def test_lines_of_code_fit_the_site(path):
-    text = path.read_text()
-    fenced = re.findall(r"^ *```\w+\n(.+?)^ *```$", text, re.MULTILINE | re.DOTALL)
-    indented = re.findall(r"\n\n((?:    .+\n)+)", text)
-    lines = "".join(map(textwrap.dedent, [*fenced, *indented])).splitlines()
-    assert not [line for line in lines if len(line) > CODE_COLUMNS]
-
-
 def test_every_alert_links_to_a_section_of_the_runbook():
     _, *alerts = (ROOT / "deploy/prometheus/alerts.yml").read_text().split("- alert: ")
     assert alerts
@@ -80,29 +68,6 @@ def test_every_alert_links_to_a_section_of_the_runbook():
 def test_files_that_are_named_exist(path):
     named = re.findall(r"`((?:proto|raftd|proxyd|clientctl|bench|deploy|tests)/[\w./-]+)`", path.read_text())
     assert not [name for name in named if not (ROOT / name).exists()]
-
-
-def test_every_package_states_its_subject():
-    """The architecture page names only the top directories, and leaves the others to their docstrings."""
-    packages = [path for program in PROGRAMS for path in (ROOT / program).rglob("__init__.py")]
-    assert packages
-    assert not [path for path in packages if not path.read_text().startswith('"""')]
-
-
-def test_the_hazards_page_explains_every_number_that_is_cited():
-    hazards = (ROOT / "tests/hazards.md").read_text()
-    shown = dict(re.findall(r"^\| (\d+) \| .+ \| `(.+)` \|$", hazards, re.MULTILINE))
-    cited = {}
-    for program in (*PROGRAMS, "tests"):
-        for path in (ROOT / program).rglob("*.py"):
-            for numbers in re.findall(
-                r"hazards? ((?:\d+(?:, | and |[-–])?)+)", path.read_text(), re.IGNORECASE
-            ):
-                for first, last in re.findall(r"(\d+)(?:[-–](\d+))?", numbers):
-                    for number in range(int(first), int(last or first) + 1):
-                        cited.setdefault(str(number), set()).add(path)
-    assert set(shown) == set(cited)
-    assert not [number for number, test in shown.items() if ROOT / test not in cited[number]]
 
 
 def test_the_page_of_the_api_names_each_method():

@@ -17,7 +17,7 @@ from tests.support.methods import AUTH
 from tests.support.nodes.via import a_server
 from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.needs("chromium"), pytest.mark.on_demand]
+pytestmark = [pytest.mark.processes, pytest.mark.needs("chromium")]
 
 
 @asynccontextmanager

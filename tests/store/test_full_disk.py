@@ -262,7 +262,6 @@ def test_a_failed_sync_fences_even_on_a_full_disk(volume, monkeypatch) -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.on_demand
 @pytest.mark.needs("root", "mount", "mkfs.ext4")
 def test_a_thin_volume_whose_pool_is_full_fences(tmp_path: Path, retried) -> None:
     """The file system accepts LMDB's writes, and the kernel fails their writeback."""

@@ -8,7 +8,7 @@ from raftd.store.files.environment import Environment
 from tests.support.needs import PATH
 from tests.support.volumes import mounted
 
-pytestmark = [pytest.mark.processes, pytest.mark.on_demand]
+pytestmark = pytest.mark.processes
 
 
 def open_database(directory):

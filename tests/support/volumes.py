@@ -20,7 +20,7 @@ FILE_SYSTEMS = (
     pytest.param("tmpfs", marks=pytest.mark.needs("root", "mount")),
     pytest.param(
         "ext4",
-        marks=[pytest.mark.needs("root", "mount", "mkfs.ext4"), pytest.mark.processes, pytest.mark.on_demand],
+        marks=[pytest.mark.needs("root", "mount", "mkfs.ext4"), pytest.mark.processes],
     ),
 )
 """ext4 needs a loop device, which not every machine offers."""

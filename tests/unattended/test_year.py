@@ -9,7 +9,6 @@ import pytest
 
 @pytest.mark.processes
 @pytest.mark.needs("root", "ip", "mount", "unshare")
-@pytest.mark.on_demand
 def test_a_cluster_survives_a_year_alone(tmp_path: Path) -> None:
     command = ["unshare", "--mount", sys.executable, "-m", "tests.unattended", tmp_path / "year"]
     done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)

@@ -27,7 +27,7 @@ from tests.support.processes.real_etcd import (
 )
 from tests.support.waiting import BOUND_S
 
-pytestmark = [NEEDS_ETCD, pytest.mark.on_demand]
+pytestmark = NEEDS_ETCD
 
 Both = tuple[Etcd, Etcd]
 

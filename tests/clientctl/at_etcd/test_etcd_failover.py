@@ -12,7 +12,7 @@ from clientctl.requests import put_request
 from tests.support.processes.real_etcd import NEEDS_ETCD, free_ports, until_it_serves
 from tests.support.waiting import BOUND_S, until
 
-pytestmark = [NEEDS_ETCD, pytest.mark.on_demand]
+pytestmark = NEEDS_ETCD
 
 JOBS = 100
 

@@ -25,7 +25,7 @@ def print_range(settings, count):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("show", [print_events, print_range])
-@pytest.mark.parametrize("write_out", ["simple", "json", pytest.param("fields", marks=pytest.mark.on_demand)])
+@pytest.mark.parametrize("write_out", ["simple", "json", "fields"])
 def test_one_large_reply_costs_about_as_much_as_many_small_ones(monkeypatch, show, write_out):
     monkeypatch.setattr(formats, "write", len)
     settings = Settings(write_out=write_out)

@@ -124,7 +124,6 @@ def test_what_is_sent_to_the_systems_python_needs_only_what_was_sent_before(path
 
 
 @pytest.mark.processes
-@pytest.mark.on_demand
 @pytest.mark.skipif(not shutil.which("micromamba"), reason="needs micromamba, for Python 3.9")
 def test_what_is_sent_to_the_systems_python_runs_on_3_9(directories, tmp_path):
     create = ("micromamba", "create", "--quiet", "--yes", "--channel=conda-forge", "python=3.9")

@@ -13,7 +13,7 @@ import yaml
 from tests.kubernetes.pods.node import IMAGE, get, run, start
 from tests.support.waiting import BOUND_S, block_until
 
-pytestmark = [pytest.mark.pods, pytest.mark.needs("pods", "root"), pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.needs("pods", "root"), pytest.mark.timeout(1800)]
 
 PUTS_BETWEEN = 20
 """Acknowledged puts after each event."""

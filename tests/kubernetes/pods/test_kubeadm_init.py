@@ -10,7 +10,7 @@ from raftd.store.files.directory import DATA_FILE
 from tests.kubernetes.pods.node import DIRECTORY, IMAGE, ROOT, get, run, start
 from tests.support.waiting import block_until
 
-pytestmark = [pytest.mark.pods, pytest.mark.needs("pods", "root")]
+pytestmark = pytest.mark.needs("pods", "root")
 
 GUIDE = (ROOT / "docs/guides/kubernetes.md").read_text().split("## In kubeadm's etcd pod")[1]
 KUBELET = """

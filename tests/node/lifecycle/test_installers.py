@@ -224,14 +224,12 @@ async def check_both_start(spelling, settings, addresses):
         assert await starts(command, *given, addresses["CLIENT"]), Path("log").read_text()[-2000:]  # noqa: ASYNC240
 
 
-@pytest.mark.on_demand
 @pytest.mark.needs("etcd")
 @each_case
 async def test_a_setting_starts_both(addresses, spelling, settings):
     await check_both_start(spelling, settings, addresses)
 
 
-@pytest.mark.on_demand
 @pytest.mark.needs("etcd")
 @pytest.mark.parametrize("spelling", SPELLINGS)
 async def test_every_field_with_its_default_starts_both(addresses, spelling):

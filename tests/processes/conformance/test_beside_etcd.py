@@ -20,7 +20,7 @@ from tests.processes.conformance.odd_requests import REQUESTS, post
 from tests.support.processes.real_etcd import free_ports
 from tests.support.waiting import BOUND_S, block_until
 
-pytestmark = [pytest.mark.needs("kubernetes", "etcdctl"), pytest.mark.xdist_group("conformance")]
+pytestmark = pytest.mark.needs("kubernetes", "etcdctl")
 
 DIFFERENCES = "".join(
     (Path(__file__).parents[3] / "docs" / page).read_text()

@@ -12,7 +12,6 @@ from tests.support.processes.commands import run
 
 pytestmark = [
     pytest.mark.processes,
-    pytest.mark.xdist_group("http2 clients"),
     pytest.mark.parametrize("server", ["p1", "n1"]),
 ]
 

@@ -16,7 +16,7 @@ from tests.support.processes.cluster import LocalCluster, running_cluster
 from tests.support.processes.commands import Ended, run, run_python, until_dead, until_text
 from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("bad input")]
+pytestmark = pytest.mark.processes
 
 FAILURE, USAGE, STORAGE_REFUSED = 1, 2, 3
 

@@ -16,7 +16,7 @@ from tests.support.processes.commands import until_dead, until_text
 from tests.support.processes.load import Load
 from tests.support.waiting import ELECTION_TIMEOUT_MS, until
 
-pytestmark = [pytest.mark.processes, pytest.mark.kills]
+pytestmark = pytest.mark.processes
 
 KEPT_ENTRIES = 20
 PUTS = 34
@@ -104,7 +104,6 @@ async def test_keys_leases_and_sessions_are_there(tmp_path: Path) -> None:
             assert 0 < left.TTL <= 600 + ELECTION_TIMEOUT_MS / 1000, "a new leader adds an election timeout"
 
 
-@pytest.mark.on_demand
 async def test_killed_again_and_again(tmp_path: Path, kills: int | None) -> None:
     """Either the member is killed at a system call, or the sending leader is. In the end all members have all
     data."""

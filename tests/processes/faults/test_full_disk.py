@@ -19,7 +19,7 @@ from raftd.shared.limits import KIB, MIB
 from tests.support.processes.cluster import LocalCluster, running_cluster
 from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.needs("root", "mount", "unshare"), pytest.mark.on_demand]
+pytestmark = [pytest.mark.processes, pytest.mark.needs("root", "mount", "unshare")]
 
 DISK_BYTES = 700 * MIB
 VALUE_BYTES = 512 * KIB

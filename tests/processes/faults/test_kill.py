@@ -17,7 +17,7 @@ from tests.support.processes.cluster import LocalCluster
 from tests.support.processes.load import WRITERS, Load
 from tests.support.waiting import BOUND_S, until
 
-pytestmark = [pytest.mark.processes, pytest.mark.kills]
+pytestmark = pytest.mark.processes
 
 ROUNDS = 8
 ACKNOWLEDGED_AFTER_THE_KILL = 30

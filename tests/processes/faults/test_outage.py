@@ -9,7 +9,7 @@ from tests.support.processes.cluster import LocalCluster
 from tests.support.processes.commands import run_python
 from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("outage")]
+pytestmark = pytest.mark.processes
 
 
 async def test_one_node_left_of_three(cluster: LocalCluster) -> None:

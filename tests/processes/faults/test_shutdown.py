@@ -9,7 +9,7 @@ import pytest
 from tests.support.processes.cluster import LocalCluster
 from tests.support.processes.load import Load
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("shutdown")]
+pytestmark = pytest.mark.processes
 
 PUTS_BETWEEN = 30
 

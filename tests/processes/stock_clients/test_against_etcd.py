@@ -6,7 +6,7 @@ import pytest
 
 from tests.processes.stock_clients.differential import Differential, both
 
-pytestmark = [pytest.mark.needs("etcd"), pytest.mark.on_demand]
+pytestmark = pytest.mark.needs("etcd")
 
 
 async def test_replies_events_and_hashes_are_those_of_etcd(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ from tests.support.processes.cluster import LocalCluster
 from tests.support.processes.commands import run
 from tests.support.processes.etcdctl import TIMEOUTS, Etcdctl
 
-pytestmark = [pytest.mark.processes, pytest.mark.needs("etcdctl"), pytest.mark.xdist_group("etcdctl")]
+pytestmark = [pytest.mark.processes, pytest.mark.needs("etcdctl")]
 
 everywhere = pytest.mark.parametrize("server", ["p1", "n1", "n2", "n3"])
 

@@ -9,7 +9,7 @@ import pytest
 from tests.support.processes.cluster import LocalCluster
 from tests.support.processes.etcdctl import Etcdctl
 
-pytestmark = [pytest.mark.processes, pytest.mark.needs("etcdctl"), pytest.mark.xdist_group("etcdctl")]
+pytestmark = [pytest.mark.processes, pytest.mark.needs("etcdctl")]
 
 END_OF_WATCH = ("--", "sh", "-c", "kill $PPID")
 """A command that ends etcdctl at the first event."""

@@ -17,7 +17,7 @@ import trio
 from tests.support.processes.cluster import LocalCluster
 from tests.support.processes.real_etcd import Clientctl, Etcd
 
-pytestmark = [pytest.mark.processes, pytest.mark.needs("etcdctl"), pytest.mark.xdist_group("etcdctl_lines")]
+pytestmark = [pytest.mark.processes, pytest.mark.needs("etcdctl")]
 
 TXN = b'value("k/a") = "1"\n\nput k/a 2\nget k/a\n\nget k/b --keys-only\n\n'
 

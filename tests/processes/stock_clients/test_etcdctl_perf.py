@@ -8,7 +8,7 @@ import trio
 from tests.support.processes.cluster import LocalCluster
 from tests.support.processes.etcdctl import Etcdctl
 
-pytestmark = [pytest.mark.processes, pytest.mark.needs("etcdctl"), pytest.mark.on_demand]
+pytestmark = [pytest.mark.processes, pytest.mark.needs("etcdctl")]
 
 
 DURATION_S = 59

@@ -20,7 +20,7 @@ from tests.support.processes.cluster import LocalCluster, running_cluster
 from tests.support.processes.commands import run, run_python
 from tests.support.waiting import BOUND_S
 
-pytestmark = [pytest.mark.processes, pytest.mark.needs("curl"), pytest.mark.xdist_group("etcdctl")]
+pytestmark = [pytest.mark.processes, pytest.mark.needs("curl")]
 
 
 def b64(text: str) -> str:

@@ -8,7 +8,7 @@ import pytest
 from tests.support.processes.cluster import LocalCluster
 from tests.support.processes.commands import run
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("etcdctl")]
+pytestmark = pytest.mark.processes
 
 PROGRAM = Path(__file__).with_name("python_etcd3.py")
 

@@ -1,0 +1,29 @@
+"""The steps of `.ci/run` and of `make test-all`, by name. A step is the arguments of one call of make."""
+
+NEWEST = "PY=3.14"
+AS_SHIPPED = (NEWEST, "WITH=installed", "EXTRAS=dev,aws")
+ON_MACHINES = (NEWEST, "EXTRAS=dev,aws", "WORKERS=2")
+"""Each worker runs up to nine machines."""
+
+FIRST = {"lint": ("lint",), "quick": ("test",)}
+CI = {
+    **FIRST,
+    "newest": ("test", "PART=versions", NEWEST),
+    "promises": ("test", "PART=promises", "WITH=installed", "INSTALL=--compiled"),
+}
+ALL = {
+    "lint": ("lint",),
+    "quick": ("test", NEWEST),
+    "slow": ("test", "PART=slow"),
+    "oldest": ("test", "PART=versions", "WITH=oldest", "PY=3.11"),
+    "3.12": ("test", "PART=versions", "PY=3.12"),
+    "3.13": ("test", "PART=versions", "PY=3.13"),
+    "compiled": ("test", "PART=compiled", *AS_SHIPPED),
+    "clusters": ("test", "PART=clusters", *AS_SHIPPED),
+    "programs": ("test", "PART=programs", *AS_SHIPPED),
+    "installs": ("test", "PART=installs", *ON_MACHINES),
+    "upgrades": ("test", "PART=upgrades", *ON_MACHINES),
+    "recoveries": ("test", "PART=recoveries", *ON_MACHINES),
+    "image": ("test", "PART=image"),
+}
+"""CI runs on the oldest Python, so most of these take the newest."""
