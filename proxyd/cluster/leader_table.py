@@ -381,19 +381,23 @@ class LeaderTable:
         if self.leader is None:
             return None
         if not self.reaches_leader:
-            for view in self.live_nodes():
+            # Not `live_nodes`: it alternates between a node's addresses, and each change restarts the writes.
+            followers = [view for view in self._views.values() if view.live and view.member_id]
+            for view in sorted(followers, key=lambda view: view.member_id):
                 if view.was_usable and view.leader == self.leader.member_id != view.member_id:
                     return view.address
         return self.leader_address()
 
     def address_of(self, member_id: int) -> str | None:
-        """Return a node's address, even if its watch is currently down."""
+        """Return a node's address, even if its watch is currently down. An address that it advertises does
+        not count while another member answers there."""
         known = [view for view in self._views.values() if view.member_id == member_id]
         if known:  # with several live addresses, always pick the same one
             return max(known, key=lambda view: view.live).address
         for member in self.members:
             if member.id == member_id and member.client_urls:
-                return address_of_url(member.client_urls[0])
+                address = address_of_url(member.client_urls[0])
+                return None if address in self._views and self._views[address].live else address
         return None
 
     def addresses_of_unknown_members(self, besides: Sequence[str]) -> list[str]:

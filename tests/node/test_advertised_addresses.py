@@ -148,3 +148,14 @@ async def test_a_proxy_assumes_nothing_of_its_second_connection(tmp_path, strang
             assert await client.get_value("key") == b"value"
             assert len((await client.member_list()).members) == 3
         assert forwarder.has_only_asked_for_ids(wrong[0])
+
+
+async def test_a_proxy_writes_through_the_follower_at_the_leaders_address(tmp_path):
+    async with misadvertised(tmp_path) as (forwarder, (_, follower, _)):
+        forwarder.targets = repeat(follower)
+        async with (
+            proxy_of(SimpleNamespace(all=[forwarder])) as proxy,
+            Client([proxy], timeout=BOUND_S) as client,
+        ):
+            await client.put("key", "value")
+            assert await client.get_value("key") == b"value"
