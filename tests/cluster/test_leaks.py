@@ -8,7 +8,7 @@ import json
 import os
 import sys
 from base64 import b64encode
-from collections import Counter
+from collections import Counter, deque
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import count
 from typing import NamedTuple
@@ -182,13 +182,18 @@ def with_containers(holders):
     return found
 
 
+def is_ignored(holder):
+    """A window of samples fills as time passes, whatever the calls do."""
+    return type(holder) in NOT_COUNTED or (type(holder) is deque and holder.maxlen is not None)
+
+
 def census():
     """Return how many objects of each type are held, counting an object once for each of its holders."""
     forget_recent_calls()
     gc.collect()
     # The collector lists neither what existed before the tests began, nor containers of plain values.
     holders = with_containers(gc.get_objects() + product_variables())
-    ignored = with_containers([holder for holder in holders.values() if type(holder) in NOT_COUNTED])
+    ignored = with_containers([holder for holder in holders.values() if is_ignored(holder)])
     held = gc.get_referents(*(holders[address] for address in holders.keys() - ignored.keys()))
     return Counter(type(each).__name__ for each in held)
 
