@@ -11,7 +11,7 @@ def leave_signals_to_apache() -> None:
     """Under mod_wsgi, keep Trio from taking over signal handling.
 
     Trio recognizes the main thread by the success of `signal.signal`. mod_wsgi replaces that function with
-    one that never fails, so Trio would go on to `signal.set_wakeup_fd`, which does.
+    one that never fails, so Trio would then call `signal.set_wakeup_fd`, which fails in other threads.
     """
     if hasattr(sys.modules.get("mod_wsgi"), "process_group"):  # outside Apache, it is an ordinary package
         # `trio.run` has no option for this.
