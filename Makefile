@@ -187,6 +187,9 @@ torture: $(READY) installed
 service: $(READY) build/etcdload installed
 	@echo 'make service: each kind of call under each fault, beside a saturating load'
 	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(BIN)/python -m tests.torture --service --load build/etcdload $(ARGS)
+	@echo 'make service: a sample of that behind NGINX'
+	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(BIN)/python -m tests.torture --service --nginx \
+	  --faults kill:leader partition:follower --folder build/torture/nginx
 
 lint: $(READY)
 	@$(BIN)/ruff check .

@@ -94,7 +94,8 @@ remove_programs() {
     for name in "${commands[@]}"; do
         [[ $(readlink "$links/$name" || true) != /opt/raftd/* ]] || rm "$links/$name"
     done
-    rm -rf "$base" "$profile" "$units/raftd-nginx.service"
+    rm -rf "$base" "$profile" "$units/raftd-nginx.service" "$units/proxyd@.service.d/siblings.conf"
+    rmdir "$units/proxyd@.service.d" "$units/proxyd.service.wants" 2>/dev/null || true
 }
 
 # Removes the files that install.sh puts into /etc. The package has its own elsewhere, which they would override; only

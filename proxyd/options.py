@@ -19,6 +19,7 @@ from raftd.shared.settings.configuration import (
     problem_of,
     retired,
 )
+from raftd.shared.settings.networks import Networks, parse_networks
 from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.settings.watch_options import notify_option
 from raftd.shared.tls.options import (
@@ -48,6 +49,7 @@ _GUIDE: Final = Guide(
     groups={
         "Common flags": "endpoints listen-addr config-file",
         "Requests": "read-from max-concurrent-streams watch-progress-notify-interval listen-http-addr",
+        "Behind a load balancer": "proxy-protocol-networks siblings-dir",
         "Monitoring": "log-level listen-metrics-urls audit-log warning-unary-request-duration",
         "TLS for clients": "cert-file key-file trusted-ca-file client-cert-auth client-crl-file",
         "TLS to the nodes": "cacert cert key",
@@ -99,6 +101,22 @@ class ProxyConfiguration(TlsConfiguration):
         "Where reads and watches go. followers: the nearest ones; nearest: the leader counts too; auto: the "
         "leader only if every follower is 3 ms further away.",
         default=AUTO,
+    )
+    proxy_protocol_networks: Networks = option(
+        "proxy-protocol-networks",
+        parse_networks,
+        "Where load balancers connect from. Their connections to --listen-addr must begin with a PROXY "
+        "header, which gives the client's address. Anybody there can claim any address.",
+        "CIDR,…",
+        default=(),
+    )
+    siblings_dir: Path | None = option(
+        "siblings-dir",
+        lambda value: Path(value).absolute() if value else None,
+        "A private directory in which the proxyd behind one balancer on this machine find each other, to "
+        "report as one and to keep their clients spread.",
+        "DIR",
+        default=None,
     )
     notify_s: float = notify_option()
     slow_request_s: float = slow_request_option()

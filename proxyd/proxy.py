@@ -5,7 +5,7 @@
 
 import secrets
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 from functools import cached_property
 
 import structlog
@@ -19,6 +19,7 @@ from proxyd.security import Security
 from proxyd.services.alarms import Alarms
 from proxyd.services.latency import Latencies
 from proxyd.services.leader_table import TableService
+from proxyd.siblings.directory import REPORT, TOP, Siblings
 from proxyd.user_proxy import SharedParts, UserProxy
 from proxyd.watch.stream import WatchStream
 from raftd.shared.admission.admission import FairAdmission
@@ -26,6 +27,9 @@ from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.frontend.health import Health
 from raftd.shared.frontend.reflection import with_reflection
 from raftd.shared.limits import WATCH_NOTIFY_S
+from raftd.shared.pb.usage_pb2 import TopRequest, TopResponse
+from raftd.shared.transport.call import Call
+from raftd.shared.transport.server.balancer import Balancer
 from raftd.shared.transport.service import Service
 
 
@@ -43,7 +47,11 @@ class Proxy:
         notify_s: float = WATCH_NOTIFY_S,
         admission: FairAdmission | None = None,
         table: LeaderTable | None = None,
+        siblings: Siblings | None = None,
+        balancer: Balancer | None = None,
     ) -> None:
+        self.siblings = siblings or Siblings()
+        self.balancer = balancer or Balancer()
         self.admission = admission or FairAdmission()
         self.id = secrets.token_hex(8)
         """Random and never configured: it only distinguishes this process from every other one."""
@@ -63,6 +71,7 @@ class Proxy:
             read_durations=self.read_durations,
             write_durations=self.write_durations,
             notify_s=notify_s,
+            siblings=self.siblings,
         )
         self.anonymous = UserProxy(self._shared, self.endpoints, ignore)
         """Serves the callers without credentials."""
@@ -76,6 +85,8 @@ class Proxy:
             certificates=security,
             backup_age=self.backup_age,
             nodes=self.endpoints,
+            siblings=self.siblings,
+            balancer=self.balancer,
         )
 
     async def run(self) -> None:
@@ -86,6 +97,22 @@ class Proxy:
         """Return all services, as anonymous callers get them. Methods without a handler return
         UNIMPLEMENTED."""
         return with_reflection([*self.checked_services(), self.health.service()])
+
+    def sibling_services(self) -> list[Service]:
+        """Return what siblings may ask. The answers are about this process alone."""
+
+        async def top(request: TopRequest, call: Call) -> TopResponse:
+            return self.admission.top(request.rows)
+
+        return [
+            Service(REPORT.containing_service, {REPORT.name: self.table_service.own_report}),
+            Service(TOP.containing_service, {TOP.name: top}),
+        ]
+
+    def end_session_streams(self, peers: Set[str]) -> None:
+        """Have the library's clients at these peers continue their sessions on new streams."""
+        for proxy in (self.anonymous, *self.users):
+            proxy.relay.end_streams(peers)
 
     @cached_property
     def health(self) -> Health:

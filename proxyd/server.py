@@ -17,6 +17,8 @@ from proxyd.options import ProxyConfiguration
 from proxyd.proxy import Proxy
 from proxyd.security import Security
 from proxyd.services.usage import Reporter
+from proxyd.siblings.directory import Siblings
+from proxyd.siblings.spreading import keep_spread
 from proxyd.user_proxies import UserProxies
 from raftd.shared.admission.admission import FairAdmission
 from raftd.shared.gateway.application import Gateway
@@ -27,13 +29,14 @@ from raftd.shared.process import daemon
 from raftd.shared.process.http_server import serve_http
 from raftd.shared.tasks.containment import start_supervised
 from raftd.shared.tasks.events import any_of
+from raftd.shared.transport.server.balancer import Balancer
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.usage.registry import Clients
 
 SHUTDOWN_STREAMS_S: Final = 1.5
 """Time for the pending operations of relayed streams."""
 SHUTDOWN_DRAIN_S: Final = 2.5
-"""Time for unary calls after that. The sum must stay below the 5 s that the daemon allows."""
+"""Time for unary calls after that. With `HANDOVER_S`, the sum must stay below the daemon's 5 s."""
 
 
 async def run(
@@ -78,6 +81,8 @@ def _proxies(
         notify_s=configuration.notify_s,
         admission=FairAdmission(clients),
         table=table,
+        siblings=Siblings(configuration.siblings_dir),
+        balancer=Balancer(configuration.proxy_protocol_networks),
     )
     users = UserProxies(proxy)
     clients.user_of = users.user_name
@@ -113,10 +118,14 @@ async def _serve(
                 streams_max=streams_max,
                 traffic=watched.traffic,
                 admission=proxy.admission,
+                balancer=proxy.balancer,
             )
             (port,) = await serving.start(bind, [configuration.listen_addr], services)
             host, _, _ = configuration.listen_addr.rpartition(":")
-            log.info("serving", clients=f"{host}:{port}", endpoints=",".join(configuration.endpoints))
+            address = proxy.siblings.own_address = f"{host}:{port}"
+            log.info("serving", clients=address, endpoints=",".join(configuration.endpoints))
+            if configuration.siblings_dir is not None:
+                await _join_siblings(serving, proxy)
             if configuration.listen_http_addr:
                 await _serve_json(serving, configuration.listen_http_addr, gateway, proxy, security, process)
             if urls := configuration.listen_metrics_urls:
@@ -125,7 +134,7 @@ async def _serve(
             nursery.start_soon(security.run)
             nursery.start_soon(proxy.run)
             nursery.start_soon(users.run)
-            usage = Reporter(proxy.admission, proxy.endpoints)
+            usage = Reporter(proxy.admission, proxy.endpoints, address)
             start_supervised(nursery, proxy.admission.run, usage.run, partial(_report_status, proxy, process))
             process.ready()
             started(port)
@@ -137,6 +146,11 @@ async def _serve(
             await users.close()
         nursery.cancel_scope.cancel()
     return int(port), proxy.endpoints.successor
+
+
+async def _join_siblings(serving: trio.Nursery, proxy: Proxy) -> None:
+    await serving.start(proxy.siblings.serve, proxy.sibling_services())
+    start_supervised(serving, partial(keep_spread, proxy.siblings, proxy.balancer, proxy.end_session_streams))
 
 
 async def _serve_json(

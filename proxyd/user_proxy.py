@@ -23,6 +23,7 @@ from proxyd.services.keys import KeysService
 from proxyd.services.latency import Latencies
 from proxyd.services.relay import Relay
 from proxyd.services.usage import UsageService
+from proxyd.siblings.directory import Siblings
 from proxyd.watch.shared_watches import SharedWatches, WatchLimits
 from proxyd.watch.stream import Watch
 from raftd.shared.admission.admission import FairAdmission
@@ -43,6 +44,7 @@ class SharedParts(NamedTuple):
     read_durations: Latencies
     write_durations: Latencies
     notify_s: float
+    siblings: Siblings
 
 
 class UserProxy:
@@ -123,7 +125,9 @@ class UserProxy:
         return [
             self.kv.service(),
             KeysService(self.kv).service(),
-            UsageService(self._shared.admission, table, self.nodes, backup_age).service(),
+            UsageService(
+                self._shared.admission, table, self.nodes, backup_age, self._shared.siblings
+            ).service(),
             self.relay.service(),
             self.watch.service(),
             self.lease.service(),

@@ -26,7 +26,18 @@ async def take_reading(workload: Workload) -> Reading:
         found = await survey(client)
     own, times = await trio.to_thread.run_sync(own_resources), os.times()
     own.process_cpu_s += times.children_user + times.children_system
-    return Reading(found, {name: report.resources for name, report in found.servers()} | {GENERATOR: own})
+    return Reading(found, resources_in(found) | {GENERATOR: own})
+
+
+def resources_in(found: Survey) -> dict[str, ServerResources]:
+    """Return the figures of each server, and of the NGINX in front of proxies, by name."""
+    resources = {name: report.resources for name, report in found.servers()}
+    for endpoint, report in sorted(found.proxies.items()):
+        if report.resources.HasField("nginx_cpu_s"):
+            nginx = resources[f"NGINX at {endpoint}"] = ServerResources()
+            nginx.CopyFrom(report.resources)
+            nginx.process_cpu_s = report.resources.nginx_cpu_s
+    return resources
 
 
 def described(found: Survey) -> Cluster:
@@ -34,6 +45,7 @@ def described(found: Survey) -> Cluster:
     return {
         "members": [member.name for member in found.members],
         "proxies": len(found.proxies),
+        "nginx": any(report.resources.HasField("nginx_cpu_s") for report in found.proxies.values()),
         "releases": sorted({report.release for _, report in found.servers() if report.release}),
         "used_bytes": max((node.used_bytes for node in nodes), default=None),
         "sync_p99_ms": max((node.sync_us / 1000 for node in nodes), default=None),

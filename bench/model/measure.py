@@ -40,8 +40,9 @@ class Cluster(TypedDict):
     used_bytes: int | None
     sync_p99_ms: float | None
     round_trip_ms: float | None
+    nginx: NotRequired[bool]
     servers: NotRequired[list[Server]]
-    """Absent from the results of earlier releases."""
+    """These two are absent from the results of earlier releases."""
 
 
 class MeasureFlags(TypedDict):

@@ -181,7 +181,8 @@ def conditions(document: MeasureDocument) -> list[tuple[str, str]]:
     )
     rows = [("endpoints", f"{', '.join(flags['endpoints'])} ({', '.join(access)})")]
     if cluster["members"]:
-        route = "through a proxy" if cluster["proxies"] else "without a proxy"
+        proxy = "NGINX and a proxy" if cluster.get("nginx") else "a proxy"
+        route = f"through {proxy}" if cluster["proxies"] else "without a proxy"
         rows.append(
             ("cluster", f"{', '.join(cluster['members'])}, {route}; {', '.join(cluster['releases'])}")
         )

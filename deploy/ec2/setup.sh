@@ -210,9 +210,14 @@ END
 
 set_up_proxy() {
     local instance
+    mkdir -p /etc/systemd/system/proxyd@.service.d
+    printf '[Service]\nEnvironment=RAFTD_MEMORY_SHARES=%d\n' "${#proxyd_ports[@]}" >/etc/systemd/system/proxyd@.service.d/siblings.conf
+    systemctl daemon-reload
     for instance in "${!proxyd_ports[@]}"; do
         cat >"$configuration/proxyd-$instance.toml" <<END
 listen-addr = "127.0.0.1:${proxyd_ports[$instance]}"
+proxy-protocol-networks = "127.0.79.0/24"
+siblings-dir = "/run/raftd-proxyd"
 cert-file = "$tls/server.crt"
 key-file = "$tls/server.key"
 trusted-ca-file = "$tls/client-ca.crt"

@@ -14,6 +14,7 @@ from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.leader_watch import LeaderWatch
 from proxyd.cluster.node_link import NodeLink
 from proxyd.cluster.node_view import NodeView
+from proxyd.siblings.directory import Siblings
 from raftd.shared import errors
 from raftd.shared.admission.admission import client_of
 from raftd.shared.admission.shares import has_share, limit_reached
@@ -23,9 +24,11 @@ from raftd.shared.frontend.leader_table import TableFrontend
 from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.metadata import PROXY_METADATA
 from raftd.shared.pb.table_pb2 import DESCRIPTOR, ReportReply, ReportRequest, TableUpdate, WatchTableRequest
+from raftd.shared.settings.resources import nginx_cpu_s
 from raftd.shared.tls.daemon_certificates import DaemonCertificates
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.path_probe import PROBE_S
+from raftd.shared.transport.server.balancer import Balancer
 
 _REPORT = DESCRIPTOR.services_by_name["LeaderTable"].methods_by_name["Report"]
 
@@ -39,9 +42,13 @@ class TableService(TableFrontend):
         certificates: DaemonCertificates | None,
         backup_age: BackupAge,
         nodes: LeaderWatch | None = None,
+        siblings: Siblings | None = None,
+        balancer: Balancer | None = None,
     ) -> None:
         super().__init__(counters, certificates, backup_age)
         self._nodes = nodes
+        self._siblings = siblings or Siblings()
+        self._balancer = balancer or Balancer()
         self._table = table
         self._proxy_id = proxy_id
         self._watchers = 0
@@ -60,9 +67,29 @@ class TableService(TableFrontend):
         finally:
             self._watchers -= 1
 
-    async def report(self, request: ReportRequest, call: Call) -> ReportReply:
-        """Report on this proxy and on the nodes that answer, for callers that cannot reach nodes."""
+    async def own_report(self, request: ReportRequest, call: Call) -> ReportReply:
+        """Report on this process alone."""
         reply = await super().report(request, call)
+        own = reply.servers[0]
+        own.listen_address = self._siblings.own_address
+        own.balanced_connections = self._balancer.connections
+        if any(network.is_loopback for network in self._balancer.networks):
+            cpu_s = await trio.to_thread.run_sync(nginx_cpu_s)
+            if cpu_s is not None:
+                own.resources.nginx_cpu_s = cpu_s
+        return reply
+
+    async def _add_siblings(self, reply: ReportReply) -> None:
+        reports = await self._siblings.reports()
+        for address, report in reports.items():
+            if report is None:
+                reply.servers[0].silent_siblings.append(address)
+            else:
+                reply.servers[0].siblings.append(report)
+
+    async def report(self, request: ReportRequest, call: Call) -> ReportReply:
+        """Report on this proxy, its siblings and the nodes that answer, which callers may not reach."""
+        reply = await self.own_report(request, call)
         deadline = trio.current_time() + ATTEMPT_S + request.probes_paths * PROBE_S
 
         async def ask(link: NodeLink, view: NodeView) -> None:
@@ -75,6 +102,7 @@ class TableService(TableFrontend):
 
         links = {} if self._nodes is None else self._nodes.links
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._add_siblings, reply)
             for view in self._table.live_nodes():
                 if view.address in links and not view.is_path_broken:
                     nursery.start_soon(ask, links[view.address], view)

@@ -5,7 +5,7 @@ open, proxyd keeps its pending commands and resends them to each new leader; the
 `not_leader`. When the stream ends, proxyd drops them, and the client retries elsewhere.
 """
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Final
 
 import trio
@@ -61,7 +61,8 @@ class Relay:
         self.reads = reads
         self.relayed = 0
         self._opened = 0
-        self._streams: set[RelayedStream] = set()
+        self._streams: dict[RelayedStream, str] = {}
+        """Each with its peer."""
         self._draining = False
 
     def service(self) -> Service:
@@ -73,11 +74,17 @@ class Relay:
         check_lineage(call.metadata, self.table.cluster_id)
         self._opened += 1
         stream = RelayedStream(self, call, self._opened)
-        self._streams.add(stream)
+        self._streams[stream] = call.peer
         try:
             await stream.serve()
         finally:
-            self._streams.discard(stream)
+            del self._streams[stream]
+
+    def end_streams(self, peers: Container[str]) -> None:
+        """End the streams of these peers, each once its accepted requests are answered."""
+        for stream, peer in self._streams.items():
+            if peer in peers:
+                stream.stop_receiving()
 
     async def drain(self) -> None:
         """Stop accepting requests, and return once all accepted ones are answered and the streams have
@@ -121,9 +128,12 @@ class RelayedStream(SessionFrontend):
             self._replies.drop()
             self._ended.set()
 
-    async def drain(self) -> None:
+    def stop_receiving(self) -> None:
         """Receive no more requests, and end once all that were received are answered."""
         self._receiving.cancel()
+
+    async def drain(self) -> None:
+        self.stop_receiving()
         await self._ended.wait()
 
     async def _finish_pending(self) -> None:

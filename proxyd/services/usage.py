@@ -7,6 +7,7 @@ import trio
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import HasLinks, NodeLink
 from proxyd.routing.unary_calls import Nodes
+from proxyd.siblings.directory import Siblings
 from raftd.shared import errors
 from raftd.shared.admission.admission import FairAdmission
 from raftd.shared.errors import Status
@@ -17,6 +18,7 @@ from raftd.shared.pb.usage_pb2 import BackupAgeReport, ReportResponse, TopReques
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 from raftd.shared.usage.registry import WINDOW_S
+from raftd.shared.usage.top import added_up
 
 _USAGE: Final = usage_pb2.DESCRIPTOR.services_by_name["Usage"]
 _AUTH_STATUS: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["AuthStatus"]
@@ -27,7 +29,15 @@ UNSUPPORTED_PAUSE_S: Final = 300.0
 class UsageService:
     """Handlers of raftd.usage.Usage."""
 
-    def __init__(self, admission: FairAdmission, table: LeaderTable, nodes: Nodes, backup: BackupAge) -> None:
+    def __init__(
+        self,
+        admission: FairAdmission,
+        table: LeaderTable,
+        nodes: Nodes,
+        backup: BackupAge,
+        siblings: Siblings,
+    ) -> None:
+        self._siblings = siblings
         self._backup = backup
         self._admission = admission
         self._table = table
@@ -51,7 +61,8 @@ class UsageService:
     async def top(self, request: TopRequest, call: Call) -> TopResponse:
         if self._table.has_users or not self._table.knows_users:
             await self._nodes.ask_any(_AUTH_STATUS, b"", call)  # only root may call it
-        return self._admission.top(request.rows)
+        of_siblings = await self._siblings.usage(request)
+        return added_up([self._admission.top(request.rows), *of_siblings], request.rows)
 
     async def sizes(self, request: bytes, call: Call) -> bytes:
         return await self._nodes.ask_any(_USAGE.methods_by_name["Sizes"], request, call)
@@ -60,7 +71,8 @@ class UsageService:
 class Reporter:
     """Tells every node which clients are the busiest here, since most calls reach it on shared streams."""
 
-    def __init__(self, admission: FairAdmission, endpoints: HasLinks) -> None:
+    def __init__(self, admission: FairAdmission, endpoints: HasLinks, listen_address: str = "") -> None:
+        self._listen_address = listen_address
         self._admission = admission
         self._endpoints = endpoints
         self._paused_until: dict[str, float] = {}
@@ -70,6 +82,7 @@ class Reporter:
         while True:
             await trio.sleep(WINDOW_S)
             report, now = self._admission.top(), trio.current_time()
+            report.listen_address = self._listen_address
             self._paused_until = {address: at for address, at in self._paused_until.items() if at > now}
             async with trio.open_nursery() as nursery:
                 for link in self._endpoints.links.values():

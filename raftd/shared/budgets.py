@@ -12,18 +12,28 @@ from typing import Final
 AMPLE_BYTES: Final = 4 << 30
 """With this much memory, every buffer has its full size."""
 SUPPORTED_BYTES_MIN: Final = 512 << 20
-"""Buffers shrink no further below this."""
+"""Buffers shrink no further below this, or below half of it for processes that share their memory."""
+SHARES_VARIABLE: Final = "RAFTD_MEMORY_SHARES"
+"""Among how many processes the machine's memory is divided. It is no flag, because the budgets are fixed
+before the flags are read."""
+
+
+def _shares() -> int:
+    text = os.environ.get(SHARES_VARIABLE, "")
+    return max(1, int(text)) if text.isdecimal() else 1
 
 
 @cache
 def limit_bytes() -> int:
-    """Return the machine's memory, or the cgroup's limit if that is lower."""
-    return min([os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"), *cgroup_limits(Path("/"))])
+    """Return this process's share of the machine's memory, or the cgroup's limit if that is lower."""
+    machine_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+    return min([machine_bytes // _shares(), *cgroup_limits(Path("/"))])
 
 
 def scaled(full_size: int) -> int:
     """Return the size for this process of a buffer that has `full_size` when memory is ample."""
-    return full_size * max(SUPPORTED_BYTES_MIN, min(limit_bytes(), AMPLE_BYTES)) // AMPLE_BYTES
+    least_bytes = SUPPORTED_BYTES_MIN // min(_shares(), 2)
+    return full_size * max(least_bytes, min(limit_bytes(), AMPLE_BYTES)) // AMPLE_BYTES
 
 
 def cgroup_limits(root: Path) -> list[int]:

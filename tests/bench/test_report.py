@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from bench.live.conditions import Reading, described, machines
+from bench.live.conditions import Reading, described, machines, resources_in
 from bench.results.document import heading
 from bench.results.measure_page import page
 from bench.results.measure_summary import caveats, key_figures
@@ -107,3 +107,19 @@ def test_servers_on_one_machine_do_not_count_as_each_others_disturbance():
     ]
     restarted, stopped = reading(190, 1100, n1=50, n2=1), reading(190, 1100, n1=50)
     assert machines(before, restarted) == machines(before, stopped) == []
+
+
+def test_nor_do_nginx_and_the_proxyd_that_has_not_answered():
+    def reading(seconds, answering, other):
+        times = {"machine_busy_s": 3 * seconds, "machine_total_s": 4 * seconds, "process_cpu_s": seconds}
+        resources = ServerResources(machine="m", nginx_cpu_s=seconds, **times)
+        siblings = [ServerReport(listen_address=other, resources=resources)]
+        found = Survey(
+            proxies={"p": ServerReport(listen_address=answering, resources=resources, siblings=siblings)}
+        )
+        return Reading(found, resources_in(found))
+
+    before, after = reading(10, "a", "b"), reading(20, "b", "a")
+    programs = ["proxy p (a)", "proxy p (b)", "NGINX at p"]
+    assert machines(before, after) == [{"programs": programs, "other_cpu_share": 0}]
+    assert "through NGINX" in page(report(cluster=described(before.survey) | {"members": ["n1"]}))

@@ -74,18 +74,21 @@ def test_the_sandbox_is_tight(unit: str) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_the_two_units_of_the_proxy_differ_in_their_names_alone() -> None:
+def test_the_two_units_of_the_proxy_differ_only_for_nginx() -> None:
     one, template = (
         (DEPLOY / f"{name}.service").read_text().splitlines()[1:] for name in ("proxyd", "proxyd@")
     )
     named = {
         "raftd proxy %i": "raftd proxy",
         "proxyd-%i.toml": "proxyd.toml",
-        "security proxyd@a": "security proxyd",
+        "WatchdogSec=10s": "WatchdogSec=30s",
     }
     for ours, theirs in named.items():
         template = [line.replace(ours, theirs) for line in template]
-    assert template == one
+    own = ("#", "RuntimeDirectory", "ConditionPathExists")
+    assert [line for line in template if not line.startswith(own)] == [
+        line for line in one if not line.startswith(own)
+    ]
 
 
 def run(*arguments: str) -> str:

@@ -21,12 +21,12 @@ def restored_revision(printed):
 class Load:
     """The writer's output is kept on the host, so it survives the machine."""
 
-    def __init__(self, machine, directory, prefix):
+    def __init__(self, machine, directory, prefix, program="writer.py"):
         self._machine, self._log, self._prefix = machine, directory / "writes", prefix
         self._writer = None
         self._runs = 0
         self._excused = set()
-        machine.write("/root/writer.py", Path(__file__).with_name("writer.py").read_text())
+        machine.write("/root/writer.py", Path(__file__).with_name(program).read_text())
 
     def start(self):
         self._runs += 1

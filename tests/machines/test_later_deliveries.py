@@ -161,8 +161,7 @@ def test_the_address_serves_throughout_an_upgrade(site):
         done = site.laptop.attempt(f"{DELIVER} --upgrade")
         statuses = probes.communicate("\n")[0].split()
     assert "restarted proxyd@5401; restarted proxyd@5402; restarted raftd-backup" in done.stdout, done
-    # A proxyd that stops may cut the one handshake that it has begun.
-    assert statuses.count("0") >= max(1, len(statuses) - len(INSTANCES)), statuses
+    assert set(statuses) == {"0"}, statuses
     site.load.check()
 
 
@@ -173,7 +172,7 @@ def test_nginx_is_turned_off_and_on_beside_another_site(site):
     site.follow(PROXY["Turn NGINX off"])
     assert "started proxyd@5403" in site.laptop.shell(f"clientctl setup --nginx 3 && {DELIVER}")
     said = site.laptop.shell(f"clientctl setup --nginx 2 && {DELIVER}")
-    assert "reloaded raftd-nginx; stopped proxyd@5403" in said
+    assert "stopped proxyd@5403; reloaded raftd-nginx" in said
     assert p1.shell(other) == before
     site.reboot(["p1"])
     site.check_that_all_is_well()

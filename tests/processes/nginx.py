@@ -1,33 +1,20 @@
-"""The real nginx on the configurations in `deploy/nginx`, with this machine's paths and free ports put in."""
+"""Both configurations of nginx, and how clients call them."""
 
-import shutil
-import socket
 import subprocess
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 
-import trio
-
-from bench.clusters import process
 from clientctl.connection.link import WATCH, Link
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
-from raftd.shared.process.ports import PortGuard
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.stream import MessageStream
 from tests.support.processes.cluster import LocalCluster
-from tests.support.processes.commands import run
-from tests.support.waiting import BOUND_S
+from tests.support.processes.nginx import Nginx, running_nginx
 
 KINDS = ("grpc.conf", "passthrough.conf")
 PLAIN_PROXIES = {"grpc_pass grpcs://": "grpc_pass grpc://"}
-CONFIGURATIONS = Path(__file__).parents[2] / "deploy" / "nginx"
-NGINX = shutil.which("nginx") or "nginx"
-PROXIES = ("127.0.0.1:23791", "127.0.0.1:23792")
-"""The addresses of proxyd in the configurations."""
-
-
 SHORT_DEFAULTS = {
     "http {": "http {\n"
     + "".join(
@@ -45,73 +32,6 @@ SHORT_DEFAULTS = {
 }
 """A change to `grpc.conf` by which nginx's own defaults, 60 s and more, are a second: what the server's block
 does not say shows at once."""
-
-
-class Nginx:
-    """A running nginx. `address` is where clients come in; `log` is what it has complained about."""
-
-    def __init__(self, directory: Path, address: str) -> None:
-        self.directory = directory
-        self.address = address
-
-    @property
-    def log(self) -> str:
-        return (self.directory / "nginx.log").read_text()
-
-
-def substituted(text: str, changes: Mapping[str, str]) -> str:
-    """`text` with each key replaced by its value. What is not there is a bug in the test."""
-    for old, new in changes.items():
-        assert old in text, f"the configuration says nowhere: {old}"
-        text = text.replace(old, new)
-    return text
-
-
-@asynccontextmanager
-async def running_nginx(
-    directory: Path,
-    configuration: str,
-    proxies: Sequence[str],
-    certificates: Path,
-    changes: Mapping[str, str] | None = None,
-) -> AsyncIterator[Nginx]:
-    """`configuration` ("grpc.conf", "passthrough.conf") in front of two `proxies`, with further `changes`."""
-    assert len(proxies) == len(PROXIES)
-    directory.mkdir(parents=True, exist_ok=True)
-    with closing(PortGuard()) as ports:
-        address = f"127.0.0.1:{ports.take_free()}"
-        # Loopback only, all that is written in `directory`, and limits that need no privilege.
-        local = {
-            **dict(zip(PROXIES, proxies, strict=True)),
-            "listen 2379": f"listen {address}",
-            "pid /run/nginx.pid": f"daemon off;\npid {directory}/nginx.pid",
-            "/var/log/nginx": str(directory),
-            "worker_rlimit_nofile 65536;": "",
-            "worker_connections 16384": "worker_connections 512",
-            "worker_processes auto": "worker_processes 2",
-        }
-        text = substituted((CONFIGURATIONS / configuration).read_text(), local)
-        text = substituted(text.replace("/etc/raftd/tls", str(certificates)), changes or {})
-        (directory / "nginx.conf").write_text(text)
-        log = directory / "nginx.log"
-        argv = [NGINX, "-e", str(log), "-c", str(directory / "nginx.conf")]
-        tested = await run(*argv, "-t")
-        assert tested.status == 0, tested.stderr
-        child = process.start(argv, log)
-        try:
-            with trio.fail_after(BOUND_S):
-                while not _accepts(address):
-                    assert child.poll() is None, log.read_text()
-                    await trio.sleep(0.02)
-            yield Nginx(directory, address)
-        finally:
-            await process.stop(child, BOUND_S)
-
-
-def _accepts(address: str) -> bool:
-    host, _, port = address.rpartition(":")
-    with socket.socket() as probe:
-        return probe.connect_ex((host, int(port))) == 0
 
 
 def make_certificates(directory: Path) -> None:
@@ -135,19 +55,18 @@ def make_certificates(directory: Path) -> None:
 class Front:
     """One of the configurations before given proxies, and how clients call it."""
 
-    def __init__(self, kind: str, certificates: Path, directory: Path) -> None:
+    def __init__(self, kind: str, certificates: Path) -> None:
         self.kind = kind
         self.has_tls = kind == "grpc.conf"
         self.certificates = certificates
-        self._directory = directory
 
-    def running(
-        self, proxies: list[str], changes: Mapping[str, str] | None = None, name: str = "nginx"
-    ) -> AbstractAsyncContextManager[Nginx]:
-        plain = PLAIN_PROXIES if self.has_tls else {}
-        return running_nginx(
-            self._directory / name, self.kind, proxies, self.certificates, {**plain, **(changes or {})}
-        )
+    @asynccontextmanager
+    async def running(
+        self, proxies: list[str], changes: Mapping[str, str] | None = None
+    ) -> AsyncIterator[Nginx]:
+        own = {**PLAIN_PROXIES, "/etc/raftd/tls": str(self.certificates)} if self.has_tls else {}
+        with running_nginx(proxies, self.kind, {**own, **(changes or {})}) as nginx:
+            yield nginx
 
     def dial(self, address: str) -> AbstractAsyncContextManager[Link]:
         return connect(address, credentials=self._shown(), isolated=True)

@@ -1,7 +1,9 @@
 """nginx in front of two proxyd, with the configurations that are shipped (hazards 41, 91)."""
 
+import select
+import socket
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import AsyncExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -16,9 +18,11 @@ from raftd.shared.process.ports import PortGuard
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.transport.client.channel import connect
 from tests.processes.nginx import KINDS, SHORT_DEFAULTS, Front, both, make_certificates, watching
-from tests.support.processes.cluster import LocalCluster, lasting_cluster
+from tests.support import http
+from tests.support.processes.cluster import LocalCluster, cluster_behind_nginx
 from tests.support.processes.commands import run
 from tests.support.processes.load import Load
+from tests.support.processes.nginx import running_nginx
 from tests.support.waiting import BOUND_S, until
 
 pytestmark = [pytest.mark.processes, pytest.mark.needs("nginx", "openssl")]
@@ -36,18 +40,18 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     """With two proxies, which a test may kill and restarts."""
-    with lasting_cluster(tmp_path_factory.mktemp("cluster"), proxies=2) as running:
+    with cluster_behind_nginx(tmp_path_factory.mktemp("cluster")) as running:
         yield running
 
 
 @pytest.fixture(params=KINDS)
-def front(request: pytest.FixtureRequest, certificates: Path, tmp_path: Path) -> Front:
-    return Front(request.param, certificates, tmp_path)
+def front(request: pytest.FixtureRequest, certificates: Path) -> Front:
+    return Front(request.param, certificates)
 
 
 @pytest.fixture
-def grpc_front(certificates: Path, tmp_path: Path) -> Front:
-    return Front("grpc.conf", certificates, tmp_path)
+def grpc_front(certificates: Path) -> Front:
+    return Front("grpc.conf", certificates)
 
 
 @pytest.mark.needs("etcdctl")
@@ -87,10 +91,10 @@ async def test_put_get_and_one_of_two_proxies_killed(front: Front, cluster: Loca
 
 async def test_idle_watch_outlives_the_defaults_of_nginx(grpc_front: Front, cluster: LocalCluster) -> None:
     """A silent watch that nginx would cut after 60 s by default, here after one, continues."""
-    forgotten = {**SHORT_DEFAULTS, "client_body_timeout     1d;": "", "grpc_read_timeout       1d;": ""}
+    forgotten = {**SHORT_DEFAULTS, "client_body_timeout     3650d;": "", "grpc_read_timeout       3650d;": ""}
     async with (
         grpc_front.running(both(cluster), SHORT_DEFAULTS) as nginx,
-        grpc_front.running(both(cluster), forgotten, "forgotten") as forgetful,
+        grpc_front.running(both(cluster), forgotten) as forgetful,
         grpc_front.dial(nginx.address) as link,
         grpc_front.dial(forgetful.address) as control,
         watching(link, b"k") as watch,
@@ -150,7 +154,7 @@ async def test_what_was_not_sent_goes_to_the_other(front: Front, cluster: LocalC
 async def test_refusals_are_in_words_of_grpc(grpc_front: Front, cluster: LocalCluster) -> None:
     """nginx's own refusals are gRPC statuses and no HTML pages."""
     put = PutRequest(key=b"k", value=bytes(2**20))
-    narrow = {"client_max_body_size     4m": "client_max_body_size     64k"}
+    narrow = {"client_max_body_size     11m": "client_max_body_size     64k"}
     async with grpc_front.running(both(cluster), narrow) as nginx:
         async with grpc_front.dial(nginx.address) as link:
             await refused(link, put, errors.RESOURCE_EXHAUSTED, "nginx: request is too large")
@@ -165,30 +169,35 @@ async def test_refusals_are_in_words_of_grpc(grpc_front: Front, cluster: LocalCl
             await refused(link, put, errors.UNAVAILABLE, text)
 
 
-async def test_connections_per_client_are_limited(
-    certificates: Path, tmp_path: Path, cluster: LocalCluster
-) -> None:
-    front = Front("passthrough.conf", certificates, tmp_path)
-    put = PutRequest(key=b"k")
-    async with (
-        front.running(both(cluster), {"limit_conn clients 256": "limit_conn clients 1"}) as nginx,
-        front.dial(nginx.address) as first,
-        front.dial(nginx.address) as second,
-    ):
-        # nginx may still count the connection by which it was seen to listen.
-        await until(lambda: is_served(first, put))
-        with pytest.raises(Status) as failed:
-            await second.unary(KV["Put"], put, timeout=BOUND_S)
-        assert failed.value.code == errors.UNAVAILABLE
-        assert "limiting connections by zone" in nginx.log
+async def test_a_hung_proxyd_costs_a_new_client_one_retry(cluster: LocalCluster) -> None:
+    """The kernel accepts connections for it, and it has fewer of them than the other."""
+    with socket.create_server(("127.0.0.1", 0)) as hung:
+        proxies = [f"127.0.0.1:{hung.getsockname()[1]}", cluster.address("p2")]
+        with running_nginx(proxies) as nginx:
+            async with AsyncExitStack() as stack:
+                served = 0
+                for _ in range(6):
+                    stream = await http.open_stream(nginx.address, None)
+                    stack.push_async_callback(stream.aclose)
+                    served += await is_served(stream, hung)
+    assert served == 3
 
 
-async def is_served(link: Link, put: PutRequest) -> bool:
-    try:
-        await link.unary(KV["Put"], put, timeout=BOUND_S)
-    except Status:
-        return False
+async def is_served(stream: trio.SocketStream, hung: socket.socket) -> bool:
+    """Send a request. If it arrives at `hung`, give up."""
+    await stream.send_all(b"GET /version HTTP/1.1\r\nhost: x\r\n\r\n")
+    own_port = b" %d " % stream.socket.getsockname()[1]
+    while hung in await until(lambda: select.select([hung, stream.socket], [], [], 0)[0]):
+        with hung.accept()[0] as accepted:
+            if own_port in accepted.recv(1000):
+                await stream.aclose()
+                return False
     return True
+
+
+async def test_a_configuration_without_proxy_headers_still_works(cluster: LocalCluster) -> None:
+    with running_nginx(both(cluster), changes={"proxy_protocol on;": "", "proxy_bind $source;": ""}) as nginx:
+        assert (await http.get(nginx.address, "/version")).status == 200
 
 
 async def refused(link: Link, put: PutRequest, code: int, text: str) -> None:

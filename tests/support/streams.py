@@ -17,7 +17,7 @@ from raftd.shared.transport.stream import StreamEnded
 class InMemoryStream:
     """A `MessageStream` whose other end is in the same process. Messages are passed on, not copied."""
 
-    user = ""
+    user = peer = ""
     ticket: Any = None
     permissions_changed: Callable[[], None] | None = None
 

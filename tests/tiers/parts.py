@@ -37,7 +37,11 @@ class Part(NamedTuple):
 
 CONTAINERS = PODS, IMAGE = "kubernetes/pods/", "deploy/test_image.py"
 RECOVERIES = ("machines/test_runbook.py", "machines/test_ec2.py")
-UPGRADES = ("machines/test_cluster_life.py", "machines/test_later_deliveries.py")
+UPGRADES = (
+    "machines/test_cluster_life.py",
+    "machines/test_later_deliveries.py",
+    "machines/test_upgrade_behind_nginx.py",
+)
 PARTS = {
     "quick": Part(Kind.QUICK),
     "slow": Part(Kind.SLOW),

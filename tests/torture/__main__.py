@@ -50,6 +50,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--side-by-side", type=int, default=1, metavar="RUNS")
     parser.add_argument("--folder", type=Path, default=Path("build/torture"))
     parser.add_argument("--service", action="store_true", help="check the table of what is served when")
+    parser.add_argument("--nginx", action="store_true", help="with --service: put NGINX before the proxies")
     parser.add_argument("--load", type=Path, metavar="ETCDLOAD", help="with --service: saturate the cluster")
     parser.add_argument(
         "--control",
@@ -100,6 +101,7 @@ async def observe(options: argparse.Namespace, summaries: list[Summary]) -> None
         *(options.seed, options.nodes or 3, tuple(options.faults), 60 * options.minutes, 0),
         *(options.election_timeout, options.users),
         check="service",
+        nginx=options.nginx,
         load=str(options.load.resolve()) if options.load else "",
     )
     summaries.append(summary := await run(plan, options.folder / "service"))
@@ -108,7 +110,7 @@ async def observe(options: argparse.Namespace, summaries: list[Summary]) -> None
         with tempfile.TemporaryDirectory() as scratch:
             given = Path(options.control).resolve()
             packages = str(given if given.is_dir() else unpack_release(options.control, Path(scratch)))
-            control = await run(replace(plan, packages=packages), options.folder / "control")
+            control = await run(replace(plan, packages=packages, nginx=False), options.folder / "control")
             print(f"the control, {options.control}:")
             print_findings(control)
             regressions = worse(summary.waits, control.waits)

@@ -57,6 +57,7 @@ class Cluster:
         *,
         packages: Path | None = None,
         node_flags: Sequence[str] = NODE_FLAGS,
+        proxy_flags: Sequence[str] = (),
         kind: type[Machine] = Machine,
     ) -> None:
         self.report, self.links = report, Links(network)
@@ -85,7 +86,10 @@ class Cluster:
             )
             for node in map(_with_host_names, record.nodes)
         ]
-        self.proxies = [kind(proxy, (), library, packages) for proxy in record.proxies]
+        self.proxies = [
+            kind(replace(proxy, argv=(*proxy.argv, *proxy_flags)), (), library, packages)
+            for proxy in record.proxies
+        ]
         self.machines = [*self.nodes, *self.proxies]
         self.leader = self.nodes[0]
         self._leading: dict[Machine, Span] = {}

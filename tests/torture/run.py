@@ -4,6 +4,7 @@ import shutil
 import signal
 import sys
 import traceback
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -15,6 +16,7 @@ import trio
 from bench.clusters import netns, process
 from bench.clusters.cluster_under_test import ClusterFailed, last_line
 from raftd.shared.errors import without_groups
+from tests.support.processes.nginx import BEHIND_NGINX, running_nginx
 from tests.torture import ending, nemesis, picture, service
 from tests.torture.cluster import Cluster
 from tests.torture.load import load
@@ -33,7 +35,7 @@ class Plan:
     `earlier` names the release of one member, if that is not this one.
 
     `check` is "answers" or "service". The service is checked on the servers of `packages`, and beside the
-    load of the program `load`, if given."""
+    load of the program `load`, if given. With `nginx`, the proxy's clients come through NGINX."""
 
     seed: int
     nodes: int
@@ -46,6 +48,7 @@ class Plan:
     check: str = "answers"
     packages: str = ""
     load: str = ""
+    nginx: bool = False
 
     def __str__(self) -> str:
         return f"seed {self.seed}, {self.nodes} nodes" + (f", n1 of {self.earlier}" if self.earlier else "")
@@ -92,7 +95,9 @@ async def _observe(plan: Plan, cluster: Cluster) -> None:
     async with cluster.running():
         if plan.users:
             await Users(cluster, Random(plan.seed)).enable()
-        await service.check_service(cluster, plan.faults, plan.seed, plan.load)
+        addresses = [proxy.address for proxy in cluster.proxies]
+        with running_nginx(addresses) if plan.nginx else nullcontext(cluster.proxies[0]) as front:
+            await service.check_service(cluster, plan.faults, plan.seed, plan.load, front.address)
 
 
 def _cluster_for(plan: Plan, network: netns.Network, report: Report) -> Cluster:
@@ -101,7 +106,13 @@ def _cluster_for(plan: Plan, network: netns.Network, report: Report) -> Cluster:
     flags = service.NODE_FLAGS
     packages = Path(plan.packages) if plan.packages else None
     return Cluster(
-        network, report, plan.election_timeout_ms, packages=packages, node_flags=flags, kind=UntracedMachine
+        network,
+        report,
+        plan.election_timeout_ms,
+        packages=packages,
+        node_flags=flags,
+        proxy_flags=BEHIND_NGINX if plan.nginx else (),
+        kind=UntracedMachine,
     )
 
 

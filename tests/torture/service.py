@@ -34,12 +34,14 @@ ROLLING_RESTART_MS = 1000
 DAY_S = 86_400
 
 
-async def check_service(cluster: Cluster, faults: Sequence[str], seed: int, load_program: str) -> None:
+async def check_service(
+    cluster: Cluster, faults: Sequence[str], seed: int, load_program: str, proxy: str
+) -> None:
     nodes, tls = {node.name: node.address for node in cluster.nodes}, cluster.tls
     context = ssl.create_default_context(cafile=tls.cacert)
     context.load_cert_chain(tls.cert, tls.key)
     clients = SteadyClients(
-        *(nodes, list(nodes), cluster.proxies[0].address, dialling(tls)),
+        *(nodes, list(nodes), proxy, dialling(tls)),
         *(partial(_is_ready, context), cluster.report.now, int(WINDOW_S / PAUSE_S) + 1),
     )
     async with trio.open_nursery() as nursery:

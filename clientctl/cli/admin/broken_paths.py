@@ -8,7 +8,7 @@ import trio
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.connection.administration import Administration
 from clientctl.errors import KeyValueError
-from clientctl.tools.members.survey import Survey, survey
+from clientctl.tools.members.survey import Survey, ask_again, survey, was_not_greeted
 from raftd.shared import errors
 from raftd.shared.pb import table_pb2
 from raftd.shared.transport.client.path_probe import COUNTERS, PROBE_BYTES, PROBE_S
@@ -25,19 +25,23 @@ _REMEDIES: Final[Mapping[int, str]] = {
 async def survey_with_paths(client: Administration) -> Survey:
     """Return a survey for which each server, and this machine, has probed its paths."""
     found = await survey(client, probes_paths=True)
+    await ask_again(client, found)
 
-    async def gets_through(endpoint: str, size: int) -> bool:
+    async def gets_through(endpoint: str, size: int) -> bool | None:
+        """None if the message was not even sent."""
         request = table_pb2.CountersRequest(padding=bytes(size))
         try:
             await client.call_once(COUNTERS, request, endpoint=endpoint, timeout=2 * PROBE_S)
         except KeyValueError as error:
+            if was_not_greeted(error):
+                return None
             return error.code not in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED)
         except ValueError:
             return False
         return True
 
     async def probe(endpoint: str) -> None:
-        if await gets_through(endpoint, 1) and not await gets_through(endpoint, PROBE_BYTES):
+        if await gets_through(endpoint, 1) and await gets_through(endpoint, PROBE_BYTES) is False:
             found.loses_large_messages.append(endpoint)
 
     async with trio.open_nursery() as nursery:

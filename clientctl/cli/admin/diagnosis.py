@@ -89,6 +89,7 @@ def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
         problems += _certificates(name, report)
         problems += _failing_tasks(name, report)
         problems += _event_loop(name, report)
+    problems += _silent_siblings(survey)
     if survey.own_warning:
         problems.append(Problem("this client", survey.own_warning, _RENEW))
     problems += _revocation_lists(survey)
@@ -139,6 +140,13 @@ def _endpoints(survey: Survey) -> Iterator[Problem]:
             yield Problem(endpoint, problem, "start it, or correct the endpoints")
 
 
+def _silent_siblings(survey: Survey) -> Iterator[Problem]:
+    for endpoint, report in sorted(survey.proxies.items()):
+        for address in report.silent_siblings:
+            remedy = "if this lasts, restart that proxyd, and look at its log and at the machine's load"
+            yield Problem(f"proxy {endpoint} ({address})", "runs, but does not answer", remedy)
+
+
 def _mixed_clusters(survey: Survey) -> Iterator[Problem]:
     """Yield the servers that belong to another cluster than the nodes, if those agree, or else the groups."""
     names: defaultdict[int, list[str]] = defaultdict(list)
@@ -152,7 +160,7 @@ def _mixed_clusters(survey: Survey) -> Iterator[Problem]:
         remedy = (
             "if the nodes have the right data, run ",
             DELIVER,
-            ", or `sudo systemctl restart proxyd` there",
+            ", or `sudo systemctl restart 'proxyd*'` there",
         )
         for cluster_id in names.keys() - of_nodes:
             for name in names[cluster_id]:

@@ -68,7 +68,7 @@ def examine_this_machine() -> Iterator[Problem]:
     with suppress(OSError, Refused):  # there are none, or systemd does not answer this user
         files = dict.fromkeys(sorted(os.listdir(_DELIVERED)), "")
         files[COUNT_FILE] = read_text(_DELIVERED / COUNT_FILE) or "0"
-        units = {unit: inspection.state_of(unit) for unit in units_of(files).values()}
+        units = inspection.states_of(list(units_of(files).values()))
         yield from _of_units("this machine", units)
         yield from _of_renewal("this machine", inspection.renewal())
 
@@ -131,6 +131,11 @@ def _not_renewed(description: Description, found: Inspection) -> Iterator[Proble
 
 def _of_units(name: str, units: Mapping[str, Unit]) -> Iterator[Problem]:
     for unit, found in units.items():
+        if unit == "proxyd" and NGINX_UNIT in units:
+            if found["state"] in ("active", "activating"):
+                doing = "runs" if found["state"] == "active" else "keeps restarting"
+                yield Problem(name, f"a lone proxyd {doing}, although NGINX is to have its port", _DELIVER)
+            continue
         if found["last_words"]:
             yield Problem(name, f"{unit} has failed: {found['last_words']}", "correct that, and start it")
         elif found["state"] == "inactive" and unit.startswith(("proxyd@", NGINX_UNIT)):

@@ -5,15 +5,17 @@ from enum import IntEnum, auto
 from typing import NamedTuple
 
 from clientctl.tools.machines.checks import expected_units, server_unit, shared_destinations
-from clientctl.tools.machines.configuration import peer_url
+from clientctl.tools.machines.configuration import PROXY_PORT, peer_url
 from clientctl.tools.machines.description import Machine
 from clientctl.tools.machines.editions import Edition, explain_conflicts
 from clientctl.tools.machines.installation import Choice, lacks_software, obstacles
 from clientctl.tools.machines.observation import Observation
 from clientctl.tools.machines.outcomes import CLUSTER
 from clientctl.tools.machines.plan import Plan, Step
+from clientctl.tools.machines.raftd_python.nginx import lack_of_memory
 from clientctl.tools.machines.raftd_python.receiver import EMPTY, JOINING, MEMBER
 from clientctl.tools.machines.remote import Reply
+from clientctl.tools.machines.system_python.inspection import Facts
 from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT
 from raftd.shared.tls.identity import Role
 
@@ -140,6 +142,12 @@ class _Planner:
         for machine in self._gets_software:
             for problem in obstacles(machine, self._facts[machine.name], seen.software):
                 self._exclude(machine.name, str(problem))
+        for name, facts in self._with_nginx().items():
+            # A machine that has raftd says so itself, and still takes its certificates.
+            if not facts["is_installed"] and (
+                lack := lack_of_memory(self._description.nginx, facts["memory_mib"])
+            ):
+                self._exclude(name, lack)
         for machine in (it for it in seen.in_service if it.name in seen.claims):
             former = (it for it in self._leaving if it.hosts[0] == machine.hosts[0])
             known = seen.claims[machine.name]["identity"]
@@ -190,6 +198,13 @@ class _Planner:
     def _warnings(self) -> Iterator[str]:
         for path in self._seen.stray_files:
             yield f"{path} is not delivered, because no service reads a file of that name"
+        for name, facts in self._with_nginx().items():
+            if facts["enforces_selinux"] and NGINX_UNIT not in facts["running"]:
+                yield (
+                    f"{name} enforces SELinux, which may deny NGINX its ports; if so, run these there: "
+                    f"`semanage port --add --type http_port_t --proto tcp {PROXY_PORT}`, "
+                    "`setsebool -P httpd_can_network_connect on`"
+                )
         software = self._seen.software.software
         if software and self._gets_software and not self._options.software.upgrades:
             sources = {name: facts["source"] for name, facts in self._facts.items() if facts["is_installed"]}
@@ -289,7 +304,10 @@ class _Planner:
         if starting := [unit for unit in units if unit in stopped]:
             yield Step(Phase.START, name, f"enable and start {', '.join(starting)}")
         if NGINX_UNIT in stale:
-            yield Step(Phase.START, name, f"reload {NGINX_UNIT}")
+            yield Step(Phase.RESTART_OTHERS, name, f"reload {NGINX_UNIT}")
+            stale |= set(units) - {BACKUP_UNIT}
+        elif NGINX_UNIT in running and machine in self._gets_software:
+            yield Step(Phase.RESTART_OTHERS, name, f"reload {NGINX_UNIT}, if that release needs it")
         if surplus := [unit for unit in preview.surplus if unit != BACKUP_UNIT]:
             yield Step(Phase.START, name, f"stop {', '.join(surplus)}, whose clients then reconnect")
         if restarting := [unit for unit in units if unit in stale - {NGINX_UNIT}]:
@@ -323,6 +341,11 @@ class _Planner:
             yield Step(phase, name, "renew all certificates now and daily, with the authorities' keys")
 
     # What was seen
+
+    def _with_nginx(self) -> dict[str, Facts]:
+        """Return the facts of the machines that are to run NGINX, by name."""
+        proxies = self._description.of(Role.PROXY) if self._description.nginx else ()
+        return {proxy.name: self._facts[proxy.name] for proxy in proxies if proxy.name in self._facts}
 
     def _preview(self, machine: Machine) -> Reply | None:
         """Nothing is known of an installation that does not work, and is about to be replaced."""

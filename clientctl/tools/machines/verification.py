@@ -38,7 +38,10 @@ async def lost_proxies(client: Administration, machines: Sequence[Machine]) -> l
             proxies[url]
             for url, report in found.proxies.items()
             if url in proxies
-            and (not report.table.leader or differ(report.table.cluster_id, leader.table.cluster_id))
+            and any(
+                not proxyd.table.leader or differ(proxyd.table.cluster_id, leader.table.cluster_id)
+                for proxyd in (report, *report.siblings)
+            )
         ]
         if not lost or trio.current_time() >= deadline:
             return lost

@@ -13,6 +13,7 @@ from clientctl.errors import KeyValueError, NotDone
 from clientctl.tools.remedies import Place, Remedy
 from raftd.shared import errors
 from raftd.shared.pb.table_pb2 import ReportRequest, RevocationList, ServerReport, TableMember, TableUpdate
+from raftd.shared.reasons import Reason
 
 REPORT_TIMEOUT_S: Final = 3.0
 LAGGING_ENTRIES: Final = 1_000
@@ -120,7 +121,10 @@ class Survey:
 
     def servers(self) -> Iterator[tuple[str, ServerReport]]:
         yield from sorted(((self.name_of(member), it) for member, it in self.nodes.items()), key=_first)
-        yield from ((f"proxy {endpoint}", it) for endpoint, it in sorted(self.proxies.items(), key=_first))
+        for endpoint, answering in sorted(self.proxies.items(), key=_first):
+            for report in sorted([answering, *answering.siblings], key=lambda report: report.listen_address):
+                which = f" ({report.listen_address})" if answering.siblings else ""
+                yield f"proxy {endpoint}{which}", report
 
 
 async def survey(
@@ -139,6 +143,22 @@ async def survey(
     if found.leader is None:
         await _ask_all(client, [it for it in others if it not in unheard], found)
     return found
+
+
+def was_not_greeted(failure: KeyValueError) -> bool:
+    """True if a connection has failed without being refused. Behind a balancer, the next one may work."""
+    return errors.root_cause(failure.as_status()).reason is Reason.CONNECTION_FAILED
+
+
+async def ask_again(client: Administration, found: Survey) -> None:
+    """Ask the endpoints once more that may have led to a hung proxyd, so that a sibling can name it."""
+    failures = found.failures
+    silent = [
+        url for url in dict.fromkeys(client.endpoints) if url in failures and was_not_greeted(failures[url])
+    ]
+    for endpoint in silent:
+        del failures[endpoint]
+    await _ask_all(client, silent, found)
 
 
 async def revision_times(client: Administration, revisions: Sequence[int]) -> dict[int, int]:

@@ -16,9 +16,10 @@ from raftd.shared.pb import usage_pb2
 from raftd.shared.pb.usage_pb2 import BackupAgeReport, ReportResponse, SizesRequest, TopRequest, TopResponse
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Handler, Service
+from raftd.shared.usage.client import address_of, host_of
 from raftd.shared.usage.registry import WINDOW_S
 
-MAX_PROXIES: Final = 64
+MAX_PROXIES: Final = 128
 REPORT_BYTES: Final = 256 * 1024
 """A node keeps the reports of this many proxies, of up to this size."""
 REPORT_LASTS_S: Final = 2 * WINDOW_S
@@ -35,8 +36,8 @@ class Usage:
         self._admission = admission
         self._unary = unary
         self._state_machine = state_machine
-        self._reports: dict[str, tuple[float, TopResponse]] = {}
-        """The latest report of each proxy, with its time."""
+        self._reports: dict[tuple[str, str, str], tuple[float, TopResponse]] = {}
+        """The latest report of each proxyd with its time, by its name, its host and its listen address."""
 
     def service(self) -> Service:
         descriptor = usage_pb2.DESCRIPTOR.services_by_name["Usage"]
@@ -49,15 +50,19 @@ class Usage:
 
     async def top(self, request: TopRequest, call: Call) -> TopResponse:
         self._drop_stale_reports()
-        return self._admission.top(request.rows, {name: it for name, (_, it) in self._reports.items()})
+        by_name: dict[str, TopResponse] = {}
+        for (name, _, _), (_, report) in self._reports.items():
+            by_name.setdefault(name, TopResponse()).MergeFrom(report)
+        return self._admission.top(request.rows, by_name)
 
     async def report(self, request: TopResponse, call: Call) -> ReportResponse:
         if not client_of(call).is_proxy:
             raise errors.PERMISSION_DENIED_ERROR.status()
         self._drop_stale_reports()
-        has_place = client_of(call).name in self._reports or len(self._reports) < MAX_PROXIES
+        sender = client_of(call).name, host_of(address_of(call.peer)), request.listen_address
+        has_place = sender in self._reports or len(self._reports) < MAX_PROXIES
         if has_place and request.ByteSize() <= REPORT_BYTES:
-            self._reports[client_of(call).name] = trio.current_time(), request
+            self._reports[sender] = trio.current_time(), request
         return ReportResponse()
 
     def _drop_stale_reports(self) -> None:

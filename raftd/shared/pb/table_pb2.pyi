@@ -417,6 +417,10 @@ class ServerReport(_message.Message):
     BROKEN_PATHS_FIELD_NUMBER: _builtins.int
     PLAINTEXT_NETWORKS_FIELD_NUMBER: _builtins.int
     RESOURCES_FIELD_NUMBER: _builtins.int
+    LISTEN_ADDRESS_FIELD_NUMBER: _builtins.int
+    SIBLINGS_FIELD_NUMBER: _builtins.int
+    SILENT_SIBLINGS_FIELD_NUMBER: _builtins.int
+    BALANCED_CONNECTIONS_FIELD_NUMBER: _builtins.int
     release: _builtins.str
     """The version and a digest of the sources. Empty for a node of a release that cannot report."""
     backup_age_ms: _builtins.int
@@ -425,6 +429,10 @@ class ServerReport(_message.Message):
     """How long ago the uploader said so. An uploader may have moved on to another server."""
     untested_trio: _builtins.str
     """The server's version of Trio if the fast event loop is off because of it, and otherwise empty."""
+    listen_address: _builtins.str
+    """A proxy's --listen-addr, which tells it from its siblings."""
+    balanced_connections: _builtins.int
+    """The connections that a proxy has from its load balancer."""
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Certificates that need attention, each as a sentence."""
@@ -461,6 +469,12 @@ class ServerReport(_message.Message):
     def resources(self) -> Global___ServerResources:
         """Absent from earlier releases."""
 
+    @_builtins.property
+    def siblings(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServerReport]:
+        """With --siblings-dir: the reports of the machine's other proxyd, and the addresses of those that do not answer."""
+
+    @_builtins.property
+    def silent_siblings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -477,10 +491,14 @@ class ServerReport(_message.Message):
         broken_paths: _abc.Iterable[Global___BrokenPath] | None = ...,
         plaintext_networks: _abc.Iterable[_builtins.str] | None = ...,
         resources: Global___ServerResources | None = ...,
+        listen_address: _builtins.str = ...,
+        siblings: _abc.Iterable[Global___ServerReport] | None = ...,
+        silent_siblings: _abc.Iterable[_builtins.str] | None = ...,
+        balanced_connections: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "node", b"node", "resources", b"resources", "table", b"table"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_report_age_ms", b"backup_report_age_ms", "broken_paths", b"broken_paths", "failing_tasks", b"failing_tasks", "node", b"node", "plaintext_networks", b"plaintext_networks", "release", b"release", "resources", b"resources", "revocation_lists", b"revocation_lists", "table", b"table", "untested_trio", b"untested_trio", "warning_kinds", b"warning_kinds", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_report_age_ms", b"backup_report_age_ms", "balanced_connections", b"balanced_connections", "broken_paths", b"broken_paths", "failing_tasks", b"failing_tasks", "listen_address", b"listen_address", "node", b"node", "plaintext_networks", b"plaintext_networks", "release", b"release", "resources", b"resources", "revocation_lists", b"revocation_lists", "siblings", b"siblings", "silent_siblings", b"silent_siblings", "table", b"table", "untested_trio", b"untested_trio", "warning_kinds", b"warning_kinds", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__backup_age_ms: _TypeAlias = _typing.Literal["backup_age_ms"]  # noqa: Y015
     _WhichOneofArgType__backup_age_ms: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms"]  # noqa: Y015
@@ -501,11 +519,12 @@ class ServerResources(_message.Message):
     MACHINE_BUSY_S_FIELD_NUMBER: _builtins.int
     MACHINE_TOTAL_S_FIELD_NUMBER: _builtins.int
     PROCESS_CPU_S_FIELD_NUMBER: _builtins.int
+    NGINX_CPU_S_FIELD_NUMBER: _builtins.int
     is_compiled: _builtins.bool
     cores: _builtins.int
     """The cores that it may run on."""
     memory_bytes: _builtins.int
-    """The machine's memory, or the cgroup's limit if that is lower."""
+    """Its share of the machine's memory, or the cgroup's limit if that is lower."""
     machine: _builtins.str
     """The same for all processes under one running kernel. Empty if unknown, and the times are then 0."""
     machine_busy_s: _builtins.float
@@ -513,6 +532,8 @@ class ServerResources(_message.Message):
     machine_total_s: _builtins.float
     process_cpu_s: _builtins.float
     """This process's CPU time since it started."""
+    nginx_cpu_s: _builtins.float
+    """That of the NGINX in front of a proxy, if it runs as a service of the same machine."""
     def __init__(
         self,
         *,
@@ -523,12 +544,15 @@ class ServerResources(_message.Message):
         machine_busy_s: _builtins.float = ...,
         machine_total_s: _builtins.float = ...,
         process_cpu_s: _builtins.float = ...,
+        nginx_cpu_s: _builtins.float | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_nginx_cpu_s", b"_nginx_cpu_s", "nginx_cpu_s", b"nginx_cpu_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cores", b"cores", "is_compiled", b"is_compiled", "machine", b"machine", "machine_busy_s", b"machine_busy_s", "machine_total_s", b"machine_total_s", "memory_bytes", b"memory_bytes", "process_cpu_s", b"process_cpu_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_nginx_cpu_s", b"_nginx_cpu_s", "cores", b"cores", "is_compiled", b"is_compiled", "machine", b"machine", "machine_busy_s", b"machine_busy_s", "machine_total_s", b"machine_total_s", "memory_bytes", b"memory_bytes", "nginx_cpu_s", b"nginx_cpu_s", "process_cpu_s", b"process_cpu_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__nginx_cpu_s: _TypeAlias = _typing.Literal["nginx_cpu_s"]  # noqa: Y015
+    _WhichOneofArgType__nginx_cpu_s: _TypeAlias = _typing.Literal["_nginx_cpu_s", b"_nginx_cpu_s"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__nginx_cpu_s) -> _WhichOneofReturnType__nginx_cpu_s | None: ...
 
 Global___ServerResources: _TypeAlias = ServerResources  # noqa: Y015
 

@@ -64,8 +64,11 @@ class TopResponse(_message.Message):
     SECONDS_FIELD_NUMBER: _builtins.int
     CLIENTS_FIELD_NUMBER: _builtins.int
     PREFIXES_FIELD_NUMBER: _builtins.int
+    LISTEN_ADDRESS_FIELD_NUMBER: _builtins.int
     seconds: _builtins.float
     """The rates are averages over this time, which is 5 to 10 s once the server has run that long."""
+    listen_address: _builtins.str
+    """In a proxy's report: its --listen-addr, because several proxyd may have one certificate."""
     @_builtins.property
     def clients(self) -> _containers.RepeatedCompositeFieldContainer[Global___ClientUsage]:
         """Most calls first."""
@@ -78,10 +81,11 @@ class TopResponse(_message.Message):
         seconds: _builtins.float = ...,
         clients: _abc.Iterable[Global___ClientUsage] | None = ...,
         prefixes: _abc.Iterable[Global___PrefixUsage] | None = ...,
+        listen_address: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["clients", b"clients", "prefixes", b"prefixes", "seconds", b"seconds"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["clients", b"clients", "listen_address", b"listen_address", "prefixes", b"prefixes", "seconds", b"seconds"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,7 +1,7 @@
-"""The networks on which an operator allows plaintext, in addition to loopback."""
+"""The networks that an operator names, such as those which allow plaintext in addition to loopback."""
 
 from collections.abc import Iterable
-from ipaddress import IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import Final
 
 Networks = tuple[IPv4Network | IPv6Network, ...]
@@ -24,11 +24,20 @@ def parse_networks(value: str | Iterable[str]) -> Networks:
 
 def allows(networks: Networks, address: str) -> bool:
     """True if an IP address is in one of the networks, or on loopback. Raises ValueError for a host name."""
-    ip = ip_address(address)
-    if isinstance(ip, IPv6Address):
-        ip = ip.ipv4_mapped or ip
+    ip = _unmapped(address)
     # A connection to 0.0.0.0 goes to loopback.
-    return ip.is_loopback or ip.is_unspecified or any(ip in network for network in networks)
+    return ip.is_loopback or ip.is_unspecified or contains(networks, address)
+
+
+def contains(networks: Networks, address: str) -> bool:
+    """True if an IP address is in one of the networks. Raises ValueError for a host name."""
+    ip = _unmapped(address)
+    return any(ip in network for network in networks)
+
+
+def _unmapped(address: str) -> IPv4Address | IPv6Address:
+    ip = ip_address(address)
+    return (ip.ipv4_mapped or ip) if isinstance(ip, IPv6Address) else ip
 
 
 def may_dial(networks: Networks, host: str) -> bool:

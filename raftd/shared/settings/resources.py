@@ -26,3 +26,16 @@ def own_resources() -> ServerResources:
         found.machine_total_s = sum(seconds)
         found.process_cpu_s = time.process_time()
     return found
+
+
+def nginx_cpu_s(root: Path = Path("/")) -> float | None:
+    """Return the CPU time of this machine's NGINX service; None if there is none. Blocks.
+
+    A sandboxed service sees no other user's processes, but it does see their control groups.
+    """
+    for unit in ("raftd-nginx", "nginx"):
+        for mount in ("sys/fs/cgroup", "sys/fs/cgroup/unified"):
+            with suppress(OSError, ValueError):
+                words = (root / mount / f"system.slice/{unit}.service/cpu.stat").read_text().split()
+                return int(words[words.index("usage_usec") + 1]) / 1e6
+    return None

@@ -112,9 +112,11 @@ class Guard:
         who = "all with a certificate of --trusted-ca-file" if self._needs_certificates else "all"
         log.warning("clients may do everything while authentication is off", clients=who)
 
-    def admits_address(self, host: str) -> bool:
+    def admits_address(self, host: str, *, is_balanced: bool = False) -> bool:
         """True if a TCP connection from this IP address may be served. Logs a refusal."""
-        if not self._networks or allows(self._networks, host):
+        # Without networks, a plaintext port is on loopback, which other machines reach only by a balancer.
+        is_restricted = self._networks or (is_balanced and self.certificates is None)
+        if not is_restricted or allows(self._networks, host):
             return True
         self.refused_connection("it is not in --plaintext-networks", host)
         return False

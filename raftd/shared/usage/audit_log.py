@@ -3,8 +3,10 @@
 Requests are parsed and written on a thread, after their replies have been sent, so a slow disk delays nobody.
 """
 
+import fcntl
 import json
 import os
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -119,6 +121,8 @@ class AuditLog:
             lines.insert(0, {"time": lines[0]["time"] if lines else _now(), "dropped": dropped, "keys": []})
         text = "".join([json.dumps(line, separators=(",", ":")) + "\n" for line in lines])
         with open(self._path, "a+b", buffering=0, opener=open_privately) as file:
+            with suppress(OSError):  # some network file systems have no locks
+                fcntl.flock(file, fcntl.LOCK_EX)  # the proxyd of one machine share the file
             size = os.fstat(file.fileno()).st_size
             is_torn = size > 0 and os.pread(file.fileno(), 1, size - 1) != b"\n"
             data = b"\n" * is_torn + text.encode()

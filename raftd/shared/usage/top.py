@@ -3,7 +3,7 @@
 import heapq
 import time
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Final, TypeVar
 
@@ -106,22 +106,41 @@ def _watched_prefixes(client: Client) -> dict[bytes, int]:
     return {prefix: round(count * client.watches / len(keys)) for prefix, count in counts.items()}
 
 
+def added_up(tables: Sequence[TopResponse], rows: int) -> TopResponse:
+    """Return the `rows` highest in each measure of servers that have no call in common."""
+    rows = min(rows or TOP_ROWS, TOP_ROWS_MAX)
+    clients, prefixes = _sums(tables)
+    return TopResponse(
+        seconds=max(table.seconds for table in tables),
+        clients=_highest(clients.values(), _CLIENT_MEASURES, rows),
+        prefixes=_highest(prefixes.values(), _PREFIX_MEASURES, rows),
+    )
+
+
+def _sums(tables: Iterable[TopResponse]) -> tuple[dict[str, ClientUsage], dict[bytes, PrefixUsage]]:
+    clients: dict[str, ClientUsage] = {}
+    prefixes: dict[bytes, PrefixUsage] = {}
+    for table in tables:
+        for client in table.clients:
+            row = clients.setdefault(client.name, ClientUsage(name=client.name))
+            row.address = row.address or client.address
+            _add(row, client, _CLIENT_MEASURES)
+        for part in table.prefixes:
+            total = prefixes.setdefault(part.prefix, PrefixUsage(prefix=part.prefix, client=part.client))
+            if part.calls_per_second > total.calls_per_second:
+                total.client = part.client
+            _add(total, part, _PREFIX_MEASURES)
+    return clients, prefixes
+
+
 def _merge(
     usage: dict[str, ClientUsage], prefixes: dict[bytes, PrefixUsage], reports: Mapping[str, TopResponse]
 ) -> None:
     """Add the proxies' rows. The node sees some of the same calls itself, so the higher figure counts."""
-    reported: dict[str, ClientUsage] = {}
-    reported_prefixes: dict[bytes, PrefixUsage] = {}
+    reported, reported_prefixes = _sums(reports.values())
     for proxy, report in reports.items():
-        for client in report.clients:
-            row = reported.setdefault(client.name, ClientUsage(name=client.name, address=client.address))
-            row.via.append(proxy.removeprefix(PROXY))
-            _add(row, client, _CLIENT_MEASURES)
-        for it in report.prefixes:
-            total = reported_prefixes.setdefault(it.prefix, PrefixUsage(prefix=it.prefix, client=it.client))
-            if it.calls_per_second > total.calls_per_second:
-                total.client = it.client
-            _add(total, it, _PREFIX_MEASURES)
+        for name in {client.name for client in report.clients}:
+            reported[name].via.append(proxy.removeprefix(PROXY))
     for name, row in reported.items():
         direct = usage.get(name)
         if direct is not None and direct.calls_per_second > 2 * row.calls_per_second:

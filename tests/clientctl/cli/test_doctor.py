@@ -234,7 +234,7 @@ def test_a_proxy_of_another_cluster_is_named():
     found = healthy()
     found.proxies["p:1"].table.cluster_id = 8
     ((subject, _, remedy),) = diagnose(found).problems
-    assert (subject, "restart proxyd" in Place().format(remedy)) == ("proxy p:1", True)
+    assert (subject, "restart 'proxyd*'" in Place().format(remedy)) == ("proxy p:1", True)
 
 
 def test_a_bulk_load_is_no_trend() -> None:

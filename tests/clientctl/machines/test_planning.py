@@ -28,6 +28,7 @@ EDITION = Edition("ours", {"alice": "a person"}).following([])
 FACTS = {"system": "debian 12", "processor": "aarch64", "systemd": 252, "python": "3.11", "source": "old"}
 FACTS |= {"memory_mib": 430, "available_mib": 300, "disk_mib": 5000, "is_packaged": False, "has_nginx": False}
 FACTS |= {"is_installed": True, "is_configured": True, "is_compiled": False, "may_read_keys": True}
+FACTS |= {"enforces_selinux": False}
 NEWER = Offer(Software(Path(), False, b"", "new"), "the checkout")
 
 
@@ -176,3 +177,11 @@ def test_a_teardown_deletes_only_what_it_is_told_to(data, backup):
     assert not teardown.plan_teardown(
         {"n1": found}, {}, "it is older", teardown.Deletions(data, backup)
     ).steps
+
+
+def test_what_stands_in_the_way_of_nginx_is_said_beforehand():
+    seen = observed(description=replace(DESCRIPTION, nginx=16), software=NEWER)
+    seen.inspection.facts["p1"] |= {"is_installed": False, "enforces_selinux": True}
+    made = plan(seen)
+    assert "clientctl setup --nginx 3" in dict(made.problems)["p1"]
+    assert "p1 enforces SELinux" in made.warnings[0]

@@ -8,10 +8,11 @@ from raftd.shared.etcd.version import ETCD_VERSION
 from tests.support.processes.cluster import LocalCluster
 from tests.support.processes.commands import run
 from tests.support.processes.etcdctl import TIMEOUTS, Etcdctl
+from tests.support.processes.nginx import NGINX
 
 pytestmark = [pytest.mark.processes, pytest.mark.needs("etcdctl")]
 
-everywhere = pytest.mark.parametrize("server", ["p1", "n1", "n2", "n3"])
+everywhere = pytest.mark.parametrize("server", ["p1", NGINX, "n1", "n2", "n3"])
 
 
 @pytest.fixture

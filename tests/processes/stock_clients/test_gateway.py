@@ -18,6 +18,7 @@ from bench.clusters.certificates import CLIENT, client_tls
 from raftd.shared import errors
 from tests.support.processes.cluster import LocalCluster, running_cluster
 from tests.support.processes.commands import run, run_python
+from tests.support.processes.nginx import NGINX
 from tests.support.waiting import BOUND_S
 
 pytestmark = [pytest.mark.processes, pytest.mark.needs("curl")]
@@ -28,8 +29,11 @@ def b64(text: str) -> str:
 
 
 @asynccontextmanager
-async def gateway(cluster: LocalCluster, directory: Path) -> AsyncIterator[str]:
-    """The gateway's address, of a proxyd of its own."""
+async def gateway(cluster: LocalCluster, directory: Path, via: str = "proxy") -> AsyncIterator[str]:
+    """The gateway's address, of a proxyd of its own or at nginx."""
+    if via == "nginx":
+        yield cluster.address(via)
+        return
     log = directory / "proxyd.log"
     nodes = ",".join(cluster.address(name) for name in cluster.names)
     flags = ["--endpoints", nodes, "--listen-addr", "127.0.0.1:0", "--listen-http-addr", "127.0.0.1:0"]
@@ -68,8 +72,9 @@ async def lines(address: str, path: str, body: Any, count: int) -> list[Any]:
     return [json.loads(line)["result"] for line in text.splitlines()[:count]]
 
 
-async def test_curl(cluster: LocalCluster, tmp_path: Path) -> None:
-    async with gateway(cluster, tmp_path) as address:
+@pytest.mark.parametrize("via", ["proxy", NGINX])
+async def test_curl(cluster: LocalCluster, tmp_path: Path, via: str) -> None:
+    async with gateway(cluster, tmp_path, via) as address:
         status, text = await curl(address, "/v3/kv/put", {"key": b64("curl"), "value": b64("1")})
         assert status == 200
         revision = int(json.loads(text)["header"]["revision"])
@@ -116,8 +121,9 @@ async def test_curl_at_the_client_ports(tmp_path: Path, tls: bool) -> None:
             assert "has_leader 1" in await ask("/metrics")
 
 
-async def test_etcd3gw(cluster: LocalCluster, tmp_path: Path) -> None:
-    async with gateway(cluster, tmp_path) as address:
+@pytest.mark.parametrize("via", ["proxy", NGINX])
+async def test_etcd3gw(cluster: LocalCluster, tmp_path: Path, via: str) -> None:
+    async with gateway(cluster, tmp_path, via) as address:
         ended = await run_python("tests.processes.stock_clients.stock_etcd3gw", address)
         assert (ended.status, ended.stdout) == (0, "done\n"), ended
 

@@ -7,13 +7,14 @@ import pytest
 
 from tests.support.processes.cluster import LocalCluster
 from tests.support.processes.commands import run
+from tests.support.processes.nginx import NGINX
 
 pytestmark = pytest.mark.processes
 
 PROGRAM = Path(__file__).with_name("python_etcd3.py")
 
 
-@pytest.mark.parametrize("server", ["p1", "n1", "n2", "n3"])
+@pytest.mark.parametrize("server", ["p1", NGINX, "n1", "n2", "n3"])
 async def test_python_etcd3(cluster: LocalCluster, server: str) -> None:
     # Its generated code is from 2018; protobuf's C implementation refuses it. By path, because with -m the
     # checkout would be on its path.

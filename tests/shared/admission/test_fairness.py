@@ -180,3 +180,12 @@ def test_the_limits_of_the_cgroup_and_its_ancestors(tmp_path, cgroup, files, fou
 def test_buffers_shrink_with_the_memory(monkeypatch, limit, size):
     monkeypatch.setattr(memory, "limit_bytes", lambda: limit)
     assert memory.scaled(800) == size
+
+
+@pytest.mark.parametrize(("mib", "shares", "size"), [(4096, "4", 200), (512, "2", 50), (512, "0", 100)])
+def test_processes_share_the_machines_memory(monkeypatch, mib, shares, size):
+    monkeypatch.setenv(memory.SHARES_VARIABLE, shares)
+    monkeypatch.setattr(memory.os, "sysconf", {"SC_PAGE_SIZE": 1 << 20, "SC_PHYS_PAGES": mib}.get)
+    monkeypatch.setattr(memory, "cgroup_limits", lambda root: [])
+    monkeypatch.setattr(memory, "limit_bytes", memory.limit_bytes.__wrapped__)
+    assert memory.scaled(800) == size

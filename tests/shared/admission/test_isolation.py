@@ -1,4 +1,4 @@
-"""One bad client and a good one, at a real node and through a proxy."""
+"""One bad client and a good one, at a real node, through a proxy, and through NGINX."""
 
 import base64
 import json
@@ -29,11 +29,12 @@ from tests.shared.admission.watches import watches
 from tests.support import http
 from tests.support.methods import KV, WATCH
 from tests.support.nodes.via import a_server
+from tests.support.processes.nginx import NGINX
 from tests.support.streams import limit_unsent
 from tests.support.waiting import BOUND_S, until
 
 LIST = rpc.RangeRequest(key=b"/d/", range_end=b"/d0")
-pytestmark = pytest.mark.parametrize("via", ["node", "proxy"])
+pytestmark = pytest.mark.parametrize("via", ["node", "proxy", NGINX])
 
 
 @pytest.fixture
@@ -312,3 +313,11 @@ async def test_leaked_connections_make_room_for_a_new_client(server, monkeypatch
         await good.unary(KV["Put"], rpc.PutRequest(key=b"k"))
         for raw in leaked:
             await raw.aclose()
+
+
+async def test_clients_are_told_apart_by_their_own_addresses(server):
+    async with server() as (address, admission, _):
+        host, _, port = address.rpartition(":")
+        async with await trio.open_tcp_stream(host, int(port), local_address="127.0.0.21") as stream:
+            await http.ask(stream, address, "/v3/kv/put", method="POST", body=b'{"key":"aw=="}')
+            assert "host 127.0.0.21" in {account.owner() for account in admission.accounts}

@@ -1,4 +1,4 @@
-"""Runs the same test at a node and through a proxy."""
+"""Runs the same test at a node, through a proxy, and through NGINX and a proxy."""
 
 from contextlib import asynccontextmanager
 
@@ -9,6 +9,7 @@ from proxyd.options import ProxyConfiguration
 from raftd.shared.process.daemon import Daemon
 from raftd.shared.settings.configuration import load
 from tests.support.nodes.serving import serving
+from tests.support.processes.nginx import BEHIND_NGINX, running_nginx
 
 
 @asynccontextmanager
@@ -23,6 +24,11 @@ async def address_of(members, via, *more):
     """The address of the first member, or of a proxy before all with `more` flags."""
     if via == "node":
         yield members.all[0].address
+        return
+    if via == "nginx":
+        async with address_of(members, "proxy", *BEHIND_NGINX, *more) as address:
+            with running_nginx([address, address]) as nginx:
+                yield nginx.address
         return
     endpoints = ",".join(member.address for member in members.all)
     flags = ["--endpoints", endpoints, "--listen-addr", "127.0.0.1:0", *more]

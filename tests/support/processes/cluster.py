@@ -2,14 +2,16 @@
 
 import math
 import os
+import shutil
 import signal
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
 
+import pytest
 import trio
 
 from bench.clusters import process
@@ -28,6 +30,7 @@ from raftd.shared.errors import Status
 from raftd.shared.pb.rpc_pb2 import StatusRequest, StatusResponse
 from tests.support.methods import MAINTENANCE
 from tests.support.processes.commands import patient_environment, until_dead, until_text
+from tests.support.processes.nginx import BEHIND_NGINX, running_nginx
 from tests.support.waiting import BOUND_S, until
 
 
@@ -37,6 +40,7 @@ class LocalCluster:
     def __init__(self, directory: Path, launcher: "subprocess.Popen[bytes]", launcher_log: Path) -> None:
         self.directory = directory
         self.launcher = launcher
+        self.nginx_address = ""
         self.launcher_log = launcher_log
         self._restarted: list[subprocess.Popen[bytes]] = []
 
@@ -52,7 +56,9 @@ class LocalCluster:
         return next(entry for entry in self.record.processes if entry.name == name)
 
     def address(self, name: str) -> str:
-        """Where the node or proxy serves clients, as host:port."""
+        """Where the node, the proxy or "nginx" serves clients, as host:port."""
+        if name == "nginx":
+            return self.nginx_address
         return self.process(name).client_url.partition("://")[2]
 
     def peer_address(self, name: str) -> str:
@@ -200,3 +206,15 @@ def lasting_cluster(
         yield cluster
     finally:
         trio.run(cluster.stop)
+
+
+@contextmanager
+def cluster_behind_nginx(directory: Path, proxies: int = 2) -> Iterator[LocalCluster]:
+    """A lasting cluster whose proxies can also be reached through nginx, if that is installed."""
+    with pytest.MonkeyPatch.context() as patch, ExitStack() as stack:
+        patch.setenv("PROXYD_PROXY_PROTOCOL_NETWORKS", BEHIND_NGINX[1])
+        cluster = stack.enter_context(lasting_cluster(directory, proxies=proxies))
+        if shutil.which("nginx"):
+            addresses = [cluster.address("p1"), cluster.address(f"p{proxies}")]
+            cluster.nginx_address = stack.enter_context(running_nginx(addresses)).address
+        yield cluster

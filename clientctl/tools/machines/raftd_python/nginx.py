@@ -4,9 +4,11 @@ The distribution's program runs as a service of its own, so another site's confi
 concern neither. The settings are those that `deploy/nginx/passthrough.conf` explains.
 """
 
+import os
 import re
 import tomllib
-from pathlib import Path
+from importlib.util import find_spec
+from pathlib import Path, PurePosixPath
 from typing import Final
 
 from clientctl.tools.machines.raftd_python.toml_text import with_value
@@ -18,6 +20,18 @@ COUNTS: Final = range(2, 17)
 FIRST_PORT: Final = 5401
 CONFIGURATION_FILE: Final = "raftd-nginx.conf"
 HEADER: Final = "# Written by `clientctl deliver`, which overwrites any changes.\n"
+DROP_IN: Final = "proxyd@.service.d/siblings.conf"
+SOURCE_NETWORK: Final = "127.0.79.0/24"
+"""NGINX connects from here if it sends PROXY headers, and otherwise from 127.0.0.1, so a proxyd serves both
+configurations without guessing."""
+SIBLINGS_DIRECTORY: Final = "/run/raftd-proxyd"
+MEMORY_PER_PROXYD_MIB: Final = 128
+PROXYD_FILES: Final = 65536
+MEMORY_PER_CLIENT_BYTES: Final = 128 * 1024
+"""What bounds a proxyd's connections, as in its unit and in `raftd.shared.transport.server.descriptors`."""
+NGINX_FILES: Final = 1024 * 1024
+"""The most that Linux allows by default."""
+BACKLOG: Final = 4096
 _OWN_PORTS: Final = ("listen-metrics-urls", "listen-http-addr")
 _PORT: Final = re.compile(r"(?<=:)[1-9]\d*(?=/? *(,|$))")
 _COMMAND: Final = f"/usr/sbin/nginx -e stderr -c /etc/raftd/{CONFIGURATION_FILE}"
@@ -36,7 +50,7 @@ ExecReload={_COMMAND} -s reload
 Restart=always
 RestartSec=1s
 RuntimeDirectory=raftd-nginx
-LimitNOFILE=65536
+LimitNOFILE={NGINX_FILES}
 # It needs no key, so it does not run as the user raftd.
 DynamicUser=yes
 CapabilityBoundingSet=
@@ -52,21 +66,26 @@ WantedBy=multi-user.target
 """
 _CONFIGURATION: Final = """\
 {modules}
-worker_processes auto;
+worker_processes {workers};
 pid /run/raftd-nginx/nginx.pid;
 error_log stderr warn;
-worker_shutdown_timeout 1m;
 
 events {{
-    worker_connections 16384;
+    worker_connections {connections};
 }}
 
 stream {{
     upstream proxyd {{
         zone proxyd 1m;
-        least_conn;
         # A proxyd that has just restarted must be used at once, because the next one restarts then.
 {servers}
+    }}
+
+    split_clients $remote_port $source {{
+        25% 127.0.79.1;
+        25% 127.0.79.2;
+        25% 127.0.79.3;
+        * 127.0.79.4;
     }}
 
     log_format connections '$remote_addr:$remote_port -> $upstream_addr $status '
@@ -76,12 +95,49 @@ stream {{
     server {{
 {listeners}
         proxy_pass proxyd;
+{addressing}\
         proxy_connect_timeout 1s;
-        proxy_timeout 2m;
+        proxy_timeout 3650d;
         proxy_socket_keepalive on;
     }}
 }}
 """
+_ADDRESSING: Final = """\
+        proxy_protocol on;
+        proxy_bind $source;
+"""
+
+
+def release_reads_headers() -> bool:
+    """False for an earlier release, whose proxyd knows neither PROXY headers nor siblings."""
+    try:
+        return find_spec("proxyd.siblings") is not None
+    except ImportError:
+        return False
+
+
+def sends_headers(configuration: str) -> bool:
+    return "proxy_protocol" in configuration.split()
+
+
+def lack_of_memory(count: int, memory_mib: int) -> str:
+    """Say why a machine is too small for this many proxyd, and what to do; nothing if it is not."""
+    if (fitting := memory_mib // MEMORY_PER_PROXYD_MIB) >= count:
+        return ""
+    return (
+        f"it has {memory_mib} MiB of memory, and {count} proxyd need {count * MEMORY_PER_PROXYD_MIB}; "
+        f"use a larger machine, or run `clientctl setup --nginx {fitting if fitting in COUNTS else 0}`"
+    )
+
+
+def unit_settings(settings: str, count: int) -> str:
+    """Return what the unit of each proxyd needs in addition, given proxyd.toml. Raises ValueError."""
+    text = f"{HEADER}[Service]\nEnvironment=RAFTD_MEMORY_SHARES={count}\n"
+    values = tomllib.loads(settings)
+    logs = PurePosixPath(str(values.get("audit-log") or values.get("audit_log"))).parent
+    if re.fullmatch(r"/var/log/raftd(/[\w@-]+)*", str(logs)):
+        text += f"LogsDirectory={logs.relative_to('/var/log')}\n"
+    return text
 
 
 def instances(count: int) -> dict[str, str]:
@@ -91,6 +147,8 @@ def instances(count: int) -> dict[str, str]:
 
 def instance_settings(settings: str, index: int) -> str:
     """Return the text of proxyd.toml with the ports of one of `instances`. Raises ValueError."""
+    if "proxy-protocol-networks" in (key.replace("_", "-") for key in tomllib.loads(settings)):
+        raise ValueError("proxy-protocol-networks cannot be set behind NGINX, which expects no PROXY header")
     own = {
         key: value for key, value in tomllib.loads(settings).items() if key.replace("_", "-") in _OWN_PORTS
     }
@@ -104,8 +162,12 @@ def instance_settings(settings: str, index: int) -> str:
 
     for key, value in own.items():
         settings = with_value(settings, (key,), shifted(value))
-    settings = with_value(settings, ("listen_addr",), None)
-    return HEADER + with_value(settings, ("listen-addr",), f"127.0.0.1:{FIRST_PORT + index}")
+    fixed = {"listen-addr": f"127.0.0.1:{FIRST_PORT + index}"}
+    if release_reads_headers():
+        fixed |= {"proxy-protocol-networks": SOURCE_NETWORK, "siblings-dir": SIBLINGS_DIRECTORY}
+    for key, value in fixed.items():
+        settings = with_value(with_value(settings, (key.replace("-", "_"),), None), (key,), value)
+    return HEADER + settings
 
 
 def _stride(ports: set[int]) -> int:
@@ -116,7 +178,14 @@ def _stride(ports: set[int]) -> int:
     return stride
 
 
-def configuration(address: str, count: int) -> str:
+def worker_connections(count: int, memory_bytes: int) -> int:
+    """Return enough for one worker to carry all that the proxyd admit, and a full backlog."""
+    rounded_bytes = 1 << (memory_bytes - 1).bit_length()  # or each update of the kernel would change the file
+    clients = min(count * PROXYD_FILES, rounded_bytes // MEMORY_PER_CLIENT_BYTES)
+    return min(2 * (clients + BACKLOG), NGINX_FILES)
+
+
+def configuration(address: str, count: int, *, with_headers: bool = True) -> str:
     """Return the configuration of an NGINX that listens where a single proxyd would."""
     addresses = [address]
     if address.startswith("0.0.0.0:") and read_text(Path("/proc/net/if_inet6")):
@@ -124,6 +193,11 @@ def configuration(address: str, count: int) -> str:
     ports = range(FIRST_PORT, FIRST_PORT + count)
     return HEADER + _CONFIGURATION.format(
         modules="\n".join(f"include {pattern};" for pattern in STREAM_MODULES),
+        workers=(count + 1) // 2,
+        connections=worker_connections(count, os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")),
+        addressing=_ADDRESSING if with_headers else "",
         servers="\n".join(f"        server 127.0.0.1:{port} max_fails=0;" for port in ports),
-        listeners="\n".join(f"        listen {it} backlog=4096 so_keepalive=30s:10s:3;" for it in addresses),
+        listeners="\n".join(
+            f"        listen {it} backlog={BACKLOG} so_keepalive=30s:10s:3;" for it in addresses
+        ),
     )

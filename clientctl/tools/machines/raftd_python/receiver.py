@@ -6,12 +6,13 @@
 """
 
 import json
+import math
 import os
 import shutil
 import sys
 import time
 import tomllib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import StrEnum
 from importlib.util import find_spec
@@ -27,11 +28,16 @@ from clientctl.tools.machines.raftd_python.nginx import (
     CONFIGURATION_FILE,
     COUNT_FILE,
     COUNTS,
+    DROP_IN,
     HEADER,
     UNIT,
     configuration,
     instance_settings,
     instances,
+    lack_of_memory,
+    release_reads_headers,
+    sends_headers,
+    unit_settings,
 )
 from clientctl.tools.machines.raftd_python.settings_files import (
     BACKUP_FILE,
@@ -47,6 +53,7 @@ from clientctl.tools.machines.system_python.host import (
     Refused,
     entries_of,
     has_data,
+    memory_mib,
     read_text,
     run,
     write_text,
@@ -59,6 +66,8 @@ FOUNDED_FILE: Final = "founded"
 """This file exists in the authorities' directory, and in each node's folder, once a delivery has seen the
 cluster run."""
 LEFT_ALONE: Final = "left alone: the machine at its address has other keys"
+RESTART_ROUNDS_MAX: Final = 4
+"""The proxyd behind NGINX restart in this many groups at most, so that it takes well under a minute."""
 _SERVICE_CHECK: Final = "clientctl.backup.service_check"
 """The path that earlier releases know too."""
 
@@ -85,8 +94,8 @@ class _Edit(NamedTuple):
     text: str
     mode: int | None = 0o644
     report: str = ""
-    outdates: str = ""
-    """The running service that needs a restart for it, if any."""
+    outdates: Sequence[str] = ()
+    """The running services that need a restart for it."""
 
 
 class Receiver:
@@ -107,6 +116,8 @@ class Receiver:
         self._node = next((unit for unit in self._units.values() if unit.startswith("raftd@")), "")
         self._data = Path(f"{root}/var/lib/raftd/{self._node.removeprefix('raftd@')}")
         self._nginx_unit = Path(f"{root}/etc/systemd/system/{NGINX_UNIT}.service")
+        self._drop_in = self._nginx_unit.parent / DROP_IN
+        self._instances = list(instances(proxyd_count(files)).values())
         self._certificates = CertificateFiles(
             files, self._configuration / "tls", self._configuration / "operator"
         )
@@ -153,7 +164,9 @@ class Receiver:
         except Refused as refused:
             edits, error = [], str(refused)
         units = self._units.values() if systemd.is_present else ()
-        stale = {*self._stale(), *(edit.outdates for edit in edits)}
+        stale = {*self._stale(), *(unit for edit in edits for unit in edit.outdates)}
+        if self._must_reload_later(stale):
+            stale.add(NGINX_UNIT)
         return {
             "error": error,
             "node": self._node_state(),
@@ -170,14 +183,11 @@ class Receiver:
     def install(self, *, updates: bool, takes_over: bool = False) -> None:
         """Install the certificates and the missing settings. With `updates`, also change existing ones."""
         self._install_certificates(updates=updates, takes_over=takes_over)
+        is_rollback = self._sends_headers() and not release_reads_headers()
         for edit in self._edits(updates=updates):
-            if edit.outdates:
-                self._systemd.mark_stale(edit.outdates)
-            write_text(edit.path, edit.text, edit.mode)
-            if edit.path == self._nginx_unit:
-                self._systemd.control("daemon-reload")
-            if edit.report:
-                self.changes.append(edit.report)
+            self._apply(edit)
+        if is_rollback and self._systemd.is_running(NGINX_UNIT):
+            self._systemd.control("reload", NGINX_UNIT)  # any proxyd that starts from now on refuses headers
         if updates and self._ends_backup():
             self._systemd.control("disable", "--now", BACKUP_UNIT)
             (self._delivered / BACKUP_FILE).unlink()
@@ -197,10 +207,8 @@ class Receiver:
             self._hand_ports_over([first, NGINX_UNIT], "proxyd")
         for unit in self._units.values():
             self._start(unit)
-        if NGINX_UNIT in self._stale():
-            self._systemd.reload(NGINX_UNIT)
-            self.changes.append(f"reloaded {NGINX_UNIT}")
         self._remove_proxies(surplus)
+        self._stand_in_for_proxyd()
 
     def stop(self) -> None:
         """Stop the services that run with outdated settings."""
@@ -209,8 +217,27 @@ class Receiver:
 
     def restart(self) -> None:
         """Restart the services that run with outdated settings."""
+        self.reload_nginx()
         for unit in self._stale():
             self._run_unit("restart", unit)
+
+    def reload_nginx(self) -> None:
+        """Give NGINX its new configuration, if it has one, and move all clients to its new workers.
+
+        Former workers serve their connections by the former configuration, and those of an earlier release
+        cut them after a minute. A proxyd that restarts sends its clients away gracefully.
+        """
+        if self._must_reload_later(self._stale()):
+            self._restart_instances()
+            self._apply(self._nginx_edit(with_headers=True))
+        if NGINX_UNIT in self._stale():
+            for unit in self._instances:
+                self._systemd.mark_stale(unit)
+            self._systemd.raise_file_limit(NGINX_UNIT)
+            self._systemd.reload(NGINX_UNIT)
+            self.changes.append(f"reloaded {NGINX_UNIT}")
+            self._restart_instances()
+            self._stand_in_for_proxyd()
 
     def outdate(self) -> None:
         """Mark the services that run another release than the installed one for `restart`."""
@@ -333,17 +360,54 @@ class Receiver:
             kept = ", ".join(differences(name, text, wanted)) if delivered is None else ""
             report = kept and f"kept its own {kept}; to take the folder's, edit {target} there"
             yield _Edit(self._delivered / name, wanted, 0o600, report)
-        if name == PROXY_FILE and (count := proxyd_count(self._files)):
-            for index, file in enumerate(instances(count)):
-                yield self._edit(file, instance_settings(text, index))
-            yield _Edit(self._nginx_unit, UNIT)
-            yield self._edit(CONFIGURATION_FILE, configuration(tomllib.loads(wanted)["listen-addr"], count))
-            yield _Edit(self._delivered / COUNT_FILE, self._files[COUNT_FILE])
+        if name == PROXY_FILE and self._instances:
+            yield from self._edits_for_nginx(text)
+
+    def _edits_for_nginx(self, settings: str) -> Iterator[_Edit]:
+        count, total_mib = len(self._instances), memory_mib(root=self._root)
+        is_growing = self._instances[-1] not in self._nginx_setup().values()
+        if is_growing and total_mib and (lack := lack_of_memory(count, total_mib)):
+            raise Refused(lack)
+        running = list(filter(self._systemd.is_running, self._instances))
+        edits = [self._edit(file, instance_settings(settings, n)) for n, file in enumerate(instances(count))]
+        yield _Edit(self._drop_in, unit_settings(settings, count), outdates=running)
+        yield from edits
+        yield _Edit(self._nginx_unit, UNIT)
+        if not self._must_reload_later([*self._stale(), *(unit for edit in edits for unit in edit.outdates)]):
+            yield self._nginx_edit(with_headers=release_reads_headers())
+        elif not self._systemd.is_running(NGINX_UNIT):
+            yield self._nginx_edit(with_headers=False)
+        yield _Edit(self._delivered / COUNT_FILE, self._files[COUNT_FILE])
+
+    def _must_reload_later(self, stale: Iterable[str]) -> bool:
+        """True if NGINX is to begin sending PROXY headers, which stale proxyd may not understand."""
+        return (
+            not set(stale).isdisjoint(self._instances)
+            and release_reads_headers()
+            and not self._sends_headers()
+        )
+
+    def _sends_headers(self) -> bool:
+        return sends_headers(read_text(self._configuration / CONFIGURATION_FILE) or "")
+
+    def _nginx_edit(self, *, with_headers: bool) -> _Edit:
+        address, count = tomllib.loads(self._files[PROXY_FILE])["listen-addr"], len(self._instances)
+        return self._edit(CONFIGURATION_FILE, configuration(address, count, with_headers=with_headers))
+
+    def _apply(self, edit: _Edit) -> None:
+        for unit in edit.outdates:
+            self._systemd.mark_stale(unit)
+        write_text(edit.path, edit.text, edit.mode)
+        if edit.path in (self._nginx_unit, self._drop_in):
+            self._systemd.control("daemon-reload")
+        if edit.report:
+            self.changes.append(edit.report)
 
     def _edit(self, name: str, text: str) -> _Edit:
         target = self._configuration / name
         installed = read_text(target)
-        outdates = self._outdated_by(name, installed, text) if text != installed else ""
+        unit = self._outdated_by(name, installed, text) if text != installed else ""
+        outdates = [unit] if unit else []
         if installed is None:
             return _Edit(target, text, 0o600 if name == BACKUP_FILE else 0o644, f"wrote {name}", outdates)
         return _Edit(target, text, None, f"updated {name}", outdates)
@@ -409,6 +473,17 @@ class Receiver:
         if not self._systemd.is_running(unit):
             self._run_unit("start", unit)
 
+    def _restart_instances(self) -> None:
+        stale = list(filter(self._systemd.is_stale, self._instances))
+        size = math.ceil(len(self._instances) / RESTART_ROUNDS_MAX)
+        for first in range(0, len(stale), size):
+            self._run_unit("restart", *stale[first : first + size])
+
+    def _stand_in_for_proxyd(self) -> None:
+        """Let `systemctl start proxyd` start NGINX and its proxyd. Disabling them undoes this."""
+        if self._instances:
+            self._systemd.control("add-wants", "proxyd.service", *self._instances, NGINX_UNIT)
+
     def _hand_ports_over(self, former: list[str], unit: str) -> None:
         """Start `unit` in the place of the `former` services, which return if that fails."""
         # Enabling and disabling are slow, so they come before the port closes.
@@ -434,7 +509,8 @@ class Receiver:
         if PROXY_FILE not in self._files:
             return {}
         present = self._nginx_setup()
-        if self._systemd.is_running("proxyd") or self._systemd.is_enabled("proxyd"):
+        systemd = self._systemd
+        if systemd.is_running("proxyd") or systemd.is_enabled("proxyd") or systemd.is_starting("proxyd"):
             present[PROXY_FILE] = "proxyd"
         return {name: unit for name, unit in present.items() if name not in self._units}
 
@@ -444,6 +520,9 @@ class Receiver:
                 self._systemd.control("disable", "--now", unit)
             if unit == NGINX_UNIT:
                 self._nginx_unit.unlink(missing_ok=True)
+                self._drop_in.unlink(missing_ok=True)
+                with suppress(OSError):  # it may have the operator's files too
+                    self._drop_in.parent.rmdir()
                 (self._delivered / COUNT_FILE).unlink(missing_ok=True)
                 self._systemd.control("daemon-reload")
             if name != PROXY_FILE:
@@ -461,15 +540,16 @@ class Receiver:
         # A node that forms a cluster, and would have marked an empty directory, has been restored.
         return MEMBER if state == FORMING and _knows_new_cluster_file() else state
 
-    def _run_unit(self, verb: str, unit: str) -> None:
-        if unit == BACKUP_UNIT:
+    def _run_unit(self, verb: str, *units: str) -> None:
+        if BACKUP_UNIT in units:
             self.prepare_backup()
         try:
-            self._systemd.control(verb, unit)
+            self._systemd.control(verb, *units)
         except Refused as refused:
+            unit = min(units, key=self._systemd.is_running)
             raise Refused(f"{unit} does not start: {self._systemd.last_words(unit) or refused}") from None
         if self._systemd.is_present:
-            self.changes.append(f"{verb}ed {unit}")
+            self.changes += [f"{verb}ed {unit}" for unit in units]
 
 
 def _knows_new_cluster_file() -> bool:
@@ -515,6 +595,7 @@ def main(root: str, folder: str = "") -> int:
         if os.path.exists(f"{root}/etc/raftd/{BACKUP_FILE}"):
             receiver.prepare_backup()
         receiver.start()
+        receiver.reload_nginx()
     except (Refused, OSError) as error:
         print(error, file=sys.stderr)
         return 1

@@ -84,3 +84,9 @@ def run(*argv: str) -> str:
     if done.returncode:
         raise Refused(" ".join(done.stderr.split()) or f"{' '.join(argv)} failed")
     return done.stdout.strip()
+
+
+def memory_mib(figure: str = "MemTotal", root: str = "") -> int:
+    """Return a figure of /proc/meminfo; 0 if there is none."""
+    found = re.search(rf"^{figure}: *(\d+)", read_text(Path(f"{root}/proc/meminfo")) or "", re.MULTILINE)
+    return int(found[1]) // 1024 if found else 0

@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Final, TypedDict
 
 from clientctl.tools.machines.ssh.session import login_user, ssh_port
-from clientctl.tools.machines.system_python.host import STREAM_MODULES, Refused, read_text, run
-from clientctl.tools.machines.system_python.systemd import Systemd
+from clientctl.tools.machines.system_python.host import STREAM_MODULES, Refused, memory_mib, read_text, run
+from clientctl.tools.machines.system_python.systemd import NGINX_UNIT, Systemd
 
 CURRENT_RELEASE: Final = Path("/opt/raftd/venv")
 SOURCE_FILE: Final = "delivered-from"
@@ -86,6 +86,7 @@ class Facts(TypedDict):
     """The content of `SOURCE_FILE`."""
     has_nginx: bool
     """With its stream module."""
+    enforces_selinux: bool
     running: list[str]
     """All of raftd's services that run, whether or not they are among `units`."""
     units: dict[str, Unit]
@@ -95,15 +96,14 @@ class Facts(TypedDict):
 def facts(units: list[str]) -> Facts:
     """Describe this machine, and the state of these services."""
     release = dict(re.findall(r'^(\w+)="?([^"\n]*)', read_text(Path("/etc/os-release")) or "", re.MULTILINE))
-    memory_kib = dict(re.findall(r"^(\w+): *(\d+)", read_text(Path("/proc/meminfo")) or "", re.MULTILINE))
     systemd = Systemd("")
     return Facts(
         system=f"{release.get('ID', platform.system())} {release.get('VERSION_ID', '')}".strip(),
         processor=platform.machine(),
         systemd=int([*re.findall(r"\d+", systemd.control("--version")), "0"][0]),
         python=_newest_python(),
-        memory_mib=int(memory_kib.get("MemTotal", 0)) // 1024,
-        available_mib=int(memory_kib.get("MemAvailable", 0)) // 1024,
+        memory_mib=memory_mib(),
+        available_mib=memory_mib("MemAvailable"),
         disk_mib=min(shutil.disk_usage(it).free for it in ("/opt", "/var") if os.path.isdir(it)) // _MIB,
         user=login_user(),
         may_read_keys=login_user() == "root" or "raftd" in run("id", "-nG", login_user()).split(),
@@ -114,9 +114,10 @@ def facts(units: list[str]) -> Facts:
         is_compiled=any(CURRENT_RELEASE.glob("lib/*/site-packages/raftd/shared/http2/frames.*.so")),
         is_configured=os.path.exists("/etc/raftd/clientctl.toml"),
         source=read_text(CURRENT_RELEASE / SOURCE_FILE) or "",
-        units={unit: state_of(unit) for unit in units},
+        units=states_of(units),
         running=systemd.services("active"),
         has_nginx=has_nginx(),
+        enforces_selinux=read_text(Path("/sys/fs/selinux/enforce")) == "1",
         renewal=renewal(),
     )
 
@@ -141,6 +142,11 @@ def call_cluster(key: str, wait_s: int) -> str:
 
 def now() -> float:
     return time.time()
+
+
+def states_of(units: list[str]) -> dict[str, Unit]:
+    """Return the states of these units. With NGINX, add that of the lone proxyd, which must not run."""
+    return {unit: state_of(unit) for unit in ([*units, "proxyd"] if NGINX_UNIT in units else units)}
 
 
 def state_of(unit: str) -> Unit:

@@ -35,6 +35,7 @@ _SETTINGS: Final = (
 _OF_PROGRAMS: Final = (
     "/var/lib/systemd/timers/stamp-raftd-renewal.timer",
     *(_UNITS / "raftd-nginx.service", _UNITS / "raftd-backup.service.d/directory.conf"),
+    _UNITS / "proxyd@.service.d/siblings.conf",
     *("/etc/needrestart/conf.d/raftd.conf", "/var/lib/raftd-renewal", "/var/cache/raftd-delivery.lock"),
 )
 
@@ -102,7 +103,12 @@ def delete(paths: list[str]) -> None:
             else:
                 entry.unlink(missing_ok=True)
     own = (_CONFIGURATION / "tls", _CONFIGURATION / "delivered", _CONFIGURATION, _DATA, _BACKUP)
-    for directory in (*map(Path, paths), *own, *_UNITS.glob("raftd-*.service.d")):
+    for directory in (
+        *map(Path, paths),
+        *own,
+        *_UNITS.glob("raftd-*.service.d"),
+        *_UNITS.glob("proxyd*.service.*"),
+    ):
         with suppress(OSError):  # `leftovers` names it
             os.rmdir(directory)
 

@@ -41,6 +41,10 @@ class Systemd:
     def is_running(self, unit: str) -> bool:
         return self.show(unit, "ActiveState") == "active"
 
+    def is_starting(self, unit: str) -> bool:
+        """True also between the attempts of a service that keeps failing."""
+        return self.show(unit, "ActiveState") == "activating"
+
     def is_enabled(self, unit: str) -> bool:
         return self.show(unit, "UnitFileState") == "enabled"
 
@@ -75,6 +79,12 @@ class Systemd:
         """Have a service read its settings again, after which it is not stale."""
         self.control("reload", unit)
         (self._restarts / unit).unlink(missing_ok=True)
+
+    def raise_file_limit(self, unit: str) -> None:
+        """Give a running service its unit's limit of open files, which it would only get by a restart."""
+        with suppress(Refused, OSError):  # in a container, root may not
+            if (process := self.show(unit, "MainPID")) not in ("", "0"):
+                run("prlimit", f"--pid={process}", f"--nofile={self.show(unit, 'LimitNOFILE')}")
 
     def is_stale(self, unit: str) -> bool:
         """True if a service is running, and has not been restarted since `mark_stale`."""

@@ -1,5 +1,6 @@
 """The server's side of a client connection: turns requests into calls, and their results into responses."""
 
+import re
 from collections.abc import Callable, Sequence
 from time import perf_counter
 from typing import Final
@@ -37,6 +38,8 @@ STATUS_TEXT_BYTES: Final = 4096
 SILENT_WITH_CALLS_S: Final = 2 * 3600.0
 """How long a client with open streams may leave a ping unanswered, as in etcd. TCP's keepalives detect a dead
 machine much sooner, unless it is behind a load balancer."""
+_GRACEFUL_AGENTS: Final = re.compile(r"\b(grpc-(c|go|java|node|dotnet)|tonic)\b|^$")
+"""The user agents that finish their calls after a GOAWAY; ours is empty. grpclib, for one, fails them."""
 
 
 class ServedCall(Call):
@@ -92,7 +95,8 @@ class ServedConnection:
         self._output = Output(self._http2, connected, self._account.count_unsent)
         self.received_bytes = 0
         self._unary_calls = 0
-        self._is_leaving = False
+        self._last_request: Request | None = None
+        self._is_leaving = self._is_moving = False
         self._is_paused = False
         """True while reading is paused because the client is not reading (backpressure)."""
         self._interval_began = self._pinged_at = trio.current_time()
@@ -204,6 +208,8 @@ class ServedConnection:
         ):
             self.close()
             return
+        if self._is_moving and not (self.has_calls or self._is_leaving):
+            self.send_goaway()  # not every client closes the connection that it has left
         self._http2.answer_ping()
         if is_silent and not self._is_pinged:
             self._http2.ping()
@@ -257,6 +263,7 @@ class ServedConnection:
 
     def _begin(self, event: Requested) -> None:
         stream, request, port = event.stream, event.request, self.port
+        self._last_request = request
         if request.http_status:
             self._begin_page(stream, request)
             return
@@ -421,6 +428,20 @@ class ServedConnection:
             return
         self._http2.go_away(STREAM_MAX)
         self._http2.ping()
+        self._output.send()
+
+    @property
+    def can_move(self) -> bool:
+        """True if the client is known to follow `ask_to_move` without failing a call."""
+        request = self._last_request
+        if request is None or request.http_status or self._is_leaving:
+            return False
+        return _GRACEFUL_AGENTS.search(str(dict(request.metadata).get("user-agent", ""))) is not None
+
+    def ask_to_move(self) -> None:
+        """Ask the client to make its next calls on a new connection. Those on this one may take any time."""
+        self._is_moving = True
+        self._http2.go_away(STREAM_MAX)
         self._output.send()
 
     def ask_to_reconnect(self) -> None:

@@ -16,7 +16,7 @@ from raftd.shared import budgets
 from raftd.shared.budgets import STALL_S
 from raftd.shared.errors import Status
 from raftd.shared.http2.frames import PREFACE
-from raftd.shared.limits import SHUTDOWN_STEP_S, SLOW_INTERVAL_S
+from raftd.shared.limits import POLL_S, SHUTDOWN_STEP_S, SLOW_INTERVAL_S
 from raftd.shared.reason_codec import encode_reason
 from raftd.shared.tasks.awake_clock import Timeout
 from raftd.shared.tasks.containment import Contained, start_supervised
@@ -28,12 +28,14 @@ from raftd.shared.transport.admission import Admission
 from raftd.shared.transport.call import LogFailure
 from raftd.shared.transport.local_calls import log_unexpected
 from raftd.shared.transport.server.asgi import Application
+from raftd.shared.transport.server.balancer import Balancer
 from raftd.shared.transport.server.call_counters import Traffic
 from raftd.shared.transport.server.connection import ServedConnection
 from raftd.shared.transport.server.descriptors import Priority
 from raftd.shared.transport.server.http1 import Http1Connection, answer_in_text, is_http1, may_become_http1
 from raftd.shared.transport.server.listener import Listener, listen, serve_connections
 from raftd.shared.transport.server.port import Port
+from raftd.shared.transport.server.proxy_protocol import PREFIX_BYTES, begins_header, read_header
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.sockets import Socket, detach_socket, handshake
 from raftd.shared.transport.tls import TlsSession
@@ -45,6 +47,11 @@ TLS_RECORD: Final = b"\x16\x03"
 """The first bytes of a client that speaks TLS."""
 PING_INTERVAL_S: Final = STALL_S / 6
 """How often silent clients are pinged, and checked for a stall."""
+HANDOVER_S: Final = 0.5
+HANDOVER_ACCEPTS_MAX: Final = 128
+"""When a port behind a balancer closes, it waits this long for the connections that are being opened, and
+accepts this many more. The balancer has chosen it for them, so their clients would get an error."""
+_UNEXPECTED_HEADER: Final = "it sends a PROXY header, but is not in a proxy's --proxy-protocol-networks"
 
 
 async def _listen_on_all(
@@ -75,6 +82,7 @@ async def serve(
     why_closed: Callable[[], Status] | None = None,
     traffic: Traffic | None = None,
     priority: Priority = Priority.CLIENTS,
+    balancer: Balancer | None = None,
     task_status: trio.TaskStatus[list[int]] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve until cancelled, then drain: streams end with UNAVAILABLE, and unary calls and finite streams
@@ -88,7 +96,7 @@ async def serve(
     Messages are limited to `receive_bytes`, connections by `priority`, and the calls of each by
     `streams_max`, unless that is 0. Without `serves_http2`, such connections are closed before they
     are established. `why_closed` returns the status that they, and the calls that the drain ends, are given.
-    Raises `AddressInUse` or `CannotListen`.
+    `balancer` is the one in front of these ports, if any. Raises `AddressInUse` or `CannotListen`.
     """
     admission = admission or Admission()
     listeners: list[Listener] = []
@@ -105,12 +113,15 @@ async def serve(
             streams_max=streams_max,
         )
         port.calls.why_closed = why_closed or port.calls.why_closed
-        server = GrpcServer(port, serves_http2)
+        server = GrpcServer(port, serves_http2, balancer)
+        last_accepts = HANDOVER_ACCEPTS_MAX if balancer is not None and balancer.networks else 0
         async with trio.open_nursery() as port.tasks:
             try:
                 async with trio.open_nursery() as accepting:
                     for listener in listeners:
-                        accepting.start_soon(serve_connections, listener, server.welcome, port.tasks)
+                        accepting.start_soon(
+                            serve_connections, listener, server.welcome, port.tasks, last_accepts
+                        )
                     start_supervised(
                         accepting, server.ping_silent_clients, server.close_before_expiry, port.calls.expel
                     )
@@ -123,10 +134,15 @@ async def serve(
             listener.close()
 
 
+def _peer_at(host: str, port: int) -> str:
+    return f"ipv6:[{host}]:{port}" if ":" in host else f"ipv4:{host}:{port}"
+
+
 class GrpcServer:
     """Accepts the connections of a port, watches over them, and drains them."""
 
-    def __init__(self, port: Port, serves_http2: bool = True) -> None:
+    def __init__(self, port: Port, serves_http2: bool = True, balancer: Balancer | None = None) -> None:
+        self._balancer = balancer or Balancer()
         self._port = port
         self._serves_http2 = serves_http2
         self._numbers = itertools.count(1)
@@ -149,12 +165,15 @@ class GrpcServer:
         if not is_unix and self._port.guard is not None and not self._port.guard.admits_address(host):
             connected.close()
             return
-        peer = f"ipv6:[{host}]:{port}" if ":" in host else f"{'unix' if is_unix else 'ipv4'}:{host}:{port}"
+        peer = f"unix:{host}:{port}" if is_unix else _peer_at(host, port)
+        is_balanced = not is_unix and self._balancer.is_at(host)
         # Shielded, so that requests in flight are still answered when the server stops.
         with trio.CancelScope(shield=True), Timeout(SLOW_INTERVAL_S) as opening:
             self._silent.add(opening)
             is_served = False
             try:
+                if is_balanced:
+                    peer = await self._balanced_peer(connected, peer)
                 certificate, tls = b"", None
                 if self._port.guard is not None and self._port.guard.certificates is not None:
                     credentials = self._port.guard.certificates.material.credentials
@@ -164,7 +183,7 @@ class GrpcServer:
                     if reason := await self._port.guard.peer_objection(certificate, host):
                         self._port.on_handshake_failed(f"certificate: {reason}", peer)
                         return
-                await self._serve_protocol(connected, tls, peer, certificate, opening)
+                await self._serve_protocol(connected, tls, peer, certificate, opening, is_balanced)
                 is_served = True
             except ssl.SSLError as error:
                 self._port.on_handshake_failed(explained(error), peer)
@@ -175,13 +194,29 @@ class GrpcServer:
                 if not is_served:
                     connected.close()
 
+    async def _balanced_peer(self, connected: socket.socket, balancer: str) -> str:
+        """Return the peer that a balancer's connection stands for. Raises OSError, also for a refusal."""
+        try:
+            client = await read_header(connected)
+        except ValueError as error:
+            self._port.on_refused(str(error), balancer)
+            raise ConnectionResetError from None
+        if client is None:
+            return balancer
+        if self._port.guard is not None and not self._port.guard.admits_address(client[0], is_balanced=True):
+            raise ConnectionResetError
+        return _peer_at(client[0], client[1])
+
     async def _accept_tls(self, connected: socket.socket, tls: TlsSession, peer: str) -> None:
         """Do the handshake. Raises OSError."""
         await trio.lowlevel.wait_readable(connected)
-        first = connected.recv(1, socket.MSG_PEEK)
+        first = connected.recv(PREFIX_BYTES, socket.MSG_PEEK)
         if not first:
             raise ConnectionResetError
-        if first != TLS_RECORD[:1]:
+        if begins_header(first):
+            self._port.on_refused(_UNEXPECTED_HEADER, peer)
+            raise ConnectionResetError
+        if first[:1] != TLS_RECORD[:1]:
             connected.send(answer_in_text("this port speaks TLS: use https://"))
             self._port.on_handshake_failed("the other side does not speak TLS", peer)
             raise ConnectionResetError
@@ -194,6 +229,7 @@ class GrpcServer:
         peer: str,
         certificate: bytes,
         opening: Timeout,
+        is_balanced: bool,
     ) -> None:
         """Detect the protocol from the client's first bytes, and serve it."""
         connection: ServedConnection | Http1Connection | None = None
@@ -205,6 +241,9 @@ class GrpcServer:
             if opening.scope.cancel_called:  # as the bytes arrived; `stop` would not know this connection
                 raise ConnectionResetError
             self._silent.discard(opening)
+            if begins_header(data):
+                self._port.on_refused(_UNEXPECTED_HEADER, peer)
+                raise ConnectionResetError
             if data[:1] == PREFACE[:1] and not is_http1(data):
                 if not self._serves_http2:
                     refusal = self._port.calls.refusal()
@@ -212,10 +251,10 @@ class GrpcServer:
                     raise ConnectionResetError
                 if reason := self._port.why_not(certificate):
                     self._port.on_handshake_failed(reason, peer)  # its calls fail with the same reason
-                connection = served = ServedConnection(
-                    self._port, wrapped, peer, certificate, self.connections.discard
-                )
+                connection = served = ServedConnection(self._port, wrapped, peer, certificate, self._forget)
                 self.connections.add(served)
+                if is_balanced:
+                    self._balancer.on_opened(served)
                 self._port.traffic.on_opened(served)
                 while not served.is_greeted and not wrapped.is_closed:
                     served.on_data(data)
@@ -230,10 +269,13 @@ class GrpcServer:
                     wrapped, self._port.application, scope, self._port.admission, peer, identity
                 )
                 self._web_connections[connection] = certificate
+                if is_balanced:
+                    self._balancer.on_opened(connection)
                 try:
                     await connection.run(data)
                 finally:
                     del self._web_connections[connection]
+                    self._balancer.on_closed(connection)
             elif data.startswith(TLS_RECORD):
                 wrapped.send(answer_in_text("this port is plaintext: use http://"))
                 self._port.on_refused("speaks TLS, and this port is plaintext", peer)
@@ -246,6 +288,10 @@ class GrpcServer:
                 connection.close()
             raise
         wrapped.close()
+
+    def _forget(self, connection: ServedConnection) -> None:
+        self.connections.discard(connection)
+        self._balancer.on_closed(connection)
 
     async def ping_silent_clients(self) -> None:
         """Until cancelled: ping silent clients, and dismiss those with revoked certificates."""
@@ -270,9 +316,21 @@ class GrpcServer:
                 if guard.expires_soon(certificate):
                     web_connection.ask_to_reconnect()
 
+    async def _hand_over(self) -> None:
+        """Let handshakes finish, and tell the HTTP/1.1 clients that keep calling to reconnect."""
+        with trio.move_on_after(HANDOVER_S):
+            while True:
+                for web_connection in self._web_connections:
+                    web_connection.ask_to_move()
+                await trio.sleep(POLL_S)
+                if not self._silent and not self._web_connections:
+                    break
+
     async def stop(self, grace_s: float) -> None:
         """Shut down gracefully. Unary calls that arrive before clients have noticed are still served, because
         not every client fails over when it is refused."""
+        if self._balancer.networks:
+            await self._hand_over()
         self._port.refuses_streams = True
         for opening in self._silent:
             opening.scope.cancel()

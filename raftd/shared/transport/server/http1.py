@@ -60,6 +60,8 @@ class Http1Connection:
     ASGI scope of each request. Between requests it stays open, as with etcd, or a client that pools it would
     lose its next request."""
 
+    can_move = True
+
     def __init__(
         self,
         connected: Socket,
@@ -77,7 +79,7 @@ class Http1Connection:
         self._queued_bytes = 0
         """The part of a large body that has not been passed to the socket yet."""
         self._counted_bytes = 0
-        self._is_stopping = False
+        self._is_stopping = self._is_moving = False
         self._has_served = False
         self._serving = trio.CancelScope()
         self._malformed: h11.RemoteProtocolError | None = None
@@ -124,6 +126,10 @@ class Http1Connection:
         self._is_stopping = True
         if self._idle is not None:
             self._idle.scope.cancel()
+
+    def ask_to_move(self) -> None:
+        """Make the next response the last, and say so in it. Unlike `stop`, this cannot cross a request."""
+        self._is_moving = True
 
     def ask_to_reconnect(self) -> None:
         """Close the connection once it is idle. The first call lets a request in flight finish; a second call
@@ -199,7 +205,8 @@ class Http1Connection:
             self._http.receive_data(data)
 
     def begin(self, status: int, headers: Headers) -> None:
-        self._write(h11.Response(status_code=status, headers=list(headers)))
+        farewell = [(b"connection", b"close")] if self._is_moving or self._is_stopping else []
+        self._write(h11.Response(status_code=status, headers=[*headers, *farewell]))
 
     async def write(self, body: Serialized, *, is_last: bool) -> None:
         if isinstance(body, Chunks):

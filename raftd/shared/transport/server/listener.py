@@ -7,6 +7,7 @@ import socket
 import stat
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
+from itertools import islice
 from typing import Final
 
 import trio
@@ -96,12 +97,18 @@ class Listener:
         if self._in_this_round < ACCEPTS_PER_ROUND:
             self._in_this_round += 1
             # If no connection is waiting, or on any error, fall back to Trio's listener.
-            with suppress(OSError), socket.socket(fileno=socket.dup(self.socket.fileno())) as plain:
-                plain.setblocking(False)
-                accepted, _ = plain.accept()
-                return trio.SocketStream(trio.socket.from_stdlib_socket(accepted))
+            if (accepted := self.accept_now()) is not None:
+                return accepted
         self._in_this_round = 1
         return await self._waiting.accept()
+
+    def accept_now(self) -> trio.SocketStream | None:
+        """Return a connection that is waiting; None if there is none, and on any error."""
+        with suppress(OSError), socket.socket(fileno=socket.dup(self.socket.fileno())) as plain:
+            plain.setblocking(False)
+            accepted, _ = plain.accept()
+            return trio.SocketStream(trio.socket.from_stdlib_socket(accepted))
+        return None
 
     @property
     def port(self) -> int:
@@ -116,8 +123,11 @@ class Listener:
                 os.unlink(self._path)
 
 
-async def serve_connections(listener: Listener, handle: Handler, nursery: trio.Nursery) -> None:
-    """Run `handle` in a task of `nursery` for each connection, until cancelled. Then close the listener."""
+async def serve_connections(
+    listener: Listener, handle: Handler, nursery: trio.Nursery, last_accepts: int = 0
+) -> None:
+    """Run `handle` in a task of `nursery` for each connection, until cancelled. Then close the listener,
+    after taking up to `last_accepts` waiting connections, which that would reset."""
 
     async def serve(accepted: trio.SocketStream) -> None:
         with Contained("connection", function=name_of(handle)):
@@ -128,7 +138,11 @@ async def serve_connections(listener: Listener, handle: Handler, nursery: trio.N
             nursery.start_soon(serve, await listener.accept(), name="a new connection")
 
     with closing(listener), AwakeClock.get().ticking():
-        await supervise(accept_connections)
+        try:
+            await supervise(accept_connections)
+        finally:
+            for accepted in islice(iter(listener.accept_now, None), last_accepts):
+                nursery.start_soon(serve, accepted, name="a new connection")
 
 
 class AddressInUse(OSError):

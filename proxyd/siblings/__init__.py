@@ -1,0 +1,1 @@
+"""Several proxyd behind one load balancer on a machine: they report as one, and keep their clients spread."""
