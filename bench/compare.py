@@ -3,7 +3,7 @@
 import shlex
 import sys
 import tempfile
-from contextlib import AsyncExitStack, closing
+from contextlib import AsyncExitStack, ExitStack, closing
 from functools import partial
 from pathlib import Path
 from typing import Literal, Unpack
@@ -21,6 +21,7 @@ from bench.clusters.scratch import own_directory
 from bench.clusters.sites import relay_ports, spread
 from bench.clusters.slow_syncs import delaying_prefixes
 from bench.clusters.users import enable_users, sign_in_flags
+from bench.clusters.write_limits import WriteLimits
 from bench.flags import (
     ETCD_COMPARISON_OPTIONS,
     ROUND_TRIP_OPTION,
@@ -45,7 +46,16 @@ from bench.results.document import heading
 from bench.results.plots_compare import plot_compare
 from bench.results.publish import output_options, publish
 from bench.signals import stop_at_signal
-from bench.trials.comparison import PRODUCTION, Comparison, Task, order, run_length_s, tasks, titles
+from bench.trials.comparison import (
+    PRODUCTION,
+    RANDOM_KEYS,
+    Comparison,
+    Task,
+    order,
+    run_length_s,
+    tasks,
+    titles,
+)
 from bench.trials.faults import Fault, Kill, Pause, Term, spoken
 from bench.trials.outages import failover_figures
 from bench.trials.trial import FailoverRun, Trial, failover_run
@@ -81,6 +91,19 @@ def _with_defaults(text: str, flag: Literal["rounds", "seconds", "warmup", "tria
     type=click.IntRange(0, 1000),
     metavar="MS",
     help="With --production: add this to each sync of both systems, as on a network volume. Needs strace.",
+)
+@click.option(
+    "--random-keys",
+    type=click.IntRange(1, 10_000_000),
+    metavar="COUNT",
+    help="With --production: write this many keys first, and measure only puts to random ones.",
+)
+@click.option(
+    "--write-iops",
+    type=click.IntRange(100, 1_000_000),
+    metavar="COUNT",
+    help="With --production: limit each node to this many writes and 125 MiB per second; "
+    "EBS gp3 allows 3000. Needs root.",
 )
 @click.option(
     "--peer-load",
@@ -186,11 +209,14 @@ def _measure(flags: CompareFlags, base: Path) -> tuple[CompareResults, bool]:
             "interrupted": True,
         }
         results["versions"]["etcd"] = etcd.version(binary)
-        with own_directory(base, "compare") as made, closing(PortGuard()) as guard:
+        with own_directory(base, "compare") as made, closing(PortGuard()) as guard, ExitStack() as stack:
             ours, theirs = _planned(made, binary, shlex.split(flags["peer_flags"]), flags, guard)
             if flags["production"] and peer_load is not None:
                 peer_load.add_flags(sign_in_flags(made / "raftd"))
-            trio.run(_run, ours, theirs, peer_load, flags, results)
+                peer_load.add_flags(["-random"] if flags["random_keys"] else [])
+            iops = flags["write_iops"]
+            limits = stack.enter_context(closing(WriteLimits(made, iops))) if iops else None
+            trio.run(_run, ours, theirs, peer_load, limits, flags, results)
     except* (ClusterFailed, DiskRefused, LoadFailed, NoServer) as failures:
         failure = first_error(failures)
     if results is None or not results["runs"]:
@@ -207,6 +233,8 @@ def _check_combination(flags: CompareFlags, *, has_peer_load: bool) -> None:
         raise click.UsageError("--production needs --peer-load with etcdload, and has no --round-trip")
     if flags.get("sync_delay_ms") and not flags["production"]:
         raise click.UsageError("--sync-delay needs --production")
+    if (flags["random_keys"] or flags["write_iops"]) and not flags["production"]:
+        raise click.UsageError("--random-keys and --write-iops need --production")
 
 
 def _planned(
@@ -226,12 +254,14 @@ async def _run(
     ours: ClusterRecord,
     theirs: ClusterRecord,
     peer_load: PeerLoad | None,
+    limits: WriteLimits | None,
     flags: CompareFlags,
     document: CompareResults,
 ) -> None:
     """Fill in the document step by step, so that an interrupted run keeps the completed steps."""
     stop = trio.Event()
-    rows = PRODUCTION if flags["production"] else tasks(flags["quick"], peer_load)
+    production_rows = RANDOM_KEYS if flags["random_keys"] else PRODUCTION
+    rows = production_rows if flags["production"] else tasks(flags["quick"], peer_load)
     chosen = [it for it in rows if any(text in it.name for text in flags["wanted"] or [""])]
     if not chosen:
         raise LoadFailed("--task matches no row; try 'put' or '64 clients'")
@@ -250,10 +280,13 @@ async def _run(
                     flags["processes"],
                     progress,
                     flags["peer_load_only"],
+                    flags["random_keys"] or 0,
                 )
                 await comparison.prepare(rows[0].value_bytes)
                 for cluster in (raftd, peer) if flags["production"] else ():
                     await enable_users(cluster)
+                    if limits is not None:
+                        limits.apply_to(node.pid for node in cluster.record.nodes)
                 document["idle_cpu_share"] = await comparison.idle()
                 await comparison.rounds(flags["rounds"], chosen, document["runs"], stop)
                 for name, fault in FAULTS.items() if flags["trials"] else ():

@@ -65,6 +65,8 @@ class Selection(TypedDict):
     quick: bool
     peer_flags: str
     production: bool
+    random_keys: int | None
+    write_iops: int | None
     peer_load_only: bool
     wanted: Sequence[str]
     processes: int

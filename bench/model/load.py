@@ -64,6 +64,8 @@ class LoadFlags(TypedDict):
     connections: int
     processes: int
     rate: float | None
+    key_space: int
+    distribution: str
 
 
 class LoadDocument(Document[LoadFlags], LoadFigures):

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from statistics import median
 from typing import Literal
 
+from bench.config import COMPARE_KEY_SPACE
 from bench.model.common import COMMON_PERCENTILES, SPREAD_COLUMNS, Headline, Percentile
 from bench.model.compare import CompareResults, PathFailovers, Run
 from bench.tables import Draw, number
@@ -334,6 +335,11 @@ def notes(document: CompareResults) -> list[str]:
     ]
     if delay_ms := document.get("flags", {}).get("sync_delay_ms"):
         lines.append(f"Each sync of both systems was delayed by {delay_ms} ms.")
+    keys = document.get("flags", {}).get("random_keys")
+    order = "at random" if keys else "at random, or by etcdload in order"
+    lines.append(f"There were {keys or COMPARE_KEY_SPACE:,} keys, chosen {order}.")
+    if iops := document.get("flags", {}).get("write_iops"):
+        lines.append(f"Each node was limited to {iops:,} writes per second.")
     lines += _open_loop_lines(runs, titles)
     if document["idle_cpu_share"]:
         ours, peer = document["idle_cpu_share"]["proxy"], document["idle_cpu_share"][PEER]

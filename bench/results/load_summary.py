@@ -6,6 +6,8 @@ from bench.model.load import GeneratorFigures, LoadDocument
 from bench.results.caveats import load_caveats
 from bench.tables import counted, number
 
+_KEY_ORDERS = {"uniform": "chosen at random", "zipfian": "of which a few are hot", "sequential": "in order"}
+
 
 def summary(document: LoadDocument) -> str:
     """Format a load run's results for the terminal."""
@@ -25,6 +27,8 @@ def summary(document: LoadDocument) -> str:
     for name, part in document.get("by_operation", {}).items():
         lines.append(f"  of {name:8} {_latency_line(part['latency_ms'], part['operations'])}")
     lines.append(f"  longest time without an answer: {document['longest_gap_ms']:.1f} ms")
+    if flags["operation"] != "watch":
+        lines.append(f"  {counted(flags['key_space'], 'key')}, {_KEY_ORDERS[flags['distribution']]}")
     lines += [f"  {count:,} × {text}" for text, count in document["errors"].items()]
     if document["unsent"]:
         lines.append(f"  {document['unsent']:,} operations were due and never sent: all clients were waiting")

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from bench.config import FAILOVER_RATE, MEASURE_OTHER_CPU_SHARE, MEASURE_RISING_SHARE
+from bench.config import FAILOVER_RATE, MEASURE_KEYS, MEASURE_OTHER_CPU_SHARE, MEASURE_RISING_SHARE
 from bench.model.common import Percentile
 from bench.model.measure import MeasureDocument, Step
 from bench.tables import Row, aligned, counted, number
@@ -194,6 +194,7 @@ def conditions(document: MeasureDocument) -> list[tuple[str, str]]:
     rows.append(
         ("load", f"values of {flags['value_size']:,} bytes, linearizable gets, {flags['seconds']:g} s a step")
     )
+    rows.append(("keys", f"{MEASURE_KEYS:,}, chosen at random"))
     rows.append(("clients", clients))
     if document["faults"]:
         rows.append(("during failovers", f"{FAILOVER_RATE:g} writes per second"))

@@ -169,6 +169,12 @@ PRODUCTION: Final = (
     _production("put", "linearizable", 16, value_bytes=100_000),
 )
 """The rows of --production. Those that leave much work for the background come last."""
+RANDOM_KEYS: Final = (
+    Task("put", "linearizable", config.COMPARE_STEADY_CLIENTS, rate=200, is_production=True),
+    Task("put", "linearizable", 32, rate=1000, is_production=True),
+    Task("put", "linearizable", 64, is_production=True),
+)
+"""The rows of --random-keys."""
 
 
 def tasks(quick: bool, peer_load: PeerLoad | None = None) -> list[Task]:
@@ -195,6 +201,8 @@ class Comparison:
     processes: int
     progress: StepProgress
     peer_load_only: bool = False
+    random_keys: int = 0
+    """The number of keys, if etcdload chooses them at random."""
 
     async def prepare(self, value_bytes: int = config.COMPARE_VALUE_BYTES) -> None:
         """Write the keys that are read later. With sites, also put both leaders at the clients' site. Raises
@@ -207,7 +215,7 @@ class Comparison:
                 access_path, Task("get", "linearizable", 1, value_bytes=value_bytes)
             )
             await check_endpoints(workload)
-            await fill(workload)
+            await fill(workload, key_of=etcdload_key if self.random_keys else None)
 
     async def idle(self) -> dict[str, float]:
         """Measure the fraction of a core that each cluster uses while idle."""
@@ -316,7 +324,7 @@ class Comparison:
             else self.seconds,
             rate=rate,
             value_size=task.value_bytes,
-            key_space=config.COMPARE_KEY_SPACE,
+            key_space=self.random_keys or config.COMPARE_KEY_SPACE,
             consistency=task.consistency,
             warmup_s=self.warmup_s,
             timeout_s=config.OPERATION_TIMEOUT_S,

@@ -35,11 +35,10 @@ COMPACTED_BYTES_MIN: Final = 1 * MIB
 
 def has_old_versions(node: Node, store: Store, space: Space) -> bool:
     """True if compacting more history would free space in the flushed tables."""
-    rows = store.state.checksums
-    live_keys = rows[KEYS].keys - rows[LINKS].keys  # the links of long keys are in both tables
+    live_keys = store.row_count(KEYS) - store.row_count(LINKS)  # the links of long keys are in both tables
     return (
         max(node.tables.compacted_revision, 1) < node.revision
-        and rows[REVISIONS].keys > live_keys
+        and store.row_count(REVISIONS) > live_keys
         and space.used_bytes >= COMPACTED_BYTES_MIN
     )
 

@@ -197,8 +197,8 @@ class NodeMetrics:
         yield gauge("etcd_network_snapshot_receive_inflights_total", about, is_receiving)
 
     def _data(self) -> Iterator[Metric]:
-        node, checksums = self._node, self._store.state.checksums
-        yield gauge("etcd_debugging_mvcc_keys_total", "Keys.", checksums["keys"].keys)
+        node, row_count = self._node, self._store.row_count
+        yield gauge("etcd_debugging_mvcc_keys_total", "Keys.", row_count("keys"))
         yield gauge("etcd_debugging_mvcc_current_revision", "The store's revision.", node.revision)
         compacted = max(0, node.tables.compacted_revision)
         yield gauge("etcd_debugging_mvcc_compact_revision", "History goes back to this.", compacted)
@@ -208,10 +208,8 @@ class NodeMetrics:
         yield gauge("raftd_nospace", about, self._alarms.own.is_raised or self._alarms.own.is_disk_full)
         about = "Whether this member has the alarm CORRUPT: its data differ from the others'."
         yield gauge("raftd_corrupt", about, self._alarms.own_data.is_raised)
-        yield gauge("raftd_leases", "Leases.", checksums["leases"].keys)
-        yield gauge(
-            "raftd_sessions", "Client sessions, kept to deduplicate retries.", checksums["sessions"].keys
-        )
+        yield gauge("raftd_leases", "Leases.", row_count("leases"))
+        yield gauge("raftd_sessions", "Client sessions, kept to deduplicate retries.", row_count("sessions"))
 
     def _clients(self) -> Iterator[Metric]:
         reads = self._node.reads

@@ -2,23 +2,28 @@
 
 import os
 import tempfile
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass
-from typing import BinaryIO, cast
+from typing import BinaryIO, Final, cast
 
 import google_crc32c
+import trio
 
 from raftd import config
+from raftd.node.node import Node
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.limits import POLL_S
 from raftd.store import DiskFull, Store
 from raftd.store.files.directory import sync_data
 from raftd.store.files.disk_usage import NO_SPACE, disk_full
 from raftd.store.snapshot import copy_tables
 
 _PIPE_READ_BYTES = 1 << 20
+MERGE_WAIT_S: Final = 300.0
+"""How long a copy waits for the change buffer to be merged. A gp3 volume needs a tenth of that at most."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +70,20 @@ def write_all(file: BinaryIO, data: bytes) -> None:
     rest = memoryview(data)
     while rest:
         rest = rest[file.write(rest) :]
+
+
+@asynccontextmanager
+async def empty_change_buffer(node: Node, store: Store) -> AsyncIterator[None]:
+    """Merge the change buffer, and keep it empty, so that every release can read a copy that is made
+    meanwhile. Raises Status."""
+    await trio.to_thread.run_sync(check_disk_space, store)  # on a full disk, no flush would end
+    with store.change_buffer.suspended():
+        earlier_flush, deadline = node.applier.flush, trio.current_time() + MERGE_WAIT_S
+        while (earlier_flush and earlier_flush is node.applier.flush) or not store.change_buffer.is_empty:
+            if trio.current_time() >= deadline:
+                raise Status(errors.UNAVAILABLE, "raftd: the tables are still being flushed: ask again")
+            await trio.sleep(POLL_S)
+        yield
 
 
 def make_copy(store: Store) -> Copy:

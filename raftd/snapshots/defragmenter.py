@@ -16,7 +16,7 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S, POLL_S, RETRY_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb.peer_pb2 import ReclaimRequest
-from raftd.snapshots.compact_copy import Copy, copy_into, refused_if_full
+from raftd.snapshots.compact_copy import Copy, copy_into, empty_change_buffer, refused_if_full
 from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.store import Store
 from raftd.store.files.directory import SNAPSHOT_PART_FILE
@@ -78,7 +78,8 @@ class Defragmenter:
     async def _copy_and_stage(self, has_turn: Callable[[], Awaitable[bool]] | None) -> Copy:
         """Raises Status, and then leaves no file behind."""
         try:
-            copy = await trio.to_thread.run_sync(self._write_copy)
+            async with empty_change_buffer(self._node, self._store):
+                copy = await trio.to_thread.run_sync(self._write_copy)
             # The copy may have taken minutes, in which a member failed or the leader changed.
             if has_turn and not (await has_turn() and all(self._links.connected().values())):
                 raise _AWAY.not_done()

@@ -20,7 +20,7 @@ from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.tasks.awake_clock import awake_time
 from raftd.shared.transport.call import Call
-from raftd.snapshots.compact_copy import Copy, make_copy
+from raftd.snapshots.compact_copy import Copy, empty_change_buffer, make_copy
 from raftd.store import Store
 
 log = get_logger()
@@ -130,7 +130,8 @@ class CopySender:
         await run_read(self._node.read, read)
         trimming = self._store.trimming
         with trimming.pinned_unless_failed(self, trimming.flushed_index):
-            copy = await trio.to_thread.run_sync(make_copy, self._store)
+            async with empty_change_buffer(self._node, self._store):
+                copy = await trio.to_thread.run_sync(make_copy, self._store)
             last_term = self._node.tables.term_at(copy.last_index)
             if last_term is None:
                 await _delete(copy)

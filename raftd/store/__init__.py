@@ -5,12 +5,12 @@
 `applied_state`  the tables with all applied entries, and when they are flushed.
 `jobs`       what the node submits to these threads, and what they report back (with `reports`).
 `snapshot`   copying the tables, and installing a copy.
-`bulk_load`  writing to the tables before there is a `Writer`.
+`bulk_load`  writing to the tables while there is no `Writer`.
 `verify`     the scrub; `salvage` reads what it can from a damaged directory.
 `files/`     the data directory and its lock, LMDB's options, file sizes, disk errors and fencing.
 `log/`       log entries, the journal in front of them, trimming.
 `meta/`      identity, membership, term and vote, applied index, and their checksummed encoding.
-`tables/`    memtables, transactions, row encoding, row counts, caches.
+`tables/`    memtables, the change buffer, transactions, row encoding, row counts, caches.
 
 At startup, call `Store.open`, `claim`, `bootstrap` (only for a new directory) and `recover`, then create an
 `AppliedState` and a `Writer`.

@@ -28,6 +28,8 @@ from raftd.store.limits import (
     MAX_IMMUTABLE_MEMTABLES,
     MAX_TOMBSTONES_SKIPPED,
     MAX_UNFLUSHED_ROWS,
+    MERGE_IDLE_S,
+    MERGE_INTERVAL_S,
     MIN_UNFLUSHED_BYTES,
     UNFLUSHED_DISK_DIVISOR,
 )
@@ -56,6 +58,7 @@ class AppliedState:
         self._frozen_rows = self._entry_bytes = self._background_rows = 0
         self._is_dirty = False
         self._dirty_since = self._flush_at = math.inf
+        self._merge_at = self._idle_at = -math.inf
 
     def note_applied(self, entry: Entry) -> None:
         """Record that the next entry has been applied to `tables`."""
@@ -92,17 +95,25 @@ class AppliedState:
             if self.is_stalled:
                 self.flush.blocks_applying.set()
             return None
-        if not self._is_dirty:
-            return None
+        if self._is_dirty:
+            self._idle_at = now + MERGE_IDLE_S
+        if self._is_merge_due(now) or (self._is_dirty and (is_urgent or self._are_memtables_due(now))):
+            self.flush = self._freeze(is_urgent=is_urgent)
+            self._merge_at = now + MERGE_INTERVAL_S
+        return self.flush
+
+    def _is_merge_due(self, now: float) -> bool:
+        buffer = self._store.change_buffer
+        return not buffer.is_empty and (buffer.is_suspended or now >= min(self._merge_at, self._idle_at))
+
+    def _are_memtables_due(self, now: float) -> bool:
         if self._flush_at == math.inf:
             self._dirty_since = now
             self._flush_at = now + FLUSH_DELAY_MS / 1000 * random.uniform(FLUSH_MIN_DELAY_FRACTION, 1)
         is_due = self._store.pacing.is_due(
             self._entry_bytes, self._unflushed_rows, now - self._dirty_since, self.tables.bulk_deletions
         )
-        if is_urgent or is_due or now >= self._flush_at or self._are_reads_slowed():
-            self.flush = self._freeze(is_urgent=is_urgent)
-        return self.flush
+        return is_due or now >= self._flush_at or self._are_reads_slowed()
 
     def end_flush(self) -> None:
         """Drop the rows of the flush that has been reported done from the memtables."""

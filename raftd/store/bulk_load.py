@@ -1,5 +1,6 @@
-"""Writes to the tables before there is a `Writer`: restoring a backup, beginning a new lineage, and
-migrating data of an earlier release. All functions may raise `StoreRefused`, `DiskFull` or `Fenced`."""
+"""Writes to the tables while there is no `Writer`: restoring a backup, beginning a new lineage, migrating
+data of an earlier release, and emptying the change buffer. All functions may raise
+`StoreRefused`, `DiskFull` or `Fenced`."""
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
@@ -13,7 +14,7 @@ def fill(store: Store, rows: Iterable[Mapping[str, dict[bytes, Any]]]) -> None:
     """Insert rows, grouped by table, into the empty tables of a new directory: all of them, or none if the
     iterable raises. The store cannot be used afterwards."""
     try:
-        with store.storage_errors:
+        with store.storage_errors, store.change_buffer.suspended():
             for tables in rows:
                 store.write({table: ImmutableMemtable(new, {}, {}) for table, new in tables.items()})
             store.flush(store.state.applied_index)
@@ -27,7 +28,7 @@ def rewrite(store: Store, step: Callable[[WriteTransaction], int]) -> int:
     total = 0
     transaction = store.begin_write()
     try:
-        with store.storage_errors:
+        with store.storage_errors, store.change_buffer.suspended():
             while rewritten := step(transaction):
                 total += rewritten
                 _flush(store, transaction)
@@ -45,7 +46,7 @@ def update(store: Store, change: Callable[[WriteTransaction], object], applied_i
     parts: list[TableChanges] = []
     transaction.hand_over = parts.append
     try:
-        with store.storage_errors:
+        with store.storage_errors, store.change_buffer.suspended():
             change(transaction)
             for part in parts:
                 store.write(part)
@@ -56,6 +57,11 @@ def update(store: Store, change: Callable[[WriteTransaction], object], applied_i
         raise
     finally:
         transaction.close()
+
+
+def merge_slice(store: Store) -> None:
+    """Merge a large slice of the change buffer."""
+    update(store, lambda _: None)
 
 
 def _flush(store: Store, transaction: WriteTransaction) -> None:

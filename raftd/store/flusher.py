@@ -74,7 +74,7 @@ class Flusher:
             for changes in job.changes:
                 self._store.write(changes, pause)
             if not self._reports.has_failed:
-                self._store.flush(job.applied_index, job.entry_bytes)
+                self._store.flush(job.applied_index, job.entry_bytes, pause)
 
     def _end_step(self, job: FlushJob, deadline: float) -> None:
         job.steps += 1

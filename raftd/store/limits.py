@@ -1,5 +1,6 @@
 """The store's limits and tuning constants."""
 
+from dataclasses import dataclass
 from typing import Final
 
 from raftd.shared.budgets import scaled
@@ -88,6 +89,33 @@ UNFLUSHED_DISK_DIVISOR: Final = 64
 MIN_UNFLUSHED_BYTES: Final = 4 << 20
 """On a small disk the byte limit is the disk size divided by the divisor, but at least the minimum, because
 the log must retain unflushed entries."""
+
+
+@dataclass(frozen=True, slots=True)
+class BufferLimits:
+    """The limits of the change buffer. Tests make them small."""
+
+    table_rows_min: int = 32_768
+    """A smaller table is written in place: its few pages are shared anyway."""
+    rows_max: int = max(scaled(65_536), 32_768)
+    """For each table: about 12 MB with typical keys."""
+    table_divisor: int = 8
+    """A table's rows divided by this are a limit too, so that buffered deletions hold back little space."""
+    scattered_distance: int = 2
+    """Changes are scattered if they are more than this many rows apart."""
+    merged_pages: float = 64.0
+    """The pages that a flush merges into while the buffer is nearly empty: what gp3 writes in 20 ms."""
+    speedup_max: int = 16
+    """That number doubles whenever the buffer's room halves, up to this factor."""
+
+
+BUFFER_LIMITS: Final = BufferLimits()
+MERGE_INTERVAL_S: Final = 0.2
+"""While the change buffer has rows, a flush begins this often."""
+MERGE_IDLE_S: Final = 1.0
+"""After this long without an entry, those flushes follow each other at once."""
+ROWS_PER_BUCKET: Final = 32
+"""Buffering a row copies up to this many others."""
 
 MAX_IMMUTABLE_MEMTABLES: Final = 64
 """Each view for a worker freezes the memtables. This many start a flush, because a lookup may search all."""

@@ -34,7 +34,7 @@ from raftd.store.files.directory import (
     sync_directory,
 )
 from raftd.store.files.disk_usage import Space
-from raftd.store.files.environment import LOG, META, Environment
+from raftd.store.files.environment import CHANGE_BUFFER, LOG, META, Environment
 from raftd.store.files.fence import FenceMark, runtime_directory
 from raftd.store.files.pacing import Pacing
 from raftd.store.files.pinned_directory import PinnedDirectory
@@ -81,7 +81,8 @@ from raftd.store.meta.persistent_state import (
     sealed_identity,
 )
 from raftd.store.snapshot import install_staged
-from raftd.store.tables.immutable_memtable import TableChanges
+from raftd.store.tables.change_buffer import ChangeBuffer
+from raftd.store.tables.immutable_memtable import ImmutableMemtable, TableChanges
 from raftd.store.tables.row_counts import Blocks
 from raftd.store.tables.transaction import ReadTransaction
 from raftd.store.tables.write_transaction import WriteTransaction
@@ -142,6 +143,7 @@ class Store:
         self.pacing = Pacing()
         self._blocks: dict[str, Blocks] = {}
         """The row counts of the counted tables; owned by the flush thread."""
+        self.change_buffer = ChangeBuffer(data, self._write_in_place)
         self._lock = lock
         self._is_new = False
         """True if the directory was empty before this start, so no other node knows this member."""
@@ -181,7 +183,7 @@ class Store:
             opened.callback(log.close)
             journal = Journal(directory)
             opened.callback(journal.close)
-            data = Environment(directory, DATA_FILE, tables, map_size, DATA_MAP_PARTS)
+            data = Environment(directory, DATA_FILE, (*tables, CHANGE_BUFFER), map_size, DATA_MAP_PARTS)
             opened.callback(data.close)
             store = cls(pinned, lock, mark, log, journal, data, kept_entries, max_unflushed_bytes)
             store._is_new = is_new
@@ -357,6 +359,11 @@ class Store:
         map_bytes = self.data.map_bytes
         return map_bytes if map_bytes >= MAP_SIZE_BYTES else int(map_bytes * MAP_USED_SHARE)
 
+    def row_count(self, table: str) -> int:
+        """Return the number of a table's flushed rows. It is approximate while a flush is in progress."""
+        buffered = self.data.buffered.get(table)
+        return self.state.checksums[table].keys + (buffered.growth_between(b"", None) if buffered else 0)
+
     def space(self) -> Space:
         """Return how much space the tables take, and how much is left."""
         with self.storage_errors:
@@ -444,22 +451,25 @@ class Store:
     def write(self, changes: TableChanges, pause: Callable[[], None] = give_way) -> None:
         """Write table changes to LMDB; the next `flush` makes them durable. Call both on the same thread.
         `pause` is called between short steps."""
-        transaction = self.data.write_transaction()
         for table, rows in changes.items():
-            with transaction.cursor(self.data.handles[table]) as cursor:
-                rows.write(cursor, self.state.checksums[table], self._blocks.get(table), pause)
+            self.change_buffer.write(table, rows, pause)
 
-    def flush(self, applied_index: int, entry_bytes: int = 0) -> None:
+    def _write_in_place(self, table: str, rows: ImmutableMemtable, pause: Callable[[], None]) -> None:
+        with self.data.write_transaction().cursor(self.data.handles[table]) as cursor:
+            rows.write(cursor, self.state.checksums[table], self._blocks.get(table), pause)
+
+    def flush(self, applied_index: int, entry_bytes: int = 0, pause: Callable[[], None] = give_way) -> None:
         """Make the written changes durable, together with the applied index. The log must already have all
         entries up to that index on disk. `entry_bytes` is the size of those since the last flush."""
         assert applied_index <= self.position.last_index, (applied_index, self.position)
         self.state.applied_index = applied_index
         transaction = self.data.write_transaction()
+        buffered = self.change_buffer.merge(pause)
         for table, blocks in self._blocks.items():
             with self._cursors(transaction, table) as (rows, counts):
                 blocks.write(rows, counts)
         self.data.put_meta(transaction, STATE_KEY, self.state.sealed())
-        self.pacing.note(entry_bytes, self.data.commit())
+        self.pacing.note(entry_bytes, self.data.commit_with(buffered))
         self.trimming.flushed_index = applied_index
 
     @contextmanager
@@ -484,6 +494,7 @@ class Store:
         with self.data.lmdb.begin() as transaction:
             self.state = read_state(self.data.get_meta(transaction, STATE_KEY), self.data.tables)
             self._load_blocks(transaction)
+            self.change_buffer.load(transaction)
 
     def _load_blocks(self, transaction: "lmdb.Transaction[bytes]") -> None:
         for table in self.data.blocks:
@@ -502,6 +513,7 @@ class Store:
             filled = self.data.nonempty_tables(transaction)
             sealed = self.data.get_meta(transaction, STATE_KEY)
             snapshot = read_snapshot(self.data.get_meta(transaction, SNAPSHOT_KEY))
+            self.data.buffered = self.change_buffer.load(transaction)
             self._load_blocks(transaction)
         with self.storage_errors:
             with self.log.lmdb.begin(write=True) as transaction:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from raftd.kv.schema.tables import COUNTED
 from raftd.store.errors import CorruptRecord, StoreRefused
-from raftd.store.files.environment import LOG, META
+from raftd.store.files.environment import CHANGE_BUFFER, LOG, META
 from raftd.store.limits import MAX_PROBLEMS
 from raftd.store.log.entries import POSITION_KEY, LogPosition, read_position
 from raftd.store.meta.membership import ClusterIdentity, encode_membership
@@ -47,6 +47,7 @@ def verify(store: Store) -> Verification:
     with store.read() as data, store.read_log() as log:
         scrub.check_meta(log, data, store.data.tables)
         keys = {table: scrub.check_table(data, table) for table in store.data.tables}
+        del keys[CHANGE_BUFFER]
         log_entries = scrub.check_log(log)
     return Verification(log_entries, keys, tuple(scrub.problems))
 

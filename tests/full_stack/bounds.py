@@ -1,12 +1,15 @@
 """Small values for the product's limits, so that a history of a few seconds reaches them."""
 
+from dataclasses import asdict
 from functools import partialmethod
 
 from raftd.core.config import RaftConfig
 from raftd.kv.limits import LIMITS
 from raftd.shared.frontend import unary_writes
 from raftd.store import Store
+from raftd.store.limits import BUFFER_LIMITS
 from tests.full_stack.system.seams import product_modules
+from tests.support.kv.directories import TINY_BUFFER
 
 SHORT_LOG = {
     "TRIM_BATCH_ENTRIES": (2, 8),
@@ -56,6 +59,9 @@ def set_bound(name: str, value: int) -> None:
     or an argument of `RaftConfig`."""
     if name == "log_cache_bytes":
         _commit_each_write()
+    if name == "FLUSH_DELAY_MS":  # only frequent flushes reach the change buffer
+        for field, limit in asdict(TINY_BUFFER).items():
+            object.__setattr__(BUFFER_LIMITS, field, limit)
     if name in DERIVED:
         derived, divisor = DERIVED[name]
         set_bound(derived, value // divisor)

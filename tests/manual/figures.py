@@ -218,6 +218,7 @@ BLOCKS = {
     (PAGE, "summary"): (summary, "production"),
     (PAGE, "machine"): (machine, "production"),
     (PAGE, "production"): (production_tables, "production"),
+    (PAGE, "million"): (production_tables, "million"),
     (PAGE, "plain"): (plain_python, "production", "uncompiled"),
     (PAGE, "rates"): (rates, "plaintext"),
     (PAGE, "busiest"): (busiest, "plaintext"),

@@ -139,10 +139,10 @@ class HeldCommit:
         self._commit = store.flush
         monkeypatch.setattr(store, "flush", self._held_back)
 
-    def _held_back(self, applied_index: int, entry_bytes: int) -> None:
+    def _held_back(self, *arguments) -> None:
         self.entered.set()
         assert self.resume.wait(BOUND_S)
-        self._commit(applied_index, entry_bytes)
+        self._commit(*arguments)
 
     def begin(self, under_test: WriterUnderTest, first: Entry) -> None:
         """Return when the flush of this entry blocks."""

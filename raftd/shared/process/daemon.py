@@ -83,6 +83,13 @@ class Daemon(ServiceManager):
         and /livez."""
         self.program: Any = None
         """The running program, for tests that inspect it or inject faults."""
+        self.scope = trio.CancelScope()
+        """Cancels the program at the end of its grace period."""
+
+    def prolong_shutdown(self, by_s: float) -> None:
+        """Extend the grace period, unless a second signal has shortened it."""
+        if not self.shutdown_forced:
+            self.scope.deadline += by_s
 
 
 def run(
@@ -186,7 +193,7 @@ def _install_fallback_handlers(daemon: Daemon) -> None:
 async def _supervise(
     main: Callable[[Any, Daemon], Awaitable[int]], configuration: Any, daemon: Daemon, output: LogOutput
 ) -> int:
-    status, scope = EXIT_FAILURE, trio.CancelScope()
+    status, scope = EXIT_FAILURE, daemon.scope
     async with trio.open_nursery() as nursery:
         # Outside the scope, so that signals are still handled if the cancelled program hangs.
         await nursery.start(_receive, _STOP_SIGNALS, partial(_handle_stop_signals, daemon, scope, output))

@@ -31,12 +31,14 @@ from raftd.store.files.disk_usage import NO_SPACE, code_of, disk_full
 from raftd.store.files.file_size import FileSize
 from raftd.store.limits import MAX_READERS, MAX_SPARE_READ_TRANSACTIONS, MAX_TABLES
 from raftd.store.tables.block_cache import BlockCache
+from raftd.store.tables.buffered_rows import BufferedRows
 
 if TYPE_CHECKING:
     from lmdb import _Database, _StatDict
 
 META = "meta"
 LOG = "log"
+CHANGE_BUFFER = "change_buffer"
 
 DAMAGE = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError, lmdb.VersionMismatchError)
 
@@ -164,6 +166,25 @@ class Environment:
         self.blocks: Mapping[str, _Database] = {}
         """For each counted table, the table that holds its blocks (`raftd.store.tables.row_counts`)."""
         self._block_caches: dict[str, BlockCache] = {}
+        self.buffered: Mapping[str, BufferedRows] = {}
+        """The change buffer's rows as of the last commit, for the tables that have any."""
+        self._next_buffered: dict[int, Mapping[str, BufferedRows]] = {}
+        """The same for the commit in progress, by its id. Readers may see it before `commit` returns."""
+        self._switching = threading.Lock()
+
+    def begin_read(self) -> "tuple[lmdb.Transaction[bytes], Mapping[str, BufferedRows]]":
+        """Return a read transaction, and the buffered rows that belong to it."""
+        with self._switching:
+            transaction = self.lmdb.begin()
+            return transaction, self._next_buffered.get(transaction.id(), self.buffered)
+
+    def commit_with(self, buffered: Mapping[str, BufferedRows]) -> float:
+        """Like `commit`, for a transaction that leaves these rows in the change buffer."""
+        self._next_buffered = {self.write_transaction().id(): buffered}
+        duration_s = self.commit()
+        with self._switching:
+            self.buffered = buffered
+        return duration_s
 
     def block_cache(self, table: str, commit: int) -> BlockCache:
         """Return the cache for readers of the LMDB transaction with this id. Only the newest cache is

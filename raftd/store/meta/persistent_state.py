@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from raftd.core.messages import HardState
 from raftd.store.errors import StoreRefused
-from raftd.store.files.environment import META
+from raftd.store.files.environment import CHANGE_BUFFER, META
 from raftd.store.meta.membership import ClusterIdentity, decode_membership, encode_membership
 from raftd.store.meta.records import seal, unseal
 from raftd.store.tables.checksum import HASH_MODULUS, TableChecksum
@@ -83,7 +83,10 @@ class AppliedState:
 
     def sealed(self) -> bytes:
         checksums = [
-            [table, checksum.keys, checksum.hash % HASH_MODULUS] for table, checksum in self.checksums.items()
+            [table, checksum.keys, checksum.hash % HASH_MODULUS]
+            for table, checksum in self.checksums.items()
+            # Earlier releases refuse data that list this table, which is right only while it has rows.
+            if checksum.keys or table != CHANGE_BUFFER
         ]
         return seal(STATE_KEY, [self.member_id, self.applied_index, checksums])
 

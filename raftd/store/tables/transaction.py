@@ -17,18 +17,20 @@ from raftd.store.files.environment import META, Environment
 from raftd.store.limits import FIRST_DECODE_ROWS, MAX_DECODE_BYTES, MAX_DECODE_ROWS
 from raftd.store.meta.persistent_state import STATE_KEY, applied_index_of
 from raftd.store.tables.block_cache import Block
+from raftd.store.tables.buffered_rows import record_of
 from raftd.store.tables.row_counts import bounds_around, count_between, count_by_one, starts_between
 from raftd.store.tables.row_encoding import columns, decode_row, decode_rows
 
 
 class FlushedTables:
-    """A snapshot of the flushed rows. Ranges of a counted table are read through the block cache. All methods
-    may raise CorruptRecord."""
+    """A snapshot of the flushed rows, including those in the change buffer. Ranges of a counted table are
+    read through the block cache. All methods may raise CorruptRecord."""
 
-    __slots__ = ("_environment", "_get", "_handles", "lmdb")
+    __slots__ = ("_buffered", "_environment", "_get", "_handles", "lmdb")
 
     def __init__(self, environment: Environment) -> None:
-        self.lmdb: lmdb.Transaction[bytes] = environment.lmdb.begin()
+        transaction, self._buffered = environment.begin_read()
+        self.lmdb: lmdb.Transaction[bytes] = transaction
         self._environment = environment
         self._handles = environment.handles
         self._get = self.lmdb.get
@@ -43,11 +45,21 @@ class FlushedTables:
     def get_all(self, table: str, keys: Sequence[bytes]) -> list[Any]:
         with self.lmdb.cursor(self._handles[table]) as cursor:
             found = cursor.getmulti(keys)
+        if changed := self._buffered_records(table, keys):
+            records = {**dict(found), **changed}
+            found = [(key, record) for key in keys if (record := records.get(key)) is not None]
         values = decode_rows(table, *columns(found))
         if len(found) == len(keys):
             return values
         by_key = dict(zip(columns(found)[0], values, strict=True))
         return list(map(by_key.get, keys))
+
+    def _buffered_records(self, table: str, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
+        """Return the records of those keys that are in the change buffer, with None for a deleted row."""
+        buffered = self._buffered.get(table)
+        if buffered is None:
+            return {}
+        return {key: record_of(change) for key in keys if (change := buffered.get(key)) is not None}
 
     def scan(
         self, table: str, start: bytes, end: bytes | None = None, reverse: bool = False
@@ -59,6 +71,14 @@ class FlushedTables:
         self, table: str, start: bytes, end: bytes | None, reverse: bool = False
     ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
         """Yield batches of rows as (keys, values)."""
+        batches, buffered = self._columns_in_place(table, start, end, reverse), self._buffered.get(table)
+        if buffered is None:
+            return batches
+        return buffered.laid_over(table, batches, start, end, reverse, self._charge)
+
+    def _columns_in_place(
+        self, table: str, start: bytes, end: bytes | None, reverse: bool
+    ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
         with self.lmdb.cursor(self._handles[table]) as cursor:
             if not _seek_first(cursor, start, end, reverse):
                 return
@@ -87,12 +107,16 @@ class FlushedTables:
                 batch_size = min(4 * batch_size, MAX_DECODE_ROWS, MAX_DECODE_BYTES // row_bytes + 1)
 
     def count(self, table: str) -> int:
-        """Return the number of records in the table."""
+        """Return the number of records in the table's own pages."""
         entries: int = self.lmdb.stat(self._handles[table])["entries"]
         return entries
 
     def _count_flushed(self, table: str, start: bytes, end: bytes | None) -> int:
-        """Count the flushed rows in a range, using the table's blocks if it has any."""
+        count, buffered = self._count_in_place(table, start, end), self._buffered.get(table)
+        return count if buffered is None else count + buffered.growth_between(start, end)
+
+    def _count_in_place(self, table: str, start: bytes, end: bytes | None) -> int:
+        """Count a range in the table's own pages, using its blocks if it has any."""
         block_table = self._environment.blocks.get(table)
         with self.lmdb.cursor(self._handles[table]) as rows:
             if block_table is None:
@@ -106,11 +130,16 @@ class FlushedTables:
     def _missing_in_lmdb(self, table: str, keys: list[bytes]) -> list[bytes]:
         """Return those of the sorted keys that LMDB does not have."""
         with self.lmdb.cursor(self._handles[table]) as cursor:
+            if changed := self._buffered_records(table, keys):
+                return [key for key in keys if not (changed[key] if key in changed else cursor.set_key(key))]
             if not keys or not cursor.set_range(keys[0]):
                 return keys  # the table grows at its end
             return list(filterfalse(cursor.set_key, keys))
 
     def get_record(self, table: str, key: bytes) -> bytes | None:
+        buffered = self._buffered.get(table)
+        if buffered is not None and (change := buffered.get(key)) is not None:
+            return record_of(change)
         try:
             return self._get(key, None, self._handles[table])
         except lmdb.BadValsizeError:
@@ -119,6 +148,7 @@ class FlushedTables:
     def scan_records(
         self, table: str, start: bytes, end: bytes | None = None, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the records in the table's own pages."""
         with self.lmdb.cursor(self._handles[table]) as cursor:
             if _seek_first(cursor, start, end, reverse):
                 rows = cursor.iterprev() if reverse else cursor.iternext()
@@ -189,7 +219,7 @@ class ReadTransaction(FlushedTables):
 
     def count_in_blocks(self, table: str) -> int:
         """Return the sum of the row counts in a counted table's blocks. Raises CorruptRecord."""
-        return self._count_flushed(table, b"", None)
+        return self._count_in_place(table, b"", None)
 
     @property
     def applied_index(self) -> int:

@@ -184,8 +184,8 @@ class WriteTransaction(FlushedTables):
 
     def _flushed_records(self, table: str, keys: Sequence[bytes]) -> tuple[Sequence[bytes], Sequence[bytes]]:
         """Return the keys that exist in LMDB, and their records."""
-        handle = self._handles[table]
-        if len(keys) > LARGE_ROWS_AT_ONCE:
+        handle, changed = self._handles[table], self._buffered_records(table, keys)
+        if len(keys) > LARGE_ROWS_AT_ONCE and not changed:
             with self.lmdb.cursor(handle) as cursor:
                 # New keys often arrive in order, and keys beyond the last row need no lookup.
                 if not cursor.last() or bytes(cursor.key()) < min(keys):
@@ -198,6 +198,8 @@ class WriteTransaction(FlushedTables):
             self._unchecked_rows += ROWS_PER_LOOKUP * len(some)
             if self._unchecked_rows >= ROWS_PER_CACHE_CHECK:
                 self._check_cache()
+        if changed:
+            records = list(map(changed.get, keys, records))
         return list(compress(keys, records)), list(filter(None, records))
 
     # Ranges.
@@ -373,7 +375,7 @@ class WriteTransaction(FlushedTables):
     def mark_flushed(self, flushed: Iterable[TableChanges]) -> None:
         """Drop the oldest immutable memtables, which have been flushed, and switch to a new LMDB snapshot."""
         self.close()
-        self.lmdb = self._environment.lmdb.begin()
+        self.lmdb, self._buffered = self._environment.begin_read()
         self._get = self.lmdb.get
         self.tombstones_skipped = 0
         for changes in flushed:

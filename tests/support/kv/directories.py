@@ -20,12 +20,18 @@ from raftd.store import (
     WriteTransaction,
     form_cluster,
 )
+from raftd.store.limits import BufferLimits
 from tests.support.waiting import BOUND_S
 
 TABLES = ("keys", "results")
 TOKEN = "token"
 ROOT = Path(__file__).parents[3]
 """The working directory of child processes, where `tests` can be imported."""
+
+TINY_BUFFER = BufferLimits(
+    table_rows_min=2, table_divisor=1, scattered_distance=0, merged_pages=0.2, speedup_max=2
+)
+"""With these limits, a table of one page uses the change buffer, and a sweep takes several flushes."""
 
 Report = Logged | Flushed | Exception
 

@@ -22,20 +22,26 @@ def entry_at(index: int, term: int) -> Entry:
 
 
 @cache
-def _change(index: int) -> tuple[bytes, bytes | None]:
+def _changes(index: int) -> list[tuple[bytes, bytes | None]]:
+    """Return a row of any size, and some that are small enough for the change buffer."""
     random = Random(index)
-    key = b"key%d" % random.randrange(KEYS)
-    return key, None if random.random() < DELETION_CHANCE else random.randbytes(random.choice(SIZES))
+    return [
+        (
+            b"key%d" % random.randrange(KEYS),
+            None if random.random() < DELETION_CHANCE else random.randbytes(size),
+        )
+        for size in (random.choice(SIZES), 1, 2, 3)
+    ]
 
 
 def apply(transaction: WriteTransaction, applied: Entry) -> None:
-    key, value = _change(applied.index)
-    if value is None:
-        transaction.delete(TABLE, key)
-    else:
-        transaction.put(TABLE, key, value)
+    for key, value in _changes(applied.index):
+        if value is None:
+            transaction.delete(TABLE, key)
+        else:
+            transaction.put(TABLE, key, value)
 
 
 def rows_at(applied_index: int) -> dict[bytes, bytes]:
-    rows = dict(map(_change, range(FIRST_INDEX, applied_index + 1)))
+    rows = dict(row for index in range(FIRST_INDEX, applied_index + 1) for row in _changes(index))
     return {key: value for key, value in rows.items() if value is not None}

@@ -15,7 +15,7 @@ from raftd.core.messages import HardState
 from raftd.store import Flushed, Logged, Store
 from raftd.store.files.directory import SNAPSHOT_PART_FILE, sync_data
 from raftd.store.snapshot import copy_tables, crc_of_file, stage_snapshot
-from tests.support.kv.directories import TABLES, WriterUnderTest, open_member, writing
+from tests.support.kv.directories import TABLES, TINY_BUFFER, WriterUnderTest, open_member, writing
 from tests.torture.crashes.contents import FIRST_INDEX, apply, entry_at
 from tests.torture.crashes.promises import LogState, Promises
 from tests.torture.trace import Kind, Record
@@ -114,6 +114,7 @@ def main(directory: str, trace: str, seed: str, steps: str) -> None:
     while goes_on:
         with open_member(Path(directory)) as store:
             store.trimming.kept_entries = 4
+            store.change_buffer.limits = TINY_BUFFER
             life = Life(store, Path(trace), random)
             life.write(int(steps))
             if goes_on := random.random() < SNAPSHOT_CHANCE:

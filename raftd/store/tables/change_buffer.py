@@ -1,0 +1,232 @@
+"""The change buffer: scattered changes of a large table wait here until they can share its pages.
+
+LMDB rewrites a page for each row that changes in it. With random keys, every put would cost a cloud's volume
+one of its few thousand writes per second, and the log's syncs would queue behind them. So, as InnoDB does, a
+flush only appends such changes to a table of their own. It then *merges* the next slice of the buffer, in key
+order, into a bounded number of the table's pages. One pass over the keys is a *sweep*. The more is written,
+the more rows have gathered for each page when the sweep reaches it.
+
+Buffered rows are flushed like all others: they are durable, and every reader sees them, from a copy in memory
+(`raftd.store.tables.buffered_rows`). Only the table checksums and blocks leave them out.
+
+Earlier releases refuse tables whose buffer has rows. So it is emptied for a snapshot, and when a node stops.
+"""
+
+import math
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from itertools import chain, islice
+from typing import Any, Final
+
+import lmdb
+
+from raftd.shared.bulk import in_batches
+from raftd.store.errors import CorruptRecord
+from raftd.store.files.environment import CHANGE_BUFFER, Environment
+from raftd.store.limits import BUFFER_LIMITS, MAX_CACHED_RECORD_BYTES, ROWS_PER_CALL, SHARED_PAGE_BYTES
+from raftd.store.tables.buffered_rows import CREATED, DELETED, REPLACED, BufferedRows, value_of
+from raftd.store.tables.immutable_memtable import ImmutableMemtable, in_order
+from raftd.store.tables.row_encoding import columns, decode_row, encode_rows
+
+Pause = Callable[[], None]
+WriteInPlace = Callable[[str, ImmutableMemtable, Pause], None]
+"""Writes changes to a table's own pages."""
+_NUMBER_BYTES: Final = 8
+_SAMPLED_KEYS: Final = 8
+
+
+class _TableBuffer:
+    """One table's buffered rows, and the numbered records in `CHANGE_BUFFER` from which a start rebuilds
+    them."""
+
+    def __init__(self, table: str) -> None:
+        self.table = table
+        self.rows = BufferedRows()
+        self._unrecorded: dict[bytes, bytes | None] = {}
+        self._position = b""
+        """Where the sweep continues."""
+        self._records: list[bytes] = []
+        self._older_records = 0
+        """How many of them were written before the sweep began, and so are obsolete when it ends."""
+        self._has_sweep_ended = False
+        self._next_number = 0
+
+    def set(self, key: bytes, change: bytes | None) -> None:
+        self.rows.set(key, change)
+        self._unrecorded[key] = change
+
+    def replay(self, key: bytes, changes: Sequence[tuple[bytes, bytes | None]]) -> None:
+        """Repeat the changes of the next record."""
+        for row_key, change in changes:
+            self.rows.set(row_key, change)
+        self._records.append(key)
+        self._older_records += 1
+        self._next_number = int.from_bytes(key[-_NUMBER_BYTES:]) + 1
+
+    def next_slice(self, count: int) -> list[bytes]:
+        """Advance the sweep by up to `count` keys, and return them. The caller must merge them."""
+        keys = [key for key, _ in islice(self.rows.between(self._position, None), count + 1)]
+        self._has_sweep_ended = len(keys) <= count
+        self._position = b"" if self._has_sweep_ended else keys.pop()
+        return keys
+
+    def take_records(self) -> ImmutableMemtable:
+        """Return the changes of `CHANGE_BUFFER` that bring it up to date."""
+        if not self.rows.count:
+            return ImmutableMemtable({}, dict.fromkeys(self._records), {})
+        new: dict[bytes, Any] = {}
+        for changes in in_batches(self._unrecorded.items(), ROWS_PER_CALL):
+            new[self.table.encode() + self._next_number.to_bytes(_NUMBER_BYTES)] = changes
+            self._next_number += 1
+        self._unrecorded = {}
+        self._records.extend(new)
+        obsolete: list[bytes] = []
+        if self._has_sweep_ended:
+            obsolete = self._records[: self._older_records]
+            del self._records[: self._older_records]
+            self._older_records = len(self._records)
+        return ImmutableMemtable(new, dict.fromkeys(obsolete), {})
+
+
+class ChangeBuffer:
+    """`load`, `write` and `merge` belong to the thread that writes the tables."""
+
+    def __init__(self, environment: Environment, write_in_place: WriteInPlace) -> None:
+        self.limits = BUFFER_LIMITS
+        self._environment = environment
+        self._write_in_place = write_in_place
+        self._tables: dict[str, _TableBuffer] = {}
+        self._suspensions = 0
+
+    @property
+    def is_empty(self) -> bool:
+        """As of the last flush."""
+        return not self._environment.buffered
+
+    @property
+    def is_suspended(self) -> bool:
+        return self._suspensions > 0
+
+    @contextmanager
+    def suspended(self) -> Iterator[None]:
+        """Write all rows in place meanwhile, and merge at full speed."""
+        self._suspensions += 1
+        try:
+            yield
+        finally:
+            self._suspensions -= 1
+
+    def load(self, transaction: "lmdb.Transaction[bytes]") -> Mapping[str, BufferedRows]:
+        """Return to the buffer of the last flush, and return its rows. Raises CorruptRecord."""
+        self._tables = {}
+        with transaction.cursor(self._environment.handles[CHANGE_BUFFER]) as cursor:
+            for key, record in cursor:
+                changes = decode_row(CHANGE_BUFFER, key, record)
+                table = key[:-_NUMBER_BYTES].decode(errors="replace")
+                # A disk that loses synced writes may leave another table's page here, with valid checksums.
+                if table not in self._environment.tables:
+                    raise CorruptRecord(CHANGE_BUFFER, key.hex(), "it belongs to no table")
+                self._buffer_of(table).replay(key, changes)
+        return self._copies()
+
+    def write(self, table: str, memtable: ImmutableMemtable, pause: Pause) -> None:
+        """Buffer those of a table's changes that are small and scattered, and write the others in place."""
+        capacity = self._capacity(table)
+        if not capacity and table not in self._tables:
+            self._write_in_place(table, memtable, pause)
+            return
+        buffer, rest = self._buffer_of(table), ImmutableMemtable({}, {}, memtable.crcs)
+        rest.large = memtable.large
+        with self._environment.write_transaction().cursor(self._environment.handles[table]) as cursor:
+            for rows, in_place in ((memtable.inserted, rest.inserted), (memtable.changed, rest.changed)):
+                for chunk in in_batches(in_order(rows.items()), ROWS_PER_CALL):
+                    pause()
+                    if buffer.rows.count < capacity and self._are_scattered(cursor, chunk):
+                        in_place.update(_buffer_small_rows(buffer, cursor, chunk, memtable))
+                    else:
+                        in_place.update(chunk)
+        if buffer.rows.count:
+            # An older change in the buffer would hide the new row.
+            for keys in in_batches(chain(rest.inserted, rest.changed), ROWS_PER_CALL):
+                self._merge(buffer, keys, pause)
+        self._write_in_place(table, rest, pause)
+
+    def merge(self, pause: Pause) -> Mapping[str, BufferedRows]:
+        """End a flush: merge the next slices, and record the buffer's changes. Return its rows, for the
+        readers of this commit."""
+        pages = sum([min(buffer.rows.count, self._pages(table)) for table, buffer in self._tables.items()])
+        share = self.limits.merged_pages / max(pages, 1)
+        for table, buffer in list(self._tables.items()):
+            room = 1 - buffer.rows.count / max(self._capacity(table), 1)
+            count = math.ceil(buffer.rows.count * share / max(room, 1 / self.limits.speedup_max))
+            for keys in in_batches(buffer.next_slice(count), ROWS_PER_CALL):
+                self._merge(buffer, keys, pause)
+            self._write_in_place(CHANGE_BUFFER, buffer.take_records(), pause)
+            if not buffer.rows.count:
+                del self._tables[table]
+        return self._copies()
+
+    def _merge(self, buffer: _TableBuffer, keys: Sequence[bytes], pause: Pause) -> None:
+        """Move those of the keys that are buffered into the table's own pages."""
+        rows = ImmutableMemtable({}, {}, {})
+        for key in keys:
+            if (change := buffer.rows.get(key)) is not None:
+                part = rows.inserted if change.startswith(CREATED) else rows.changed
+                part[key] = value_of(buffer.table, key, change)
+                buffer.set(key, None)
+        if rows.inserted or rows.changed:
+            self._write_in_place(buffer.table, rows, pause)
+
+    def _are_scattered(self, cursor: "lmdb.Cursor", rows: Sequence[tuple[bytes, Any]]) -> bool:
+        """True if sorted rows lie far apart in the table, to judge by a sample from their middle."""
+        first = max(0, len(rows) - _SAMPLED_KEYS) // 2
+        keys, _ = columns(rows[first : first + _SAMPLED_KEYS])
+        is_within = cursor.set_range(keys[0])
+        for _step in range(self.limits.scattered_distance * len(keys)):
+            if not is_within or bytes(cursor.key()) >= keys[-1]:
+                return False
+            is_within = cursor.next()
+        return True
+
+    def _capacity(self, table: str) -> int:
+        """Return how many rows of a table may be buffered."""
+        rows = self._environment.write_transaction().stat(self._environment.handles[table])["entries"]
+        if self.is_suspended or rows < self.limits.table_rows_min:
+            return 0
+        return min(self.limits.rows_max, rows // self.limits.table_divisor)
+
+    def _pages(self, table: str) -> int:
+        return self._environment.write_transaction().stat(self._environment.handles[table])["leaf_pages"]
+
+    def _buffer_of(self, table: str) -> _TableBuffer:
+        if table not in self._tables:
+            self._tables[table] = _TableBuffer(table)
+        return self._tables[table]
+
+    def _copies(self) -> Mapping[str, BufferedRows]:
+        return {table: buffer.rows.copy() for table, buffer in self._tables.items()}
+
+
+def _buffer_small_rows(
+    buffer: _TableBuffer, cursor: "lmdb.Cursor", rows: Sequence[tuple[bytes, Any]], source: ImmutableMemtable
+) -> list[tuple[bytes, Any]]:
+    """Buffer rows of `source`. Return those that would take much memory, or keep much space from being
+    freed."""
+    large: list[tuple[bytes, Any]] = []
+    records, _ = encode_rows(*columns(rows))
+    for (key, value), record in zip(rows, records, strict=True):
+        stored_bytes = 0
+        if (older := buffer.rows.get(key)) is not None:
+            is_stored = not older.startswith(CREATED)
+        elif key in source.inserted or key in source.crcs:  # the latter are small
+            is_stored = source.crcs.get(key) is not None and key not in source.inserted
+        else:
+            stored_bytes = len(cursor.get(key) or b"")
+            is_stored = stored_bytes > 0
+        if len(record) > MAX_CACHED_RECORD_BYTES or stored_bytes > SHARED_PAGE_BYTES // 2:
+            large.append((key, value))
+        elif value is None:
+            buffer.set(key, DELETED if is_stored else None)
+        else:
+            buffer.set(key, (REPLACED if is_stored else CREATED) + record)
+    return large

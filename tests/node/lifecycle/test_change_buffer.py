@@ -1,0 +1,57 @@
+"""Buffered rows survive a crash, and are in nothing that an earlier release may have to read."""
+
+from dataclasses import replace
+
+import pytest
+
+from raftd.kv import TABLES
+from raftd.snapshots.compact_copy import empty_change_buffer
+from raftd.store import Store, verify
+from tests.node.lifecycle.recoveries import crash, restore, save, start
+from tests.support.kv.directories import TINY_BUFFER
+from tests.support.nodes.serving import FAST, serving
+
+KEYS = [b"%02d" % number for number in range(20)]
+
+
+@pytest.fixture
+async def members(tmp_path, monkeypatch):
+    """One member with buffered rows, which it merges only when it must."""
+    monkeypatch.setattr("raftd.store.tables.change_buffer.BUFFER_LIMITS", replace(TINY_BUFFER, speedup_max=1))
+    for name in ("MERGE_INTERVAL_S", "MERGE_IDLE_S", "FLUSH_DELAY_MS"):
+        monkeypatch.setattr(f"raftd.store.applied_state.{name}", 1e9)
+    async with serving(tmp_path, 1, **FAST) as members:
+        member = await members.leader()
+        for value in (b"old", b"new"):
+            for key in KEYS:
+                await member.put(key, value)
+            await member.flush_tables()
+        assert "keys" in member.node._store.data.buffered
+        yield members
+
+
+@pytest.mark.parametrize("is_graceful", [True, False])
+async def test_only_a_graceful_stop_empties_the_buffer(members, is_graceful):
+    (member,) = members.all
+    await (member.stop() if is_graceful else crash(member))
+    with Store.open(member.configuration.directory, tables=TABLES) as store:
+        assert store.change_buffer.is_empty is is_graceful
+        assert verify(store).problems == ()
+    await start(members, member)
+    assert {await member.get(key) for key in KEYS} == {b"new"}
+
+
+async def test_the_buffer_stays_empty_while_the_tables_are_copied(members):
+    (member,) = members.all
+    store = member.node._store
+    async with empty_change_buffer(member.node, store):
+        for key in KEYS:
+            assert store.change_buffer.is_empty
+            await member.put(key, b"newer")
+        await member.flush_tables()
+        assert store.change_buffer.is_empty
+
+
+async def test_a_backup_has_the_buffered_rows(members):
+    await restore(members, await save(members))
+    assert {await members.all[0].get(key) for key in KEYS} == {b"new"}

@@ -1,0 +1,173 @@
+"""Scattered changes cost few pages, and nobody can tell whether a row is buffered."""
+
+from contextlib import closing
+from dataclasses import replace
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from raftd.store import AppliedState, CorruptRecord, StoreRefused, verify
+from raftd.store.bulk_load import merge_slice
+from raftd.store.files.directory import DATA_FILE
+from raftd.store.files.environment import CHANGE_BUFFER, META
+from raftd.store.limits import BUFFER_LIMITS, MERGE_IDLE_S, MERGE_INTERVAL_S, ROWS_PER_CALL
+from raftd.store.meta.persistent_state import STATE_KEY, read_state
+from tests.support.archives import unpack
+from tests.support.kv.directories import TABLES, TINY_BUFFER, commit, entry, open_member, raw
+
+ROWS, PAGE_BYTES = 40_000, 4096
+
+
+def key_at(number):
+    return b"%0100d" % number
+
+
+def change(store, rows, table="keys"):
+    with closing(store.begin_write()) as tables:
+        tables.put_all(table, rows)
+        commit(store, tables)
+
+
+def pages_of(store):
+    content = store.data.path.read_bytes()
+    return {content[offset : offset + PAGE_BYTES] for offset in range(0, len(content), PAGE_BYTES)}
+
+
+@pytest.fixture
+def large(tmp_path):
+    """A store with the real limits, whose keys have even numbers."""
+    with open_member(tmp_path / "data") as store:
+        change(store, {key_at(2 * number): 0 for number in range(ROWS)})
+        yield store
+
+
+def scatter(store, value=1, offset=0):
+    change(store, {key_at(2 * number + offset): value for number in Random(1).sample(range(ROWS), 1000)})
+
+
+@pytest.mark.parametrize(("value", "offset"), [(1, 0), (1, 1), (None, 0)], ids=["update", "create", "delete"])
+def test_a_flush_of_random_keys_changes_few_pages(large, value, offset):
+    before = pages_of(large)
+    scatter(large, value, offset)
+    buffered = pages_of(large)
+    while not large.change_buffer.is_empty:
+        merge_slice(large)
+    assert len(buffered - before) < 250 < 600 < len(pages_of(large) - before)
+
+
+def test_adjacent_and_large_rows_are_written_in_place(large):
+    change(large, {key_at(number): 1 for number in range(3000)})
+    for value in (bytes(3000), None):
+        scatter(large, value)
+        assert large.change_buffer.is_empty
+
+
+def test_the_buffer_and_its_records_are_bounded(large):
+    large.change_buffer.limits = replace(BUFFER_LIMITS, rows_max=640, merged_pages=8.0)
+    random = Random(1)
+    for value in range(40):
+        change(large, {key_at(2 * random.randrange(ROWS)): value for _ in range(256)})
+        assert 0 < large.data.buffered["keys"].count < 640 + ROWS_PER_CALL
+        assert large.row_count(CHANGE_BUFFER) < 100
+
+
+def test_earlier_releases_refuse_the_tables_only_while_rows_are_buffered(large):
+    def open_as_before():
+        with large.read() as reader:
+            read_state(reader.get_record(META, STATE_KEY), TABLES)
+
+    scatter(large)
+    with pytest.raises(StoreRefused, match=CHANGE_BUFFER):
+        open_as_before()
+    while not large.change_buffer.is_empty:
+        merge_slice(large)
+    open_as_before()
+
+
+def test_merges_are_paced_unless_the_node_is_idle(large):
+    def flushes(now):
+        if job := state.begin_flush_if_due(now):
+            state.end_flush()
+        return job is not None
+
+    scatter(large)
+    with closing(AppliedState(large)) as state:
+        state.note_applied(entry(2))
+        times = [0, MERGE_INTERVAL_S / 2, MERGE_INTERVAL_S, MERGE_IDLE_S, MERGE_IDLE_S]
+        assert [flushes(float(now)) for now in times] == [True, False, True, True, True]
+
+
+@pytest.mark.parametrize("damage", ["lost", "flipped"])
+def test_a_damaged_record_is_noticed_at_the_start(tmp_path, damage):
+    with open_member(tmp_path / "data") as store:
+        store.change_buffer.limits = TINY_BUFFER
+        for value in range(2):
+            change(store, {b"%d" % number: value for number in range(20)})
+    with raw(tmp_path / "data", DATA_FILE) as database, database.begin(write=True) as transaction:
+        cursor = transaction.cursor(database.open_db(CHANGE_BUFFER.encode(), txn=transaction))
+        assert cursor.first()
+        assert cursor.delete() if damage == "lost" else cursor.put(cursor.key(), cursor.value()[::-1])
+    with pytest.raises(CorruptRecord, match=CHANGE_BUFFER), open_member(tmp_path / "data") as store:
+        store.recover()
+
+
+def test_the_first_format_of_the_buffer_still_opens(tmp_path):
+    unpack(Path(__file__).parents[1] / "releases/change-buffer.tar.xz", tmp_path)
+    with open_member(tmp_path / "data") as store, store.read() as reader:
+        assert not store.change_buffer.is_empty
+        assert dict(reader.scan("keys", b"")) == {b"%d" % number: number for number in range(1, 30, 2)}
+
+
+def check_reads(reader, table, model, random):
+    keys = [b"%d" % random.randrange(1500) for _ in range(40)]
+    assert [reader.get(table, key) for key in keys[:10]] == [model.get(key) for key in keys[:10]]
+    assert reader.get_all(table, keys) == [model.get(key) for key in keys]
+    for start, end in ((b"", None), sorted(keys[:2]), keys[2:4]):
+        rows = sorted(row for row in model.items() if start <= row[0] and (end is None or row[0] < end))
+        assert list(reader.scan(table, start, end)) == rows
+        assert list(reader.scan(table, start, end, reverse=True)) == rows[::-1]
+        assert [key for some, _ in reader.scan_columns(table, start, end) for key in some] == list(dict(rows))
+        assert reader.count_between(table, start, end) == len(rows)
+
+
+def change_at_random(tables, table, model, random):
+    for _ in range(random.choice([1, 30, 300])):
+        key = b"%d" % random.randrange(1500)
+        if random.random() < 0.3:
+            assert tables.delete(table, key) == (model.pop(key, None) is not None)
+            continue
+        if random.random() < 0.5:
+            assert tables.get(table, key) == model.get(key)
+        write = tables.put if key in model or random.random() < 0.5 else tables.insert
+        model[key] = random.randbytes(random.choice([1, 2, 3, 200]))
+        write(table, key, model[key])
+
+
+@pytest.mark.parametrize("table", TABLES)
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
+def test_all_readers_see_the_buffered_rows_across_restarts_and_failed_flushes(tmp_path, table, seed):
+    random, model, buffered = Random(seed), {}, 0
+    for _ in range(3):
+        with open_member(tmp_path / "data") as store, closing(store.begin_write()) as tables:
+            store.change_buffer.limits = replace(TINY_BUFFER, merged_pages=4.0, scattered_distance=seed % 2)
+            for _ in range(10):
+                before, parts = dict(model), []
+                tables.hand_over = parts.append
+                change_at_random(tables, table, model, random)
+                with store.read() as earlier, closing(tables.view()) as view:
+                    check_reads(tables, table, model, random)
+                    for fails in [True] * random.randrange(2) + [False]:
+                        for part in parts:
+                            store.write(part)
+                        if fails:
+                            store.change_buffer.merge(lambda: None)
+                            store.undo_flush()
+                    store.flush(1)
+                    check_reads(earlier, table, before, random)
+                    check_reads(view, table, model, random)
+                tables.mark_flushed(parts)
+                assert store.row_count(table) == len(model)
+                buffered += not store.change_buffer.is_empty
+            assert verify(store).problems == ()
+    assert buffered > 10
