@@ -106,6 +106,7 @@ COLD = (
     "raftd/shared/transport/server/proxy_protocol.py",
     "raftd/store/files/directory.py",
     "raftd/store/files/fence.py",
+    "raftd/store/files/read_ahead.py",
     "raftd/store/meta/membership.py",
     "raftd/store/bulk_load.py",
     "raftd/store/salvage.py",

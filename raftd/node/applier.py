@@ -54,6 +54,8 @@ APPLY_DELAY_S: Final = 0.02
 DELAYED_ENTRIES_MAX: Final = 8
 """Entries that nobody waits for are applied after this time, or once there are this many. Applying each at
 once would hold up the reply to its client, or the sync of the next entry."""
+LOAN_S: Final = 0.1
+"""A worker begins no further entry after this time, because replies, reads and flushes wait for the state."""
 BACKGROUND_PAUSE_S: Final = 0.005
 """If clients or entries want the state, they have it for this long between two steps of background work."""
 
@@ -319,9 +321,13 @@ class Applier:
                 raise
 
     def _apply_on_worker(self, count: int) -> None:
-        for _ in range(count):
-            if not self._state.is_stalled:
-                self._results.append(self._apply_next(self._apply))
+        deadline = time.monotonic() + LOAN_S
+        with self._store.scattered_reads():
+            for _ in range(count):
+                if not self._state.is_stalled:
+                    self._results.append(self._apply_next(self._apply))
+                if time.monotonic() >= deadline:
+                    break
 
     def _run_background_step(self) -> None:
         self._has_background_work = self._state.run_step(self._state_machine.background_step)

@@ -70,7 +70,7 @@ class Flusher:
         return True
 
     def _write(self, job: FlushJob, pause: Callable[[], None]) -> None:
-        with self._store.storage_errors:
+        with self._store.storage_errors, self._store.scattered_reads():
             for changes in job.changes:
                 self._store.write(changes, pause)
             if not self._reports.has_failed:

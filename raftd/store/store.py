@@ -10,7 +10,7 @@ Every call blocks, so use a worker thread.
 import os
 import secrets
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from pathlib import Path
 from types import TracebackType
@@ -19,6 +19,7 @@ from typing import Self
 import lmdb
 
 from raftd.core.messages import Entry, EntryKind, HardState
+from raftd.shared import budgets
 from raftd.shared.bulk import give_way
 from raftd.shared.log import get_logger
 from raftd.shared.presence import is_present
@@ -38,6 +39,7 @@ from raftd.store.files.environment import CHANGE_BUFFER, LOG, META, Environment
 from raftd.store.files.fence import FenceMark, runtime_directory
 from raftd.store.files.pacing import Pacing
 from raftd.store.files.pinned_directory import PinnedDirectory
+from raftd.store.files.read_ahead import ReadAhead
 from raftd.store.files.storage_errors import StorageErrors
 from raftd.store.limits import (
     DATA_MAP_PARTS,
@@ -46,6 +48,7 @@ from raftd.store.limits import (
     MAP_SIZE_BYTES,
     MAP_USED_SHARE,
     MAX_UNFLUSHED_BYTES,
+    SHARED_PAGE_BYTES,
     TRIM_BATCH_ENTRIES,
     UNJOURNALED_BYTES,
 )
@@ -144,6 +147,7 @@ class Store:
         self._blocks: dict[str, Blocks] = {}
         """The row counts of the counted tables; owned by the flush thread."""
         self.change_buffer = ChangeBuffer(data, self._write_in_place)
+        self._read_ahead = ReadAhead(data.path)
         self._lock = lock
         self._is_new = False
         """True if the directory was empty before this start, so no other node knows this member."""
@@ -325,6 +329,14 @@ class Store:
         """Return a read transaction on the flushed tables, for any thread. Hold it briefly: it keeps LMDB
         from reusing pages."""
         return self._read(self.data)
+
+    def scattered_reads(self) -> AbstractContextManager[None]:
+        """Return a context for work that reads rows all over the tables. It turns off the read-ahead, unless
+        they fit into the page cache, or a row has several pages."""
+        size_bytes = self.data.size_bytes()
+        rows = sum([checksum.keys for checksum in self.state.checksums.values()])
+        is_wasteful = budgets.limit_bytes() // 2 < size_bytes < rows * SHARED_PAGE_BYTES
+        return self._read_ahead.disabled() if is_wasteful else nullcontext()
 
     def read_log(self) -> AbstractContextManager[ReadTransaction]:
         """Return a read transaction on the log, vote and identity. It does not see changes that are only in

@@ -1,0 +1,45 @@
+"""Turns off Linux's read-ahead for a database while scattered rows are read.
+
+For each page that is not cached, the kernel reads 128 KiB to several MiB around it. That suits a scan, and a
+database that fits into memory. Otherwise it evicts the pages in use, and takes all of a volume's throughput.
+LMDB's own option would slow the scans too, since it cannot be changed while the database is open.
+"""
+
+import ctypes
+import mmap
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+
+class ReadAhead:
+    """The read-ahead of this process's maps of a file. Any thread may use it. Without /proc, it has no
+    effect."""
+
+    def __init__(self, path: Path) -> None:
+        self._lock = threading.Lock()
+        self._blocks = 0
+        self._maps: list[tuple[int, int]] = []
+        with suppress(OSError):
+            name = bytes(path.resolve())
+            for line in Path("/proc/self/maps").read_bytes().splitlines():
+                if line.endswith(b" " + name):
+                    start, end = line.split()[0].split(b"-")
+                    self._maps.append((int(start, 16), int(end, 16)))
+
+    @contextmanager
+    def disabled(self) -> Iterator[None]:
+        """Read only the pages that are needed, on all threads. Blocks may overlap."""
+        self._count(1)
+        try:
+            yield
+        finally:
+            self._count(-1)
+
+    def _count(self, change: int) -> None:
+        with self._lock:
+            self._blocks += change
+            for start, end in self._maps:
+                advice = mmap.MADV_RANDOM if self._blocks else mmap.MADV_NORMAL
+                ctypes.CDLL(None).madvise(ctypes.c_void_p(start), ctypes.c_size_t(end - start), advice)
