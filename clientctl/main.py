@@ -102,7 +102,7 @@ def main() -> None:
     """Run the command line of this process, and exit with its status."""
     log_stacks_on_crash()
     name = os.path.basename(sys.argv[0])
-    sys.exit(run([ETCDCTL, *sys.argv[1:]] if name == ETCDCTL else sys.argv[1:]))
+    sys.exit(run([ETCDCTL, *sys.argv[1:]] if name in (ETCDCTL, "etcdutl") else sys.argv[1:]))
 
 
 if __name__ == "__main__":

@@ -4,6 +4,7 @@ The files are reloaded when they change, so a client can outlive its certificate
 connects to loopback addresses only, and to the plaintext networks that it is given.
 """
 
+import os
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -38,6 +39,7 @@ class Tls:
 def check_transport(endpoints: Sequence[str], tls: Tls | None, networks: Networks = ()) -> None:
     """Raise ValueError if an endpoint's scheme contradicts `tls`, or if plaintext would leave this machine
     and the plaintext `networks`."""
+    from clientctl.arguments import flags_and_toml
     from raftd.shared.tls.options import is_loopback
 
     for endpoint in endpoints:
@@ -47,7 +49,11 @@ def check_transport(endpoints: Sequence[str], tls: Tls | None, networks: Network
                 f"endpoint {endpoint!r} is plaintext, but certificates are given: write https://"
             )
         if not tls and scheme == "https":
-            raise ValueError(f"endpoint {endpoint!r} needs certificates: {_TLS_HINT}")
+            installed = flags_and_toml.INSTALLED_FILE
+            own = (
+                f"for this machine's, add --config-file {installed}; or " if os.path.exists(installed) else ""
+            )
+            raise ValueError(f"endpoint {endpoint!r} needs certificates: {own}{_TLS_HINT}")
         if tls or is_loopback(host_of(endpoint)) or may_dial(networks, host_of(endpoint)):
             continue
         if networks:

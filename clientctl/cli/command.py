@@ -164,13 +164,17 @@ def try_fast_start(attempt: Callable[[], bytes | None]) -> bytes | None:
         return None
 
 
-async def until_signal(operate: "Callable[[], Awaitable[_Value]]") -> "_Value | None":
-    """Run `operate` and return its result. On SIGINT or SIGTERM, cancel it and return None."""
+async def until_signal(
+    operate: "Callable[[], Awaitable[_Value]]", *, unless_ignored: bool = False
+) -> "_Value | None":
+    """Run `operate` and return its result. On SIGINT or SIGTERM, cancel it and return None. With
+    `unless_ignored`, an ignored SIGINT stays so, for the commands that `operate` starts."""
     import signal
 
     import trio
 
-    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
+    is_ignored = unless_ignored and signal.getsignal(signal.SIGINT) == signal.SIG_IGN
+    with trio.open_signal_receiver(signal.SIGTERM, *(() if is_ignored else (signal.SIGINT,))) as signals:
         return await race(lambda: anext(signals), operate)
 
 

@@ -114,7 +114,7 @@ def _fill(store: Store, path: Path, digest_of: Callable[[Path], bytes], bump_rev
             needed = f"{(missing >> 20) + 1} MiB more of free disk space"
             raise DiskFull(f"{store.directory}: {path} needs {needed}")
         unmark_directory(store.files, NO_DATA_FILE)
-        fill(store, restored_rows(path, digest, bump_revision))
+        fill(store, restored_rows(path, digest, bump_revision, store.files))
     except NotRestorable as refused:
         raise StoreRefused(str(refused)) from None
     return True

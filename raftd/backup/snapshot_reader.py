@@ -6,7 +6,8 @@ members of a new cluster get the same rows from the same file, but for a propose
 """
 
 import hashlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final, cast
 
@@ -34,12 +35,15 @@ from raftd.kv.schema.version_rows import (
 )
 from raftd.shared.bolt.layout import PAGE_BYTES
 from raftd.shared.bolt.reader import BoltFile, NotBolt
+from raftd.shared.bulk import in_batches
+from raftd.shared.encoding.msgpack_packer import pack, unpack
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.lineage import SNAPSHOT_KEY, ancestors_in
 from raftd.shared.pb import kv_pb2, rpc_pb2
+from raftd.shared.scratch_map import ScratchMap, scratch_map
 
 BATCH_ROWS: Final = 8192
-BATCH_BYTES: Final = 16 << 20
+BATCH_BYTES: Final = 8 << 20
 """The size limits of one batch of rows."""
 RESTORED_KEY: Final = b"restored"
 """The row of the table `state` that holds the digest of the restored snapshot."""
@@ -102,19 +106,25 @@ def bumped_digest(digest: bytes, bump_revision: int) -> bytes:
     return hashlib.sha256(digest + b"%d" % bump_revision).digest() if bump_revision else digest
 
 
-def restored_rows(path: Path, digest: bytes, bump_revision: int = 0) -> Iterator[Rows]:
+def restored_rows(
+    path: Path, digest: bytes, bump_revision: int = 0, scratch: Path | None = None
+) -> Iterator[Rows]:
     """Yield all rows of the new store. With `bump_revision`, it starts that many revisions later and all
-    history is compacted, as with etcd's `--bump-revision --mark-compacted`. Raises NotRestorable."""
+    history is compacted, as with etcd's `--bump-revision --mark-compacted`. The keys are sorted in temporary
+    files in `scratch`. Raises NotRestorable."""
     try:
         size_bytes = path.stat().st_size
-        with BoltFile(path, size_bytes - size_bytes % PAGE_BYTES) as file:
-            yield from _Restoration(file, bump_revision).rows(digest)
+        with BoltFile(path, size_bytes - size_bytes % PAGE_BYTES) as file, ExitStack() as stack:
+            restoration = _Restoration(file, bump_revision, lambda: stack.enter_context(scratch_map(scratch)))
+            yield from restoration.rows(digest)
+    except OSError as error:
+        raise NotRestorable(f"cannot restore {path}: {error.strerror}") from None
     except (NotBolt, DecodeError) as error:
         raise NotRestorable(f"{path} is damaged: {error}") from None
 
 
 class _Restoration:
-    def __init__(self, file: BoltFile, bump_revision: int = 0) -> None:
+    def __init__(self, file: BoltFile, bump_revision: int, new_map: Callable[[], ScratchMap]) -> None:
         self._file = file
         self._is_auto = bump_revision == BUMP_REVISION_AUTO
         self._bump_revision = 0 if self._is_auto else bump_revision
@@ -122,29 +132,23 @@ class _Restoration:
         self._saved_revision = 1
         """The snapshot's own revision, without the bump."""
         self._state = State()
-        self._live: dict[bytes, Live] = {}
+        self._live = new_map()
         """The rows of `keys` so far."""
-        self._links = _Links()
+        self._anchors, self._attached, self._links = new_map(), new_map(), _Links(new_map())
 
     def rows(self, digest: bytes) -> Iterator[Rows]:
         self._meta = dict(self._file.rows(b"meta"))
         yield from self._versions()
         leases = self._leases()
-        yield {LEASES: {lease_key(lease): row for lease, row in leases.items()}}
+        yield from _batches(((lease_key(lease), row) for lease, row in leases.items()), LEASES)
         state = self._state
         state.lease_count = len(leases)
         state.revision = max(state.revision, self._saved_revision)
         state.compacted_revision = state.revision if self._bump_revision else self._compacted_revision()
-        yield dict.fromkeys((KEYS, HISTORY, LINKS), self._links.rows)
-        physicals = sorted(self._live)
-        for first in range(0, len(physicals), BATCH_ROWS):
-            live = {}
-            for physical in physicals[first : first + BATCH_ROWS]:
-                *numbers, lease = self._live[physical]
-                # Like etcd, keep a key whose lease is missing, and never expire it.
-                live[physical] = (*numbers, lease if lease in leases else 0)
-            attached = {lease_key(row[-1]) + key: () for key, row in live.items() if row[-1] in leases}
-            yield {KEYS: live, LEASE_KEYS: attached}
+        yield from _batches(self._live_rows(leases), KEYS)
+        for table, keys in ((HISTORY, self._anchors), (LEASE_KEYS, self._attached)):
+            yield from _batches(((key, ()) for key, _ in keys.items()), table)
+        yield from _batches(self._links.rows.items(), KEYS, HISTORY, LINKS)
         policy = policy_in(self._file.rows)
         if policy != Policy():
             state.policy_changes = 1
@@ -156,9 +160,17 @@ class _Restoration:
         row = state.row_before_bump() if self._is_auto else state.row()
         yield {STATE: {STATE_KEY: row, RESTORED_KEY: digest}}
 
+    def _live_rows(self, leases: Mapping[int, object]) -> Iterator[tuple[bytes, Live]]:
+        """Yield the rows of `keys`, and collect those of `lease_keys`."""
+        for physical, packed in self._live.items():
+            create_revision, main, sub, version, lease = unpack(packed)
+            if lease in leases:
+                self._attached.put(lease_key(lease) + physical)
+            # Like etcd, keep a key whose lease is missing, and never expire it.
+            yield physical, (create_revision, main, sub, version, lease if lease in leases else 0)
+
     def _versions(self) -> Iterator[Rows]:
         versions: dict[bytes, bytes] = {}
-        anchors: dict[bytes, Any] = {}
         size_bytes = 0
         for revision, key_value in self._versions_of_file():
             if len(revision) not in (_REVISION_BYTES, _REVISION_BYTES + 1):
@@ -167,23 +179,24 @@ class _Restoration:
             kv = kv_pb2.KeyValue.FromString(key_value)
             physical = key_encoding.physical_key(cast(Transaction, self._links), kv.key, self._state)
             main, sub = main_and_sub(revision_key)
-            before = self._live.pop(physical, None)
-            previous = NO_REVISION_KEY if before is None else live_revision_key(before)
+            before = self._live.get(physical)
+            previous = NO_REVISION_KEY if before is None else live_revision_key(unpack(before))
             if len(revision) > _REVISION_BYTES:
                 (versions[revision_key],) = delete_rows([previous], [kv.key], [main])
-                anchors[physical + revision_key] = ()
+                self._live.delete(physical)
+                self._anchors.put(physical + revision_key)
             else:
                 change = CREATED if kv.version == 1 else UPDATED
                 versions[revision_key] = b"%b%c%b" % (previous, change, key_value)
-                self._live[physical] = (kv.create_revision, main, sub, kv.version, kv.lease)
+                self._live.put(physical, pack((kv.create_revision, main, sub, kv.version, kv.lease)))
                 if kv.version % ANCHOR_INTERVAL == 0:
-                    anchors[physical + revision_key] = ()
+                    self._anchors.put(physical + revision_key)
             self._state.revision = max(self._state.revision, main)
             size_bytes += len(key_value)
             if len(versions) == BATCH_ROWS or size_bytes > BATCH_BYTES:
-                yield {REVISIONS: versions, HISTORY: anchors}
-                versions, anchors, size_bytes = {}, {}, 0
-        yield {REVISIONS: versions, HISTORY: anchors}
+                yield {REVISIONS: versions}
+                versions, size_bytes = {}, 0
+        yield {REVISIONS: versions}
 
     def _versions_of_file(self) -> Iterator[tuple[bytes, bytes]]:
         """Yield (revision, version) from etcd's bucket, followed by an empty version that marks the bump, if
@@ -212,15 +225,20 @@ class _Restoration:
         return max((int.from_bytes(revision, "big") for revision in found), default=-1)
 
 
+def _batches(rows: Iterable[tuple[bytes, Any]], *tables: str) -> Iterator[Rows]:
+    for batch in in_batches(rows, BATCH_ROWS):
+        yield {table: dict(batch) for table in tables}
+
+
 class _Links:
     """Collects the links of long keys, which are the same rows in three tables. Implements just enough of
     `Transaction` for the key encoding."""
 
-    def __init__(self) -> None:
-        self.rows: dict[bytes, Any] = {}
+    def __init__(self, rows: ScratchMap) -> None:
+        self.rows = rows
 
     def get(self, table: str, key: bytes) -> Any:
         return self.rows.get(key)
 
     def insert(self, table: str, key: bytes, value: Any) -> None:
-        self.rows[key] = value
+        self.rows.put(key, value)

@@ -45,6 +45,8 @@ class SpaceAlarm:
         self.quota_bytes = quota_bytes
         self.used_bytes = 0
         """The size of the data at the last `update`."""
+        self.capacity_bytes = quota_bytes
+        """The size that they could reach then, within both the quota and the disk."""
         self.wanted_bytes = 0
         """The size of the writes that wait for room within the quota."""
         self.is_reclaiming = False
@@ -75,6 +77,7 @@ class SpaceAlarm:
             self._lacking_since = now
         share = SPACE_REGAINED_SHARE if self._lacks_space else 1.0
         self.used_bytes = space.used_bytes
+        self.capacity_bytes = max(1, space.used_bytes + self.headroom_bytes(space))
         is_over_quota = space.used_bytes > max(share * self.quota_bytes, self._tolerated_bytes)
         self._tolerated_bytes = 0 if is_over_quota else min(self._tolerated_bytes, space.used_bytes)
         share = SPACE_REGAINED_SHARE if self.is_disk_full else 1.0

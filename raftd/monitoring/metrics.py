@@ -202,8 +202,8 @@ class NodeMetrics:
         yield gauge("etcd_debugging_mvcc_current_revision", "The store's revision.", node.revision)
         compacted = max(0, node.tables.compacted_revision)
         yield gauge("etcd_debugging_mvcc_compact_revision", "History goes back to this.", compacted)
-        about = "The maximum size of the data."
-        yield gauge("etcd_server_quota_backend_bytes", about, self._alarms.own.quota_bytes)
+        about = "The maximum size of the data: the quota, or less if the disk fills up first."
+        yield gauge("etcd_server_quota_backend_bytes", about, self._alarms.own.capacity_bytes)
         about = "Whether this member has the alarm NOSPACE, or a disk that is nearly full."
         yield gauge("raftd_nospace", about, self._alarms.own.is_raised or self._alarms.own.is_disk_full)
         about = "Whether this member has the alarm CORRUPT: its data differ from the others'."

@@ -5,22 +5,25 @@ data of an earlier release, and emptying the change buffer. All functions may ra
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
+from raftd.store.files.directory import FIRST_START_FILE, mark_directory, unmark_directory
 from raftd.store.store import Store
 from raftd.store.tables.immutable_memtable import ImmutableMemtable, TableChanges
 from raftd.store.tables.write_transaction import WriteTransaction
 
 
 def fill(store: Store, rows: Iterable[Mapping[str, dict[bytes, Any]]]) -> None:
-    """Insert rows, grouped by table, into the empty tables of a new directory: all of them, or none if the
-    iterable raises. The store cannot be used afterwards."""
+    """Insert rows, grouped by table, into the empty tables of a new directory. If that is cut short, the
+    store cannot be used any more, and the next start finds the directory empty."""
+    mark_directory(store.files, FIRST_START_FILE)
     try:
         with store.storage_errors, store.change_buffer.suspended():
             for tables in rows:
                 store.write({table: ImmutableMemtable(new, {}, {}) for table, new in tables.items()})
-            store.flush(store.state.applied_index)
+                store.flush(store.state.applied_index)  # LMDB keeps a transaction's pages in memory
     except BaseException:
         store.abort()
         raise
+    unmark_directory(store.files, FIRST_START_FILE)
 
 
 def rewrite(store: Store, step: Callable[[WriteTransaction], int]) -> int:

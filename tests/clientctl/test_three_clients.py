@@ -10,6 +10,7 @@ import trio
 
 from clientctl import aio, election, lock, sync, watch
 from clientctl.arguments import configured_client, flags_and_toml
+from clientctl.client import Client as TrioClient
 from clientctl.errors import WaitTimeout
 from clientctl.job_queue import Queue
 from clientctl.requests import put_request
@@ -268,6 +269,12 @@ async def test_a_client_from_the_machines_file(client, cluster, installed):
     installed.write_text(f'endpoints = "{cluster.endpoint}"\r\n', encoding="utf-8-sig")
     async with block(type(client).from_config()) as configured:
         assert await done(configured.get_value("k")) is None
+
+
+def test_an_endpoint_that_lacks_certificates_names_the_machines_file(installed):
+    installed.touch()
+    with pytest.raises(ValueError, match=f"--config-file {installed}"):
+        TrioClient("https://127.0.0.1:1")
 
 
 def test_the_precedence_of_settings(installed, tmp_path, monkeypatch):

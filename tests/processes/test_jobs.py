@@ -93,6 +93,12 @@ def test_a_job_gets_a_signal_once_and_keeps_the_lock_until_it_ends(client, start
     assert (holder.wait(BOUND_S), client.get("job/", prefix=True).count) == (130, 0)
 
 
+@pytest.mark.parametrize(("ignored", "script"), [("SIGCHLD", "exit 7"), ("SIGINT", "kill -INT $$; exit 7")])
+def test_a_job_keeps_its_status_if_the_parent_ignores_a_signal(start, ignored, script):
+    prelude = f"signal.signal(signal.{ignored}, signal.SIG_IGN)"
+    assert start(*LOCK, "--", "sh", "-c", script, prelude=prelude).wait(BOUND_S) == 7
+
+
 def kill_each(pid, number):
     """Signal every process, as systemd does. clientctl is last, so the test's speed does not matter."""
     for process in reversed(with_descendants({pid}, all_processes())):

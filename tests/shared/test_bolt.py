@@ -18,8 +18,9 @@ def written(path, buckets):
 
 
 @pytest.mark.parametrize("count", [0, 1, 2, 100, 5_000])
-def test_what_is_written_is_read_again(tmp_path, count):
+def test_what_is_written_is_read_again(tmp_path, count, monkeypatch):
     """Also keys and values larger than a page, and as many as need branches above branches."""
+    monkeypatch.setattr("raftd.shared.bolt.writer.PENDING_LEAVES_MAX", 200)
     source = random.Random(count)
     rows = {
         source.randbytes(source.choice([1, 17, 600])): source.randbytes(source.choice([0, 30, 9_000]))

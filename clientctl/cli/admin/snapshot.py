@@ -128,6 +128,8 @@ def _restore(
     """
     import subprocess
 
+    from raftd.shared.process.exits import describe_exit
+
     if bump_revision != BUMP_REVISION_AUTO and bool(bump_revision) != mark_compacted:
         raise click.UsageError("--bump-revision and --mark-compacted go together: give both or neither")
     refuse_without_lmdb("this command", click.UsageError)
@@ -141,7 +143,8 @@ def _restore(
         command.append(f"--bump-revision={bump_revision}")
     ended = subprocess.run(command, stderr=subprocess.PIPE, text=True, check=False)
     if ended.returncode:
-        say_error(ended.stderr.strip())
+        said = ended.stderr.strip() if ended.returncode > 0 else ""
+        say_error(said or f"the restore {describe_exit(ended.returncode)}; run it again")
         return settings.not_done
     write_line(f"{data_dir} begins with {file}")
     return DONE

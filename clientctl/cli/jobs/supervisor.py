@@ -65,6 +65,8 @@ class Supervisor:
         numbers = [it for it in (*_STOP_SIGNALS, *_OTHER_SIGNALS) if signal.getsignal(it) != signal.SIG_IGN]
         on_signal = partial(self._on_signal, trio.lowlevel.current_trio_token())
         handlers = {number: signal.signal(number, on_signal) for number in numbers}
+        if not IS_WINDOWS:  # if a parent has left it ignored, the kernel discards the commands' exit statuses
+            handlers[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         try:
             processes.adopt_orphans()
             await self._witness.start(numbers)

@@ -72,7 +72,9 @@ def _lock(settings: Settings, name: bytes, command: Sequence[str], ttl: int) -> 
             if problem:
                 say_error(problem)
 
-    with_client(settings, lambda client: until_signal(lambda: hold(client)), writes=True)
+    with_client(
+        settings, lambda client: until_signal(lambda: hold(client), unless_ignored=bool(command)), writes=True
+    )
     if status is None:
         raise Interrupted("interrupted; the lock is not held")
     return status

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from struct import Struct
 from typing import Final, TypeVar
 
 from google.protobuf.message import DecodeError
@@ -26,9 +27,11 @@ from raftd.shared.bolt.reader import NotBolt
 from raftd.shared.lineage import SNAPSHOT_KEY, Lineage
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import WatchResponse
+from raftd.shared.scratch_map import scratch_map
 
 _Value = TypeVar("_Value")
 _ROWS_PER_PROGRESS: Final = 4096
+_LEASE_AND_TTL: Final = Struct("qq")
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,15 +115,17 @@ class Replay:
     def write(self, path: Path) -> tuple[int, int | None, dict[int, int]]:
         """Write the moment as a snapshot. Return `Restored.seen_ms`, `stale_auth_ms` and `guessed_ttls`."""
         guessed: dict[int, int] = {}
-        attached: dict[bytes, tuple[int, int]] = {}
+        attached = self._stack.enter_context(scratch_map())
 
         def versions() -> Iterator[Row]:
+            has_leases = False
             for row in self.versions():
                 pair = KeyValue.FromString(row[1])
                 if pair.lease and not is_tombstone(row[0]):
-                    attached[pair.key] = pair.lease, self._ttls.get(pair.lease, 0)
-                elif attached:
-                    attached.pop(pair.key, None)
+                    attached.put(pair.key, _LEASE_AND_TTL.pack(pair.lease, self._ttls.get(pair.lease, 0)))
+                    has_leases = True
+                elif has_leases:
+                    attached.delete(pair.key)
                 yield row
 
         def leases() -> Iterator[Row]:
@@ -129,7 +134,8 @@ class Replay:
                 found = self._file.leases()
             else:
                 found = self._repository.get_record(self._observation, Segment).leases
-            for lease, ttl_s in attached.values():
+            for _, packed in attached.items():
+                lease, ttl_s = _LEASE_AND_TTL.unpack(packed)
                 found[lease] = found.get(lease) or ttl_s
             found |= self._search_ttls({lease for lease, ttl_s in found.items() if not ttl_s})
             # A guess that is too short would delete keys.

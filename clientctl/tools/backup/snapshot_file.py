@@ -15,6 +15,7 @@ from raftd.shared.bolt.writer import write_bolt
 from raftd.shared.lineage import SNAPSHOT_KEY, Lineage, ancestors_in
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import LeaseGrantRequest
+from raftd.shared.scratch_map import ScratchMap, scratch_map
 
 VERSIONS: Final = b"key"
 LEASES: Final = b"lease"
@@ -93,29 +94,26 @@ class SnapshotFile(BoltFile):
     def hash_kv(self, compacted_revision: int) -> int:
         """Return the HashKV of a cluster with this history that has compacted it at this revision. The rules
         are those of `raftd.kv.mvcc.hashes`."""
-        kept = self._hashed_up_to(compacted_revision) if compacted_revision > 0 else set()
         checksum: int = google_crc32c.value(VERSIONS)
-        for revision_key, row in self.rows(VERSIONS):
-            if revision_key in kept or revision_of(revision_key) > compacted_revision:
-                checksum = google_crc32c.extend(checksum, revision_key + row)
+        with scratch_map() as live:
+            if compacted_revision > 0:
+                self._find_live(live, None)
+                # The empty key, which marks a revision bump, does not count.
+                if not any(key for key, _ in live.items()):
+                    live.delete(b"")
+                    self._find_live(live, compacted_revision)
+            for revision_key, row in self.rows(VERSIONS):
+                is_compacted = revision_of(revision_key) <= compacted_revision
+                if not is_compacted or live.get(KeyValue.FromString(row).key) == revision_key:
+                    checksum = google_crc32c.extend(checksum, revision_key + row)
         return checksum
 
-    def _hashed_up_to(self, compacted_revision: int) -> set[bytes]:
-        """Return the revision keys of the live versions or, if there is none, of those that were live at the
-        compacted revision."""
-        live = self._live(None)
-        if not any(live):  # the empty key, which marks a revision bump, does not count
-            live = self._live(compacted_revision)
-        return set(live.values())
-
-    def _live(self, revision: int | None) -> dict[bytes, bytes]:
-        """Return the revision key of each key that is live at `revision`, or at the end."""
-        live: dict[bytes, bytes] = {}
+    def _find_live(self, live: ScratchMap, revision: int | None) -> None:
+        """Record the revision key of each key that is live at `revision`, or at the end."""
         for revision_key, row in self.rows(VERSIONS):
             if revision is not None and revision_of(revision_key) > revision:
                 break
             if is_tombstone(revision_key):
-                live.pop(KeyValue.FromString(row).key, None)
+                live.delete(KeyValue.FromString(row).key)
             else:
-                live[KeyValue.FromString(row).key] = revision_key
-        return live
+                live.put(KeyValue.FromString(row).key, revision_key)

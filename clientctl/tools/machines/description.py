@@ -24,6 +24,7 @@ from clientctl.tools.machines.raftd_python.toml_text import as_toml, with_value
 from clientctl.tools.machines.system_python.host import read_text
 from raftd.shared.encoding.text_files import decode_text
 from raftd.shared.presence import is_present
+from raftd.shared.settings.configuration_files import describe_invisible
 from raftd.shared.settings.units import parse_duration
 from raftd.shared.tls.identity import Role
 
@@ -188,7 +189,8 @@ class DescriptionFile:
         try:
             document = tomllib.loads(self._text)
         except tomllib.TOMLDecodeError as error:
-            raise InvalidSetup(f"{self.path} is not valid TOML: {error}") from None
+            problem = describe_invisible(self._text) or f"is not valid TOML: {error}"
+            raise InvalidSetup(f"{self.path} {problem}") from None
         tables = (*_TABLES.values(), _PEOPLE)
         for key, value in document.items():
             if key not in (*_SETTINGS, *tables):

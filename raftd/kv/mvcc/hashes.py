@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 import google_crc32c
 
 from raftd.kv.mvcc.masked_view import masked
+from raftd.kv.mvcc.revision_set import RevisionSet
 from raftd.kv.mvcc.store import View
 from raftd.kv.schema.metadata import State
 from raftd.kv.schema.tables import Reader
@@ -63,7 +64,7 @@ class HistoryHash:
         self._state: State | None = None
         """The state that the first step saw."""
         self._checksum = _Checksum()
-        self._replaced: set[bytes] = set()
+        self._replaced = RevisionSet()
         """Revision keys, up to the compacted revision, of versions that were superseded. Complete once
         `_next_change` is None."""
         self._next_change: bytes | None = None
@@ -184,11 +185,14 @@ def _first_change(state: State) -> bytes:
     )
 
 
-def replaced_up_to(reader: Reader, state: State, revision: int) -> set[bytes]:
+def replaced_up_to(reader: Reader, state: State, revision: int) -> RevisionSet:
     """Return the revision keys, up to the compacted revision, of versions that were superseded by
     `revision`."""
+    replaced = RevisionSet()
     if state.compacted_revision <= 0:
-        return set()
+        return replaced
     compacted = revision_key_of(state.compacted_revision + 1, 0)
     changes = reader.scan_columns(REVISIONS, _first_change(state), revision_key_of(max(revision, 0) + 1, 0))
-    return {previous for _, rows in changes for previous in map(previous_of, rows) if previous < compacted}
+    for _, rows in changes:
+        replaced.update([previous for previous in map(previous_of, rows) if previous < compacted])
+    return replaced

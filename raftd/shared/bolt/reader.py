@@ -54,20 +54,20 @@ class BoltFile:
     def buckets(self) -> dict[bytes, int]:
         """Return the root page of each bucket, by name."""
         found = {}
-        for flags, name, value in self._elements(self._root, set()):
+        for flags, name, value in self._elements(self._root):
             if flags & IS_BUCKET and len(value) >= BUCKET.size:
                 found[name] = BUCKET.unpack_from(value)[0]
         return found
 
     def rows(self, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield a bucket's rows in key order, or nothing if the bucket does not exist."""
-        for flags, name, value in self._elements(self._root, set()):
+        for flags, name, value in self._elements(self._root):
             if name == bucket and flags & IS_BUCKET:
                 if len(value) < BUCKET.size:
                     raise NotBolt(f"bucket {bucket!r} is cut off")
                 root = BUCKET.unpack_from(value)[0]
                 inline = value[BUCKET.size :]
-                elements = self._elements(root, set()) if root else _leaf_elements(inline, 0, len(inline))
+                elements = self._elements(root) if root else _leaf_elements(inline, 0, len(inline))
                 yield from ((key, content) for _, key, content in elements)
 
     def _newest_meta(self) -> tuple[int, int]:
@@ -85,12 +85,13 @@ class BoltFile:
             raise NotBolt("it is not a database of etcd")
         return max(valid)[1:]
 
-    def _elements(self, page: int, seen: set[int]) -> Iterator[tuple[int, bytes, bytes]]:
+    def _elements(self, page: int, seen: bytearray | None = None) -> Iterator[tuple[int, bytes, bytes]]:
         """Yield the flags, key and value of every leaf element under a page. `seen` detects cycles."""
         begin = page * self.page_bytes
-        if page in seen or not 0 <= begin <= self._end - self.page_bytes:
+        seen = seen or bytearray(self._end // self.page_bytes)
+        if not 0 <= begin <= self._end - self.page_bytes or seen[page]:
             raise NotBolt(f"page {page} is not there")
-        seen.add(page)
+        seen[page] = True
         number, kind, count, overflow = HEAD.unpack_from(self._data, begin)
         end = begin + (1 + overflow) * self.page_bytes
         if number != page or end > self._end:

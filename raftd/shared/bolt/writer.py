@@ -24,6 +24,8 @@ from raftd.shared.bolt.layout import (
 _META_PAGES: Final = 2
 _FREELIST_PAGE: Final = 2
 _TRANSACTION: Final = 1
+PENDING_LEAVES_MAX: Final = 8192
+"""The branch pages above this many leaves are written at once, so that the leaves can be forgotten."""
 
 Child = tuple[bytes, int]
 """A page's first key and its page number."""
@@ -47,16 +49,22 @@ class _Writer:
     def bucket(self, rows: Iterable[tuple[bytes, bytes]]) -> int:
         """Write a bucket and return its root page."""
         children: list[Child] = []
+        parents: list[Child] = []
         pending: list[tuple[bytes, bytes]] = []
         size_bytes = HEAD.size
         for key, value in rows:
             row_bytes = LEAF_ELEMENT.size + len(key) + len(value)
             if pending and size_bytes + row_bytes > PAGE_BYTES:
+                if len(children) == PENDING_LEAVES_MAX:
+                    parents += self._branches(children)
+                    children = []
                 children.append((pending[0][0], self.leaf(pending)))
                 pending, size_bytes = [], HEAD.size
             pending.append((key, value))
             size_bytes += row_bytes
         children.append((pending[0][0] if pending else b"", self.leaf(pending)))
+        if parents:
+            children = parents + self._branches(children)
         while len(children) > 1:
             children = self._branches(children)
         return children[0][1]

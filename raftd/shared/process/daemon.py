@@ -187,7 +187,9 @@ def _install_fallback_handlers(daemon: Daemon) -> None:
 
     for number in _STOP_SIGNALS:
         signal.signal(number, handle)
-    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    # Scripts that rotate logs send the latter two to any daemon, and etcd ignores them as well.
+    for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
+        signal.signal(number, signal.SIG_IGN)
 
 
 async def _supervise(

@@ -84,12 +84,17 @@ def as_written(value: object) -> str:
 
 
 def _refuse_invisible(file: Path, text: str) -> None:
+    if problem := describe_invisible(text):
+        raise ConfigurationError(f"--config-file {file} {problem}")
+
+
+def describe_invisible(text: str) -> str:
+    """Return a predicate that names a file's first stray invisible character, or "" if it has none."""
     for number, line in enumerate(text.splitlines(), 1):
         if found := _INVISIBLE.search(_QUOTES_AND_COMMENTS.sub("", line)):
             what = f"{unicodedata.name(found[0]).lower()} (U+{ord(found[0]):04X})"
-            raise ConfigurationError(
-                f"--config-file {file} has a {what} in line {number}; delete it, or type a space"
-            )
+            return f"has a {what} in line {number}; delete it, or type a space"
+    return ""
 
 
 def _one_line(error: Exception) -> str:

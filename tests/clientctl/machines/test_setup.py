@@ -150,6 +150,7 @@ def test_flags_keep_a_file_as_it_was_written(tmp_path, encoding, newline):
     [
         ("[nodes]", "[node]", "'node' is unknown"),
         ("[nodes]", "[nodes", "is not valid TOML"),
+        ("[nodes]", "[nodes]\u00a0", "has a no-break space"),
         ('n1 = "10.0.0.1"', "n1 = 1", 'write "n1" = "HOST"'),
         ('n1 = "10.0.0.1"', 'n1.a = "10.0.0.1"', 'write "n1" = "HOST"'),
         ('n1 = "10.0.0.1"', 'n1 = { hosts = "10.0.0.1", ssh = "a b" }', "is no SSH destination"),

@@ -331,7 +331,7 @@ async def test_monitoring_shows_the_alarm(tmp_path: Path, disks: dict[str, Space
             await until_known(members, lacks_space=True)
             found = await metrics(address)
             assert found["raftd_nospace"] == 1
-            assert found["etcd_server_quota_backend_bytes"] == MAP_SIZE_BYTES
+            assert 0 < found["etcd_server_quota_backend_bytes"] <= FULL.used_bytes
             assert found["etcd_mvcc_db_total_size_in_use_in_bytes"] == FULL.used_bytes
             health = await get(address, "/health")
             assert (health.status, health.text) == (503, '{"health":"false","reason":"ALARM NOSPACE"}')

@@ -359,7 +359,8 @@ async def test_sighup_reads_the_log_level_again(program: Path, systemd: Systemd,
         assert (await systemd.told()).startswith("RELOADING=1\nMONOTONIC_USEC=")
         assert await systemd.told() == "READY=1"
         file.write_text('log-level = "loud"')
-        it.process.send_signal(signal.SIGHUP)
+        for number in (signal.SIGUSR1, signal.SIGUSR2, signal.SIGHUP):  # only the last has an effect
+            it.process.send_signal(number)
         await it.logged("not reloaded")
         assert f"log-level in {file} must be one of" in str(it.lines[-1]["reason"])
         it.process.send_signal(signal.SIGTERM)

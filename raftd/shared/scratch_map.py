@@ -1,0 +1,51 @@
+"""A sorted map in a temporary file, for work on more keys than fit into memory."""
+
+import errno
+import sqlite3
+import tempfile
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, nullcontext
+from pathlib import Path
+from typing import Final
+
+CACHE_KIB: Final = 16 * 1024
+"""The memory of one map. A smaller map never reaches the disk."""
+
+
+class ScratchMap:
+    """Maps bytes to bytes. Create it with `scratch_map`. Methods block."""
+
+    def __init__(self, database: sqlite3.Connection) -> None:
+        self._execute = database.execute
+
+    def get(self, key: bytes) -> bytes | None:
+        row = self._execute("SELECT value FROM map WHERE key = ?", (key,)).fetchone()
+        return None if row is None else bytes(row[0])
+
+    def put(self, key: bytes, value: bytes = b"") -> None:
+        self._execute("REPLACE INTO map VALUES (?, ?)", (key, value))
+
+    def delete(self, key: bytes) -> None:
+        self._execute("DELETE FROM map WHERE key = ?", (key,))
+
+    def items(self) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the keys in order, with their values."""
+        return self._execute("SELECT key, value FROM map ORDER BY key")
+
+
+@contextmanager
+def scratch_map(directory: Path | None = None) -> Iterator[ScratchMap]:
+    """Provide an empty map, in a file that has no name and so cannot outlast the process. By default it is in
+    TMPDIR or /var/tmp; Windows allows no other `directory`. The block raises OSError if the file fails."""
+    try:
+        with tempfile.NamedTemporaryFile(dir=directory) if directory else nullcontext() as file:
+            database = sqlite3.connect(file.name if file else "", check_same_thread=False)
+        with closing(database):
+            database.executescript(
+                f"PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -{CACHE_KIB}; "
+                "BEGIN; CREATE TABLE map (key BLOB PRIMARY KEY, value BLOB) WITHOUT ROWID"
+            )
+            yield ScratchMap(database)
+    except sqlite3.OperationalError as error:
+        code = errno.ENOSPC if error.sqlite_errorcode == sqlite3.SQLITE_FULL else errno.EIO
+        raise OSError(code, f"a temporary file has failed: {error}") from None
