@@ -24,7 +24,7 @@ CALLS_FOR = {
     "deploy/debian/": ("machines/test_package.py",),
     "deploy/ec2/": ("machines/test_ec2.py",),
     "deploy/helm/": ("deploy/test_chart.py",),
-    "deploy/nginx/": ("processes/test_nginx.py", "clientctl/machines/test_nginx.py"),
+    "deploy/nginx/": ("processes/test_nginx.py",),
     "docs/": ("manual/test_pages.py", "manual/test_programs.py"),
     "docs/theme/": ("manual/test_site.py",),
     "proto/": ("project",),
