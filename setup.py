@@ -65,6 +65,7 @@ INTERPRETED = {
 COLD = (
     "proxyd/cluster/dial.py",
     "proxyd/cluster/leader_link.py",
+    "proxyd/cluster/succession.py",
     "raftd/shared/session/driver.py",
     "proxyd/services/alarms.py",
     "proxyd/services/forwarded.py",

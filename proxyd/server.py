@@ -71,7 +71,7 @@ def _proxies(
     table = LeaderTable(read_from=configuration.read_from, endpoints=configuration.addresses)
     if successor is not None:  # or a stale node of the former cluster might be seen first
         address, update, previous = successor
-        table.succeed(previous, address, update, trio.current_time())
+        table.start_from_successor(previous, address, update, trio.current_time())
     clients = Clients(configuration.slow_request_s, configuration.audit_log)
     proxy = Proxy(
         configuration.addresses,

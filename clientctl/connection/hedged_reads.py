@@ -15,7 +15,7 @@ from raftd.shared.errors import PERMISSION_DENIED, Status
 from raftd.shared.lineage import differ
 from raftd.shared.metadata import MIN_REVISION
 from raftd.shared.pb.rpc_pb2 import RangeRequest, TxnRequest
-from raftd.shared.session.hedging import REFUSALS, Hedging
+from raftd.shared.session.hedging import REFUSALS, Hedging, may_be_costly
 from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.session.reads import WaitingRead
 
@@ -60,12 +60,11 @@ class HedgedReads:
                 now = trio.current_time()
                 # A large reply that is arriving would only share this machine's link with its copy.
                 is_arriving = pipeline.received_bytes > received and pipeline.replies_served == served
-                if is_arriving or not pipeline.is_connected:
+                if is_arriving or (hedges.child_tasks and may_be_costly(read)) or not pipeline.is_connected:
                     asked_at = now
-                other = next(
-                    (it for it in self._link.addresses if it not in {*tried, self._link.address}), None
-                )
-                if other and now - asked_at >= hedging.overdue_after_s and hedging.try_spend(now):
+                tried.add(self._link.address)
+                other = next((address for address in self._link.addresses if address not in tried), None)
+                if other and now - asked_at >= hedging.overdue_after_s:
                     tried.add(other)
                     asked_at = now
                     hedges.start_soon(self._ask, other, number, read)
@@ -75,6 +74,7 @@ class HedgedReads:
     async def _ask(self, address: str, number: int, read: WaitingRead) -> None:
         method, kind = (KV["Txn"], TxnRequest) if read.txn else (KV["Range"], RangeRequest)
         metadata = {MIN_REVISION: str(read.min_revision)} if read.min_revision else None
+        moved_bytes = self._pipeline.moved_bytes()
         try:
             async with self._link.dial(address) as link:
                 timeout_s = None if read.deadline == math.inf else read.deadline - trio.current_time()
@@ -85,7 +85,9 @@ class HedgedReads:
             # A node may deny a certificate that a proxy accepts, in the same words as it denies a key.
             is_refusal = isinstance(error, Status) and error.code in REFUSALS - {PERMISSION_DENIED}
             if is_refusal and self._pipeline.oldest_read() == (number, read):
-                self._link.move_to(address)  # the read is repeated there, once the lineage has been checked
+                self._move_to(
+                    address, moved_bytes
+                )  # the read is repeated there, after a check of the lineage
         else:
             # A proxy does not know what this client has seen.
             header = reply.header
@@ -93,4 +95,12 @@ class HedgedReads:
                 self._seen.cluster_id, header.cluster_id
             )
             if is_current and self._pipeline.settle_read(number, reply.SerializeToString()):
-                self._link.move_to(address)
+                self._move_to(address, moved_bytes)
+
+    def _move_to(self, address: str, moved_bytes: int) -> None:
+        """A move repeats the writes in flight. That would only slow down those that are being transferred, or
+        that have a second attempt already."""
+        pipeline = self._pipeline
+        is_under_way = pipeline.is_draining or pipeline.moved_bytes() != moved_bytes
+        if not (pipeline.has_commands_in_flight and is_under_way):
+            self._link.move_to(address)

@@ -65,14 +65,12 @@ class LeaderCheck:
                 await self._check()
 
     async def _check(self) -> None:
-        leader = link = None
-        moved_bytes = self._pipeline.moved_bytes()
-        with trio.move_on_after(LEADER_CHECK_S) as asking:
-            link = await self._link.get()
+        link, leader = await self._link.get(), None
+        async with trio.open_nursery() as asking:
+            asking.start_soon(self._leave_if_silent, link, asking.cancel_scope)
             leader = await leader_known_at(link)
-        if link is not None and asking.cancelled_caught:
-            await self._leave_if_silent(link, moved_bytes)
-        if leader is None or link is None:
+            asking.cancel_scope.cancel()
+        if leader is None:
             return
         self._link.reached()
         self._leaderless_until = -math.inf if leader else math.inf
@@ -84,17 +82,20 @@ class LeaderCheck:
             # The answer counts until the next one is overdue.
             self._leaderless_until = -math.inf if better else trio.current_time() + 2 * LEADER_CHECK_S
 
-    async def _leave_if_silent(self, link: Link, moved_bytes: int) -> None:
-        """Drop a connection on which nothing moves, if another server answers promptly. If this machine's own
-        link is merely slow, it is slow to all of them."""
-        shared, better = self._link, None
+    async def _leave_if_silent(self, link: Link, question: trio.CancelScope) -> None:
+        """Unless `question` is answered in time, give it up. Leave the connection if nothing has moved on it,
+        and another server answers promptly: if this machine's own link is slow, it is slow to all of them."""
+        shared, better, moved_bytes = self._link, None, self._pipeline.moved_bytes()
+        await trio.sleep(LEADER_CHECK_S)
         answer_due_at = trio.current_time() + LEADER_SEARCH_S  # its server may merely be far away
+        others = [address for address in shared.addresses if address != shared.address]
         with trio.move_on_after(LEADER_CHECK_S):
-            better = await find_leader(shared.dial, [it for it in shared.addresses if it != shared.address])
+            better = await find_leader(shared.dial, others)
         if better:
             await trio.sleep_until(answer_due_at)
         if better and moved_bytes == self._pipeline.moved_bytes():
             shared.failed(link, errors.NO_ANSWER.status())
+        question.cancel()
 
 
 async def leader_known_at(link: Link) -> int | None:

@@ -43,6 +43,9 @@ class PipelineDriver:
         self._seen = seen
         self._wanted = trio.Event()
         self._current: Link | None = None
+        self._attempt = trio.CancelScope()
+        """Cancelled when `_current` is replaced."""
+        link.on_replaced = lambda: self._attempt.cancel()
         self._replies_before = 0
         """The pipeline's `replies_served` when the current stream was opened."""
 
@@ -75,11 +78,14 @@ class PipelineDriver:
             await self._wanted.wait()
         self._wanted = trio.Event()
         self._current = link = await self.link.get()
+        self._attempt, writes = trio.CancelScope(), self.link.writes
         self._replies_before = self._pipeline.replies_served
         self._address, self._cluster_id = self.link.address, 0
         metadata = {**await self._adopt_lineage(link), **self._detour.metadata}
         stream = link.stream(SESSION_STREAM, metadata=metadata or None)
-        return Attempt(stream, leave_when_unavailable=self.link.has_several_addresses)
+        return Attempt(
+            writes.counting(stream), self._attempt, leave_when_unavailable=self.link.has_several_addresses
+        )
 
     async def _adopt_lineage(self, link: Link) -> Mapping[str, str]:
         """Drop what the client remembers of lineages other than the server's. Return the metadata with
@@ -111,6 +117,7 @@ class PipelineDriver:
     async def _on_redirect(self, link: Link, redirect: NotLeader) -> None:
         """Move to the leader, or stay and have this node relay. Raises Status."""
         self.link.reached()
+        redirect.has_pending = False  # it concerns the stream, and must not make equal redirects differ
         # If the server was not asked, the session had no cluster then, and can only have got this one since.
         cluster_id = self._cluster_id or self._session.cluster_id
         if not cluster_id and redirect.client_urls and (lineage := await lineage_at(link)) is not None:
@@ -121,8 +128,8 @@ class PipelineDriver:
 
     def _report(self, link: Link, end: DriveResult) -> None:
         """Report how the stream ended to the link, which chooses the next server accordingly."""
-        if end.error is not None and end.error.code == errors.UNAVAILABLE:
-            self._detour.on_failed(self._address, end.error)
+        if self._attempt.cancel_called or (end.error is not None and end.error.code == errors.UNAVAILABLE):
+            self._detour.on_failed(self._address)
         if end.unavailable:
             self.link.failed(link, Status(errors.UNAVAILABLE, "the server is temporarily unavailable"))
         elif end.error is None:

@@ -1,7 +1,8 @@
 """A connection shared by several tasks of a client, and replaced when it breaks.
 
 A client has three: for its session stream, for its watches, and for leases and unary calls. Each dials on
-first use. It does not see the calls made on it, so callers report their outcome.
+first use. It does not see the calls made on it, so callers report their outcome. A connection that has
+been replaced stays open until its writes have ended.
 """
 
 import math
@@ -22,6 +23,7 @@ from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb.session_pb2 import NotLeader
 from raftd.shared.reasons import Reason
+from raftd.shared.tasks.running_calls import RunningCalls
 
 DIAL_TIMED_OUT: Final = errors.OwnError(errors.UNAVAILABLE, "no connection", Reason.DIAL_TIMED_OUT)
 """Callers get it with the link's `last_error` as its cause."""
@@ -39,12 +41,16 @@ class SharedLink:
         self.has_reached_server = False
         """True once any server has answered, even if it could not serve."""
         self.dial = dial
-        self.on_dial_failed: Callable[[str, Status], None] = lambda address, error: None
-        """Called with the failures that no caller sees, because no link came of them."""
+        self.on_dial_failed: Callable[[str], None] = lambda address: None
+        """Called with the address of a failure that no caller sees, because no link came of it."""
         self._selector = EndpointSelector(addresses, limits, lambda: random.uniform(0.5, 1.0))
         self._dial_timeout_s = dial_timeout_s
         self._wanted = trio.Event()
         self._link: Link | None = None
+        self.writes = RunningCalls()
+        """Callers count their writes on the current connection here. Other calls are repeated on the next."""
+        self.on_replaced: Callable[[], None] = lambda: None
+        """Called when the current connection stops getting new calls."""
         self._changed = trio.Event()
         # The start of the current run of failed connection attempts.
         self._failing_since = math.inf
@@ -84,20 +90,30 @@ class SharedLink:
 
     async def run(self) -> None:
         """Connect and reconnect, until cancelled."""
-        while True:
-            await self._wanted.wait()
-            try:
-                expected = self._expected
-                async with (
-                    dial_expected(self.dial, expected) if expected else self.dial(self.address) as link
-                ):
-                    self._set(link)
-                    while self._link is link:
-                        await self._changed.wait()
-            except Status as error:
+        async with trio.open_nursery() as connections:
+            while True:
+                await self._wanted.wait()
+                is_over = trio.Event()
+                connections.start_soon(self._connect, is_over)
+                await is_over.wait()
+                await trio.sleep(self._choose_next())
+
+    async def _connect(self, is_over: trio.Event) -> None:
+        """Provide one connection. Set `is_over` when it has failed or been replaced, and let it drain."""
+        expected = self._expected
+        try:
+            async with dial_expected(self.dial, expected) if expected else self.dial(self.address) as link:
+                writes = self.writes = RunningCalls()
+                self._set(link)
+                while self._link is link:
+                    await self._changed.wait()
+                is_over.set()
+                await writes.wait_drained()
+        except Status as error:
+            if not is_over.is_set():
                 self._record_failure(error)
-                self.on_dial_failed(self.address, error)
-            await trio.sleep(self._choose_next())
+                self.on_dial_failed(self.address)
+                is_over.set()
 
     def _choose_next(self) -> float:
         """Choose the next address, and return the seconds to wait before dialling it."""
@@ -128,13 +144,13 @@ class SharedLink:
         return self._link
 
     def failed(self, link: Link, error: Status) -> None:
-        """Drop `link`, because it is disconnected or its server is unavailable."""
+        """Leave `link`, because it is disconnected or its server is unavailable."""
         if self._link is link:
             self._record_failure(error)
             self._set(None)
 
     def not_leader(self, link: Link, reply: NotLeader, leader: ExpectedServer | None = None) -> None:
-        """Drop `link`, and dial the server that `reply` names next. That is either `leader`, or one of the
+        """Leave `link`, and dial the server that `reply` names next. That is either `leader`, or one of the
         endpoints."""
         if self._link is link:
             self.reached()
@@ -144,7 +160,7 @@ class SharedLink:
             self._set(None)
 
     def move_to(self, address: str) -> None:
-        """Drop the connection for one to an endpoint that answers sooner."""
+        """Leave the connection for one to an endpoint that answers sooner."""
         if self._link is not None and address != self.address:
             self.served()
             self._hint, self._expected = NotLeader(client_urls=[address]), None
@@ -175,6 +191,8 @@ class SharedLink:
 
     def _set(self, link: Link | None) -> None:
         self._link = link
+        if link is None:
+            self.on_replaced()
         self._wanted = trio.Event()
         self._changed.set()
         self._changed = trio.Event()

@@ -1,6 +1,7 @@
 """Makes a unary call on a shared connection, and retries it on the next connection only if that is safe."""
 
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, TypeVar
 
@@ -78,11 +79,12 @@ async def attempt(
             raise _not_served(errors.TIMEOUT.status(), leaderless)
         address, once = shared_link.address, partial(_until, deadline, operate, link)
         try:
-            return await _reported(
-                shared_link,
-                link,
-                with_leader_check(link, once, gives_up=gives_up) if checks_leader else once(),
-            )
+            with nullcontext() if is_read else shared_link.writes:
+                return await _reported(
+                    shared_link,
+                    link,
+                    with_leader_check(link, once, gives_up=gives_up) if checks_leader else once(),
+                )
         except Status as status:
             if names_no_leader(status):
                 leaderless = errors.NO_LEADER.status().at(address)

@@ -6,7 +6,7 @@ else queries it and waits for changes.
 Invariants:
 - The known leader's term never decreases: the highest term wins, and a stale leader cannot come back.
 - All views belong to one lineage (`raftd.shared.lineage`), the first one seen. For another, the proxy
-  starts over with a new table.
+  starts over with a new table (`proxyd.cluster.succession`).
 """
 
 import math
@@ -22,9 +22,10 @@ import trio
 from proxyd.cluster.dial import address_of_url
 from proxyd.cluster.nearest import AUTO, nearest
 from proxyd.cluster.node_view import NodeView as NodeView
+from proxyd.cluster.succession import ServedCluster, Sightings, judge_foreign, sightings_after
 from raftd.shared.backlog import Backlog
-from raftd.shared.limits import LEADERLESS_TIMEOUTS
-from raftd.shared.lineage import ANCESTORS_MAX, Lineage
+from raftd.shared.limits import LEADERLESS_TIMEOUTS, TABLE_HEARTBEAT_S
+from raftd.shared.lineage import Lineage
 from raftd.shared.pb.table_pb2 import TableAlarms, TableMember, TableUpdate
 from raftd.shared.session.hedging import Hedging
 
@@ -51,15 +52,6 @@ class Leader:
 
     member_id: int
     term: int
-
-
-class ForeignCluster(Exception):
-    """The address belongs to a different cluster than the one that this proxyd serves."""
-
-
-class Replaced(ForeignCluster):
-    """The cluster that this proxyd serves is gone, and a restored, forced or newly founded one has taken its
-    place."""
 
 
 @dataclass(slots=True, eq=False)
@@ -98,14 +90,7 @@ class LeaderTable:
     endpoints: Sequence[str] = ()
     """The addresses in --endpoints."""
     _views: dict[str, NodeView] = field(default_factory=dict)
-    _abandoned: tuple[int, ...] = ()
-    """The clusters that this proxy has served before, the most recent first."""
-    _found_at: str = ""
-    """The address at which the previous table found this cluster, until a watch of it has ended."""
-    _foreign: dict[str, tuple[int, float]] = field(default_factory=dict)
-    """The other cluster that last answered at an address, and when it first did."""
-    _led_at: float = 0.0
-    """When a leader of this cluster last reported."""
+    _sightings: Sightings = field(default_factory=Sightings)
     _first_heard_at: float = math.inf
     _members_at: tuple[int, int] = (0, 0)
     _leader_term: int = 0
@@ -114,46 +99,44 @@ class LeaderTable:
 
     # Updates, from the watch streams.
 
-    def succeed(self, previous: "LeaderTable", address: str, update: TableUpdate, now: float) -> None:
+    def start_from_successor(
+        self, previous: "LeaderTable", address: str, update: TableUpdate, now: float
+    ) -> None:
         """Start over with the cluster whose update at `address` made the previous table raise Replaced."""
         self.observe(address, update, now)
         self.on_lost(address)
-        self._found_at = address
-        self._foreign = {
-            at: report
-            for at, report in previous._foreign.items()
-            if at in self.endpoints and previous._ran_beside(at)
-        }
-        self._abandoned = (previous.cluster_id, *previous._abandoned)[:ANCESTORS_MAX]
+        self._sightings = sightings_after(previous._served_cluster(), address, self._sightings.led_at)
+
+    def _served_cluster(self) -> ServedCluster:
+        return ServedCluster(
+            id=self.cluster_id,
+            lineage=self.lineage,
+            members=self.members,
+            views=self._views,
+            endpoints=self.endpoints,
+            has_leader=self.has_leader,
+            has_users=self.has_users,
+            election_timeout_s=self.election_timeout_s,
+            sightings=self._sightings,
+        )
 
     def observe(self, address: str, update: TableUpdate, now: float) -> None:
         """Apply one update. Raises ForeignCluster if it comes from another cluster, or the subclass Replaced
         if that cluster has succeeded this one."""
+        foreign = self._sightings.foreign
         if update.cluster_id:
             if self.cluster_id not in (0, update.cluster_id):
-                if address not in self._foreign or self._foreign[address][0] != update.cluster_id:
-                    self._foreign[address] = update.cluster_id, now
-                text = f"cluster {update.cluster_id:x}, but this proxyd serves cluster {self.cluster_id:x}"
-                if not self._may_show_successor(address, update):
-                    raise ForeignCluster(
-                        f"{text}; correct the --advertise-client-urls that name this address, or list all "
-                        "members in --endpoints"
-                    )
-                if self._is_successor(address, update):
-                    raise Replaced(text)
-                if self._lacks_users(update):
-                    text += ", and that one has no users"
-                raise ForeignCluster(
-                    f"{text}; stop that node or, if its cluster is the right one, restart proxyd"
-                )
+                if address not in foreign or foreign[address][0] != update.cluster_id:
+                    foreign[address] = update.cluster_id, now
+                raise judge_foreign(self._served_cluster(), address, update)
             self.cluster_id = update.cluster_id
             if update.HasField("history"):
                 self.lineage = Lineage.of_table(update)
-        self._foreign.pop(address, None)
+        foreign.pop(address, None)
         view = self._views.setdefault(address, NodeView(address))
         notable = not view.live or view.member_id != update.member_id or view.leaving != update.leaving
         view.live, view.silent, view.heard_at = True, False, now
-        view.pause_s = update.pause_ms / 1000
+        view.pause_s = TABLE_HEARTBEAT_S + update.pause_ms / 1000
         view.member_id, view.leaving = update.member_id, update.leaving
         notable |= view.leader != update.leader
         view.policy = update.policy
@@ -161,7 +144,7 @@ class LeaderTable:
         view.alarms = update.alarms if update.HasField("alarms") else None
         view.term, view.leader = update.term, update.leader
         if update.leader == update.member_id:
-            view.led_term, self._led_at = update.term, now
+            view.led_term, self._sightings.led_at = update.term, now
         view.commit_index, view.applied_index = update.commit_index, update.applied_index
         self._applied.reach(view.applied_index, now)
         is_ahead = view.applied_index >= self.applied_index  # those that have applied more may be gone
@@ -186,61 +169,6 @@ class LeaderTable:
         has_waited = now - self._first_heard_at >= LEADERLESS_TIMEOUTS * self.election_timeout_s
         return bool(update.policy) or is_current or has_waited
 
-    def _may_show_successor(self, address: str, update: TableUpdate) -> bool:
-        """True for an endpoint, which the operator has chosen. An address that a member advertises may lead
-        anywhere from here, even to a copy of this cluster. So it counts only if a member has answered there,
-        and never for an unrelated cluster."""
-        return address in self.endpoints or (address in self._views and self._is_related(update))
-
-    def _is_successor(self, address: str, update: TableUpdate) -> bool:
-        """True if the foreign cluster at `address` has replaced this one. A copy that runs beside a working
-        cluster has not, and neither has a stranger at a wrong endpoint."""
-        lineage = Lineage.of_table(update)
-        is_ancestor = self.lineage is not None and self.lineage.shared_with(lineage.id) > 0
-        is_abandoned = is_ancestor or lineage.id in self._abandoned
-        if lineage.shared_with(self.cluster_id) > 0 and not is_abandoned:
-            return self.leader is None  # a lost minority may still be running
-        if self.live_nodes() or self._found_at not in ("", address):
-            return False  # a stale node of the previous cluster may merely have answered first
-        if self._lacks_users(update):
-            return False
-        if is_abandoned or not lineage.ancestors:
-            # Old machines return, and empty ones found clusters, without anybody's decision.
-            return self._is_displaced_by(lineage.id)
-        is_own = address in self._views or address in self._member_addresses()
-        return is_own or not self._ran_beside(address)
-
-    def _lacks_users(self, update: TableUpdate) -> bool:
-        """True if the foreign cluster is unrelated to this one, and would let every client do everything
-        although this one has users."""
-        return self.has_users and not update.policy and not self._is_related(update)
-
-    def _is_related(self, update: TableUpdate) -> bool:
-        """True if the foreign cluster shares its past with this one, or with one that was served before."""
-        own = {self.cluster_id, *self._abandoned}
-        own.update(fork.parent for fork in (self.lineage.ancestors if self.lineage else ()))
-        return not own.isdisjoint([update.cluster_id, *(fork.parent for fork in update.history.ancestors)])
-
-    def _is_displaced_by(self, cluster_id: int) -> bool:
-        """True if that cluster has answered in the place of so many members that the rest are no majority.
-        This cluster is then gone, and not merely away."""
-        taken = {address for address, (found, _) in self._foreign.items() if found == cluster_id}
-        places = {
-            member.id: {address_of_url(url) for url in member.client_urls}
-            for member in self.members
-            if member.client_urls
-        }
-        for view in self._views.values():
-            if view.member_id in places:
-                places[view.member_id].add(view.address)
-        displaced = [member for member, addresses in places.items() if addresses & taken]
-        return bool(displaced) and 2 * len(displaced) >= len(places)
-
-    def _ran_beside(self, address: str) -> bool:
-        """True if this cluster still had a leader well after the foreign one first answered at `address`."""
-        _, since = self._foreign[address]
-        return self._led_at > since + self.election_timeout_s
-
     def on_measured(self, address: str, round_trip_s: float) -> None:
         """Record the round trip to this address. It takes effect with the next update."""
         if (view := self._views.get(address)) is not None:
@@ -250,8 +178,8 @@ class LeaderTable:
         """Record a compaction that a node has reported, or that went through this proxy."""
         self.compacted_revision = max(self.compacted_revision, revision)
 
-    def silent(self, address: str) -> None:
-        """Record that this address has been silent for an election timeout."""
+    def on_silent(self, address: str) -> None:
+        """Record that this address's next update is an election timeout overdue."""
         view = self._views[address]
         view.silent, view.was_usable = True, False
         self._recompute(True)
@@ -265,8 +193,8 @@ class LeaderTable:
 
     def on_lost(self, address: str) -> None:
         """Record that this address's stream has ended. Its member id is kept."""
-        if address == self._found_at:
-            self._found_at = ""
+        if address == self._sightings.found_at:
+            self._sightings.found_at = ""
             self._recompute(True)
         view = self._views.get(address)
         if view is not None and view.live:
@@ -277,7 +205,7 @@ class LeaderTable:
         """Forget an address that is no longer watched."""
         self.on_lost(address)
         self._views.pop(address, None)
-        self._foreign.pop(address, None)
+        self._sightings.foreign.pop(address, None)
 
     # Queries.
 
@@ -340,7 +268,7 @@ class LeaderTable:
         return self.health(view, now) in (NodeHealth.HEALTHY, NodeHealth.LEADERLESS)
 
     def pause_s(self, address: str) -> float:
-        """Return the pause that a watched node has announced with its last update."""
+        """Return how long after a watched node's last update the next one is due."""
         return self._views[address].pause_s
 
     def is_silent(self, address: str) -> bool:
@@ -410,10 +338,7 @@ class LeaderTable:
 
     def addresses_after_recovery(self) -> list[str]:
         """Return where else to look for the cluster: where the previous table found it."""
-        return [self._found_at] if self._found_at else []
-
-    def _member_addresses(self) -> list[str]:
-        return [address_of_url(url) for member in self.members for url in member.client_urls]
+        return [self._sightings.found_at] if self._sightings.found_at else []
 
     def name_of(self, member_id: int) -> str:
         for member in self.members:

@@ -16,8 +16,9 @@ import trio
 
 from proxyd import config
 from proxyd.cluster.dial import WATCH_TABLE, Channel, Dial, checked
-from proxyd.cluster.leader_table import ForeignCluster, LeaderTable, Replaced
+from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import NodeLink, redial_pause_s
+from proxyd.cluster.succession import ForeignCluster, Replaced
 from raftd.shared import errors, log_events
 from raftd.shared.discovery.server_check import ExpectedServer
 from raftd.shared.errors import Status
@@ -199,14 +200,17 @@ class LeaderWatch:
                 self._observe(address, await self._next_updates(address, updates, link))
         except Status as status:
             if status.reason is Reason.NO_ANSWER:  # with a long election timeout, the connection is first
-                self._table.silent(address)
+                self._table.on_silent(address)
             raise
         finally:
             # Remove the link first, so that nothing selects it any more; then move its reads elsewhere.
+            del self._links[address]
             self._table.on_lost(address)
             measuring.cancel()
-            del self._links[address]
-            link.close()
+            if self._table.is_silent(address):  # it may only be slow, and its link has its own connection
+                nursery.start_soon(link.drain)
+            else:
+                link.close()
 
     def _link_to(self, address: str, update: TableUpdate, watched: Channel) -> NodeLink:
         """Return a link to the node that has sent `update`. Behind a load balancer, a second connection may
@@ -255,9 +259,9 @@ class LeaderWatch:
         )
 
     async def _next_updates(self, address: str, updates: MessageStream, link: NodeLink) -> list[TableUpdate]:
-        """Receive a node's next updates. After one election timeout of silence it gets no more reads; after
-        several it counts as lost. A node that is busy sending a very large reply is not silent: any other
-        node would take as long. Nor is one that has announced a pause."""
+        """Receive a node's next updates. Once they are an election timeout overdue, it gets no new calls;
+        after several it is dialled again. A node that is busy sending a very large reply is not silent: any
+        other node would take as long."""
         timeout_s = self._table.election_timeout_s
         received_bytes, pause_s = -1, self._table.pause_s(address)
         while received_bytes != link.received_bytes:
@@ -266,8 +270,7 @@ class LeaderWatch:
                 return await updates.receive_all()
             pause_s = 0.0
             await trio.lowlevel.checkpoint()  # bytes that have just arrived may not have been read yet
-        self._table.silent(address)
-        link.give_up_reads()
+        self._table.on_silent(address)
         limit_s = max(ATTEMPT_S, LEADERLESS_TIMEOUTS * timeout_s)
         return await _receive(updates, limit_s - timeout_s)
 

@@ -1,6 +1,6 @@
 """The data plane to one node: a connection, and a session stream for reads.
 
-A link lives as long as its node's watch is up (`proxyd.cluster.leader_watch` runs it). A read that the node
+A link gets calls while its node's watch is up (`proxyd.cluster.leader_watch` runs it). A read that the node
 does not answer fails with UNAVAILABLE, at once if the stream breaks, and `proxyd.routing.reads` retries it on
 another node. Writes have their own stream on it (`proxyd.cluster.leader_link`).
 """
@@ -28,6 +28,7 @@ from raftd.shared.session.messages import failure_fields
 from raftd.shared.session.pipeline import DriveResult, Pipeline
 from raftd.shared.session.reads import FinishReads, WaitingRead
 from raftd.shared.tasks.containment import start_supervised
+from raftd.shared.tasks.running_calls import RunningCalls
 from raftd.shared.transport.stream import MessageStream
 
 MOVED = errors.Error(errors.UNAVAILABLE, "proxyd: the node does not answer")
@@ -51,6 +52,7 @@ class NodeLink:
         self._pipeline = Pipeline(config.READ_LIMITS, keep_reads=False)
         self._channel: Channel | None = None
         self._scope = trio.CancelScope()
+        self._calls = RunningCalls()
         self._is_broken = trio.Event()
 
     @property
@@ -81,15 +83,16 @@ class NodeLink:
     ) -> Any:
         """Make one call and return its serialized reply. Raises Status, UNAVAILABLE without a connection."""
         timeout = None if deadline == math.inf else max(0.001, deadline - trio.current_time())
-        return await self._open_channel().unary(
-            method, request, timeout=timeout, raw=True, metadata=metadata, as_chunks=as_chunks
-        )
+        with self._calls:
+            return await self._open_channel().unary(
+                method, request, timeout=timeout, raw=True, metadata=metadata, as_chunks=as_chunks
+            )
 
     def stream(
         self, method: MethodDescriptor, request: Any = None, *, metadata: Mapping[str, str] | None = None
     ) -> AbstractAsyncContextManager[MessageStream]:
         """Open a stream on this link's connection. Raises Status UNAVAILABLE if there is none."""
-        return self._open_channel().stream(method, request, metadata=metadata)
+        return self._calls.counting(self._open_channel().stream(method, request, metadata=metadata))
 
     def _open_channel(self) -> Channel:
         if self._channel is None:
@@ -125,6 +128,12 @@ class NodeLink:
             self.give_up_reads()
             await trio.sleep(redial_pause_s())
 
+    async def drain(self) -> None:
+        """Like `close`, but first let the running calls end. If the node hangs, the pings end them."""
+        self.give_up_reads()
+        await self._calls.wait_drained()
+        self.close()
+
     def close(self) -> None:
         """Close the connection after the node's watch has ended. Its reads are retried elsewhere."""
         self._scope.cancel()
@@ -132,7 +141,7 @@ class NodeLink:
 
     async def next_attempt(self) -> Attempt:
         """See `raftd.shared.session.driver.Route`."""
-        return Attempt(self.stream(SESSION_STREAM, metadata={SMALL_REPLIES: "true"}))
+        return Attempt(self._open_channel().stream(SESSION_STREAM, metadata={SMALL_REPLIES: "true"}))
 
     async def on_attempt_ended(self, result: DriveResult) -> bool:
         end_if_refused(self._pipeline, error := result.error)

@@ -24,7 +24,7 @@ class NodeView:
     alarms: TableAlarms | None = None
     heard_at: float = -math.inf
     pause_s: float = 0.0
-    """How much later than usual its next update may come, because it is idle."""
+    """How long after its last update the next one is due."""
     live: bool = False
     leaving: bool = False
     silent: bool = False

@@ -77,11 +77,11 @@ class UserLink(NodeLink):
             self._pipeline.end_all(*errors.TIMEOUT)  # or the node would look overloaded forever
 
     async def next_attempt(self) -> Attempt:
-        """The attempt ends when the node falls silent."""
+        """The attempt ends when the proxy gives up its link to the node."""
         await self._pipeline.wait_for_work()
-        table, was_silent = self._table, self._table.is_silent(self.address)
+        link = self._link()
         stream = self.stream(SESSION_STREAM, metadata={SMALL_REPLIES: "true"})
-        return Attempt(stream, table.as_long_as(lambda: table.is_silent(self.address) == was_silent))
+        return Attempt(stream, self._table.as_long_as(lambda: self._shared.get(self.address) is link))
 
     async def on_attempt_ended(self, result: DriveResult) -> bool:
         end_if_refused(self._pipeline, result.error, self._refused)

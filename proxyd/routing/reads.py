@@ -3,7 +3,7 @@
 Linearizable reads are spread over the nearest healthy followers, to leave the leader's time for writes;
 ReadIndex makes them safe on any node (thesis §6.4). The serializable reads of a client connection stick to
 one node, and carry the highest revision that the connection has seen, so that they never go back in time. If
-a node fails, falls silent or answers UNAVAILABLE, the read is retried elsewhere until its deadline. An
+a node fails or answers UNAVAILABLE, the read is retried elsewhere until its deadline. An
 overdue read goes to another node as well (`raftd.shared.session.hedging`).
 
 There is no task per read: `Reads.start` takes callbacks, and `Reads.run` retries the reads that wait for a
@@ -34,7 +34,7 @@ from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import beginning
 from raftd.shared.limits import INTERVAL_S, REQUEST_BYTES_MAX
 from raftd.shared.reasons import Reason
-from raftd.shared.session.hedging import REFUSALS
+from raftd.shared.session.hedging import REFUSALS, may_be_costly
 from raftd.shared.session.messages import ReadResult, failure_fields
 from raftd.shared.session.reads import FinishReads, WaitingRead
 from raftd.shared.tasks.containment import supervise
@@ -133,7 +133,7 @@ class Reads:
         self._arrived = trio.Event()
         self._flights: dict[_Flight, None] = {}
         self._gamble: _Flight | None = None
-        """The one flight that may spend the budget, until it ends. Its reads may be costly anywhere."""
+        """The one flight that is hedged although its node is not known to be slow."""
         self._idle = trio.lowlevel.ParkingLot()
         self._selector = NodeSelector(table, links)
         self._large_ranges = large_ranges
@@ -265,16 +265,19 @@ class Reads:
 
     def _hedge(self, flight: _Flight, now: float) -> None:
         """Send a flight's unanswered reads to one more node. Leaving nodes that are known to be slow is no
-        gamble, and costs none of the budget."""
+        gamble, so any number of flights may do that."""
+        reads = [read for read in flight.batch.reads if read.id in flight.unanswered]
+        if sum([self._table.is_usable(asked, now) for asked in flight.sent_at]) > 1:
+            reads = [read for read in reads if not may_be_costly(read)]
         tried = flight.batch.failed_at | {view.member_id for view in flight.sent_at}
         view = next_node(self._selector.in_turn(), tried)
-        if view is None or flight.batch.reader.has_left or self._is_slow(view, now):
+        if not reads or view is None or flight.batch.reader.has_left or self._is_slow(view, now):
             return
-        if not all(self._is_slow(it, now) for it in flight.sent_at):
-            if (self._gamble or flight) is not flight or not self._table.hedging.try_spend(now):
+        if not all(self._is_slow(asked, now) for asked in flight.sent_at):
+            if (self._gamble or flight) is not flight:
                 return
             self._gamble = flight
-        self._offer(flight, [read for read in flight.batch.reads if read.id in flight.unanswered], view)
+        self._offer(flight, reads, view)
 
     def _is_slow(self, view: NodeView, now: float) -> bool:
         return view.avoided_until > now or not self._table.is_usable(view, now)

@@ -1,8 +1,8 @@
 """The node's end of the session stream: batches of numbered commands and reads come in, and results go out.
 
-A node that is not the leader, or loses leadership, replies `not_leader` and drops the pending commands. The
-client retries them at the leader with the same sequence numbers. For a client that cannot reach the leader, a
-follower relays them (`RelayedStream`).
+A node that is not the leader, or loses leadership, replies `not_leader`. The client retries its pending
+commands at the leader with the same sequence numbers. For a client that cannot reach the leader, a follower
+relays them (`RelayedStream`).
 """
 
 import math
@@ -122,8 +122,7 @@ class SessionStreams:
 class SessionStream(SessionFrontend):
     """One client's stream.
 
-    `_epoch` increases whenever the pending commands are rejected with `not_leader`. Results from an earlier
-    epoch are dropped, because the client has resent those commands to another node.
+    `_epoch` increases whenever the pending commands are given up. Results from an earlier epoch are dropped.
     """
 
     def __init__(self, service: SessionStreams, stream: ServedStream) -> None:
@@ -421,22 +420,25 @@ class SessionStream(SessionFrontend):
         self._send_after_turn()
 
     def _redirect_to_leader(self) -> None:
-        """Reject all pending commands with `not_leader`, naming the leader if it is known.
+        """Reply `not_leader` for all pending commands, naming the leader if it is known.
 
         This does not claim that they were not done: some may be in the log, and commit under the next leader.
-        The client sends them there under the same numbers, and gets their stored results.
+        The client sends them there under the same numbers, and gets their stored results. A large reply is
+        not stored, so this node still sends the results of those that it has taken.
         """
-        self._epoch += 1
-        self._pending_commands = 0
         leader = self._node.soft_state.leader
         self._replies.set_not_leader(
             session_pb2.NotLeader(
                 leader=leader or 0,
                 term=self._node.soft_state.term,
                 client_urls=self._service.client_urls(leader) if leader else (),
+                has_pending=self._has_pending_commands(),
             )
         )
         self._send_after_turn()
+
+    def _has_pending_commands(self) -> bool:
+        return self._pending_commands > 0
 
     def _send_after_turn(self) -> None:
         """Send all results of the node's current turn in one message, at the end of the turn."""
@@ -468,6 +470,12 @@ class SessionStream(SessionFrontend):
             changed = self._node.soft_state_changed
             if self._pending_commands and not self._node.is_leader:
                 self._redirect_to_leader()
+                with trio.CancelScope() as waiting, self._node.quorum.cancelling(waiting):
+                    await changed.wait()
+                if waiting.cancelled_caught:  # without a quorum, this node will not learn their results
+                    self._epoch += 1
+                    self._pending_commands = 0
+                    self._redirect_to_leader()
             await changed.wait()
 
 
@@ -493,6 +501,9 @@ class RelayedStream(SessionStream):
             await self._node.wait_change()
             if self._relayed.in_flight and self._node.soft_state != state:
                 self._redirect_to_leader()
+
+    def _has_pending_commands(self) -> bool:
+        return self._relayed.commands > 0
 
     def _is_full(self) -> bool:
         return super()._is_full() or self._link.pipeline.size >= RELAYED_BYTES_MAX

@@ -2,7 +2,8 @@
 
 import pytest
 
-from proxyd.cluster.leader_table import ForeignCluster, LeaderTable, Replaced
+from proxyd.cluster.leader_table import LeaderTable
+from proxyd.cluster.succession import ForeignCluster, Replaced
 from raftd.shared.lineage import Lineage
 from raftd.shared.pb.table_pb2 import TableMember, TableUpdate
 
@@ -34,7 +35,7 @@ def successor_of(previous, lineage, now=0.0):
     previous.on_lost(N1)
     assert follows(previous, N1, lineage, now)
     table = LeaderTable(endpoints=ENDPOINTS)
-    table.succeed(previous, N1, update_of(lineage, N1), now)
+    table.start_from_successor(previous, N1, update_of(lineage, N1), now)
     return table
 
 

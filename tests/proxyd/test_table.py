@@ -3,7 +3,8 @@
 import pytest
 import trio
 
-from proxyd.cluster.leader_table import ForeignCluster, Leader, LeaderTable, NodeView
+from proxyd.cluster.leader_table import Leader, LeaderTable, NodeView
+from proxyd.cluster.succession import ForeignCluster
 from raftd.shared.pb.table_pb2 import TableMember, TableUpdate
 
 N1, N2, N3 = "127.0.0.1:2371", "127.0.0.1:2372", "127.0.0.1:2373"
@@ -135,11 +136,11 @@ def test_of_several_addresses_of_one_node_the_live_one_is_dialled() -> None:
     assert table.leader_address() == "localhost:2371"
 
 
-def test_healthy_is_heard_within_one_election_timeout() -> None:
+def test_a_node_is_silent_once_its_heartbeat_is_an_election_timeout_overdue() -> None:
     table = LeaderTable()
     say(table, N2, 5, 1, now=10.0)
     assert table.is_usable(view(table, N2), 10.29)
-    assert not table.is_usable(view(table, N2), 10.31)
+    assert not table.is_usable(view(table, N2), 10.41)
 
 
 def test_a_node_is_behind_by_time_and_not_by_entries() -> None:
@@ -198,6 +199,6 @@ async def test_what_depends_on_the_table_ends_with_the_change_or_does_not_begin(
 def test_an_announced_pause_is_not_silence():
     table = LeaderTable()
     say(table, N1, 5, 1, pause_ms=400)
-    assert [table.health(view(table, N1), now).value for now in (0.6, 0.8)] == ["healthy", "silent"]
+    assert [table.health(view(table, N1), now).value for now in (0.7, 0.9)] == ["healthy", "silent"]
     say(table, N1, 5, 1, now=1.0)
     assert table.health(view(table, N1), 1.4).value == "silent"

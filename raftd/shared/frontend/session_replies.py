@@ -90,7 +90,7 @@ class Replies:
             self._on_added(size_bytes)
 
     def set_not_leader(self, not_leader: NotLeader) -> None:
-        """Notify the client that this node is not the leader, and will not execute its pending commands."""
+        """Notify the client that this node is not the leader, and that it should resend its commands."""
         if self.meter is not None:
             self.meter.drop_commands()
         self._not_leader = not_leader

@@ -14,7 +14,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _message_classes.POOL.AddSerializedFile(b'\n\x13proto/session.proto\x12\rraftd.session\"8\n\x07Request\x12\x0f\n\x07\x62\x61tches\x18\x01 \x01(\x0c\x12\r\n\x05reads\x18\x02 \x01(\x0c\x12\r\n\x05users\x18\x03 \x03(\t\"\x98\x01\n\x05Reply\x12\x0f\n\x07results\x18\x01 \x01(\x0c\x12\x14\n\x0cread_results\x18\x02 \x01(\x0c\x12\x0f\n\x07written\x18\x04 \x01(\x0c\x12,\n\nnot_leader\x18\x03 \x01(\x0b\x32\x18.raftd.session.NotLeader\x12\x14\n\x0c\x63ommit_index\x18\x05 \x01(\x04\x12\x13\n\x0b\x63ommit_term\x18\x06 \x01(\x04\">\n\tNotLeader\x12\x0e\n\x06leader\x18\x01 \x01(\x04\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12\x13\n\x0b\x63lient_urls\x18\x03 \x03(\t\"1\n\nRegistered\x12\x0f\n\x07session\x18\x01 \x01(\x04\x12\x12\n\ncluster_id\x18\x02 \x01(\x04\"q\n\x0bLeaseExpiry\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\x30\n\x06leases\x18\x02 \x03(\x0b\x32 .raftd.session.LeaseExpiry.Lease\x1a\"\n\x05Lease\x12\n\n\x02id\x18\x01 \x01(\x03\x12\r\n\x05grant\x18\x02 \x01(\x04\x32\x45\n\x07Session\x12:\n\x06Stream\x12\x16.raftd.session.Request\x1a\x14.raftd.session.Reply(\x01\x30\x01\x62\x06proto3')
+DESCRIPTOR = _message_classes.POOL.AddSerializedFile(b'\n\x13proto/session.proto\x12\rraftd.session\"8\n\x07Request\x12\x0f\n\x07\x62\x61tches\x18\x01 \x01(\x0c\x12\r\n\x05reads\x18\x02 \x01(\x0c\x12\r\n\x05users\x18\x03 \x03(\t\"\x98\x01\n\x05Reply\x12\x0f\n\x07results\x18\x01 \x01(\x0c\x12\x14\n\x0cread_results\x18\x02 \x01(\x0c\x12\x0f\n\x07written\x18\x04 \x01(\x0c\x12,\n\nnot_leader\x18\x03 \x01(\x0b\x32\x18.raftd.session.NotLeader\x12\x14\n\x0c\x63ommit_index\x18\x05 \x01(\x04\x12\x13\n\x0b\x63ommit_term\x18\x06 \x01(\x04\"S\n\tNotLeader\x12\x0e\n\x06leader\x18\x01 \x01(\x04\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12\x13\n\x0b\x63lient_urls\x18\x03 \x03(\t\x12\x13\n\x0bhas_pending\x18\x04 \x01(\x08\"1\n\nRegistered\x12\x0f\n\x07session\x18\x01 \x01(\x04\x12\x12\n\ncluster_id\x18\x02 \x01(\x04\"q\n\x0bLeaseExpiry\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\x30\n\x06leases\x18\x02 \x03(\x0b\x32 .raftd.session.LeaseExpiry.Lease\x1a\"\n\x05Lease\x12\n\n\x02id\x18\x01 \x01(\x03\x12\r\n\x05grant\x18\x02 \x01(\x04\x32\x45\n\x07Session\x12:\n\x06Stream\x12\x16.raftd.session.Request\x1a\x14.raftd.session.Reply(\x01\x30\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -26,13 +26,13 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_REPLY']._serialized_start=97
   _globals['_REPLY']._serialized_end=249
   _globals['_NOTLEADER']._serialized_start=251
-  _globals['_NOTLEADER']._serialized_end=313
-  _globals['_REGISTERED']._serialized_start=315
-  _globals['_REGISTERED']._serialized_end=364
-  _globals['_LEASEEXPIRY']._serialized_start=366
-  _globals['_LEASEEXPIRY']._serialized_end=479
-  _globals['_LEASEEXPIRY_LEASE']._serialized_start=445
-  _globals['_LEASEEXPIRY_LEASE']._serialized_end=479
-  _globals['_SESSION']._serialized_start=481
-  _globals['_SESSION']._serialized_end=550
+  _globals['_NOTLEADER']._serialized_end=334
+  _globals['_REGISTERED']._serialized_start=336
+  _globals['_REGISTERED']._serialized_end=385
+  _globals['_LEASEEXPIRY']._serialized_start=387
+  _globals['_LEASEEXPIRY']._serialized_end=500
+  _globals['_LEASEEXPIRY_LEASE']._serialized_start=466
+  _globals['_LEASEEXPIRY_LEASE']._serialized_end=500
+  _globals['_SESSION']._serialized_start=502
+  _globals['_SESSION']._serialized_end=571
 # @@protoc_insertion_point(module_scope)

@@ -111,9 +111,14 @@ class NotLeader(_message.Message):
     LEADER_FIELD_NUMBER: _builtins.int
     TERM_FIELD_NUMBER: _builtins.int
     CLIENT_URLS_FIELD_NUMBER: _builtins.int
+    HAS_PENDING_FIELD_NUMBER: _builtins.int
     leader: _builtins.int
     """0 when no leader is known."""
     term: _builtins.int
+    has_pending: _builtins.bool
+    """Results of commands that the node has already taken may still follow on this stream, until a NotLeader without this
+    field. They matter if a reply is too large to be stored for retries.
+    """
     @_builtins.property
     def client_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -122,10 +127,11 @@ class NotLeader(_message.Message):
         leader: _builtins.int = ...,
         term: _builtins.int = ...,
         client_urls: _abc.Iterable[_builtins.str] | None = ...,
+        has_pending: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_urls", b"client_urls", "leader", b"leader", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_urls", b"client_urls", "has_pending", b"has_pending", "leader", b"leader", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -12,6 +12,7 @@ Invariants:
   covers one attempt, and says nothing about earlier ones.
 - Retrying a command under its number is always safe: the cluster executes each number at most once, and never
   one below a `first_outstanding` that it has seen.
+- Before its deadline, no command is reported as unknown while a draining stream may still answer it.
 """
 
 from collections import OrderedDict
@@ -23,7 +24,8 @@ from typing import Final
 
 from raftd.shared import errors
 from raftd.shared.session.deadlines import is_too_late_to_retry, remaining_ms
-from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD, PipelineLimits
+from raftd.shared.session.draining import Drain
+from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD, DRAINING_STREAMS_MAX, PipelineLimits
 from raftd.shared.session.messages import Batch, Kind, Outcome, Result, Written
 from raftd.shared.session.totals import ReplySummary, Totals
 
@@ -86,6 +88,10 @@ class PendingCommands:
         self._registering: dict[int, tuple[Callable[[Result], None], str]] = {}
         """The callback and the user of each pending registration."""
         self._next_registration = 1
+        self.drains: list[Drain] = []
+        self._held: dict[tuple[int, int], Result] = {}
+        """The current stream's responses on which a draining stream may improve, by session and number. Their
+        commands remain in `sent`."""
 
     def waiting_for(self, session_id: int, finish: Finish) -> int:
         """Return the number of pending commands of this session whose results will go to `finish`."""
@@ -269,6 +275,10 @@ class PendingCommands:
                 summary.send_again(text, is_unavailable=code == errors.UNAVAILABLE)
                 retries[number] = command
                 continue
+            elif final.outcome == Outcome.UNKNOWN and self._is_owed(session.id, number):
+                session.sent[number] = command
+                self._held[session.id, number] = result
+                continue
             else:
                 summary.unavailable |= final.code == errors.UNAVAILABLE
                 summary.served |= final.code != errors.UNAVAILABLE
@@ -283,8 +293,58 @@ class PendingCommands:
             self._ready[session] = None
         for _, number, _, _, _, _ in ended if session.uncertain_attempts else ():
             session.uncertain_attempts.pop(number, None)
+        if self.drains:
+            self._stop_expecting(session.id, [result.sequence for result in ended])
         self._remove_if_idle(session)
         return ended
+
+    # Draining
+
+    def begin_drain(self, drain: Drain) -> None:
+        """Keep expecting the results of what was sent on the current stream. Call this just before
+        `on_stream_ended`. Registrations are left out, because the next server may be of another lineage."""
+        sessions = [session for session in self._sessions.values() if session.id]
+        sent = {(session.id, number) for session in sessions for number in session.sent}
+        if len(self.drains) < DRAINING_STREAMS_MAX and (owed := sent.difference(self._held)):
+            drain.owed = owed
+            self.drains.append(drain)
+
+    def receive_drained(self, drain: Drain, results: Iterable[Result], now: float) -> list[Ended]:
+        """Process results from a draining stream. Only a definite one ends its command, since any other says
+        nothing about the later attempts."""
+        deliveries: list[Ended] = []
+        for result in results:
+            session_id, number, _, _, _, outcome = result
+            if (session_id, number) not in drain.owed:
+                continue
+            drain.settle(session_id, number)
+            session = self._sessions[session_id]
+            if outcome == _DEFINITE:
+                self._remove(session, [number])
+                deliveries.append((session.finish, [result]))
+            elif outcome != Outcome.UNKNOWN and (others := session.uncertain_attempts.pop(number) - 1):
+                session.uncertain_attempts[number] = others
+        return deliveries + self._release_held(now)
+
+    def end_drain(self, drain: Drain, now: float) -> list[Ended]:
+        """Expect nothing more from a draining stream."""
+        if drain in self.drains:
+            self.drains.remove(drain)
+        return self._release_held(now)
+
+    def _is_owed(self, session_id: int, number: int) -> bool:
+        return any((session_id, number) in drain.owed for drain in self.drains)
+
+    def _release_held(self, now: float) -> list[Ended]:
+        """Process the held responses again. Those that a draining stream still owes stay held."""
+        held, self._held = self._held, {}
+        return self.receive(list(held.values()), (), now, ReplySummary(None))
+
+    def _stop_expecting(self, session_id: int, numbers: Iterable[int]) -> None:
+        for number in numbers:
+            self._held.pop((session_id, number), None)
+            for drain in self.drains:
+                drain.settle(session_id, number)
 
     # Failures and timeouts
 
@@ -300,6 +360,7 @@ class PendingCommands:
                 session.unsent, session.sent = session.sent | session.unsent, {}
                 self._ready[session] = None
         self.unsent, self.sent = self.unsent + self.sent, 0
+        self._held.clear()
 
     def expire(self, now: float) -> list[Ended]:
         """Fail the commands whose deadlines have passed: as not done if no attempt can have run, else as
@@ -348,7 +409,11 @@ class PendingCommands:
         for number in numbers:
             is_uncertain = number in session.sent or number in session.uncertain_attempts
             outcome = Outcome.UNKNOWN if is_uncertain else if_not_done
-            results.append(Result(session.id, number, code, text, body, outcome))
+            held = self._held.get((session.id, number))
+            if held is not None and held.outcome == Outcome.UNKNOWN:
+                results.append(held)  # it may say that the write has happened
+            else:
+                results.append(Result(session.id, number, code, text, body, outcome))
         self._remove(session, numbers)
         return session.finish, results
 
@@ -364,6 +429,8 @@ class PendingCommands:
             self._totals.size -= len(request) + COMMAND_BYTES_OVERHEAD
             session.uncertain_attempts.pop(number, None)
         self._totals.operations -= len(numbers)
+        if self.drains:
+            self._stop_expecting(session.id, numbers)
         self._remove_if_idle(session)
 
     def _remove_if_idle(self, session: _Session) -> None:

@@ -60,5 +60,11 @@ RETRY_CUTOFF_S: Final = 0.03
 """An UNAVAILABLE response this close to the deadline is final. Servers send it 20 ms before the deadline. A
 retry that late would rarely be answered, which would turn "not done" into "unknown"."""
 
+DRAINING_STREAMS_MAX: Final = 8
+"""While this many of a pipeline's streams drain, any other that it leaves is closed at once."""
+
+SESSION_TRUSTED_S: Final = 300.0
+"""Half of the time after which the cluster expires an idle session."""
+
 SERVER_LIMITS: Final = PipelineLimits(32_768, 64 << 20, message_operations_worth=256, hold_max_s=0.02)
 """For the pipelines of nodes and proxies."""

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from raftd.shared.pb.session_pb2 import Reply, Request
 from raftd.shared.session.commands import Ended, PendingCommands
 from raftd.shared.session.deadlines import due_at
+from raftd.shared.session.draining import Drain
 from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD, PipelineLimits
 from raftd.shared.session.messages import Read, encode_request, read_results_of, results_of, written_of
 from raftd.shared.session.reads import EndedReads, PendingReads
@@ -90,6 +91,15 @@ class PendingOperations:
             self._backoff_s = 0.0
         _deliver(ended, ended_reads)
         return summary
+
+    def receive_drained(self, drain: Drain, reply: Reply, now: float) -> None:
+        """Process a reply from a draining stream. Raises Status if it cannot be decoded."""
+        results = [*results_of(reply), *[result for puts in written_of(reply) for result in puts.results()]]
+        _deliver(self.commands.receive_drained(drain, results, now), [])
+
+    def end_drain(self, drain: Drain, now: float) -> None:
+        """Expect nothing more from a draining stream."""
+        _deliver(self.commands.end_drain(drain, now), [])
 
     def _back_off(self, now: float) -> None:
         """Start a backoff to avoid a retry storm, unless an earlier response has already started one."""

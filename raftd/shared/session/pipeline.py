@@ -7,6 +7,7 @@ place where writes are batched (`CommandBatching`). `raftd.shared.session.driver
 
 import math
 import random
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -19,6 +20,7 @@ from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
 from raftd.shared.session.batching import CommandBatching
 from raftd.shared.session.commands import Finish, PendingCommand
 from raftd.shared.session.deadlines import due_at
+from raftd.shared.session.draining import Drain
 from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD, READ_BATCH_MIN, PipelineLimits
 from raftd.shared.session.messages import ReadResult, Result
 from raftd.shared.session.pending import PendingOperations
@@ -114,6 +116,15 @@ class Pipeline:
     def is_connected(self) -> bool:
         """True while there is a stream."""
         return self._stream is not None
+
+    @property
+    def has_commands_in_flight(self) -> bool:
+        return self._pending.commands.sent > 0
+
+    @property
+    def is_draining(self) -> bool:
+        """True while a stream that was left still owes results."""
+        return bool(self._pending.commands.drains)
 
     @property
     def received_bytes(self) -> int:
@@ -284,27 +295,52 @@ class Pipeline:
             self.queues.expire(now)
             self._on_capacity_freed()
 
-    async def drive(self, stream: MessageStream, *, leave_when_unavailable: bool = False) -> DriveResult:
+    async def drive(
+        self, stream: MessageStream, *, leave_when_unavailable: bool = False, drain: Drain | None = None
+    ) -> DriveResult:
         """Send and receive on `stream` until it ends or fails, or its server reports that it is not the
         leader.
 
         With `leave_when_unavailable`, also return when the server responds UNAVAILABLE. Only one stream is
-        driven at a time; cancel this call to switch streams. The caller closes the stream.
+        driven at a time; cancel this call to switch streams. The caller closes the stream. If it passes
+        `drain`, that records what the stream still owes, until the caller calls `end_drain`.
         """
         assert self._stream is None, "a pipeline drives one stream at a time"
         self._stream = stream
-        end = DriveResult()
+        end, is_open = DriveResult(), True
+        unread: deque[Reply] = deque() if drain is None else drain.unread
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._send, stream)
-                end = await self._receive(stream, leave_when_unavailable)
+                end = await self._receive(stream, leave_when_unavailable, unread)
+                is_open = end.unavailable or (end.not_leader is not None and end.not_leader.has_pending)
                 nursery.cancel_scope.cancel()
         finally:
             self._stream = None
             self.batching.on_stream_ended()
+            if drain is not None and is_open:
+                self._pending.commands.begin_drain(drain)
             self._pending.on_stream_ended(unprocessed=_is_unread(end))
             self._on_capacity_freed()
         return end
+
+    async def drain(self, stream: MessageStream, drain: Drain) -> None:
+        """Take the results that a stream still owes after `drive`, while the next one is driven."""
+        with suppress(StreamEnded, Status):
+            while drain.owed:
+                if not drain.unread:
+                    drain.unread.extend(await stream.receive_all())
+                reply = drain.unread.popleft()
+                await self._gate.wait(reply)
+                self._pending.receive_drained(drain, reply, trio.current_time())
+                self._on_capacity_freed()
+                if reply.HasField("not_leader") and not reply.not_leader.has_pending:
+                    break
+
+    def end_drain(self, drain: Drain) -> None:
+        """Expect nothing more from a stream, because it is being closed."""
+        self._pending.end_drain(drain, trio.current_time())
+        self._on_capacity_freed()
 
     async def _send(self, stream: MessageStream) -> None:
         # If sending fails, `_receive` gets the same error after it has processed all earlier replies.
@@ -370,12 +406,15 @@ class Pipeline:
         finally:
             self._is_busy = was_busy
 
-    async def _receive(self, stream: MessageStream, leave_when_unavailable: bool) -> DriveResult:
+    async def _receive(
+        self, stream: MessageStream, leave_when_unavailable: bool, unread: deque[Reply]
+    ) -> DriveResult:
         """Process replies until the stream ends, or a reply says that it should be left.
 
         A reply that arrives alone is processed by the connection's callback, without waking this task.
         Several are handed to the task, which yields between them, as is one that the gate holds back. `take`
-        cannot return from this function, so it leaves the reason to stop in `ends`.
+        cannot return from this function, so it leaves the reason to stop in `ends`. Replies wait for the task
+        in `unread`, which outlasts a cancellation.
         """
         served = False
         ends: list[DriveResult] = []
@@ -401,15 +440,17 @@ class Pipeline:
 
         def handle_single(replies: Sequence[Reply]) -> Sequence[Reply] | None:
             if len(replies) > 1 or not self._gate.admits(replies[0]):
-                return replies
+                unread.extend(replies)
+                return ()
             take(replies[0])
             return () if ends else None
 
         try:
             while not ends:
-                for reply in await stream.pass_all(handle_single):
-                    await self._gate.wait(reply)
-                    take(reply)
+                await stream.pass_all(handle_single)
+                while unread:
+                    await self._gate.wait(unread[0])
+                    take(unread.popleft())
                     if ends:
                         break
                     # Let the callers send their next operations before the next reply is processed.

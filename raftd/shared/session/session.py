@@ -42,7 +42,7 @@ from raftd.shared import errors
 from raftd.shared.lineage import OTHER_LINEAGE
 from raftd.shared.pb.session_pb2 import Registered
 from raftd.shared.session.commands import Results, each_of
-from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD, SessionLimits
+from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD, SESSION_TRUSTED_S, SessionLimits
 from raftd.shared.session.messages import Kind, Outcome, Result
 from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.session.queues import CommandQueue
@@ -127,6 +127,8 @@ class _Registration:
         self.id = session
         self.numbering = Numbering[_Command]()
         self.finish = partial(finish, self)
+        self.used_at = trio.current_time()
+        """When a command last ended that has entered the log, or may yet."""
 
 
 class Session(CommandQueue):
@@ -137,7 +139,8 @@ class Session(CommandQueue):
 
     The server expires a session that is idle for too long, or when there are too many. Commands that
     certainly did not run are then retried in a new session. The others fail as unknown, because a retry under
-    a new number could execute them twice.
+    a new number could execute them twice. So a session that has been idle for long is replaced before it is
+    used again: if it had expired unnoticed, a failover would leave the next write's outcome unknown.
 
     Only nodes set `user`. For anybody else, the stream's credentials identify the user.
     """
@@ -269,6 +272,9 @@ class Session(CommandQueue):
         """
         if self._pipeline.refusal is not None:
             self.end_all(*self._pipeline.refusal)
+        idle = None if self._window_bytes else self._registration
+        if idle is not None and now - idle.used_at > SESSION_TRUSTED_S:
+            self._registration = None
         if self._registration is None:
             self._register(now)
             return bool(self._queue)
@@ -328,6 +334,7 @@ class Session(CommandQueue):
 
     def _withdraw(self, command: _Command) -> None:
         if (registration := command.registration) is not None:
+            registration.used_at = trio.current_time()
             self._settle(registration, [command.number])
             self._pipeline.withdraw(registration.id, command.number)
         elif command in self._queue:
@@ -352,6 +359,10 @@ class Session(CommandQueue):
         """
         results = each_of(ended)
         commands = self._settle(registration, [result.sequence for result in results])
+        # A refused command may not have renewed the session. One whose outcome is unknown may still run, and
+        # only a later command of the same session rules that out.
+        if any(result.code == errors.OK or result.outcome == Outcome.UNKNOWN for result in results):
+            registration.used_at = trio.current_time()
         retries = []
         for command, result in zip(commands, results, strict=True):
             if result.outcome != _EXPIRED:

@@ -1,0 +1,137 @@
+"""Decides whether another cluster, which answers at one of a proxy's addresses, has replaced the one that the
+proxy serves. The functions have no clock and change nothing."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from proxyd.cluster.dial import address_of_url
+from proxyd.cluster.node_view import NodeView
+from raftd.shared.lineage import ANCESTORS_MAX, Lineage
+from raftd.shared.pb.table_pb2 import TableMember, TableUpdate
+
+
+class ForeignCluster(Exception):
+    """The address belongs to a different cluster than the one that this proxyd serves."""
+
+
+class Replaced(ForeignCluster):
+    """The cluster that this proxyd serves is gone, and a restored, forced or newly founded one has taken its
+    place."""
+
+
+@dataclass(slots=True)
+class Sightings:
+    """Which clusters a proxy has seen, where and when."""
+
+    abandoned: tuple[int, ...] = ()
+    """The clusters that it has served before, the most recent first."""
+    found_at: str = ""
+    """The address at which it found the current cluster as a successor, until a watch of it has ended."""
+    foreign: dict[str, tuple[int, float]] = field(default_factory=dict)
+    """The other cluster that last answered at an address, and when it first did."""
+    led_at: float = 0.0
+    """When a leader of the current cluster last reported."""
+
+
+class ServedCluster(NamedTuple):
+    """The parts of the leader table on which the decision depends. `views` are by address."""
+
+    id: int
+    lineage: Lineage | None
+    members: Sequence[TableMember]
+    views: Mapping[str, NodeView]
+    endpoints: Sequence[str]
+    has_leader: bool
+    has_users: bool
+    election_timeout_s: float
+    sightings: Sightings
+
+
+def judge_foreign(served: ServedCluster, address: str, update: TableUpdate) -> ForeignCluster:
+    """Return the exception for an update from another cluster: `Replaced` if the proxy should switch."""
+    text = f"cluster {update.cluster_id:x}, but this proxyd serves cluster {served.id:x}"
+    if not _may_show_successor(served, address, update):
+        return ForeignCluster(
+            f"{text}; correct the --advertise-client-urls that name this address, or list all "
+            "members in --endpoints"
+        )
+    if _is_successor(served, address, update):
+        return Replaced(text)
+    if _lacks_users(served, update):
+        text += ", and that one has no users"
+    return ForeignCluster(f"{text}; stop that node or, if its cluster is the right one, restart proxyd")
+
+
+def sightings_after(replaced: ServedCluster, found_at: str, led_at: float) -> Sightings:
+    """Return what a proxy still remembers once it has switched to the successor at `found_at`."""
+    strangers = {
+        address: sighting
+        for address, sighting in replaced.sightings.foreign.items()
+        if address in replaced.endpoints and _has_coexisted(replaced, address)
+    }
+    abandoned = (replaced.id, *replaced.sightings.abandoned)[:ANCESTORS_MAX]
+    return Sightings(abandoned, found_at, strangers, led_at)
+
+
+def _may_show_successor(served: ServedCluster, address: str, update: TableUpdate) -> bool:
+    """True for an endpoint, which the operator has chosen. An address that a member advertises may lead
+    anywhere from here, even to a copy of the served cluster. So it counts only if a member has answered
+    there, and never for an unrelated cluster."""
+    return address in served.endpoints or (address in served.views and _is_related(served, update))
+
+
+def _is_successor(served: ServedCluster, address: str, update: TableUpdate) -> bool:
+    """True if the foreign cluster at `address` has replaced the served one. A copy that runs beside a working
+    cluster has not, and neither has a stranger at a wrong endpoint."""
+    lineage = Lineage.of_table(update)
+    is_ancestor = served.lineage is not None and served.lineage.shared_with(lineage.id) > 0
+    is_abandoned = is_ancestor or lineage.id in served.sightings.abandoned
+    if lineage.shared_with(served.id) > 0 and not is_abandoned:
+        return not served.has_leader  # a lost minority may still be running
+    if any(view.live and view.member_id for view in served.views.values()):
+        return False
+    if served.sightings.found_at not in ("", address):
+        return False  # a stale node of the previous cluster may merely have answered first
+    if _lacks_users(served, update):
+        return False
+    if is_abandoned or not lineage.ancestors:
+        # An old or newly bootstrapped cluster can appear by accident, so require half the members' addresses.
+        return _is_displaced_by(served, lineage.id)
+    advertised = [address_of_url(url) for member in served.members for url in member.client_urls]
+    return address in served.views or address in advertised or not _has_coexisted(served, address)
+
+
+def _lacks_users(served: ServedCluster, update: TableUpdate) -> bool:
+    """True if the foreign cluster is unrelated, and would let every client do everything although the served
+    one has users."""
+    return served.has_users and not update.policy and not _is_related(served, update)
+
+
+def _is_related(served: ServedCluster, update: TableUpdate) -> bool:
+    """True if the foreign cluster shares its past with the served one, or with one that was served before."""
+    own = {served.id, *served.sightings.abandoned}
+    own.update(fork.parent for fork in (served.lineage.ancestors if served.lineage else ()))
+    return not own.isdisjoint([update.cluster_id, *(fork.parent for fork in update.history.ancestors)])
+
+
+def _is_displaced_by(served: ServedCluster, cluster_id: int) -> bool:
+    """True if that cluster has answered in the place of so many members that the rest are no majority. The
+    served cluster is then gone, and not merely away."""
+    taken = {address for address, (found, _) in served.sightings.foreign.items() if found == cluster_id}
+    places = {
+        member.id: {address_of_url(url) for url in member.client_urls}
+        for member in served.members
+        if member.client_urls
+    }
+    for view in served.views.values():
+        if view.member_id in places:
+            places[view.member_id].add(view.address)
+    displaced = [member for member, addresses in places.items() if addresses & taken]
+    return bool(displaced) and 2 * len(displaced) >= len(places)
+
+
+def _has_coexisted(served: ServedCluster, address: str) -> bool:
+    """True if the served cluster still had a leader well after the foreign one first answered there."""
+    _, since = served.sightings.foreign[address]
+    return served.sightings.led_at > since + served.election_timeout_s

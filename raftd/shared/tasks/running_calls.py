@@ -1,0 +1,37 @@
+"""Counts the calls on a connection, so that it can drain before it is closed."""
+
+from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from typing import TypeVar
+
+import trio
+
+_Stream = TypeVar("_Stream")
+
+
+class RunningCalls:
+    """Each `with` block counts as one call."""
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._waiters = trio.lowlevel.ParkingLot()
+
+    def __enter__(self) -> None:
+        self._count += 1
+
+    def __exit__(self, *_: object) -> None:
+        self._count -= 1
+        if not self._count and self._waiters:
+            self._waiters.unpark_all()
+
+    @asynccontextmanager
+    async def counting(self, opened: AbstractAsyncContextManager[_Stream]) -> AsyncIterator[_Stream]:
+        """Count a stream for as long as it is open."""
+        with self:
+            async with opened as stream:
+                yield stream
+
+    async def wait_drained(self) -> None:
+        """Wait until no call is running."""
+        while self._count:
+            await self._waiters.park()
