@@ -25,6 +25,7 @@ from raftd.shared.admission.admission import identify_again
 from raftd.shared.admission.shares import has_share
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import TOKEN_METADATA, named_in, token_in
+from raftd.shared.frontend.handover import Handover
 from raftd.shared.frontend.watch_rules import METHOD as WATCH_METHOD
 from raftd.shared.frontend.watch_rules import refuse_watches
 from raftd.shared.http2.chunks import Serialized
@@ -100,18 +101,22 @@ class UserProxies:
         self._nursery: trio.Nursery | None = None
         self._runs = trio.Event()
         self._had_users = False
+        self._handover = Handover(self._table)
 
     def services(self) -> list[Service]:
         """Return the services, with handlers that dispatch by user."""
         services = self._proxy.services()
         return [
-            service if service.name in _PUBLIC_SERVICES else service.wrapped(self._per_user)
+            service
+            if service.name in _PUBLIC_SERVICES
+            else service.wrapped(self._per_user).wrapped(self._handover.bridged)
             for service in services
         ]
 
     async def run(self) -> None:
         """Run the users' proxies until cancelled."""
         async with trio.open_nursery() as self._nursery:
+            self._nursery.start_soon(self._handover.run)
             self._had_users = self._table.has_users
             self._runs.set()
             await supervise(self._follow_authentication)

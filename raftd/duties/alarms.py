@@ -21,7 +21,7 @@ from raftd import config
 from raftd.core.quorum import majority
 from raftd.duties.compactor import has_old_versions
 from raftd.duties.corrupt_alarm import CorruptAlarm
-from raftd.duties.space_alarm import SpaceAlarm
+from raftd.duties.space_alarm import SpaceAlarm, is_exhausted
 from raftd.kv.applied import Applied
 from raftd.node.health import Ailment
 from raftd.node.node import Node
@@ -196,7 +196,7 @@ class Alarms:
             self._others_cluster_wide = {}
             self._node.gates.alarms_known.set()
             if not self._links.knows_vitals(leader):
-                self._node.health.note_leaders_view(reply.healthy, dict(reply.ailments))
+                self._node.health.note_leaders_view(reply.healthy, dict(reply.ailments), {})
                 self._node.health.note_majority_slow(reply.is_quorum_slow)
 
     def _own_alarms(self) -> peer_pb2.AlarmRequest:
@@ -335,11 +335,12 @@ class Alarms:
         self._check_space(space)
 
     def _check_space(self, space: Space) -> None:
+        can_wait = not is_exhausted(space)  # for a slow member to catch up
         self.own.update(
             space,
             trio.current_time(),
             can_compact=self.can_compact(space),
-            is_dispensable=self._node.health.is_dispensable(self._node.node_id),
+            is_dispensable=self._node.health.is_dispensable(self._node.node_id, counts_slow=can_wait),
         )
         self._node.health.note(Ailment.FULL_DISK, self.own.is_disk_full)
         self._publish()

@@ -84,8 +84,7 @@ class SpaceAlarm:
         has_reserve = share * space.available_bytes >= _reserved_bytes(space)
         self.is_disk_full = not has_reserve or share * space.free_bytes < _spare_disk_bytes(space)
         self._lacks_space = is_over_quota or (self.is_disk_full and not is_dispensable)
-        is_exhausted = space.free_bytes < min(MAX_JOURNAL_BYTES, _spare_disk_bytes(space) // 2)
-        self.is_on_reserve = is_exhausted and not is_dispensable
+        self.is_on_reserve = is_exhausted(space) and not is_dispensable
         may_help = can_compact and not was_raised and space.free_bytes >= _spare_disk_bytes(space)
         self.is_reclaiming = self._lacks_space and may_help and now < self._lacking_since + WRITE_STALL_S
         if is_over_quota and not (was_raised or self.is_reclaiming):
@@ -136,6 +135,11 @@ class SpaceAlarm:
         if not raised:
             self._lacks_space = self.is_reclaiming = self._is_held = False
             self._tolerated_bytes, self._held_until = self.used_bytes, -math.inf
+
+
+def is_exhausted(space: Space) -> bool:
+    """True if the disk has no room for what the journal holds."""
+    return space.free_bytes < min(MAX_JOURNAL_BYTES, _spare_disk_bytes(space) // 2)
 
 
 def _reserved_bytes(space: Space) -> int:

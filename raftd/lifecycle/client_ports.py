@@ -1,4 +1,4 @@
-"""Serves a node's clients, except while it stands aside (`raftd.node.health`).
+"""Serves a node's clients, except while it is too sick even to pass their calls on (`raftd.node.health`).
 
 The ports then speak only HTTP/1.1, for health checks and metrics, and refuse JSON calls. To gRPC they are
 closed, as those of a dead member are. Refusing each call would not do: gRPC's load balancing keeps sending
@@ -51,13 +51,13 @@ class ClientPorts:
         """Serve until cancelled, and then drain. Raises AddressInUse or CannotListen."""
         node = self._core.node
         while True:
-            is_aside = self._has_stood_aside = node.is_standing_aside
+            is_aside = self._has_stood_aside = node.refuses_clients
             async with trio.open_nursery() as serving:
                 gateway = await self._open(serving, monitoring, is_aside=is_aside)
                 task_status.started()
                 task_status = trio.TASK_STATUS_IGNORED
                 try:
-                    while node.is_standing_aside == is_aside:
+                    while node.refuses_clients == is_aside:
                         await node.wait_change()
                     if not is_aside:
                         self._has_stood_aside = True

@@ -1,9 +1,9 @@
 """The one place where a member says that it cannot do all of its job, and learns who else cannot.
 
 A member with an ailment is *sick*. It is *dispensable* while a majority of the voters is healthy without it,
-and then `raftd.duties.health` makes it *stand aside*: it hands over the leadership and turns its
-clients away, so that they treat it as dead. It keeps replicating and voting, and serves again once it
-has recovered or is needed.
+and then `raftd.duties.health` makes it *stand aside*: it hands over the leadership, and reports that it is
+not ready. It keeps replicating and voting. If it is merely slow, it still serves its clients, through the
+leader. Otherwise it turns them away, so that they treat it as dead, until it has recovered or is needed.
 
 Ailments are not in the log. Vitals carry them to the leader, and the leader's view back.
 """
@@ -11,18 +11,20 @@ Ailments are not in the log. Vitals carry them to the leader, and the leader's v
 import math
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftd import config
 from raftd.core.quorum import majority
 from raftd.core.raft import Raft
 from raftd.shared.limits import LEADERLESS_TIMEOUTS
+from raftd.shared.older_texts import name_of_ailment
 from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.tasks.awake_clock import awake_time
 
 
 class Ailment(Enum):
-    """Each value completes a sentence about a member, for logs and for `clientctl doctor`."""
+    """Each value completes a sentence about a member, for logs and for `clientctl doctor`. Other members
+    go by its name, in lower case."""
 
     WRONG_DATA = "has data that differ from the others'"
     FULL_DISK = "has a disk that is full, or nearly so"
@@ -35,6 +37,16 @@ class Ailment(Enum):
 
 _CAUSES: Final = (Ailment.SLOW_DISK, Ailment.STUCK_FLUSH, Ailment.BROKEN_PATH, Ailment.LAGGING)
 """Each explains overdue work. The other ailments are plain flags."""
+_SLOWNESS: Final = ("slow_disk", "stuck_flush", "lagging")
+"""The names of the ailments with which a member still serves, and which may be over in a moment."""
+
+
+class _Report(NamedTuple):
+    """Another member's ailment, which this release need not know, and when that news expires."""
+
+    name: str
+    text: str
+    until: float
 
 
 class Work(Enum):
@@ -49,9 +61,12 @@ class Work(Enum):
 
 class Health:
     def __init__(self, raft: Raft, election_timeout_ticks: int, on_change: Callable[[], None]) -> None:
-        """`on_change` is called when `ailment` has changed."""
+        """`on_change` is called when `ailment` or `is_behind` has changed."""
         self.ailment = ""
         """The text of this member's gravest ailment; empty while it is healthy."""
+        self.ailment_name = ""
+        self.is_behind = True
+        """True if a commit has waited for a whole sample to be applied, and from the start until none has."""
         self.ages_s: dict[Work, float] = {}
         """The age of each kind of work that was unfinished at the last sample."""
         self.forwarding: list[Pipeline] = []
@@ -63,23 +78,23 @@ class Health:
         self._silent_ticks = LEADERLESS_TIMEOUTS * election_timeout_ticks
         self._on_change = on_change
         self._own: set[Ailment] = set()
-        self._others: dict[int, tuple[str, float]] = {}
-        """The other members' ailments, with their expiry times."""
-        self._healthy = list(raft.voters)
-        self._healthy_until = -math.inf
-        """The healthy voters as a leader last saw them, and until when that counts."""
+        self._others: dict[int, _Report] = {}
+        self._present = list(raft.voters)
+        self._present_until = -math.inf
+        """The members that a leader has last heard from, and until when that counts."""
 
     def start(self) -> None:
         """Presume the others healthy until a leader has answered. Otherwise a member that keeps restarting on
         a full disk would raise NOSPACE each time."""
-        self._healthy_until = awake_time() + config.ALARM_TTL_S
+        self._present_until = awake_time() + config.ALARM_TTL_S
 
     def note(self, ailment: Ailment, is_present: bool) -> None:
         """Record whether this member has an ailment now."""
         if is_present == (ailment in self._own):
             return
         self._own ^= {ailment}
-        self.ailment = next((known.value for known in Ailment if known in self._own), "")
+        own = [known for known in Ailment if known in self._own]
+        self.ailment, self.ailment_name = (own[0].value, own[0].name.lower()) if own else ("", "")
         self._raft.set_sick(bool(self._own))
         self._on_change()
 
@@ -91,15 +106,28 @@ class Health:
     def has(self, ailment: Ailment) -> bool:
         return ailment in self._own
 
-    def note_report(self, member: int, ailment: str) -> None:
-        """On the leader: record what another member has said about itself."""
-        self._others[member] = ailment, awake_time() + config.ALARM_TTL_S
+    @property
+    def has_flag(self) -> bool:
+        """True if this member has an ailment that is a fact, and not a judgement of its waits."""
+        return not self._own.issubset(_CAUSES)
 
-    def note_leaders_view(self, healthy: Iterable[int], ailments: Mapping[int, str]) -> None:
-        """On a follower: adopt the leader's `healthy_voters` and `ailments`."""
-        until = awake_time() + config.ALARM_TTL_S
-        self._healthy, self._healthy_until = list(healthy), until
-        self._others = {member: (ailment, until) for member, ailment in ailments.items()}
+    def note_behind(self, is_behind: bool) -> None:
+        if is_behind != self.is_behind:
+            self.is_behind = is_behind
+            self._on_change()
+
+    def note_report(self, member: int, text: str, name: str = "") -> None:
+        """Record another member's ailment, or that it has none. Earlier releases send no `name`."""
+        self._others[member] = _Report(name or name_of_ailment(text), text, awake_time() + config.ALARM_TTL_S)
+
+    def note_leaders_view(
+        self, healthy: Iterable[int], ailments: Mapping[int, str], names: Mapping[int, str]
+    ) -> None:
+        """On a follower: adopt the leader's `healthy_voters`, `ailments` and `ailment_names`."""
+        self._present, self._present_until = [*healthy, *ailments], awake_time() + config.ALARM_TTL_S
+        self._others = {}
+        for member, text in ailments.items():
+            self.note_report(member, text, names.get(member, ""))
 
     def note_majority_slow(self, is_slow: bool) -> None:
         """Record whether the majority's work waits too. Raft then gives a leader's disk more time."""
@@ -107,22 +135,37 @@ class Health:
         self._raft.set_quorum_slow(is_slow)
 
     def ailments(self) -> dict[int, str]:
-        """Return the ailment of each member that is known to be sick."""
-        now = awake_time()
-        known = {member: ailment for member, (ailment, until) in self._others.items() if until > now}
-        known[self._raft.node_id] = self.ailment
-        return {member: ailment for member, ailment in known.items() if ailment}
+        """Return the ailment of each member that is known to be sick, in words."""
+        return {member: report.text for member, report in self._sick().items()}
 
-    def healthy_voters(self) -> list[int]:
-        """Return the voters that are in contact with the leader and not sick, as far as this node knows."""
+    def ailment_names(self) -> dict[int, str]:
+        return {member: report.name for member, report in self._sick().items()}
+
+    def _sick(self) -> dict[int, _Report]:
+        now, own = awake_time(), _Report(self.ailment_name, self.ailment, math.inf)
+        reports = self._others | {self._raft.node_id: own}
+        return {member: report for member, report in reports.items() if report.text and report.until > now}
+
+    def _present_voters(self) -> list[int]:
+        """Return the voters that are in contact with the leader, as far as this node knows."""
         raft, now = self._raft, awake_time()
         if followers := raft.status().followers:
             heard = [peer.node_id for peer in followers if peer.ticks_since_contact < self._silent_ticks]
-            self._healthy, self._healthy_until = [raft.node_id, *heard], now + config.ALARM_TTL_S
-        sick, known = self.ailments(), self._healthy if now < self._healthy_until else []
-        return [member for member in known if member in raft.voters and member not in sick]
+            self._present, self._present_until = [raft.node_id, *heard], now + config.ALARM_TTL_S
+        return [voter for voter in raft.voters if voter in self._present and now < self._present_until]
 
-    def is_dispensable(self, member: int) -> bool:
-        """True if a majority of the voters is healthy without this member."""
-        others = [voter for voter in self.healthy_voters() if voter != member]
+    def healthy_voters(self) -> list[int]:
+        """Return the voters that are in contact with the leader and not sick, as far as this node knows."""
+        sick = self._sick()
+        return [voter for voter in self._present_voters() if voter not in sick]
+
+    def is_dispensable(self, member: int, *, counts_slow: bool = False) -> bool:
+        """True if a majority of the voters is healthy without this member or, with `counts_slow`, at worst
+        slow. A reaction that fails calls must count those, since a moment's lag must not set it off."""
+        names = self.ailment_names()
+        others = [
+            voter
+            for voter in self._present_voters()
+            if voter != member and (voter not in names or (counts_slow and names[voter] in _SLOWNESS))
+        ]
         return len(others) >= majority(len(self._raft.voters))

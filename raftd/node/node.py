@@ -39,6 +39,7 @@ from raftd.node.proposals import Proposals, Submission
 from raftd.node.read import Read
 from raftd.node.read_scheduler import ReadScheduler
 from raftd.node.reserve import Reserve
+from raftd.node.revisions_ahead import RevisionsAhead
 from raftd.node.slow_work import SlowWork
 from raftd.node.transfers import Transfers
 from raftd.node.write_gates import WriteGates
@@ -94,6 +95,7 @@ class Node:
     is_watched = False
     """True if there are watchers; entries are then applied as soon as they are committed."""
     _wants_to_stand_aside = False
+    _wants_to_refuse = False
     _settled_term = 0
     """The term of the last applied no-op. Until its own is applied, a leader knows neither the revision nor
     the leases."""
@@ -133,6 +135,7 @@ class Node:
             self.tables = ApplyProgress(recovered.applied_index, recovered.base_term, state_machine, reader)
             self._cluster_clock = ClusterClock(state_machine.cluster_time_ms(reader))
             self.policy = state_machine.policy(reader)
+        self.ahead = RevisionsAhead(self.tables)
         self.gates = WriteGates()
         self.reserve = Reserve(self._cluster_clock)
         self.health = Health(self.raft, raft_config.election_timeout_ticks, self.announce)
@@ -217,7 +220,7 @@ class Node:
 
     def learn_commit(self, index: int, term: int) -> bool:
         """Report that the leader has committed the entry (index, term). Return True if this node can now
-        apply it without hearing from anybody again, or is sending its clients away. The next turn applies it;
+        apply it without hearing from anybody again, or is leaving or stands aside. The next turn applies it;
         a read that needs it asks for one."""
         return self.raft.learn_commit(index, term) or self.is_leaving or self.is_standing_aside
 
@@ -302,16 +305,21 @@ class Node:
         self.is_leaving = True
         self.announce()
 
-    def stand_aside(self, is_wanted: bool) -> None:
-        """Begin or end leaving the clients to the other members. It takes effect only on a follower."""
-        if is_wanted != self._wants_to_stand_aside:
-            self._wants_to_stand_aside = is_wanted
+    def stand_aside(self, is_wanted: bool, *, refuses_clients: bool) -> None:
+        """Begin or end leaving the work to the other members. It takes effect only on a follower."""
+        if (is_wanted, refuses_clients) != (self._wants_to_stand_aside, self._wants_to_refuse):
+            self._wants_to_stand_aside, self._wants_to_refuse = is_wanted, refuses_clients
             self.announce()
 
     @property
     def is_standing_aside(self) -> bool:
-        """True while this member is sick, and leaves its clients to the others (`raftd.node.health`)."""
+        """True while this member is sick, and leaves the work to the others (`raftd.node.health`)."""
         return self._wants_to_stand_aside and not self.is_leader
+
+    @property
+    def refuses_clients(self) -> bool:
+        """True while it stands aside, and cannot even pass its clients' calls on to the leader."""
+        return self._wants_to_refuse and not self.is_leader
 
     @property
     def is_writer_hung(self) -> bool:
@@ -356,6 +364,11 @@ class Node:
     def revision(self) -> int:
         """The store's revision after `answered_index`."""
         return self.proposals.answered_revision
+
+    @property
+    def known_revision(self) -> int:
+        """The highest revision that this node has, or has passed on from the leader."""
+        return max(self.revision, self.ahead.revision)
 
     @property
     def is_running(self) -> bool:

@@ -74,6 +74,8 @@ class ReadScheduler:
         """Called when a read meets a corrupt record. If it raises, the node ends."""
         self.network_s: Callable[[], float] = lambda: 0.0
         """Returns the network's share of the time for a round."""
+        self.on_waiting: Callable[[], None] = lambda: None
+        """Called when `waiting` has grown."""
         self._rounds_max = 1
         self._unsent = unsent
         self.slow_work = slow_work
@@ -193,6 +195,17 @@ class ReadScheduler:
             reads.clear()
             self._park(reads, self._drop_expired(before, error))
 
+    @property
+    def waiting(self) -> Sequence[Read[Any]]:
+        """The reads that know which state they must see, and wait for it; oldest first."""
+        return self._waiting
+
+    def settle(self, read: Read[Any], answer: ReadAnswer) -> None:
+        """Finish a read with an answer from elsewhere, if it is still `waiting`."""
+        if read in self._waiting:
+            self._waiting.remove(read)
+            self._finish(read, answer)
+
     def refuse_unreachable(self) -> None:
         """Fail the reads that wait for a later revision, because no more entries will be applied."""
         revision = self._tables.applied_revision
@@ -240,7 +253,9 @@ class ReadScheduler:
                 self._leave_to_worker(read)
             else:
                 self._for_loop.put(read)
-        self._park(self._waiting, behind)
+        if behind:
+            self._park(self._waiting, behind)
+            self.on_waiting()
         self._serve_on_loop()
 
     def _has_state(self, read: Read[Any]) -> bool:

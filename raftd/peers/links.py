@@ -66,6 +66,9 @@ _COMMANDS_KEY = "raftd-commands"
 _VITALS_KEY = "raftd-vitals"
 """Present if the sender understands `Vitals`, and serves `Peer.Echo`. Not sent up to 129ee3a3."""
 
+_READS_KEY = "raftd-reads"
+"""Present if the sender serves `Peer.Read`."""
+
 _PATHS_KEY = "raftd-paths"
 """Only 129ee3a3 sends it, and serves `Peer.Echo` too."""
 
@@ -166,6 +169,7 @@ class _Peer:
     """False if the peer's release does not serve `Peer.Commands`."""
     takes_member_kinds: bool = True
     serves_echo: bool = True
+    serves_reads: bool = True
     knows_vitals: bool = False
     """True once the peer has sent `_VITALS_KEY`, or its vitals."""
     knows_forks: bool = True
@@ -306,6 +310,10 @@ class PeerLinks:
     def knows_vitals(self, member: int) -> bool:
         return member in self._peers and self._peers[member].knows_vitals
 
+    def serves_reads(self, member: int) -> bool:
+        """True for a peer, unless its release is known to lack `Peer.Read`."""
+        return member in self._peers and self._peers[member].serves_reads
+
     def data_bytes_from(self, member: int) -> int:
         """Return the bytes that have arrived on the connection on which a peer sends its entries or its
         clients' writes."""
@@ -319,6 +327,12 @@ class PeerLinks:
         peer = self._peers.get(member)
         stream = None if peer is None else peer.dialled.get(Plane.DATA)
         return stream.drained_bytes() if isinstance(stream, DialedStream) else 0
+
+    def forwarded_bytes(self, member: int) -> int:
+        """Return a total that grows between two calls while writes move to a peer, or their replies back."""
+        peer = self._peers.get(member)
+        stream = None if peer is None else peer.dialled.get(Plane.DATA)
+        return stream.drained_bytes() + stream.connection_bytes if isinstance(stream, DialedStream) else 0
 
     def running_twice(self) -> list[int]:
         """Return the peers as which two processes are running."""
@@ -502,6 +516,7 @@ class PeerLinks:
             _COMMANDS_KEY: "all",
             _FORKS_KEY: "true",
             _VITALS_KEY: "true",
+            _READS_KEY: "true",
             _PRIORITY_KEY: str(self._identity.priority),
             _PROCESS_KEY: self._process,
             _ADDRESS_KEY: self._identity.address,
@@ -576,7 +591,7 @@ class PeerLinks:
         peer = self._peer_for(fields["sender"], members_index)
         peer.takes_commands, peer.knows_forks = _COMMANDS_KEY in metadata, _FORKS_KEY in metadata
         peer.takes_member_kinds = metadata.get(_COMMANDS_KEY) == "all"
-        peer.knows_vitals = _VITALS_KEY in metadata
+        peer.knows_vitals, peer.serves_reads = _VITALS_KEY in metadata, _READS_KEY in metadata
         peer.serves_echo = peer.knows_vitals or _PATHS_KEY in metadata
         payload_format = metadata.get(_PAYLOAD_KEY, "")
         peer.payload_format = int(payload_format) if payload_format.isdecimal() else COMMANDS_FORMAT
@@ -722,11 +737,22 @@ class PeerLinks:
         self, sender: int, request: peer_pb2.SnapshotRequest
     ) -> AbstractAsyncContextManager[DialedStream]:
         """Request a snapshot from a peer, on a separate connection. Raises Status."""
-        peer = self._peers.get(sender)
+        dialled = self.dial_separately(sender)
+        return stream_alone(dialled, _PEER["Snapshot"], request, self._metadata(self._peers[sender]))
+
+    def dial_separately(self, member: int) -> AbstractAsyncContextManager[Channel]:
+        """Open a channel to a peer for transfers that must not hold up the other calls. Raises Status."""
+        peer = self._peers.get(member)
         if peer is None or not (address := peer.reached_address or peer.address or peer.announced_address):
-            raise Status(errors.UNAVAILABLE, f"the address of node {sender:x} is not known here")
-        dialled = self._dial(address, options=PEER_OPTIONS, isolated=True)
-        return stream_alone(dialled, _PEER["Snapshot"], request, self._metadata(peer))
+            raise Status(errors.UNAVAILABLE, f"the address of node {member:x} is not known here")
+        return self._dial(address, options=PEER_OPTIONS, isolated=True)
+
+    async def read(self, member: int, channel: Channel, request: peer_pb2.ReadRequest) -> peer_pb2.ReadReply:
+        """Have a peer execute a read, on a channel from `dial_separately`. Raises Status."""
+        if (peer := self._peers.get(member)) is None:
+            raise errors.LEADER_CHANGED.status()
+        reply: peer_pb2.ReadReply = await channel.unary(_PEER["Read"], request, metadata=self._metadata(peer))
+        return reply
 
     def check_member(self, call: Call) -> int:
         """Return the id of the member that makes a call. Raises Status if it is none."""

@@ -13,6 +13,7 @@ from raftd.kv.requests.validation import check_plain_get
 from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
 from raftd.node.read import Budget, Cost, Read
+from raftd.services.forwarded_reads.questions import ask_for_renewable, ask_for_response
 from raftd.services.keepalive_forwarding import KeepAliveForwarder
 from raftd.services.reads import range_read, txn_read
 from raftd.services.response_header import Headers
@@ -30,6 +31,7 @@ from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import ATTEMPT_S, COMMANDS_AT_ONCE, KIB
 from raftd.shared.metadata import MIN_REVISION, RANGE_PARTS
 from raftd.shared.pb import rpc_pb2
+from raftd.shared.pb.peer_pb2 import ReadRequest
 from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
 
@@ -71,7 +73,7 @@ class NodeBackend(Backend):
         check_plain_get(key)
         if not serializable:
             self._gets.add(key, call, False)
-        elif MIN_REVISION in call.metadata:
+        elif MIN_REVISION in call.metadata or self._node.ahead.min_revision_for(call.peer):
             self.read(request, parse(rpc_pb2.RangeRequest, request), call)
         else:
             self._gets.add_serializable(key, call)
@@ -115,12 +117,13 @@ class NodeBackend(Backend):
             except Exception as error:
                 call.fail(error)
 
-        self._node.read(Read(count_permitted, on_counted, internal=True, deadline=deadline))
+        forward = partial(ask_for_renewable, leases, call.user)
+        self._node.read(Read(count_permitted, on_counted, internal=True, deadline=deadline, forward=forward))
 
     def _forward(self, leases: list[int], call: Call, deadline: float, done: OnRenewed) -> None:
         # Take the revision first: a lease that was alive at one revision must not be reported alive at a
         # later one.
-        header = self._headers.header(self._node.revision)
+        header = self._headers.header(self._node.known_revision)
         self._renewals.add(leases, call, deadline, partial(_respond, header, leases, done))
 
     def waiting_deadline(self, deadline: float) -> float:
@@ -139,6 +142,7 @@ class NodeBackend(Backend):
                 transaction, request, call.user
             ).SerializeToString(),
             cost=Cost.SCAN if request.keys else Cost.SMALL,
+            forward=partial(ask_for_response, ReadRequest.TIME_TO_LIVE, request, call.user),
         )
         reply = await self._unary.read(read, call.deadline)
         # A long reply lists keys, so its lease exists. Parsing it would block the event loop.
@@ -149,7 +153,7 @@ class NodeBackend(Backend):
             return reply
         (left_s,) = await self._ttl_queries.ask([request.ID], call, self._writes.deadline(call.deadline))
         if left_s == UNKNOWN_LEASE_TTL_S:  # it has just expired
-            header = self._headers.header(self._node.revision)
+            header = self._headers.header(self._node.known_revision)
             return rpc_pb2.LeaseTimeToLiveResponse(
                 header=header, ID=request.ID, TTL=UNKNOWN_LEASE_TTL_S
             ).SerializeToString()
@@ -162,6 +166,7 @@ class NodeBackend(Backend):
                 transaction, call.user
             ).SerializeToString(),
             cost=Cost.SCAN,
+            forward=partial(ask_for_response, ReadRequest.LEASES, rpc_pb2.LeaseLeasesRequest(), call.user),
         )
         reply = await self._unary.read(read, call.deadline)
         if len(reply) > SORTED_LEASES_BYTES:

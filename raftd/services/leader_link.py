@@ -35,7 +35,8 @@ OWN_SESSIONS: Final = "raftd-own-sessions"
 
 class _CommitGate(ReplyGate):
     """A follower acknowledges a write only when it can also serve it, even if the quorum is lost right then.
-    The entry has left the leader before the reply, so this rarely waits."""
+    The entry has left the leader before the reply, so this rarely waits. One that stands aside does not wait:
+    the leader answers its reads."""
 
     def __init__(self, node: Node) -> None:
         self._node = node

@@ -73,7 +73,7 @@ class LeaderTable(TableFrontend):
             commit_index=self._node.commit_index,
             applied_index=self._node.tables.applied_index,
             revision=self._node.revision,
-            leaving=self._node.is_leaving or self._node.is_standing_aside,
+            leaving=self._node.is_leaving or self._node.refuses_clients,
             election_timeout_ms=self._election_timeout_ms,
             compacted_revision=self._node.tables.compacted_revision,
             policy=policy.revision if policy.enabled else 0,

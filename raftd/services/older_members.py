@@ -44,7 +44,7 @@ class WritesWithFallback(SessionWrites):
         )
         if result.code != errors.OK:
             raise Status(result.code, result.text, Outcome.NOT_DONE)
-        return bytes(self._complete_reply(result.body, ""))
+        return bytes(self._complete_reply(result.body, call.peer))
 
     def _on_failed(self, kind: Kind, request: bytes, call: Call, result: Result) -> None:
         if result.reason not in (Reason.LEADER_TOO_OLD, Reason.NOT_FOR_CLIENTS):

@@ -15,10 +15,12 @@ from raftd.duties.space_reclamation import SpaceReclamation
 from raftd.peers.bootstrap import Introductions
 from raftd.peers.links import PeerLinks, Plane
 from raftd.services.admin.cluster import Cluster
+from raftd.services.forwarded_reads.answers import answer_read
 from raftd.services.older_members import Forwarding
 from raftd.services.session_stream import SessionStreams
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.frontend.parsing import parse
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import peer_pb2
 from raftd.shared.transport.call import Call
@@ -58,6 +60,7 @@ class PeerService:
                 "Commands": self.commands,
                 "Forward": self.forward,
                 "Leases": self.leases,
+                "Read": self.read,
                 "Snapshot": self.snapshot,
                 "ChangeMembers": self.change_members,
                 "Alarm": self.alarm,
@@ -66,7 +69,7 @@ class PeerService:
                 "Echo": self.echo,
                 "Identify": self._introductions.identify,
             },
-            raw={"Control", "Data"},
+            raw={"Control", "Data", "Read"},
         )
 
     async def control(self, call: Call) -> None:
@@ -96,6 +99,12 @@ class PeerService:
             request.ids, renew=request.renew, deadline=deadline, takes_pending=request.takes_pending
         )
         return peer_pb2.LeasesReply(not_leader=ttls is None, ttls=ttls or ())
+
+    async def read(self, request: bytes, call: Call) -> bytes:
+        """Execute a read for a member that is behind. Raises Status."""
+        parts = self._joined()
+        member = parts.links.check_member(call)
+        return await answer_read(parts.sessions.node, parse(peer_pb2.ReadRequest, request), member)
 
     async def snapshot(self, request: peer_pb2.SnapshotRequest, call: Call) -> None:
         """Send a copy of this node's tables. Raises Status."""

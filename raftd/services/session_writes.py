@@ -35,7 +35,7 @@ class SessionWrites(UnaryWrites):
         self._streams = streams
         self._headers = headers
         self.revision = 0
-        """The highest revision returned for a write through this node."""
+        """The highest revision returned for a write through this node, unless it stood aside then."""
 
     def write(self, kind: Kind, request: bytes, call: Call) -> None:
         """Execute a write, and finish its call. Raises Status.
@@ -76,7 +76,10 @@ class SessionWrites(UnaryWrites):
         return errors.TIMEOUT if self._node.has_leader else errors.NO_LEADER
 
     def _complete_reply(self, body: bytes, peer: str) -> Serialized:
-        self.revision = max(self.revision, revision_of(body))
+        if self._node.is_standing_aside:
+            self._node.ahead.on_shown(peer, revision_of(body))
+        else:
+            self.revision = max(self.revision, revision_of(body))
         return self._headers.complete_any(body if len(body) <= LARGE_MESSAGE_BYTES_MAX else Chunks([body]))
 
     async def run(self) -> None:

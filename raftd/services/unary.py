@@ -11,12 +11,14 @@ from raftd.kv.auth.policy import Access
 from raftd.kv.limits import Limits
 from raftd.node.node import Node
 from raftd.node.read import R, Read, run_read
+from raftd.node.revisions_ahead import ANY_CONNECTION
 from raftd.services.response_header import Headers
 from raftd.services.session_writes import SessionWrites
 from raftd.services.writes import Writes
 from raftd.shared.admission.admission import ticket_of
 from raftd.shared.frontend.backend import check_leader_wanted
-from raftd.shared.http2.chunks import Serialized
+from raftd.shared.http2.chunks import Serialized, beginning
+from raftd.shared.session.fast_codec import revision_of
 from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.local_calls import invoke, own_call
@@ -54,7 +56,13 @@ class Unary:
 
     async def read_any(self, read: Read[Serialized], deadline: float = math.inf) -> Serialized:
         """Like `read`, for a reply that may be in chunks."""
-        return self._headers.complete_any(await self.read_bare(read, deadline))
+        return self._show(ANY_CONNECTION, await self.read_bare(read, deadline))
+
+    def _show(self, peer: str, reply: Serialized) -> Serialized:
+        """Return a reply with its full header, for the connection from `peer`."""
+        if self._node.ahead.is_ahead:
+            self._node.ahead.on_shown(peer, revision_of(beginning(reply)))
+        return self._headers.complete_any(reply)
 
     async def read_latest(self, read: Read[bytes], deadline: float = math.inf) -> int | None:
         """Execute a read linearizably and return None. If the quorum is lost, execute it on everything that
@@ -74,6 +82,7 @@ class Unary:
     def start_read(self, call: Call, read: Read[Serialized]) -> None:
         """Like `read_any`, but finish a call with the reply."""
         self._prepare(read, call.deadline)
+        read.min_revision = max(read.min_revision, self._node.ahead.min_revision_for(call.peer))
         read.done = partial(self._finish_read, call, read)
         call.withdraw = partial(setattr, read, "is_abandoned", True)
         self._node.read(read)
@@ -86,7 +95,7 @@ class Unary:
             if isinstance(answer, Exception):
                 call.fail(answer)
             else:
-                call.finish(self._headers.complete_any(answer))
+                call.finish(self._show(call.peer, answer))
         except Exception as error:  # it must not end the node's turn
             call.fail(error)
 

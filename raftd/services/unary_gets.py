@@ -8,10 +8,12 @@ from raftd import config
 from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
 from raftd.node.read import Budget, Read, Replies
+from raftd.services.forwarded_reads.questions import ask_for_keys
 from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
 from raftd.shared.errors import PERMISSION_DENIED_ERROR
 from raftd.shared.frontend.unary_reads import BatchedRead, ReadBatches, end_all
+from raftd.shared.session.fast_codec import revision_of
 from raftd.shared.transport.call import Call
 
 
@@ -87,13 +89,14 @@ class UnaryGets(ReadBatches):
 
     def _read(self, user: str, gets: list[BatchedRead], first_answer: _FirstAnswer | None) -> Read[Replies]:
         """Return one read for several gets. It uses the latest deadline; each client enforces its own."""
-        calls = [call for call, _, _ in gets]
+        calls, keys = [call for call, _, _ in gets], [key for _, key, _ in gets]
         return Read(
-            partial(self._get_all, [key for _, key, _ in gets], user),
+            partial(self._get_all, keys, user),
             partial(self._finish, calls, first_answer),
             count=len(calls),
             deadline=self._writes.deadline(max([call.deadline for call in calls])),
             client=user,
+            forward=partial(ask_for_keys, keys, user),
         )
 
     def _get_all(self, keys: Sequence[bytes], user: str, reader: Reader, budget: Budget) -> Replies:
@@ -115,6 +118,9 @@ class UnaryGets(ReadBatches):
         if isinstance(answer, Exception):
             end_all(calls, answer)
             return
+        if self._node.ahead.is_ahead:
+            for call, body in zip(calls, answer, strict=True):
+                self._node.ahead.on_shown(call.peer, revision_of(body) if body else 0)
         prefix = self._headers.prefix
         for call, body in zip(calls, answer, strict=True):
             call.finish(PERMISSION_DENIED_ERROR.status() if body is None else prefix + body)

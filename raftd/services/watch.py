@@ -1,17 +1,16 @@
 """The Watch service of a node, leader or follower: connects each frontend stream to the hub."""
 
 import random
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 import trio
 
 from raftd import config
 from raftd.kv.auth.policy import Access
-from raftd.kv.schema.metadata import State
-from raftd.kv.schema.tables import Reader
-from raftd.node.node import Node
-from raftd.node.read import Budget, Read, read_nothing, run_read
+from raftd.node.node import Node, void
+from raftd.node.read import Read, read_nothing, run_read
+from raftd.services.forwarded_reads.questions import ask_for_confirmation
 from raftd.services.response_header import Headers
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
@@ -88,17 +87,15 @@ class Watch:
             await stream.wait_flushed()
 
     async def catch_up(self) -> bool:
-        """Wait until this node has applied every write acknowledged before this call. Return False on
-        failure.
+        """Wait until this node has applied every write acknowledged before this call or, if it is behind,
+        knows their revision. Return False on failure.
 
         Followers apply an entry a few milliseconds after the leader has replied. A watch starting at their
         current revision would report writes that precede it, and could miss the latest compaction. Without a
         leader, the watch starts from this node's state, as in etcd. Raises Status if the node is overloaded.
         """
         answer: Future[bytes | Exception] = Future()
-        self.node.read(
-            Read(read_nothing, answer.set, internal=True, deadline=trio.current_time() + ATTEMPT_S)
-        )
+        self.node.read(_barrier(answer.set))
         # A barrier never queues for execution, so the node fails it at its deadline, and no timer is needed.
         result = await answer.wait()
         if isinstance(result, Status) and errors.TOO_MANY_REQUESTS.matches(result):
@@ -108,15 +105,16 @@ class Watch:
     async def latest_revision(self) -> int:
         """Return the revision of the latest write that any member acknowledged before this call, or 0 if
         there is no leader."""
-
-        def read(reader: Reader, budget: Budget) -> bytes:
-            return b"%d" % State.load(reader).revision
-
-        deadline = trio.current_time() + ATTEMPT_S
         try:
-            return int(await run_read(self.node.read, Read(read, internal=True, deadline=deadline)))
+            await run_read(self.node.read, _barrier())
+            return self.node.known_revision
         except Status:
             return 0
+
+
+def _barrier(done: Callable[[bytes | Exception], None] = void) -> Read[bytes]:
+    deadline = trio.current_time() + ATTEMPT_S
+    return Read(read_nothing, done, internal=True, deadline=deadline, forward=ask_for_confirmation)
 
 
 class WatchStream(WatchFrontend):
@@ -172,7 +170,9 @@ class WatchStream(WatchFrontend):
         return PERMISSION_DENIED_REASON
 
     def _create(self, watch_id: int, request: rpc_pb2.WatchCreateRequest) -> None:
-        next_revision = self._service.node.revision + 1
+        node = self._service.node
+        next_revision = node.known_revision + 1
+        self._outbox.show(node.known_revision)
         watcher = Watcher(
             outbox=self._outbox,
             id=watch_id,
@@ -185,6 +185,8 @@ class WatchStream(WatchFrontend):
         self._hub.add(watcher)
         if self._service.is_restored and self._is_caught_up and request.start_revision > next_revision:
             self._hub.cancel(watcher, compact_revision=next_revision)
+        elif max(watcher.start_revision, node.tables.compacted_revision) < node.ahead.compacted_revision:
+            self._hub.cancel(watcher, compact_revision=node.ahead.compacted_revision)
         if request.progress_notify and not self._is_notifying:
             self._is_notifying = True
             self._nursery.start_soon(self._notify_progress)
@@ -207,8 +209,11 @@ class WatchStream(WatchFrontend):
         return header_only(self._outbox.show(self._service.node.revision))
 
     def _with_full_header(self, message: Serialized) -> Serialized:
-        if self._service.node.has_wrong_data:
+        node = self._service.node
+        if node.has_wrong_data:
             raise errors.WRONG_DATA.status()
+        if node.ahead.is_ahead:
+            node.ahead.on_shown(self._stream.peer, self._outbox.shown_revision)
         return self._service.headers.complete_any(message)
 
     def notify_resume_points(self) -> None:

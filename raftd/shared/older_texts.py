@@ -54,6 +54,15 @@ _PATTERNS: Final = {
     errors.INVALID_ARGUMENT: ((Reason.NOT_FOR_CLIENTS, r"a command of kind \d+ cannot be sent by clients"),),
 }
 """By status code. The first pattern that matches the whole text counts, and its groups are the details."""
+_AILMENTS: Final = {
+    "has data that differ": "wrong_data",
+    "has a disk that is full": "full_disk",
+    "has a disk that hangs": "slow_disk",
+    "cannot flush": "stuck_flush",
+    "has a network path": "broken_path",
+    "has a background task": "failing_duty",
+    "lags behind": "lagging",
+}
 
 
 def reason_in(code: int, text: str) -> tuple[Reason | None, dict[str, str]]:
@@ -69,3 +78,8 @@ def kind_of_warning(text: str) -> WarningKind:
     if text.startswith("certificates not reloaded"):
         return WarningKind.NOT_RELOADED
     return WarningKind.AUTHORITY_EXPIRES if text.startswith("authority") else WarningKind.RENEWAL_DUE
+
+
+def name_of_ailment(text: str) -> str:
+    """Return the name of an ailment that has arrived only in words; empty if it is not known."""
+    return next((name for start, name in _AILMENTS.items() if text.startswith(start)), "")

@@ -36,7 +36,7 @@ OTHERS = {
     "max_sessions": (3,),
     "session_idle_ms": (2500,),
 }
-SCRIPTED_BOUNDS = ("RENEWAL_WINDOW_MS",)
+SCRIPTED_BOUNDS = ("RENEWAL_WINDOW_MS", "max_kept_result_bytes")
 """No seed draws these."""
 ALWAYS = {
     "PREALLOCATE_BYTES": 1 << 17,

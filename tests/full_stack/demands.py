@@ -13,7 +13,7 @@ from tests.full_stack.json_link import Request
 from tests.full_stack.long_leases import LongLeaseClient
 from tests.full_stack.vocabulary import SCRIPTED, means
 from tests.service.clients import SteadyClients
-from tests.service.table import RESTART_S, SYNCS_PER_WRITE, Effect, Situation
+from tests.service.table import RESTART_S, Effect, Situation
 from tests.service.waits import judge, printed
 
 ONSET_S = 1.5
@@ -47,8 +47,7 @@ class DemandingClient(LongLeaseClient):
             during = Situation(Effect[effect], struck, cluster.leader in struck, len(struck) == 1)
             await trio.sleep(start + 0.01 - story.now)
             during = during._replace(sync_s=max(cluster.disks.delays_s.values(), default=0.0))
-            if not during.spares_majority:
-                clients.timeout_s += SYNCS_PER_WRITE * during.sync_s
+            clients.prepare_for(during)
             await trio.sleep(seconds + CATCH_UP_S)
             with trio.move_on_after(RESTART_S):
                 while not clients.are_all_served_since(start + seconds):

@@ -11,6 +11,7 @@ from raftd.duties.lease_countdown import LeaseCountdown
 from raftd.watch.publisher import Publisher
 from tests.full_stack.addresses import CLIENTS, MACHINES, NODE_NAMES, UPLOADER, host_of, peer_url_of
 from tests.full_stack.cluster import Cluster, Server
+from tests.full_stack.false_alarms import FalseAlarms
 from tests.full_stack.lost_disks import LostDisks
 from tests.full_stack.system.network import Link, Trouble
 from tests.full_stack.vocabulary import PROXIES, SCRIPTED, means
@@ -163,6 +164,14 @@ class Faults:
             real = getattr(kind, name)
             setattr(kind, name, lambda *arguments, real=real: fail_there(real, *arguments))
             self._cure_after(seconds, partial(setattr, kind, name, real))
+
+    @means("spreads the false alarms {suspicions} for {seconds} s", feature=SCRIPTED)
+    def spread_false_alarms(self, server: Server, suspicions: str, seconds: float) -> None:
+        """They strike all programs. `suspicions` are separated by commas."""
+        alarms = FalseAlarms(self._cluster)
+        for suspicion in suspicions.split(","):
+            alarms.begin(suspicion)
+        self._cure_after(seconds, alarms.close)
 
     @means("has its disk copied", feature=SCRIPTED)
     def copy_disk(self, server: Server) -> None:

@@ -6,6 +6,7 @@ from random import Random, SystemRandom
 
 import pytest
 
+from tests.full_stack.false_alarms import SUSPICIONS
 from tests.full_stack.running import simulate
 from tests.full_stack.system.network import Trouble
 from tests.service.table import Effect, Situation, time_to_judge_s
@@ -34,13 +35,13 @@ FAULTS = {
     "frozen": (Effect.SILENT, ["freezes for {} s"]),
 }
 FAULTS_OF_ONE = {
-    "stuck flush": (Effect.OUT, ["runs store-flush 6000 ms late for {} s"]),
+    "stuck flush": (Effect.LAG, ["runs store-flush 6000 ms late for {} s"]),
     "failing duty": (Effect.OUT, ["has duties that fail for {} s"]),
     "rolled back": (Effect.OUT, ["is rolled back to that copy"]),
     "cloned": (Effect.OUT, ["has a clone from that copy for {} s"]),
     "not heard": (Effect.OUT, ["is not heard by nodes for {} s"]),
     "not hearing": (Effect.OUT, ["does not hear nodes for {} s"]),
-    "thin path": (Effect.OUT, broken(["n2>n1:2380", "n3>n1:2380"], "trickling")),
+    "thin path": (Effect.LAG, broken(["n2>n1:2380", "n3>n1:2380"], "trickling")),
     "MTU among peers": (Effect.OUT, broken(PEER_PATHS, "small-only")),
     "closed client port": (Effect.SILENT, broken(CLIENT_PATHS, "cut")),
     "MTU everywhere": (Effect.SILENT, broken(PATHS, "small-only")),
@@ -95,6 +96,56 @@ def test_calls_are_served(tmp_path, fault, target):
     story = demand_service(tmp_path, target, effect, faults, *heading)
     if target == "all" and effect is not Effect.SILENT:
         assert not re.search("role changed|standing aside", story)
+
+
+SMALL_STORED_REPLIES = "set max_kept_result_bytes 1000"
+"""The slow writes then need no large values, which are costly to simulate."""
+BURST = [f"{2.2 + number / 10} plain-at-n2 puts a with 70 KiB" for number in range(3)]
+MILD = {
+    "thin link": ("follower", broken(["n3>n1:2380", "n1<n3:2380"], "thin"), BURST),
+    "distant link": ("follower", broken(PEER_PATHS, "slow"), BURST),
+    "slow uplink": ("leader", broken([f"root-at-p1>{node}:2379" for node in NODES], "trickling"), []),
+    "long sync of a follower": ("follower", ["has a disk that hangs for 2 s"], []),
+    "long sync of the leader": ("leader", ["has a disk that hangs for 2 s"], []),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("row", MILD)
+def test_mild_trouble_fails_no_call(tmp_path, row):
+    target, faults, later = MILD[row]
+    demand_service(tmp_path, target, Effect.MILD, faults, SMALL_STORED_REPLIES, later=later)
+
+
+def demand_with_false_alarms(tmp_path, suspicions, seed):
+    """Slower disks and links leave calls in flight for long enough to be struck. The answers to the other
+    clients are checked as in any history."""
+    random, seconds = Random(seed), 6
+    calls = ["puts a", "reads a..z", "reads a without asking the leader", "watches a..z", "deletes a"]
+    later = [f"2 nodes takes 150 ms for a sync for {seconds} s"] + [
+        f"{2 + number / 8} plain-at-{random.choice(['n1', 'n2', 'p1'])} {random.choice(calls)}"
+        for number in range(8 * seconds)
+    ]
+    faults = [
+        f"spreads the false alarms {','.join(suspicions)} for {{}} s",
+        "has up to 20 ms to all for {} s",
+    ]
+    heading = f"seed {seed}", f"set users {seed % 2}", SMALL_STORED_REPLIES
+    story = demand_service(tmp_path, "leader", Effect.MILD, faults, *heading, later=later, seconds=seconds)
+    assert "false alarm:" in story
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(2))
+def test_false_alarms_fail_no_call(tmp_path, seed):
+    demand_with_false_alarms(tmp_path, SUSPICIONS, seed)
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("suspicions", [*SUSPICIONS, ",".join(SUSPICIONS)])
+def test_new_false_alarms_fail_no_call(tmp_path, suspicions):
+    for _ in range(5):
+        demand_with_false_alarms(tmp_path, [suspicions], SystemRandom().randrange(SEEDS))
 
 
 def demand_with_drawn_paths(tmp_path, seed):

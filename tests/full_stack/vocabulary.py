@@ -45,6 +45,7 @@ BLANKS = {
     "path": ("n1>n2:2380", "n1<n2:2380"),
     "trouble": ("cut", "refused", "slow", "small-only"),
     "effect": ("OUT", "SILENT"),
+    "suspicions": ("overdue-reads",),
     "hours": (1, 7, 13, 13, 25, 25, 24 * 7),
 }
 """What random scripts fill in. Other scripts may have any value of the same type."""

@@ -11,6 +11,8 @@ from proxyd.pages.status_page import StatusPage
 from proxyd.watch.upstream import Sources
 from raftd.shared import errors
 from raftd.shared.limits import INTERVAL_S
+from raftd.shared.pb.rpc_pb2 import RangeRequest
+from raftd.shared.transport.local_calls import invoke
 
 
 async def place(setting, *round_trips_ms):
@@ -113,6 +115,17 @@ async def test_hedging_does_not_double_an_overload(autojump_clock, setting):
         await trio.sleep(0.01)
     sent = [flight for view in setting.proxy.table.live_nodes() for flight in view.reads_in_flight]
     assert len(sent) - len(set(sent)) == 2 < len(set(sent)) / 10
+
+
+async def test_a_list_that_is_slow_everywhere_runs_on_two_nodes_only(autojump_clock, setting):
+    await place(setting, 0.1, 0.1, 0.1)
+    nodes = setting.cluster.nodes.values()
+    for node in nodes:
+        node.answers_after_s = 2
+    request = RangeRequest(key=b"a", range_end=b"z", limit=10).SerializeToString()
+    await invoke(setting.proxy.anonymous.kv.range, request, setting._call(5, {}))
+    await trio.sleep(3)
+    assert sum(any(read.request == request for read in node.reads) for node in nodes) == 2
 
 
 async def test_an_overloaded_follower_spills_over(autojump_clock, setting):

@@ -201,4 +201,4 @@ def test_an_announced_pause_is_not_silence():
     say(table, N1, 5, 1, pause_ms=400)
     assert [table.health(view(table, N1), now).value for now in (0.7, 0.9)] == ["healthy", "silent"]
     say(table, N1, 5, 1, now=1.0)
-    assert table.health(view(table, N1), 1.4).value == "silent"
+    assert table.health(view(table, N1), 1.5).value == "silent"

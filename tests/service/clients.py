@@ -11,18 +11,33 @@ from clientctl.connection.link import METHOD_OF, REQUIRE_LEADER, WATCH, Dial, Li
 from clientctl.errors import KeyValueError, LeaseLost
 from clientctl.leases import renew_once
 from clientctl.requests import compare, put_request, range_request, txn_request
+from raftd.kv.limits import LIMITS
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.transport.stream import StreamEnded
-from tests.service.table import LIBRARY, NO_SPACE, UNAVAILABLE, Column, columns
+from tests.service.table import (
+    FAILOVER_S,
+    LIBRARY,
+    NO_SPACE,
+    SYNCS_PER_WRITE,
+    UNAVAILABLE,
+    Column,
+    Effect,
+    Situation,
+    columns,
+)
 from tests.service.waits import SERVED, Attempt
 
 PREFIX = "SERVICE/"
+LARGE_PREFIX = PREFIX + "~"
+"""The lists leave these keys out."""
 VALUE = bytes(3000)
 """More than one packet."""
 PAUSE_S, RETRY_S = 0.4, 0.2
 TIMEOUT_S = 2.5
+SLOW_WRITE_BYTES_PER_S = 100_000
+"""Of each route, so that all together fit into a thin link."""
 SET_UP_S = 60.0
 EXPIRING_TTL_S, LOCK_TTL_S, SHORT_TTL_S, LONG_TTL_S = 2, 10, 60, 3600
 FAILURES = (KeyValueError, Status, StreamEnded, OSError, trio.BrokenResourceError)
@@ -45,6 +60,7 @@ class SteadyClients:
     ) -> None:
         self.attempts: dict[Column, list[Attempt]] = {column: [] for column in columns(visited)}
         self.timeout_s = TIMEOUT_S
+        self.makes_slow_writes = False
         self.written = 0
         """The revision of the last acknowledged put, which all watches are to see."""
         self.leases: list[int] = []
@@ -72,6 +88,15 @@ class SteadyClients:
                 call = getattr(routes[column[1:]], column.call.replace(" ", "_"))
                 nursery.start_soon(self._repeat, call, _Notes(self, column))
             task_status.started()
+
+    def prepare_for(self, situation: Situation) -> None:
+        self.makes_slow_writes = situation.effect is Effect.MILD
+        if self.makes_slow_writes:
+            self.timeout_s = FAILOVER_S
+        else:
+            self.timeout_s = TIMEOUT_S + (
+                0 if situation.spares_majority else SYNCS_PER_WRITE * situation.sync_s
+            )
 
     def are_all_served_since(self, since: float) -> bool:
         return all(
@@ -151,7 +176,9 @@ class _Stock:
         await self._call(notes, range_request(PREFIX + "key"))
 
     async def list(self, notes):
-        await self._call(notes, range_request(PREFIX, prefix=True, limit=10))
+        await self._call(
+            notes, rpc.RangeRequest(key=PREFIX.encode(), range_end=LARGE_PREFIX.encode(), limit=10)
+        )
 
     async def serializable_get(self, notes):
         await self._call(notes, rpc.RangeRequest(key=f"{PREFIX}key".encode(), serializable=True))
@@ -159,6 +186,17 @@ class _Stock:
     async def transaction(self, notes):
         key = self._own + "transaction"
         await self._call(notes, txn_request([compare(key, "version", ">", -1)], [put_request(key)]))
+
+    async def slow_write(self, notes):
+        """Its reply is too large to be stored for a retry. It shares its connection with reads."""
+        if not self._clients.makes_slow_writes:
+            with notes.attempt():
+                return
+        value = bytes(LIMITS.max_kept_result_bytes + 1)
+        await self._call(
+            notes, rpc.PutRequest(key=f"{LARGE_PREFIX}{self._own}".encode(), value=value, prev_kv=True)
+        )
+        await trio.sleep(len(value) / SLOW_WRITE_BYTES_PER_S)
 
     async def short_keepalive(self, notes):
         await self._call(notes, rpc.LeaseKeepAliveRequest(ID=self._short))
@@ -219,7 +257,12 @@ def _last_event(responses) -> int:
 
 
 class _Library(_Stock):
-    """Its `link` is a second client for the reads: one that writes goes to the leader, and reads there."""
+    """Its `link` is a second client for the reads: one that writes goes to the leader, and reads there.
+    Beside slow writes, the gets use the writing client."""
+
+    async def get(self, notes):
+        with notes.attempt():
+            await (self._client if self._clients.makes_slow_writes else self._link).get(PREFIX + "key")
 
     async def _send(self, request):
         client = self._client

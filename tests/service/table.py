@@ -36,6 +36,7 @@ CALLS = {
     "list": Need.LEADER,
     "serializable get": Need.SERVER,
     "transaction": Need.WRITE,
+    "slow write": Need.WRITE,
     "short keepalive": Need.LEADER,
     "long keepalive": Need.LEADER | Need.COMMIT,
     "expiry": Need.WRITE,
@@ -56,6 +57,10 @@ class Effect(Enum):
     SLOW_NETWORK = auto()
     SLOW_DISK = auto()
     FULL_DISK = auto()
+    LAG = auto()
+    """They fall behind, but still reach the leader."""
+    MILD = auto()
+    """Nothing has failed, although it may look so."""
 
 
 class Situation(NamedTuple):
@@ -84,17 +89,22 @@ class Column(NamedTuple):
 
 class Cell(NamedTuple):
     """A call is served, or gets one of the `refusals`, within `bound_s`. Once the situation has lasted that
-    long, it is within `settled_s`."""
+    long, it is within `settled_s`. Unless it `may_retry`, that must be its first attempt."""
 
     bound_s: float
     settled_s: float = PROMPT_S
     refusals: frozenset[str] = frozenset()
+    may_retry: bool = True
 
 
 NO_PROMISE = Cell(math.inf, math.inf)
 
 
 def cell(situation: Situation, column: Column) -> Cell:
+    if situation.effect is Effect.MILD:
+        return _unharmed(column)
+    if column.call == "slow write":
+        return NO_PROMISE  # its reply is too large to survive a real failure
     during = _with_majority(situation, column) if situation.spares_majority else _at_all(situation, column)
     if situation.recurs:
         during = during._replace(settled_s=during.bound_s)
@@ -108,12 +118,21 @@ def cell(situation: Situation, column: Column) -> Cell:
     return during._replace(bound_s=during.settled_s)
 
 
+def _unharmed(column: Column) -> Cell:
+    """No call fails anywhere. A member may report that it is not ready, which only redirects new work."""
+    if column.call == "readyz":
+        return Cell(FAILOVER_S, FAILOVER_S, frozenset({UNAVAILABLE} if column.at else ()))
+    return Cell(FAILOVER_S, FAILOVER_S, may_retry=False)
+
+
 def _with_majority(situation: Situation, column: Column) -> Cell:
     """Clients get at least the service that they would get if the struck member were dead."""
     is_silent = situation.effect in (Effect.SILENT, Effect.SLOW_NETWORK)
     if situation.effect is Effect.SLOW_NETWORK and situation.strikes_leader:
         return NO_PROMISE  # a slow link causes no election
     if column.at in situation.struck:
+        if situation.effect in (Effect.LAG, Effect.SLOW_DISK) and column.call != "readyz":
+            return Cell(FAILOVER_S, FAILOVER_S)  # it serves its clients through the leader
         if is_silent or column.call == "lock":
             return NO_PROMISE
         return Cell(FAILOVER_S, FAILOVER_S, frozenset({UNAVAILABLE}))

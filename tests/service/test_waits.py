@@ -8,6 +8,7 @@ from tests.service.waits import SERVED, Attempt, judge, printed, worse
 ONE_OUT = Situation(Effect.OUT, frozenset({"n1"}), strikes_leader=False, spares_majority=True)
 ALL_FULL = Situation(Effect.FULL_DISK, frozenset({"n1", "n2", "n3"}), True, False)
 ALL_SLOW = ALL_FULL._replace(effect=Effect.SLOW_DISK, sync_s=1.2)
+MILD = ONE_OUT._replace(effect=Effect.MILD)
 GET = Column("get", PROXY)
 
 
@@ -22,6 +23,9 @@ def waits_of(situation, column, *attempts):
         (ONE_OUT, GET, [(9, 12, SERVED)], False),
         (ONE_OUT, GET, [(0, 2, "timeout"), (2, 5, SERVED)], False),
         (ONE_OUT, GET, [(0,)], False),
+        (MILD, GET, [(0, 3, SERVED)], True),
+        (MILD, GET, [(0, 0.1, UNAVAILABLE), (0.2, 0.3, SERVED)], False),
+        (ONE_OUT._replace(effect=Effect.LAG), Column("get", NODE, "n1"), [(0, 0.1, UNAVAILABLE)], False),
         (ONE_OUT._replace(is_over=True), GET, [(0, 3, SERVED)], False),
         (ONE_OUT, Column("put", NODE, "n1"), [(0, 1, UNAVAILABLE)], True),
         (ONE_OUT, Column("put", NODE, "n2"), [(0, 1, UNAVAILABLE)], False),

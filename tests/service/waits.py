@@ -47,6 +47,10 @@ def judge(
             if ended - began > bound_s:
                 waited = f"waited {ended - began:.1f} s of {bound_s:g} from second {began - start:.1f}"
                 problem = problem or f"{row}: {column} {waited} ({outcome})"
+        for attempt in () if promise.may_retry else made:
+            if attempt.outcome != SERVED and attempt.ended <= end:
+                failed = f"failed at second {attempt.ended - start:.1f}"
+                problem = problem or f"{row}: {column} {failed} ({attempt.outcome})"
         was_refused = any(it.outcome in promise.refusals for it in made)
         waits.append(Wait(row, *column[:2], longest_s, promise.bound_s < math.inf, was_refused, problem))
     return waits

@@ -15,7 +15,7 @@ import trio
 from tests.service.waits import printed, worse
 from tests.support.needs import reason_to_skip
 from tests.support.programs import installed_packages, unpack_release
-from tests.torture.nemesis import FAULTS, named
+from tests.torture.nemesis import FAULTS, MILD_FAULTS, named
 from tests.torture.report import Summary
 from tests.torture.run import NEEDS, Plan, interrupt_on_signals, run
 
@@ -28,7 +28,7 @@ def fault(text: str) -> str:
     try:
         named(text)
     except KeyError:
-        raise argparse.ArgumentTypeError(f"the faults are {', '.join(FAULTS)}") from None
+        raise argparse.ArgumentTypeError(f"the faults are {', '.join(FAULTS | MILD_FAULTS)}") from None
     return text
 
 
@@ -64,6 +64,10 @@ def parse_options() -> argparse.Namespace:
         parser.error(f"there is no {options.load}: run make build/etcdload")
     if options.minutes < 0 or min(options.rate, options.run_minutes, options.side_by_side) <= 0:
         parser.error("--rate, --run-minutes and --side-by-side must be positive, and --minutes not negative")
+    if options.service and options.faults is FAULTS:
+        options.faults = MILD_FAULTS | FAULTS
+    if not options.service and any(name.partition(":")[0] in MILD_FAULTS for name in options.faults):
+        parser.error(f"these faults need --service: {', '.join(MILD_FAULTS)}")
     return options
 
 

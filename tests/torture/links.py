@@ -41,14 +41,22 @@ class Links:
         yield
         await _within(self._network.hub, "tc", "qdisc", "delete", "dev", _port(node), "root")
 
-    @asynccontextmanager
-    async def throttling(self, node: str, small_bytes: int) -> AsyncIterator[None]:
+    def throttling(
+        self, node: str, small_bytes: int, rate: str = "1mbit"
+    ) -> AbstractAsyncContextManager[None]:
         """Slow down the larger packets towards a node's peer port."""
+        return self._shaping(node, rate, "forward", f"tcp dport {PEER_PORT} meta length > {small_bytes}")
+
+    def throttling_clients(self, node: str, rate: str) -> AbstractAsyncContextManager[None]:
+        """Slow down all that proxies and clients send to a node."""
+        return self._shaping(node, rate, "output", f"ip daddr {_address(node)}")
+
+    @asynccontextmanager
+    async def _shaping(self, node: str, rate: str, hook: str, condition: str) -> AsyncIterator[None]:
         hub, device = self._network.hub, ("dev", _port(node))
         await _within(hub, "tc", "qdisc", "add", *device, "root", "handle", "1:", "htb")
-        await _within(hub, "tc", "class", "add", *device, "classid", "1:1", "htb", "rate", "1mbit")
-        rule = f'tcp dport {PEER_PORT} meta length > {small_bytes} meta priority set "1:1"'
-        async with self._filtering("bridge", ["forward"], rule):
+        await _within(hub, "tc", "class", "add", *device, "classid", "1:1", "htb", "rate", rate)
+        async with self._filtering("bridge", [hook], f'{condition} meta priority set "1:1"'):
             yield
         await _within(hub, "tc", "qdisc", "delete", *device, "root")
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 import trio
 
 from tests.torture.cluster import Cluster
-from tests.torture.faults import clocks, disks, members, network, processes
+from tests.torture.faults import clocks, disks, members, mild, network, processes
 from tests.torture.faults import names as name_servers
 from tests.torture.faults.fault import Fault, Scene, Target
 from tests.torture.report import Span
@@ -18,6 +18,7 @@ FAULTS = {
     for family in (processes, network, disks, clocks, name_servers, members)
     for it in family.FAULTS
 }
+MILD_FAULTS = {fault.name: fault for fault in mild.FAULTS}
 HOLD_S = (0.3, 6.0)
 SECOND_FAULT_CHANCE = 0.35
 ANSWER_WAIT_S = 2.0
@@ -32,7 +33,7 @@ class Strike(NamedTuple):
 def named(text: str) -> list[tuple[Fault, Target]]:
     """Return what `kill` or `kill:leader` stands for. Raises KeyError or ValueError."""
     name, _, target = text.partition(":")
-    fault = FAULTS[name]
+    fault = (FAULTS | MILD_FAULTS)[name]
     if target and Target(target) not in fault.targets:
         raise ValueError(f"{name} cannot strike {target}")
     return [(fault, each) for each in ([Target(target)] if target else fault.targets)]

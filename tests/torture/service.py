@@ -12,8 +12,8 @@ import trio
 
 from clientctl.connection.link import dialling
 from raftd.duties.lease_countdown import RENEWAL_WINDOW_MS
-from tests.service.clients import PAUSE_S, TIMEOUT_S, SteadyClients
-from tests.service.table import SYNCS_PER_WRITE, Situation, time_to_judge_s
+from tests.service.clients import PAUSE_S, SteadyClients
+from tests.service.table import Situation, time_to_judge_s
 from tests.service.waits import judge
 from tests.support.http import get
 from tests.torture.cluster import Cluster, patience
@@ -96,7 +96,7 @@ async def _check_row(
         fault.effect, frozenset(names), cluster.leader in victims, is_spared, fault.sync_s, fault.recurs
     )
     hold_s = max(time_to_judge_s(during, [it.name for it in cluster.nodes]), 0 if is_spared else fault.last_s)
-    clients.timeout_s = TIMEOUT_S + (0 if is_spared else SYNCS_PER_WRITE * fault.sync_s)
+    clients.prepare_for(during)
     report.say(f"{row} strikes {' '.join(names)}")
     start, scene = report.now(), Scene(cluster, victims, random)
     async with asynccontextmanager(fault.act)(scene):

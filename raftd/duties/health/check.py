@@ -4,7 +4,6 @@ Vitals travel beside the heartbeats, so they arrive wherever a member has a lead
 so that a new leader can judge at once, but an idle cluster repeats them only now and then.
 """
 
-import math
 from functools import partial
 from typing import Final
 
@@ -14,8 +13,8 @@ from raftd import config
 from raftd.core.progress import ProgressState
 from raftd.duties.health.older_members import OlderFollowers
 from raftd.duties.health.reach import keep_probing
-from raftd.duties.health.rule import PATIENCE_S, judge
-from raftd.duties.health.waits import RECENT_S, SAMPLE_S, Waits
+from raftd.duties.health.rule import PATIENCE_S, Conduct, Observations, decide, judge
+from raftd.duties.health.waits import SAMPLE_S, Waits
 from raftd.duties.leader_priority import LeaderPriority
 from raftd.node.health import Ailment
 from raftd.node.node import Node
@@ -28,9 +27,6 @@ log = get_logger()
 
 REPEAT_S: Final = config.ALARM_TTL_S / 3
 """Unchanged vitals are sent again after this time, because they expire like alarms."""
-GRACE_S: Final = 1.5
-"""A member with a flag is dispensable for this long before it stands aside. Members check their disks as
-often, so they notice at different times that all are full, or have space again."""
 
 
 class HealthCheck:
@@ -49,10 +45,9 @@ class HealthCheck:
         self._heard: dict[int, tuple[Vitals, float]] = {}
         self._sent: dict[int, tuple[Vitals, float]] = {}
         self._views: dict[int, LeadersView] = {}
-        """On the leader: what it has to tell each follower."""
-        self._overdue_until = -math.inf
+        """On the leader: its judgement of each member."""
+        self._conduct = Conduct()
         self._is_sick = False
-        self._dispensable_since = math.inf
         self._reached: dict[int, bool] = {}
         self._probing: trio.CancelScope | None = None
         self._news = trio.lowlevel.ParkingLot()
@@ -90,51 +85,52 @@ class HealthCheck:
         node, waits = self._node, self._waits
         if node.term != self._term:
             self._term = node.term
-            waits.on_new_leader(is_to_blame=self._is_overdue)
+            waits.on_new_leader(is_to_blame=self._conduct.is_overdue)
         oldest = waits.now - config.ALARM_TTL_S
-        self._heard = {member: it for member, it in self._heard.items() if it[1] > oldest}
+        self._heard = {member: (vitals, at) for member, (vitals, at) in self._heard.items() if at > oldest}
         waits.sample(self._leaders_view(), tasks)
         if node.is_leader:
             self._older.sample(node.raft_status(), waits.now)
         node.health.note(Ailment.WRONG_DATA, node.has_wrong_data)
         node.health.note(Ailment.FAILING_DUTY, has_broken_task())
-        if waits.is_stalled and self._probing is None:
+        if waits.stalled and self._probing is None:
             self._probing = trio.CancelScope()
             tasks.start_soon(self._probe_others, self._probing)
-        elif not waits.is_stalled and self._probing is not None:
+        elif not waits.stalled and self._probing is not None:
             self._probing.cancel()
             self._probing, self._reached = None, {}
 
     def _react(self) -> None:
-        health = self._node.health
+        node, health = self._node, self._node.health
         self._views = {}
-        if self._node.is_leader:
-            is_stalled = self._judge()
+        if node.is_leader:
+            is_stalled, view = self._judge(), self._views.get(node.node_id)
         else:
-            is_stalled = self._waits.is_stalled
-            if (view := self._leaders_view()) is not None:
-                health.note_leaders_view(view.healthy, dict(view.ailments))
-                # An unheard member with no long wait may merely have been paused.
-                is_late = self._waits.recent_ms >= self._patience_s * 1000
-                self._set_overdue(view.is_overdue or (view.is_unheard and is_late))
-            elif (leader := self._node.soft_state.leader) and not self._links.knows_vitals(leader):
-                # A leader up to 129ee3a3 judges nobody. Its alarms say whether the majority is slow.
-                is_late = self._waits.recent_ms >= (self._patience_s + GRACE_S) * 1000
-                self._set_overdue(is_late and not health.is_majority_slow)
-        health.note_overdue(self._waits.cause if self._is_overdue else None)
+            is_stalled, view = bool(self._waits.stalled), self._leaders_view()
+            if view is not None:
+                health.note_leaders_view(view.healthy, dict(view.ailments), dict(view.ailment_names))
         if is_stalled and not health.is_stalled:
             log.warning("work is stalled", reason=f"this member {Ailment.BROKEN_PATH.value}")
         health.is_stalled = is_stalled
-        self._stand_aside_if_dispensable()
+        self._conduct = decide(self._conduct, self._observe(view), self._waits.now)
+        self._act(self._conduct)
         self._send()
 
-    @property
-    def _is_overdue(self) -> bool:
-        return self._waits.now < self._overdue_until
-
-    def _set_overdue(self, is_overdue: bool) -> None:
-        """A judgement outlasts its leader for long enough to elect another."""
-        self._overdue_until = self._waits.now + RECENT_S if is_overdue else -math.inf
+    def _observe(self, view: LeadersView | None) -> Observations:
+        node, health, waits = self._node, self._node.health, self._waits
+        leader = None if node.is_leader else node.soft_state.leader
+        return Observations(
+            view=view,
+            is_late=waits.recent_ms >= self._patience_s * 1000,
+            cause=waits.cause,
+            stalled=waits.stalled,
+            has_flag=health.has_flag,
+            is_dispensable=health.is_dispensable(node.node_id),
+            do_others_serve=health.is_dispensable(node.node_id, counts_slow=True),
+            is_majority_slow=health.is_majority_slow,
+            does_leader_judge=leader is None or self._links.knows_vitals(leader),
+            does_leader_read=leader is None or self._links.serves_reads(leader),
+        )
 
     def _leaders_view(self) -> LeadersView | None:
         state = self._node.soft_state
@@ -148,7 +144,8 @@ class HealthCheck:
             recent_wait_ms=self._waits.recent_ms,
             longest_wait_ms=self._waits.longest_ms,
             ailment=self._node.health.ailment,
-            is_stalled=self._waits.is_stalled,
+            ailment_name=self._node.health.ailment_name,
+            is_stalled=bool(self._waits.stalled),
             reached=[member for member, is_reached in self._reached.items() if is_reached],
             view=view,
         )
@@ -156,21 +153,21 @@ class HealthCheck:
     def _judge(self) -> bool:
         """Apply the rule, as the leader. Return True if no majority has a working path to this node."""
         node, health, status = self._node, self._node.health, self._node.raft_status()
-        followers = {it.node_id: it for it in status.followers if node.is_in_contact(it)}
-        vitals = {member: it for member, (it, _) in self._heard.items() if member in followers}
-        if {self._term, *(it.term for it in vitals.values())} != {status.term}:
+        followers = {peer.node_id: peer for peer in status.followers if node.is_in_contact(peer)}
+        vitals = {member: heard for member, (heard, _) in self._heard.items() if member in followers}
+        if {self._term, *(heard.term for heard in vitals.values())} != {status.term}:
             return False  # until their next samples, some waits are those for the former leader
-        for member, it in vitals.items():
-            health.note_report(member, it.ailment)
-        vitals |= {member: it for member, it in self._older.vitals().items() if member in followers}
+        for member, heard in vitals.items():
+            health.note_report(member, heard.ailment, heard.ailment_name)
+        vitals |= {member: guess for member, guess in self._older.vitals().items() if member in followers}
         found = judge(
             vitals | {node.node_id: self._own_vitals()}, node.voters, node.node_id, self._patience_s
         )
-        self._set_overdue(node.node_id in found.overdue)
+        self._views[node.node_id] = LeadersView(is_overdue=node.node_id in found.overdue)
         health.note_majority_slow(found.is_majority_slow)
         if found.successors:
             node.step_down(max(sorted(found.successors), key=lambda member: followers[member].match_index))
-        healthy, ailments = health.healthy_voters(), health.ailments()
+        healthy, ailments, names = health.healthy_voters(), health.ailments(), health.ailment_names()
         for follower in status.followers:
             self._views[follower.node_id] = LeadersView(
                 last_index=0 if follower.state is ProgressState.SNAPSHOT else status.last_index,
@@ -179,21 +176,20 @@ class HealthCheck:
                 is_unheard=follower.node_id not in followers,
                 healthy=healthy,
                 ailments=ailments,
+                ailment_names=names,
             )
         return found.is_leader_stalled
 
-    def _stand_aside_if_dispensable(self) -> None:
-        node, health, now = self._node, self._node.health, self._waits.now
+    def _act(self, conduct: Conduct) -> None:
+        node, health = self._node, self._node.health
+        health.note_overdue(self._waits.cause if conduct.is_overdue else None)
         was_sick, self._is_sick = self._is_sick, bool(health.ailment)
         if self._is_sick and not was_sick:
             log.warning("this member is sick", reason=f"it {health.ailment}")
         elif was_sick and not self._is_sick:
             log.info("this member is healthy again")
-        is_dispensable = self._is_sick and health.is_dispensable(node.node_id)
-        self._dispensable_since = min(self._dispensable_since, now) if is_dispensable else math.inf
-        is_due = is_dispensable and (self._is_overdue or now >= self._dispensable_since + GRACE_S)
-        node.stand_aside(is_due)
-        if is_due and node.is_leader:
+        node.stand_aside(conduct.stands_aside, refuses_clients=conduct.refuses_clients)
+        if conduct.stands_aside and node.is_leader:
             node.transfer_leadership(self._priority.successor())
 
     def _send(self) -> None:

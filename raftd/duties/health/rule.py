@@ -1,16 +1,23 @@
-"""The one rule that says who is sick, and whether the leader should yield. It has no clock and no state."""
+"""The rule that says who is sick (`judge`), and what a member then does (`decide`). Both are pure."""
 
 import math
 from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
 from raftd.core.quorum import majority
-from raftd.shared.pb.peer_pb2 import Vitals
+from raftd.node.health import Ailment, Work
+from raftd.shared.pb.peer_pb2 import LeadersView, Vitals
 
 PATIENCE_S: Final = 0.5
 """Any work may wait for this long, plus an election timeout."""
 MAJORITY_FACTOR: Final = 3
 """Beyond that, it may wait this many times as long as the majority's has lately."""
+RECENT_S: Final = 2.0
+"""A wait counts against its member for this long, so that a slow disk is not cured by each of its syncs. So
+does a judgement, which thus outlasts its leader for long enough to elect another."""
+GRACE_S: Final = 1.5
+"""A member is unfit for this long before it turns its clients away. Members check their disks as often, so
+they notice at different times that all are full, or have space again."""
 
 
 class Judgement(NamedTuple):
@@ -27,10 +34,10 @@ def judge(vitals: Mapping[int, Vitals], voters: Collection[int], leader: int, pa
     """Compare the members that are in contact with the leader, itself included. A voter without vitals counts
     as waiting forever, so that nobody is blamed whom the cluster needs."""
     needed = majority(len(voters))
-    longest_ms = sorted(vitals[it].longest_wait_ms if it in vitals else math.inf for it in voters)
+    longest_ms = sorted(vitals[voter].longest_wait_ms if voter in vitals else math.inf for voter in voters)
     majority_ms = longest_ms[needed - 1]
     limit_ms = patience_s * 1000 + MAJORITY_FACTOR * majority_ms
-    overdue = frozenset(member for member, it in vitals.items() if it.recent_wait_ms >= limit_ms)
+    overdue = frozenset(member for member in vitals if vitals[member].recent_wait_ms >= limit_ms)
 
     followers = vitals.keys() & set(voters) - {leader}
     stalled = {member for member in followers if vitals[member].is_stalled}
@@ -39,3 +46,59 @@ def judge(vitals: Mapping[int, Vitals], voters: Collection[int], leader: int, pa
     return Judgement(
         overdue, majority_ms > 0, is_leader_stalled, frozenset(able if is_leader_stalled else ())
     )
+
+
+class Observations(NamedTuple):
+    """What a member knows about itself."""
+
+    view: LeadersView | None = None
+    """The current leader's judgement, even if that is this member."""
+    is_late: bool = False
+    """True if some work has recently outlasted the patience."""
+    cause: Ailment = Ailment.LAGGING
+    stalled: Collection[Work] = ()
+    """The work of which nothing crosses the path to the leader."""
+    has_flag: bool = False
+    is_dispensable: bool = True
+    do_others_serve: bool = True
+    """Like `is_dispensable`, but slow members count too."""
+    is_majority_slow: bool = False
+    does_leader_judge: bool = True
+    does_leader_read: bool = True
+    """These two are False under leaders of earlier releases, which lack vitals or forwarded reads."""
+
+
+class Conduct(NamedTuple):
+    """What a member does, and the two times that `decide` needs again."""
+
+    is_overdue: bool = False
+    stands_aside: bool = False
+    refuses_clients: bool = False
+    overdue_until: float = -math.inf
+    unfit_since: float = math.inf
+
+
+def decide(before: Conduct, seen: Observations, now: float) -> Conduct:
+    """A member that is only slow stands aside, which fails no call. It refuses its clients at once if their
+    calls do not reach the leader, and after the grace period if it is otherwise unfit to serve them."""
+    has_slow_disk = seen.cause in (Ailment.SLOW_DISK, Ailment.STUCK_FLUSH)
+    # An unheard member with no long wait may merely have been paused.
+    is_unheard = seen.view is not None and seen.view.is_unheard and seen.is_late
+    overdue_until = before.overdue_until
+    if seen.view is not None:
+        overdue_until = now + RECENT_S if seen.view.is_overdue or is_unheard else -math.inf
+    elif not seen.does_leader_judge:
+        # Its alarms say whether the others' disks are slow too, but not whether they lag too.
+        is_alone = seen.is_late and seen.cause is not Ailment.LAGGING and not seen.is_majority_slow
+        overdue_until = now + RECENT_S if is_alone else -math.inf
+    is_overdue = now < overdue_until
+    yields = is_overdue and seen.is_dispensable
+
+    # A broken path carries a few bytes with each new connection, which must not reopen the ports.
+    stays_broken = before.refuses_clients and seen.cause is Ailment.BROKEN_PATH
+    is_cut_off = yields and (Work.FORWARDED in seen.stalled or stays_broken)
+    cannot_read = is_unheard or Work.ENTRIES in seen.stalled or (has_slow_disk and not seen.does_leader_read)
+    is_unfit = (seen.has_flag and seen.do_others_serve) or (yields and cannot_read)
+    unfit_since = min(before.unfit_since, now) if is_unfit else math.inf
+    refuses = is_cut_off or now >= unfit_since + GRACE_S
+    return Conduct(is_overdue, yields or refuses, refuses, overdue_until, unfit_since)

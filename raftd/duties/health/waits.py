@@ -10,6 +10,7 @@ from typing import Final
 
 import trio
 
+from raftd.duties.health.rule import RECENT_S
 from raftd.node.health import Ailment, Work
 from raftd.node.node import Node
 from raftd.node.transfers import PROGRESS_BYTES
@@ -22,10 +23,8 @@ from raftd.shared.transport.client.path_probe import PROBE_BYTES
 from raftd.store import FlushJob
 
 SAMPLE_S: Final = 0.2
-RECENT_S: Final = 2.0
-"""A wait counts against its member for this long, so that a slow disk is not cured by each of its syncs."""
 MEMORY_S: Final = 5.0
-"""It excuses the others for this long: disks that are all at their limit stall in turns."""
+"""The window for the majority's longest wait. Disks that are all at their limit stall in turns."""
 UPLOAD_BYTES_PER_S: Final = 64_000
 """A forwarded write begins to age once a link of this speed would have carried it. No other member has that
 work to compare it with."""
@@ -42,8 +41,8 @@ class Waits:
         self.now = 0.0
         self.cause = Ailment.LAGGING
         """What the last long wait was for."""
-        self.is_stalled = False
-        """True if work waits for the path to the leader, and none of it arrives."""
+        self.stalled: list[Work] = []
+        """The work that waits for the path to the leader, and of which nothing arrives."""
         self._node = node
         self._links = links
         self._patience_s = patience_s
@@ -54,6 +53,7 @@ class Waits:
         self._backlogs: defaultdict[Work, Backlog] = defaultdict(Backlog)
         self._flush_step: tuple[FlushJob, int] | None = None
         self._flush_since = 0.0
+        self._has_had_view = False
         self._forwarded_since: float | None = None
         self._confirming = trio.CancelScope()
         self._moved: dict[Work, tuple[int, float]] = {}
@@ -101,7 +101,12 @@ class Waits:
         if view is not None and all(ages.get(work, 0.0) <= SAMPLE_S for work in _LAG):
             _forget(_LAG, self._recent)
         self._recent.appendleft(dict(ages))
-        self._explain(ages, leader)
+        self._detect_stall(ages, leader)
+        self._name_cause(ages)
+        # Work that is seen for the first time has no age, so a member that has just started must look twice.
+        if node.is_leader or (view is not None and self._has_had_view):
+            node.health.note_behind(Work.COMMIT in ages)
+        self._has_had_view = view is not None
 
     def _age_s(self, work: Work, begun: int, finished: int) -> float:
         self._backlogs[work].reach(begun, self.now)
@@ -125,7 +130,7 @@ class Waits:
     def _forwarded_age_s(self, leader: int, tasks: trio.Nursery) -> float:
         """A forwarded write is this member's work until the leader has it. The commit is the others'."""
         if self._forwarded_since is None:
-            sizes = [it.size / len(it) for it in self._node.health.forwarding if len(it)]
+            sizes = [writes.size / len(writes) for writes in self._node.health.forwarding if len(writes)]
             if not sizes and self._links.can_forward_to(leader):
                 return 0.0
             upload_s = min(max(sizes, default=0) / UPLOAD_BYTES_PER_S, REQUEST_TIMEOUT_S)
@@ -147,10 +152,11 @@ class Waits:
                 size_bytes = PROBE_BYTES
                 await trio.sleep(SAMPLE_S)
 
-    def _explain(self, ages: dict[Work, float], leader: int) -> None:
+    def _detect_stall(self, ages: dict[Work, float], leader: int) -> None:
+        """Update `stalled`."""
         # While this node's disk or its tables are behind, flow control holds its entries back.
         is_held_back = Work.SYNC in ages or self._node.applier.is_stalled
-        totals = {Work.ENTRIES: self._links.data_bytes_from, Work.FORWARDED: self._links.data_bytes_to}
+        totals = {Work.ENTRIES: self._links.data_bytes_from, Work.FORWARDED: self._links.forwarded_bytes}
         for work, bytes_of in totals.items():
             if work not in ages or (work is Work.ENTRIES and is_held_back):
                 self._moved.pop(work, None)
@@ -160,12 +166,14 @@ class Waits:
             has_moved = total >= first + PROGRESS_BYTES
             # A new connection counts from 0.
             self._moved[work] = (total, self.now) if has_moved else (min(first, total), since)
-        self.is_stalled = any(
-            self.now - at > self._patience_s - SAMPLE_S / 2 for _, at in self._moved.values()
-        )
+        stalled_before = self.now - self._patience_s + SAMPLE_S / 2
+        self.stalled = [work for work, (_, moved_at) in self._moved.items() if moved_at < stalled_before]
+
+    def _name_cause(self, ages: dict[Work, float]) -> None:
+        """Update `cause`. A slow disk holds up the other work too, so it comes first."""
         if (oldest_s := max(ages.values(), default=0.0)) >= self._patience_s:
             of_disk = (ailment for work, ailment in _AILMENTS.items() if ages.get(work, 0.0) >= oldest_s / 2)
-            self.cause = next(of_disk, Ailment.BROKEN_PATH if self.is_stalled else Ailment.LAGGING)
+            self.cause = next(of_disk, Ailment.BROKEN_PATH if self.stalled else Ailment.LAGGING)
 
 
 def _longest_ms(samples: Iterable[dict[Work, float]]) -> int:

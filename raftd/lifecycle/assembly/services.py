@@ -21,6 +21,7 @@ from raftd.services.auth.service import Auth
 from raftd.services.auth.token_renewals import TokenRenewals
 from raftd.services.auth.tokens import Lifetime
 from raftd.services.backend import NodeBackend
+from raftd.services.forwarded_reads.forwarder import ReadForwarder
 from raftd.services.leader_table import LeaderTable
 from raftd.services.locks.election import Election
 from raftd.services.locks.lock import Lock
@@ -34,6 +35,7 @@ from raftd.services.unary_gets import UnaryGets
 from raftd.services.watch import Watch
 from raftd.shared import limits
 from raftd.shared.frontend.backup_age import BackupAge
+from raftd.shared.frontend.handover import Handover
 from raftd.shared.frontend.health import Health
 from raftd.shared.frontend.kv import KV
 from raftd.shared.frontend.lease import Lease
@@ -96,8 +98,10 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
         *_operator_services(core, duties, calls.unary, security, backup_age),
         auth.service(),
     ]
-    guarded = [service.wrapped(authenticator.guarded) for service in unguarded]
+    handover = Handover(node)
+    guarded = [service.wrapped(handover.bridged).wrapped(authenticator.guarded) for service in unguarded]
     health = Health(node, guarded, lambda: node.is_leaving or node.is_standing_aside)
+    forwarder = ReadForwarder(node, core.links, duties.publisher)
     return Services(
         for_clients=with_reflection([*guarded, health.service()]),
         for_peers=MemberParts(
@@ -115,7 +119,14 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
         members=members,
         watch=watch,
         auth=auth,
-        tasks=[pacing.run, calls.session_writes.run, calls.gets.run, token_renewals.run],
+        tasks=[
+            pacing.run,
+            calls.session_writes.run,
+            calls.gets.run,
+            token_renewals.run,
+            forwarder.run,
+            handover.run,
+        ],
     )
 
 

@@ -11,6 +11,7 @@ from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.node.read import Read, read_nothing, run_read
 from raftd.peers.links import PeerLinks
+from raftd.services.forwarded_reads.questions import ask_for_confirmation
 from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
 from raftd.shared import errors, limits
@@ -68,7 +69,8 @@ class Cluster:
         needs a quorum."""
         if request.linearizable:
             deadline = self._writes.deadline(call.deadline)
-            await run_read(self._node.read, Read(read_nothing, internal=True, deadline=deadline))
+            barrier = Read(read_nothing, internal=True, deadline=deadline, forward=ask_for_confirmation)
+            await run_read(self._node.read, barrier)
         declaration = _declaration_of(self._membership.cluster) if request.with_declaration else None
         header = self._headers.header()
         return rpc_pb2.MemberListResponse(header=header, members=self._members(), declaration=declaration)

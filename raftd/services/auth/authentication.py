@@ -20,9 +20,10 @@ from raftd.kv.auth.policy import Policy
 from raftd.kv.auth.token_renewals import renewed_until_s
 from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
-from raftd.node.read import Budget, Read
+from raftd.node.read import AskLeader, Budget, Read
 from raftd.services.auth.token_renewals import TokenRenewals
 from raftd.services.auth.tokens import verified
+from raftd.services.forwarded_reads.questions import ask_for_token_renewal
 from raftd.services.unary import Unary
 from raftd.shared import errors
 from raftd.shared.admission.admission import client_of, identify_again
@@ -209,8 +210,13 @@ class Authenticator:
             found.append((self._state_machine.policy(reader), renewed_until_s(reader, token) if token else 0))
             return b""
 
+        async def confirm(ask: AskLeader) -> bytes:
+            until_s = await ask_for_token_renewal(token, ask)
+            found.append((self._node.policy, until_s))
+            return b""
+
         await self._until_replayed(deadline)
-        await self._unary.read_latest(Read(load, internal=True), deadline)
+        await self._unary.read_latest(Read(load, internal=True, forward=confirm), deadline)
         policy, renewed_s = found[-1]
         if not policy.enabled:
             if 0 < len(token) <= TOKEN_CACHED_BYTES:

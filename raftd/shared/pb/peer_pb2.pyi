@@ -85,6 +85,7 @@ class Vitals(_message.Message):
     RECENT_WAIT_MS_FIELD_NUMBER: _builtins.int
     LONGEST_WAIT_MS_FIELD_NUMBER: _builtins.int
     AILMENT_FIELD_NUMBER: _builtins.int
+    AILMENT_NAME_FIELD_NUMBER: _builtins.int
     IS_STALLED_FIELD_NUMBER: _builtins.int
     REACHED_FIELD_NUMBER: _builtins.int
     VIEW_FIELD_NUMBER: _builtins.int
@@ -93,7 +94,8 @@ class Vitals(_message.Message):
     """The age that its oldest unfinished work has reached in the last two seconds, and in the last five."""
     longest_wait_ms: _builtins.int
     ailment: _builtins.str
-    """Why it is sick; empty if it is not."""
+    """Why it is sick, in words and as a name such as "slow_disk"; empty if it is not. Earlier releases send no name."""
+    ailment_name: _builtins.str
     is_stalled: _builtins.bool
     """Nothing that it waits for crosses its path to the leader."""
     @_builtins.property
@@ -111,13 +113,14 @@ class Vitals(_message.Message):
         recent_wait_ms: _builtins.int = ...,
         longest_wait_ms: _builtins.int = ...,
         ailment: _builtins.str = ...,
+        ailment_name: _builtins.str = ...,
         is_stalled: _builtins.bool = ...,
         reached: _abc.Iterable[_builtins.int] | None = ...,
         view: Global___LeadersView | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["view", b"view"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ailment", b"ailment", "is_stalled", b"is_stalled", "longest_wait_ms", b"longest_wait_ms", "reached", b"reached", "recent_wait_ms", b"recent_wait_ms", "term", b"term", "view", b"view"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ailment", b"ailment", "ailment_name", b"ailment_name", "is_stalled", b"is_stalled", "longest_wait_ms", b"longest_wait_ms", "reached", b"reached", "recent_wait_ms", b"recent_wait_ms", "term", b"term", "view", b"view"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -147,11 +150,32 @@ class LeadersView(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class AilmentNamesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     LAST_INDEX_FIELD_NUMBER: _builtins.int
     COMMIT_INDEX_FIELD_NUMBER: _builtins.int
     IS_OVERDUE_FIELD_NUMBER: _builtins.int
     HEALTHY_FIELD_NUMBER: _builtins.int
     AILMENTS_FIELD_NUMBER: _builtins.int
+    AILMENT_NAMES_FIELD_NUMBER: _builtins.int
     IS_UNHEARD_FIELD_NUMBER: _builtins.int
     last_index: _builtins.int
     """The entries that the receiver should have, and those that it should apply."""
@@ -166,6 +190,8 @@ class LeadersView(_message.Message):
 
     @_builtins.property
     def ailments(self) -> _containers.ScalarMap[_builtins.int, _builtins.str]: ...
+    @_builtins.property
+    def ailment_names(self) -> _containers.ScalarMap[_builtins.int, _builtins.str]: ...
     def __init__(
         self,
         *,
@@ -174,11 +200,12 @@ class LeadersView(_message.Message):
         is_overdue: _builtins.bool = ...,
         healthy: _abc.Iterable[_builtins.int] | None = ...,
         ailments: _abc.Mapping[_builtins.int, _builtins.str] | None = ...,
+        ailment_names: _abc.Mapping[_builtins.int, _builtins.str] | None = ...,
         is_unheard: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ailments", b"ailments", "commit_index", b"commit_index", "healthy", b"healthy", "is_overdue", b"is_overdue", "is_unheard", b"is_unheard", "last_index", b"last_index"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ailment_names", b"ailment_names", "ailments", b"ailments", "commit_index", b"commit_index", "healthy", b"healthy", "is_overdue", b"is_overdue", "is_unheard", b"is_unheard", "last_index", b"last_index"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -405,6 +432,173 @@ class LeasesReply(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___LeasesReply: _TypeAlias = LeasesReply  # noqa: Y015
+
+@_typing.final
+class ReadRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    class _Kind:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _KindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[ReadRequest._Kind.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        CONFIRM: ReadRequest._Kind.ValueType  # 0
+        """Confirms that the sender's users, roles and members are current. An argument is a token, and its result the
+        second until which it is renewed, in decimal.
+        """
+        GETS: ReadRequest._Kind.ValueType  # 1
+        """The arguments are keys. Each has a RangeResponse as its result, or nothing if the user may not read it."""
+        RANGE: ReadRequest._Kind.ValueType  # 2
+        """The argument is etcd's request, if it has fields, and the result etcd's response."""
+        TXN: ReadRequest._Kind.ValueType  # 3
+        TIME_TO_LIVE: ReadRequest._Kind.ValueType  # 4
+        LEASES: ReadRequest._Kind.ValueType  # 5
+        RENEWABLE: ReadRequest._Kind.ValueType  # 6
+        """The arguments are lease ids, and the result is how many leading ones the user may renew; all in decimal."""
+        EVENTS: ReadRequest._Kind.ValueType  # 7
+        """The arguments are the starts and ends of key ranges, in turn; an empty end is unbounded. Answered only if the
+        sender's users and roles are current, since it checks its watchers' permissions itself.
+        """
+
+    class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
+    CONFIRM: ReadRequest.Kind.ValueType  # 0
+    """Confirms that the sender's users, roles and members are current. An argument is a token, and its result the
+    second until which it is renewed, in decimal.
+    """
+    GETS: ReadRequest.Kind.ValueType  # 1
+    """The arguments are keys. Each has a RangeResponse as its result, or nothing if the user may not read it."""
+    RANGE: ReadRequest.Kind.ValueType  # 2
+    """The argument is etcd's request, if it has fields, and the result etcd's response."""
+    TXN: ReadRequest.Kind.ValueType  # 3
+    TIME_TO_LIVE: ReadRequest.Kind.ValueType  # 4
+    LEASES: ReadRequest.Kind.ValueType  # 5
+    RENEWABLE: ReadRequest.Kind.ValueType  # 6
+    """The arguments are lease ids, and the result is how many leading ones the user may renew; all in decimal."""
+    EVENTS: ReadRequest.Kind.ValueType  # 7
+    """The arguments are the starts and ends of key ranges, in turn; an empty end is unbounded. Answered only if the
+    sender's users and roles are current, since it checks its watchers' permissions itself.
+    """
+
+    KIND_FIELD_NUMBER: _builtins.int
+    ARGUMENTS_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    MIN_APPLIED_INDEX_FIELD_NUMBER: _builtins.int
+    MIN_REVISION_FIELD_NUMBER: _builtins.int
+    APPLIED_INDEX_FIELD_NUMBER: _builtins.int
+    POLICY_REVISION_FIELD_NUMBER: _builtins.int
+    HAS_USERS_FIELD_NUMBER: _builtins.int
+    FIRST_REVISION_FIELD_NUMBER: _builtins.int
+    WANTS_PREV_FIELD_NUMBER: _builtins.int
+    kind: Global___ReadRequest.Kind.ValueType
+    user: _builtins.str
+    """As in ForwardRequest."""
+    min_applied_index: _builtins.int
+    """The state that the read must see. For a linearizable one, the sender has already obtained a read index."""
+    min_revision: _builtins.int
+    applied_index: _builtins.int
+    """The sender's own state."""
+    policy_revision: _builtins.int
+    has_users: _builtins.bool
+    first_revision: _builtins.int
+    """With EVENTS."""
+    wants_prev: _builtins.bool
+    @_builtins.property
+    def arguments(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+    def __init__(
+        self,
+        *,
+        kind: Global___ReadRequest.Kind.ValueType = ...,
+        arguments: _abc.Iterable[_builtins.bytes] | None = ...,
+        user: _builtins.str = ...,
+        min_applied_index: _builtins.int = ...,
+        min_revision: _builtins.int = ...,
+        applied_index: _builtins.int = ...,
+        policy_revision: _builtins.int = ...,
+        has_users: _builtins.bool = ...,
+        first_revision: _builtins.int = ...,
+        wants_prev: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "arguments", b"arguments", "first_revision", b"first_revision", "has_users", b"has_users", "kind", b"kind", "min_applied_index", b"min_applied_index", "min_revision", b"min_revision", "policy_revision", b"policy_revision", "user", b"user", "wants_prev", b"wants_prev"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadRequest: _TypeAlias = ReadRequest  # noqa: Y015
+
+@_typing.final
+class ReadReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Event(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        REVISION_FIELD_NUMBER: _builtins.int
+        KEY_FIELD_NUMBER: _builtins.int
+        IS_DELETE_FIELD_NUMBER: _builtins.int
+        EVENT_FIELD_NUMBER: _builtins.int
+        PREV_KV_FIELD_NUMBER: _builtins.int
+        revision: _builtins.int
+        key: _builtins.bytes
+        is_delete: _builtins.bool
+        event: _builtins.bytes
+        """A serialized mvccpb.Event, and what must be appended for its previous value."""
+        prev_kv: _builtins.bytes
+        def __init__(
+            self,
+            *,
+            revision: _builtins.int = ...,
+            key: _builtins.bytes = ...,
+            is_delete: _builtins.bool = ...,
+            event: _builtins.bytes = ...,
+            prev_kv: _builtins.bytes = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["event", b"event", "is_delete", b"is_delete", "key", b"key", "prev_kv", b"prev_kv", "revision", b"revision"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    RESULTS_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    COMPACTED_REVISION_FIELD_NUMBER: _builtins.int
+    CODE_FIELD_NUMBER: _builtins.int
+    TEXT_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    LAST_REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    """The state that was read."""
+    compacted_revision: _builtins.int
+    code: _builtins.int
+    """A refusal for the client. A failure of the call itself only means that the sender must wait for its own state."""
+    text: _builtins.str
+    last_revision: _builtins.int
+    @_builtins.property
+    def results(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReadReply.Event]:
+        """With EVENTS: all those from first_revision through last_revision."""
+
+    def __init__(
+        self,
+        *,
+        results: _abc.Iterable[_builtins.bytes] | None = ...,
+        revision: _builtins.int = ...,
+        compacted_revision: _builtins.int = ...,
+        code: _builtins.int = ...,
+        text: _builtins.str = ...,
+        events: _abc.Iterable[Global___ReadReply.Event] | None = ...,
+        last_revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "compacted_revision", b"compacted_revision", "events", b"events", "last_revision", b"last_revision", "results", b"results", "revision", b"revision", "text", b"text"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadReply: _TypeAlias = ReadReply  # noqa: Y015
 
 @_typing.final
 class MemberChange(_message.Message):

@@ -50,9 +50,9 @@ async def _drive_next(pipeline: Pipeline, route: Route, streams: trio.Nursery) -
     streams.start_soon(stream.run)
     with attempt.scope:
         await stream.is_left.wait()
-        return stream.result
-    stream.leave()
-    await stream.is_left.wait()
+    if not stream.is_left.is_set():
+        stream.leave()
+        await stream.is_left.wait()
     return stream.result
 
 

@@ -34,5 +34,5 @@ class Hedging:
 
 
 def may_be_costly(read: WaitingRead) -> bool:
-    """True unless it gets a single key. If two servers are slow to answer such a read, a third would be too."""
+    """True unless it gets a single key. If two servers are slow with such a read, a third would be too."""
     return read.txn or plain_get(read.request) is None

@@ -83,6 +83,7 @@ ALLOWED_ROLES: Final[Mapping[str, frozenset[Role]]] = {
         "Commands",
         "Forward",
         "Leases",
+        "Read",
         "Identify",
         "Snapshot",
         "ChangeMembers",

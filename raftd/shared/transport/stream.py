@@ -74,8 +74,9 @@ class MessageStream(Protocol):
 
 
 class ServedStream(MessageStream, Protocol):
-    """The server's end of a stream. For `user`, `ticket` and `permissions_changed`, see `Call`."""
+    """The server's end of a stream. For the attributes, see `Call`."""
 
+    peer: str
     user: str
     ticket: object
     permissions_changed: Callable[[], None] | None

@@ -213,6 +213,8 @@ class Socket(_Endpoint):
         self._network = network
         self._link = link
         self._port = link.random.getrandbits(32)
+        self._busy_until = 0.0
+        """When a thin path will have carried all that is queued."""
         self._outgoing: deque[Segment] = deque()
         self._received = b""
         self._errno = 0
@@ -287,6 +289,8 @@ class Socket(_Endpoint):
             latency_s = (
                 self._outgoing[-1].arrives_at - world.now + len(content) / BYTES_PER_S[self.path.trouble]
             )
+            self._busy_until = world.now + latency_s
+        latency_s = max(latency_s, self._busy_until - world.now)  # waiting in a queue is no timeout
         self._outgoing.append(Segment(content, world.now + latency_s))
         if not self._is_sending:
             self._is_sending = True

@@ -22,7 +22,7 @@ from tests.support.nodes.calls import refused
 from tests.support.nodes.monitoring import metrics
 from tests.support.nodes.serving import FAST, serving
 from tests.support.nodes.sickness import full as full
-from tests.support.nodes.sickness import is_open, until_closed
+from tests.support.nodes.sickness import hold_back, is_open, until_closed
 from tests.support.nodes.space import NO_SPACE, alarms, mib
 from tests.support.waiting import BOUND_S, until
 
@@ -90,6 +90,19 @@ async def test_a_sick_member_serves_what_it_can_without_a_healthy_majority(tmp_p
         assert await refused(sick, KV["Put"], PUT) == NO_SPACE
         assert await sick.get(b"old") == b"v"
         assert (await sick.call(KV["DeleteRange"], rpc_pb2.DeleteRangeRequest(key=b"old"))).deleted == 1
+
+
+@pytest.mark.slow
+async def test_lag_at_one_member_does_not_turn_anothers_low_disk_into_an_alarm(tmp_path, full, monkeypatch):
+    monkeypatch.setattr("raftd.duties.alarms.is_exhausted", lambda space: False)
+    async with serving(tmp_path, 3) as members:
+        leader, (low, slow) = await members.leader(), await members.followers()
+        await hold_back(slow, leader, monkeypatch)
+        await until(lambda: slow.node.node_id in low.node.health.ailments())
+        full.add(low)
+        await until_closed(low)
+        await leader.put(b"k", b"v")
+        assert await alarms(leader) == []
 
 
 def test_a_dispensable_member_raises_the_alarm_only_for_its_quota():

@@ -14,7 +14,7 @@ class Follower:
 
     def __init__(self):
         self.node = Mock(commit_index=0, applier=Mock(flush=None), health=Mock(forwarding=[]))
-        self.links = Mock(data_bytes_from=lambda _: 0, data_bytes_to=lambda _: 0)
+        self.links = Mock(data_bytes_from=lambda _: 0, forwarded_bytes=lambda _: 0)
         self.waits = Waits(self.node, self.links, 0.8)
 
     def spend(self, seconds, received=10, synced=10, applied=10, leader=1):

@@ -7,6 +7,7 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
+from raftd.kv.limits import LIMITS
 from raftd.shared import errors
 from raftd.shared.pb.session_pb2 import Reply, Request
 from raftd.shared.session.limits import SessionLimits
@@ -70,6 +71,17 @@ async def test_an_expired_session_is_replaced_without_the_caller_noticing(autoju
         assert result.outcome == Outcome.DEFINITE
         assert session.id != first
     assert cluster.executed == [b"a", b"b"]
+
+
+@pytest.mark.parametrize(("idle_share", "sessions"), [(0.4, 1), (0.9, 4)])
+async def test_no_write_is_sent_in_a_session_that_may_have_expired(autojump_clock, idle_share, sessions):
+    """After a failover, nobody could tell whether it had run before the expiry."""
+    cluster = Cluster()
+    async with running(cluster.serve) as (session, _):
+        for _ in range(4):
+            await session.execute(Kind.PUT, b"a", trio.current_time() + 5)
+            await trio.sleep(idle_share * LIMITS.session_idle_ms / 1000)
+    assert (len(cluster.sessions), len(cluster.executed)) == (sessions, 4)
 
 
 async def test_a_session_that_expires_again_and_again_gives_up(autojump_clock: MockClock) -> None:

@@ -1,9 +1,15 @@
 """Makes members sick, and waits until they stand aside."""
 
+import math
+
 import pytest
 
+from raftd.duties.health.waits import SAMPLE_S
+from raftd.kv.schema.log_entry import single
+from raftd.node.proposals import execute
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
+from raftd.shared.session.messages import Kind
 from raftd.shared.transport.client.channel import connect
 from raftd.store import Store
 from tests.support.methods import MAINTENANCE
@@ -21,8 +27,19 @@ def full(monkeypatch):
 
     monkeypatch.setattr(Store, "space", space)
     monkeypatch.setattr("raftd.duties.space_alarm.SPACE_CHECK_S", 0.02)
-    monkeypatch.setattr("raftd.duties.health.check.GRACE_S", 0.0)
+    monkeypatch.setattr("raftd.duties.health.rule.GRACE_S", 0.0)
     return members
+
+
+async def hold_back(member, leader, patch):
+    """Keep a follower from applying entries, as a slow processor would, and wait until it stands aside."""
+    patch.setattr(member.node.applier, "step", lambda **_: None)
+    for judged in (member, leader):
+        patch.setattr(judged.server.duties.health_check, "_patience_s", SAMPLE_S)
+    await execute(leader.node, single(Kind.REGISTER, b""), "", math.inf)
+    await until(
+        lambda: member.node.is_standing_aside and member.node.node_id in leader.node.health.ailments()
+    )
 
 
 async def is_open(member):

@@ -164,6 +164,6 @@ FAULTS = (
         for act in (loss, delay, reordering)
     ),
     Fault(narrow_link, ONE_NODE, (), effect=Effect.SLOW_NETWORK, recurs=True),
-    Fault(slow_path, ONE_NODE),
+    Fault(slow_path, ONE_NODE, effect=Effect.LAG),
     Fault(resets, (*ANY_NODES, Target.PROXIES), recurs=True),
 )

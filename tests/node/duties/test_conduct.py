@@ -1,0 +1,45 @@
+"""What a member does about its observations."""
+
+import pytest
+
+from raftd.duties.health.rule import GRACE_S, Conduct, Observations, decide
+from raftd.node.health import Ailment, Work
+from raftd.shared.older_texts import name_of_ailment
+from raftd.shared.pb.peer_pb2 import LeadersView
+
+OVERDUE = Observations(LeadersView(is_overdue=True), is_late=True)
+SLOW_DISK = OVERDUE._replace(cause=Ailment.SLOW_DISK)
+UNJUDGED = Observations(is_late=True, does_leader_judge=False, does_leader_read=False)
+SERVES, YIELDS, REFUSES = (False, False), (True, False), (True, True)
+
+
+@pytest.mark.parametrize(
+    ("seen", "at_first", "after_grace"),
+    [
+        (OVERDUE, YIELDS, YIELDS),
+        (SLOW_DISK, YIELDS, YIELDS),
+        (OVERDUE._replace(is_dispensable=False), SERVES, SERVES),
+        (OVERDUE._replace(stalled=[Work.FORWARDED]), REFUSES, REFUSES),
+        (OVERDUE._replace(stalled=[Work.ENTRIES]), YIELDS, REFUSES),
+        (Observations(LeadersView(is_unheard=True)), SERVES, SERVES),
+        (Observations(LeadersView(is_unheard=True), is_late=True), YIELDS, REFUSES),
+        (Observations(has_flag=True, is_dispensable=False), SERVES, REFUSES),
+        (Observations(has_flag=True, is_dispensable=False, do_others_serve=False), SERVES, SERVES),
+        (OVERDUE._replace(does_leader_read=False), YIELDS, YIELDS),
+        (SLOW_DISK._replace(does_leader_read=False), YIELDS, REFUSES),
+        (UNJUDGED, SERVES, SERVES),
+        (UNJUDGED._replace(cause=Ailment.SLOW_DISK), YIELDS, REFUSES),
+        (UNJUDGED._replace(cause=Ailment.SLOW_DISK, is_majority_slow=True), SERVES, SERVES),
+    ],
+)
+def test_only_a_member_that_cannot_serve_refuses_its_clients(seen, at_first, after_grace):
+    conduct = Conduct()
+    for now, expected in (0, at_first), (GRACE_S, after_grace):
+        conduct = decide(conduct, seen, now)
+        assert (conduct.stands_aside, conduct.refuses_clients) == expected
+    assert decide(conduct, Observations(LeadersView()), GRACE_S) == Conduct()
+
+
+@pytest.mark.parametrize("ailment", Ailment)
+def test_the_ailments_of_earlier_releases_are_recognized(ailment):
+    assert name_of_ailment(ailment.value) == ailment.name.lower()
