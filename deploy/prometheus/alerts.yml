@@ -42,7 +42,7 @@ groups:
         labels: {severity: warning}
         annotations:
           runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#this-member-stands-aside
-          summary: "{{ $labels.instance }} serves no clients, because of its ailment {{ $labels.ailment }}."
+          summary: "{{ $labels.instance }} stands aside, because of its ailment {{ $labels.ailment }}."
       - alert: RaftdSlowDisk
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job="raftd"}[5m])) > 0.1
         for: 10m

@@ -190,4 +190,4 @@ tests:
           - exp_labels: {severity: warning, instance: n1, ailment: full_disk}
             exp_annotations:
               runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#this-member-stands-aside
-              summary: "n1 serves no clients, because of its ailment full_disk."
+              summary: "n1 stands aside, because of its ailment full_disk."

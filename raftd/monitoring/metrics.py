@@ -124,7 +124,7 @@ class NodeMetrics:
         ages_s = {it.name.lower(): node.health.ages_s.get(it, 0.0) for it in Work}
         about = "The age of this member's oldest unfinished work of each kind, in steps of 0.2 s."
         yield gauges("raftd_oldest_work_seconds", about, "work", ages_s)
-        about = "Whether this member is sick, and leaves its clients to the others."
+        about = "Whether this member is sick, and leaves the work to the others."
         yield gauge("raftd_member_standing_aside", about, node.is_standing_aside)
 
     def _raft(self) -> Iterator[Metric]:

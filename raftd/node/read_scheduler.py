@@ -75,7 +75,7 @@ class ReadScheduler:
         self.network_s: Callable[[], float] = lambda: 0.0
         """Returns the network's share of the time for a round."""
         self.on_waiting: Callable[[], None] = lambda: None
-        """Called when `waiting` has grown."""
+        """Called when reads begin to wait."""
         self._rounds_max = 1
         self._unsent = unsent
         self.slow_work = slow_work
@@ -200,11 +200,17 @@ class ReadScheduler:
         """The reads that know which state they must see, and wait for it; oldest first."""
         return self._waiting
 
+    def awaiting_index(self) -> list[Read[Any]]:
+        """Return the reads that wait for a ReadIndex round to begin or end; oldest first."""
+        return [read for reads in (*self._rounds.values(), self._arrived) for read in reads]
+
     def settle(self, read: Read[Any], answer: ReadAnswer) -> None:
-        """Finish a read with an answer from elsewhere, if it is still `waiting`."""
-        if read in self._waiting:
-            self._waiting.remove(read)
-            self._finish(read, answer)
+        """Finish a read with an answer from elsewhere, unless it has ended or can run here."""
+        for reads in (self._waiting, self._arrived, *self._rounds.values()):
+            if read in reads:
+                reads.remove(read)
+                self._finish(read, answer)
+                return
 
     def refuse_unreachable(self) -> None:
         """Fail the reads that wait for a later revision, because no more entries will be applied."""
@@ -253,9 +259,7 @@ class ReadScheduler:
                 self._leave_to_worker(read)
             else:
                 self._for_loop.put(read)
-        if behind:
-            self._park(self._waiting, behind)
-            self.on_waiting()
+        self._park(self._waiting, behind)
         self._serve_on_loop()
 
     def _has_state(self, read: Read[Any]) -> bool:
@@ -365,6 +369,7 @@ class ReadScheduler:
         if not reads:
             return
         parked += reads
+        self.on_waiting()
         # Nearby deadlines share one sweep. There is a sweep even without a deadline, for abandoned reads.
         now = trio.current_time()
         nearest = min([read.deadline for read in reads])

@@ -97,7 +97,8 @@ def decide(before: Conduct, seen: Observations, now: float) -> Conduct:
     # A broken path carries a few bytes with each new connection, which must not reopen the ports.
     stays_broken = before.refuses_clients and seen.cause is Ailment.BROKEN_PATH
     is_cut_off = yields and (Work.FORWARDED in seen.stalled or stays_broken)
-    cannot_read = is_unheard or Work.ENTRIES in seen.stalled or (has_slow_disk and not seen.does_leader_read)
+    # A member is also unheard while its slow disk records a new term, which says nothing about its path.
+    cannot_read = not seen.does_leader_read if has_slow_disk else is_unheard or Work.ENTRIES in seen.stalled
     is_unfit = (seen.has_flag and seen.do_others_serve) or (yields and cannot_read)
     unfit_since = min(before.unfit_since, now) if is_unfit else math.inf
     refuses = is_cut_off or now >= unfit_since + GRACE_S

@@ -37,7 +37,7 @@ async def answer_read(node: Node, request: ReadRequest, member: int) -> bytes:
     read = Read(
         partial(_run, node.state_machine, request),
         cost=Cost.SCAN if is_scan else Cost.SMALL if request.kind == ReadRequest.GETS else Cost.RANGE,
-        linearizable=False,
+        linearizable=request.needs_read_index,
         min_applied_index=request.min_applied_index,
         min_revision=request.min_revision,
         client=member,

@@ -73,6 +73,8 @@ class ReadForwarder:
     def _update_calls(self, calls: trio.Nursery, ask: AskLeader) -> None:
         """Cancel the calls whose reads have ended or are running here, and begin the next ones."""
         waiting = self._node.reads.waiting
+        if self._node.is_standing_aside:  # Raft asks for no read index until its disk has recorded the term
+            waiting = [*waiting, *self._node.reads.awaiting_index()]
         for read, scope in self._in_flight.items():
             if read not in waiting:
                 scope.cancel()
@@ -87,6 +89,7 @@ class ReadForwarder:
 
     async def _forward(self, read: Read[Any], ask: AskLeader) -> None:
         async def ask_for_its_state(request: ReadRequest) -> ReadReply:
+            request.needs_read_index = read not in self._node.reads.waiting
             request.min_applied_index = read.min_applied_index
             request.min_revision = read.min_revision
             return await ask(request)

@@ -485,6 +485,7 @@ class ReadRequest(_message.Message):
     USER_FIELD_NUMBER: _builtins.int
     MIN_APPLIED_INDEX_FIELD_NUMBER: _builtins.int
     MIN_REVISION_FIELD_NUMBER: _builtins.int
+    NEEDS_READ_INDEX_FIELD_NUMBER: _builtins.int
     APPLIED_INDEX_FIELD_NUMBER: _builtins.int
     POLICY_REVISION_FIELD_NUMBER: _builtins.int
     HAS_USERS_FIELD_NUMBER: _builtins.int
@@ -494,8 +495,11 @@ class ReadRequest(_message.Message):
     user: _builtins.str
     """As in ForwardRequest."""
     min_applied_index: _builtins.int
-    """The state that the read must see. For a linearizable one, the sender has already obtained a read index."""
+    """The state that the read must see. For a linearizable one, that includes its read index, unless the sender has none
+    yet and leaves that to the receiver.
+    """
     min_revision: _builtins.int
+    needs_read_index: _builtins.bool
     applied_index: _builtins.int
     """The sender's own state."""
     policy_revision: _builtins.int
@@ -513,6 +517,7 @@ class ReadRequest(_message.Message):
         user: _builtins.str = ...,
         min_applied_index: _builtins.int = ...,
         min_revision: _builtins.int = ...,
+        needs_read_index: _builtins.bool = ...,
         applied_index: _builtins.int = ...,
         policy_revision: _builtins.int = ...,
         has_users: _builtins.bool = ...,
@@ -521,7 +526,7 @@ class ReadRequest(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "arguments", b"arguments", "first_revision", b"first_revision", "has_users", b"has_users", "kind", b"kind", "min_applied_index", b"min_applied_index", "min_revision", b"min_revision", "policy_revision", b"policy_revision", "user", b"user", "wants_prev", b"wants_prev"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "arguments", b"arguments", "first_revision", b"first_revision", "has_users", b"has_users", "kind", b"kind", "min_applied_index", b"min_applied_index", "min_revision", b"min_revision", "needs_read_index", b"needs_read_index", "policy_revision", b"policy_revision", "user", b"user", "wants_prev", b"wants_prev"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

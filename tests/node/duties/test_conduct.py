@@ -18,6 +18,7 @@ SERVES, YIELDS, REFUSES = (False, False), (True, False), (True, True)
     [
         (OVERDUE, YIELDS, YIELDS),
         (SLOW_DISK, YIELDS, YIELDS),
+        (SLOW_DISK._replace(view=LeadersView(is_unheard=True)), YIELDS, YIELDS),
         (OVERDUE._replace(is_dispensable=False), SERVES, SERVES),
         (OVERDUE._replace(stalled=[Work.FORWARDED]), REFUSES, REFUSES),
         (OVERDUE._replace(stalled=[Work.ENTRIES]), YIELDS, REFUSES),
