@@ -122,7 +122,7 @@ def demand_with_false_alarms(tmp_path, suspicions, seed):
     clients are checked as in any history."""
     random, seconds = Random(seed), 6
     calls = ["puts a", "reads a..z", "reads a without asking the leader", "watches a..z", "deletes a"]
-    later = [f"2 nodes takes 150 ms for a sync for {seconds} s"] + [
+    later = [f"2 nodes takes 40 ms for a sync for {seconds} s"] + [
         f"{2 + number / 8} plain-at-{random.choice(['n1', 'n2', 'p1'])} {random.choice(calls)}"
         for number in range(8 * seconds)
     ]
