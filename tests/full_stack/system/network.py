@@ -194,6 +194,10 @@ class Listener(_Endpoint):
         self.is_readable = len(self._waiting) > 1
         return self._waiting.popleft()
 
+    def accept_now(self) -> "Socket | None":
+        self.is_readable = len(self._waiting) > 1
+        return self._waiting.popleft() if self._waiting else None
+
     def close(self) -> None:
         if self._network.listeners.get(self._address) is self:
             del self._network.listeners[self._address]
