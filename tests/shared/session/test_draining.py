@@ -11,8 +11,9 @@ from raftd.shared import errors
 from raftd.shared.pb.session_pb2 import NotLeader
 from raftd.shared.session.driver import Attempt, keep_driving
 from raftd.shared.session.limits import DRAINING_STREAMS_MAX
-from raftd.shared.session.messages import Outcome, Result, encode_reply
-from tests.shared.session.test_pipeline import running, take
+from raftd.shared.session.messages import Kind, Outcome, Result, encode_reply
+from raftd.shared.session.pipeline import Pipeline
+from tests.shared.session.pending import into
 from tests.support.streams import in_memory_pair
 
 DONE = Result(7, 1, body=b"the deleted values")
@@ -59,12 +60,14 @@ class Servers:
 
 @asynccontextmanager
 async def one_write_in_flight(deadline=math.inf):
-    async with running() as (pipeline, nursery):
-        servers = Servers()
-        take(pipeline, 1, servers.results, deadline=deadline)
+    pipeline, servers = Pipeline(), Servers()
+    pipeline.take(7, 1, [(1, Kind.DELETE_RANGE, b"request", deadline)], into(servers.results))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(pipeline.run)
         nursery.start_soon(keep_driving, pipeline, servers)
         await wait_all_tasks_blocked()
         yield servers
+        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("is_deposed", [False, True])
