@@ -67,6 +67,8 @@ class Health:
         self.ailment_name = ""
         self.is_behind = True
         """True if a commit has waited for a whole sample to be applied, and from the start until none has."""
+        self.unanswered_since = math.inf
+        """The `awake_time` since which reads have been forwarded without any answer from the leader."""
         self.ages_s: dict[Work, float] = {}
         """The age of each kind of work that was unfinished at the last sample."""
         self.forwarding: list[Pipeline] = []

@@ -58,6 +58,8 @@ class Observations(NamedTuple):
     cause: Ailment = Ailment.LAGGING
     stalled: Collection[Work] = ()
     """The work of which nothing crosses the path to the leader."""
+    are_reads_unanswered: bool = False
+    """True if the reads that it forwards get no answers."""
     has_flag: bool = False
     is_dispensable: bool = True
     do_others_serve: bool = True
@@ -97,8 +99,11 @@ def decide(before: Conduct, seen: Observations, now: float) -> Conduct:
     # A broken path carries a few bytes with each new connection, which must not reopen the ports.
     stays_broken = before.refuses_clients and seen.cause is Ailment.BROKEN_PATH
     is_cut_off = yields and (Work.FORWARDED in seen.stalled or stays_broken)
-    # A member is also unheard while its slow disk records a new term, which says nothing about its path.
-    cannot_read = not seen.does_leader_read if has_slow_disk else is_unheard or Work.ENTRIES in seen.stalled
+    gets_no_entries = is_unheard or Work.ENTRIES in seen.stalled
+    if seen.does_leader_read:
+        cannot_read = gets_no_entries and seen.are_reads_unanswered
+    else:
+        cannot_read = gets_no_entries or has_slow_disk
     is_unfit = (seen.has_flag and seen.do_others_serve) or (yields and cannot_read)
     unfit_since = min(before.unfit_since, now) if is_unfit else math.inf
     refuses = is_cut_off or now >= unfit_since + GRACE_S

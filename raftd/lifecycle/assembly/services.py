@@ -91,14 +91,14 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
     members = Cluster(node, core.membership, core.links, duties.changes, core.writes, headers)
     backup_age = BackupAge()
     auth = Auth(node, authenticator, calls.unary, token_renewals, headers, backup_age)
+    handover = Handover(node)
     unguarded = [
-        *_data_services(core, duties, calls),
+        *_data_services(core, duties, calls, handover),
         watch.service(),
         members.service(),
         *_operator_services(core, duties, calls.unary, security, backup_age),
         auth.service(),
     ]
-    handover = Handover(node)
     guarded = [service.wrapped(handover.bridged).wrapped(authenticator.guarded) for service in unguarded]
     health = Health(node, guarded, lambda: node.is_leaving or node.is_standing_aside)
     forwarder = ReadForwarder(node, core.links, duties.publisher)
@@ -156,7 +156,7 @@ def _calls(core: Core, duties: Duties) -> _Calls:
     return _Calls(streams, session_writes, gets, Unary(node, writes, session_writes, headers))
 
 
-def _data_services(core: Core, duties: Duties, calls: _Calls) -> list[Service]:
+def _data_services(core: Core, duties: Duties, calls: _Calls, handover: Handover) -> list[Service]:
     backend = NodeBackend(
         node=core.node,
         unary=calls.unary,
@@ -165,6 +165,7 @@ def _data_services(core: Core, duties: Duties, calls: _Calls) -> list[Service]:
         gets=calls.gets,
         renewals=duties.renewals,
         ttl_queries=duties.ttl_queries,
+        handover=handover,
         headers=core.headers,
     )
     queues = KeyQueues(calls.unary, core.state_machine, duties.publisher)

@@ -1,5 +1,6 @@
 """The asking end of `Peer.Read`: sends the leader the reads that wait, and fetches the watches' events."""
 
+import math
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -15,6 +16,7 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import INTERVAL_S, RETRY_S
 from raftd.shared.pb.peer_pb2 import ReadReply, ReadRequest
+from raftd.shared.tasks.awake_clock import awake_time
 from raftd.shared.transport.client.channel import Channel
 from raftd.watch.publisher import Publisher
 
@@ -66,6 +68,7 @@ class ReadForwarder:
                 calls.cancel_scope.cancel()
         finally:
             reads.on_waiting = idle
+            self._node.health.unanswered_since = math.inf
 
     def _wake(self) -> None:
         self._work.unpark()
@@ -115,7 +118,9 @@ class ReadForwarder:
         node = self._node
         request.applied_index = node.tables.applied_index
         request.policy_revision, request.has_users = node.policy.revision, node.policy.enabled
+        node.health.unanswered_since = min(node.health.unanswered_since, awake_time())
         reply = await self._links.read(leader, channel, request)
+        node.health.unanswered_since = math.inf
         node.ahead.on_reported(reply.revision, reply.compacted_revision)
         if reply.code:
             raise _Refusal(reply.code, reply.text)

@@ -41,10 +41,12 @@ class Handover:
         if self._leadership.has_leader or not wants_leader(call.metadata):
             start(request, call)
         else:
-            call.spawn(partial(self._await_successor, call.deadline), lambda _: start(request, call))
+            call.spawn(partial(self.await_successor, call), lambda _: start(request, call))
 
-    async def _await_successor(self, deadline: float) -> None:
-        halfway = (trio.current_time() + deadline) / 2  # the caller needs time to try another server
+    async def await_successor(self, call: Call) -> None:
+        """Wait briefly if the call requires a leader, and there is none. A handler that runs in a task needs
+        this too, because the leader may have gone before that task has started."""
+        halfway = (trio.current_time() + call.deadline) / 2  # the caller needs time to try another server
         with trio.move_on_at(min(self._wait_until(), halfway)):
-            while not self._leadership.has_leader:
+            while not self._leadership.has_leader and wants_leader(call.metadata):
                 await self._leadership.wait_change()
