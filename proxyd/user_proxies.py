@@ -34,7 +34,7 @@ from raftd.shared.lineage import Lineage
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import auth_pb2
 from raftd.shared.pb.table_pb2 import TableUpdate
-from raftd.shared.tasks.containment import Contained, supervise
+from raftd.shared.tasks.containment import Contained, start_supervised, supervise
 from raftd.shared.tls.identity import Identity, forwarded
 from raftd.shared.transport.call import Call, Start
 from raftd.shared.transport.local_calls import invoke
@@ -116,7 +116,7 @@ class UserProxies:
     async def run(self) -> None:
         """Run the users' proxies until cancelled."""
         async with trio.open_nursery() as self._nursery:
-            self._nursery.start_soon(self._handover.run)
+            start_supervised(self._nursery, self._handover.run)
             self._had_users = self._table.has_users
             self._runs.set()
             await supervise(self._follow_authentication)

@@ -111,8 +111,8 @@ BUGS = {
     ),
     "watch-skips-a-revision-after-catching-up": Bug(
         "raftd.watch",
-        "max(watcher.next_revision, batch.last + 1)",
-        "max(watcher.next_revision, batch.last + 2)",
+        "batch.last + 1)\n            del self._lagging",
+        "batch.last + 2)\n            del self._lagging",
     ),
     "policy-inherits-the-cache-of-valid-tokens": Bug(
         "raftd.kv",
@@ -187,7 +187,7 @@ BUGS = {
     ),
     "older-image-leads-a-cluster-of-its-own": Bug("raftd.node", "if raft.has_split_off:", "if False:"),
     "proxy-returns-to-an-abandoned-cluster": Bug(
-        "proxyd", "return self._is_displaced_by(lineage.id)", "return True"
+        "proxyd", "return _is_displaced_by(served, lineage.id)", "return True"
     ),
     "session-outlives-its-history": Bug("clientctl", "session.abandon()", "pass"),
     "watch-outlives-its-history": Bug(
