@@ -29,6 +29,8 @@ COMPACTION_STEP_S: Final = 0.02
 """The next step waits for the last one for this long at most. A busy cluster replies slowly and also creates
 the most old versions; this allows up to 20,000 of them per second."""
 MAX_CONCURRENT_COMPACTION_STEPS: Final = 4
+COLD_PAUSE_S_MAX: Final = 1.0
+"""The longest pause between two steps while the page cache is cold."""
 COMPACTED_BYTES_MIN: Final = 1 * MIB
 """Less data than this is never compacted for space: so small a quota is meant to provoke the alarm."""
 
@@ -85,9 +87,19 @@ class Compactor:
                     await slots.acquire()
                     await node.reserve.wait_for_space()
                     steps.start_soon(self._propose_step, slots, has_ended := trio.Event())
-                    with trio.move_on_after(COMPACTION_STEP_S):
-                        await has_ended.wait()
-                    await trio.sleep(COMPACTION_PAUSE_S)
+                    await self._pause_after(has_ended)
+
+    async def _pause_after(self, has_ended: trio.Event) -> None:
+        """Wait until the step after the one that was just proposed is due."""
+        began = trio.current_time()
+        with trio.move_on_after(COMPACTION_STEP_S):
+            await has_ended.wait()
+        if not self._node.applier.is_in_memory:
+            # Each version may cost a read from the disk, for which all later entries wait. They get half of
+            # the time.
+            await has_ended.wait()
+            await trio.sleep(min(trio.current_time() - began, COLD_PAUSE_S_MAX))
+        await trio.sleep(COMPACTION_PAUSE_S)
 
     async def _propose_step(self, slots: trio.Semaphore, has_ended: trio.Event) -> None:
         answer = await execute(self._node, single(Kind.COMPACT_STEP, b""))

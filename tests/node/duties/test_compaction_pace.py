@@ -1,0 +1,27 @@
+"""A compaction that has to read from the disk leaves time for the other entries."""
+
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+import trio
+
+from raftd.duties import compactor
+from raftd.shared import errors
+
+
+@pytest.mark.parametrize(("is_in_memory", "busy_share"), [(True, 1.0), (False, 0.5)])
+async def test_steps_take_half_of_the_time_while_the_cache_is_cold(
+    autojump_clock, monkeypatch, is_in_memory, busy_share
+):
+    async def execute(*_):
+        async with applying:
+            await trio.sleep(0.3)
+        steps.append(0.3)
+        return Mock(code=errors.OK)
+
+    applying, steps = trio.Lock(), []
+    node = Mock(reserve=AsyncMock(), soft_state_changed=trio.Event(), applier=Mock(is_in_memory=is_in_memory))
+    monkeypatch.setattr(compactor, "execute", execute)
+    with trio.move_on_after(30):
+        await compactor.Compactor(node, None).run()
+    assert sum(steps) / 30 == pytest.approx(busy_share, abs=0.02)
