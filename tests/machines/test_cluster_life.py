@@ -269,7 +269,6 @@ def test_the_timer_renews(site):
     before, invocations = certificates(), site.invocations()
     assert len(before) == 3 * len(invocations) + 1
     os.utime(p1.path("/var/lib/systemd/timers/stamp-raftd-renewal.timer"), (time.time() - 2 * DAY_S,) * 2)
-    p1.write("/etc/systemd/system/raftd-renewal.timer.d/now.conf", "[Timer]\nRandomizedDelaySec=0\n")
     p1.boot()
     block_until(lambda: p1.shown("raftd-renewal", "ExecMainExitTimestampMonotonic") != "0")
     assert p1.shown("raftd-renewal", "Result") == "success"

@@ -53,9 +53,11 @@ def add_commands(group: click.Group) -> None:
     show_default=True,
     metavar="DURATION",
     help="How long to wait for another delivery, for all changes of members, for each restarted node to "
-    "catch up, and for the client machines to reach the cluster.",
+    "catch up, for the client machines to reach the cluster, and for the backup.",
 )
-@click.option("--new-cluster", is_flag=True, help="Bootstrap an empty cluster in place of an earlier one.")
+@click.option(
+    "--new-cluster", is_flag=True, help="Bootstrap an empty cluster in place of one whose data is gone."
+)
 @click.option(
     "--replace",
     multiple=True,
@@ -85,9 +87,9 @@ def _deliver(
 
     This checks the machines, and shows its plan. On a terminal, it asks before it removes, revokes or stops
     anything for good. It installs raftd where it is missing, adds and removes members one at a time, and
-    restarts nodes in turn. It prints what it did on each machine, and exits with 3 if one failed, or if a
-    client machine does not reach the cluster. Run it again to resume. The variable RAFTD_SSH replaces the
-    command ssh.
+    restarts nodes in turn. It prints what it did on each machine, and exits with 3 if one failed, if a
+    client machine does not reach the cluster, or if the backup does not work. Run it again to resume. The
+    variable RAFTD_SSH replaces the command ssh.
     """
     from clientctl.tools.machines.delivery import Delivery
     from clientctl.tools.machines.installation import Choice

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.cli.admin.broken_paths import ailment_in, broken_paths, has_broken_path
 from clientctl.cli.output.failures import describe
+from clientctl.errors import KeyValueError
 from clientctl.tools.members.steps import MemberState
 from clientctl.tools.members.survey import LAGGING_ENTRIES, Survey
 from clientctl.tools.members.survey import Problem as Problem
@@ -49,6 +50,9 @@ _CERTIFICATE_REMEDIES: Final = {
     WarningKind.NOT_RELOADED.value: "correct the file before this server restarts; it is then reloaded",
     WarningKind.AUTHORITY_EXPIRES.value: 'see "Revoke and replace" in the security guide',
 }
+_EXPIRED: Final = "certificate has expired"
+"""In OpenSSL's words, for the certificate of either side."""
+_RENEW_EXPIRED: Final = f'renew the certificates; see "{_EXPIRED}" in the runbook'
 _NO_NODE: Final = Problem(
     "cluster",
     "no node serves, so all are down or waiting",
@@ -63,7 +67,8 @@ def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
         summary = "The other members serve in its place: give them as --endpoints to check the cluster."
         return Diagnosis(summary, -1, problems)
     if not survey.members:
-        return Diagnosis("The cluster's state is unknown.", -1, [*problems, _NO_NODE])
+        problems += [] if any(map(_is_expiry, survey.failures.values())) else [_NO_NODE]
+        return Diagnosis("The cluster's state is unknown.", -1, problems)
     if mixed := list(_mixed_clusters(survey)):
         return Diagnosis("The cluster's state is unknown.", -1, [*problems, *mixed])
     newest = max(survey.nodes.values(), key=lambda it: it.table.members_index, default=ServerReport())
@@ -137,7 +142,12 @@ def _endpoints(survey: Survey) -> Iterator[Problem]:
             yield Problem(endpoint, f"{ailment}, so it serves no clients", _CURE)
         else:
             problem = f"does not answer ({describe(failure)})"
-            yield Problem(endpoint, problem, "start it, or correct the endpoints")
+            remedy = _RENEW_EXPIRED if _is_expiry(failure) else "start it, or correct the endpoints"
+            yield Problem(endpoint, problem, remedy)
+
+
+def _is_expiry(failure: KeyValueError) -> bool:
+    return _EXPIRED in describe(failure)
 
 
 def _silent_siblings(survey: Survey) -> Iterator[Problem]:
@@ -270,6 +280,8 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
 
 def _silent(survey: Survey, name: str) -> Problem:
     """Return the problem of a member that neither replicates nor answers clients."""
+    if any(map(_is_expiry, _failures_of(survey, name))):
+        return Problem(name, f"runs, but a {_EXPIRED}", _RENEW_EXPIRED)
     if not survey.nodes:
         remedy = f"on {name}, run `systemctl status raftd@{name}`, which says what it waits for, if it runs"
         return Problem(name, "does not answer, or waits for other nodes", remedy)
@@ -291,9 +303,12 @@ def _silent(survey: Survey, name: str) -> Problem:
 
 def _is_dropped(survey: Survey, name: str) -> bool:
     """True if connections to the member's client port are lost, whereas a stopped node's would be refused."""
+    return any(failure.reason is Reason.CONNECTION_DROPPED for failure in _failures_of(survey, name))
+
+
+def _failures_of(survey: Survey, name: str) -> list[KeyValueError]:
     urls = {parse_endpoint(url) for it in survey.members if it.name == name for url in it.client_urls}
-    failures = (failure for url, failure in survey.failures.items() if parse_endpoint(url) in urls)
-    return any(failure.reason is Reason.CONNECTION_DROPPED for failure in failures)
+    return [failure for url, failure in survey.failures.items() if parse_endpoint(url) in urls]
 
 
 def _outsiders(survey: Survey) -> Iterator[Problem]:

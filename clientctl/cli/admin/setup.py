@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.cli.admin import deliver, teardown
+from clientctl.cli.admin import deliver, plans, teardown
 from clientctl.cli.auth.certs import print_changes, run_in_directory
 from clientctl.cli.command import subcommand
 from clientctl.cli.options import DAYS
@@ -75,8 +75,14 @@ def add_commands(group: click.Group) -> None:
     help="The directory with cluster.toml, the folders and the authorities' keys.",
 )
 @click.option("--days", type=DAYS, help="Lifetime of the certificates that this run issues or extends.")
+@click.option(
+    "--rebuild-from",
+    metavar="[USER@]HOST[:PORT]",
+    help="Rebuild a lost DIR from the machine of --renew-on. Give the SSH flags too.",
+)
 def _setup(
     settings: Settings,
+    rebuild_from: str | None,
     remove: tuple[str, ...],
     backup: str | None,
     nginx: int | None,
@@ -96,12 +102,16 @@ def _setup(
     left are revoked. Machines are dialled at their first HOST. This changes no machine: run `deliver` next.
     """
     from clientctl.tools.machines.preparation import MachineFolders, set_up
+    from clientctl.tools.machines.rebuilding import rebuild
 
     values = {"cluster": cluster, "backup": backup, "ssh-user": ssh_user, "ssh-key": ssh_key}
     values |= {"renew-on": renew_on, "lifetime": None if lifetime is None else f"{lifetime:g}d"}
 
     def write(certificates: "CertificateDirectory") -> None:
         is_new = not certificates.exists
+        if rebuild_from is not None:
+            destinations = dict(map(_split_destination, ssh))
+            rebuild(directory, rebuild_from, ssh_user or "", ssh_key or "", destinations, plans.progress)
         file = _edited(certificates, _holders(added), remove, values)
         if nginx is not None:
             file.set("nginx", nginx or None)

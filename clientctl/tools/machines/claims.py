@@ -52,7 +52,7 @@ def lock(
         if other:
             raise InvalidSetup(
                 f"nothing was changed, because {machine.name} is locked by {other}; try again when that has "
-                "ended, or if its computer is gone, end that process"
+                "ended; if its computer has been gone for minutes, end that process"
             )
 
 

@@ -3,6 +3,8 @@
 Each run begins with what the machines and the cluster report, so running it again resumes it.
 """
 
+import math
+import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -70,6 +72,8 @@ class Delivery:
         self._wait_s = wait_s
         self._progress = progress
         self._options = options
+        self._lineage_began_at = -math.inf
+        """When this run gave the nodes other data. An older backup is not of this cluster."""
         self._check_directory()
         machines = folders.in_service().machines
         progress("checking the machines")
@@ -101,6 +105,7 @@ class Delivery:
             Phase.ADMIT_USERS: lambda clients: self._each(self._admit_user, clients),
             Phase.ARRANGE_RENEWAL: self._arrange_renewal,
             Phase.CHECK_CLIENTS: lambda clients: self._each(self._check_client, clients),
+            Phase.CHECK_BACKUP: lambda machines: self._each(self._check_backup, machines),
         }
         self._remember()
         for phase in sorted(phases):
@@ -223,6 +228,7 @@ class Delivery:
             self._retire_nodes(members=())
         self._ask(Request.STOP, [node for node in nodes if self._stale.get(node.name)])
         self._ask(Request.FOUND, nodes)
+        self._lineage_began_at = time.monotonic()
 
     def _replace(self, nodes: Sequence[Machine]) -> None:
         """Start each node without its data, once the cluster has agreed to do without its member."""
@@ -348,6 +354,12 @@ class Delivery:
 
     def _check_client(self, client: Machine) -> None:
         verification.check_client(client.name, self._logins.to(client), self._wait_s, self._progress)
+
+    def _check_backup(self, machine: Machine) -> None:
+        connection, since = self._logins.to(machine), self._lineage_began_at
+        verification.check_backup(
+            self._directory / machine.name, connection, since, self._wait_s, self._progress
+        )
 
     def _conclude(self) -> None:
         """Report what is left to do."""

@@ -166,7 +166,7 @@ class DescriptionFile:
         if ssh is None and isinstance(before, dict):
             ssh = before.get("ssh")
         hosts = holder.hosts[0] if len(holder.hosts) == 1 else list(holder.hosts)
-        is_default = ssh is None or ssh == _destination(None, holder.hosts, document.get("ssh-user", ""))
+        is_default = ssh is None or ssh == ssh_destination(None, holder.hosts, document.get("ssh-user", ""))
         self._change((table, holder.name), hosts if is_default else {"hosts": hosts, "ssh": ssh})
 
     def remove(self, name: str) -> bool:
@@ -234,7 +234,7 @@ def canonical(host: str) -> str:
     return str(ipaddress.ip_address(host)) if is_address(host) else host.lower()
 
 
-def _destination(given: str | None, hosts: Sequence[str], user: str) -> str:
+def ssh_destination(given: str | None, hosts: Sequence[str], user: str) -> str:
     """Return a machine's SSH destination. Without any `user`, ssh chooses one for a `given` host."""
     if given is None:
         return f"{user or 'root'}@{hosts[0]}" if hosts else ""
@@ -307,7 +307,7 @@ def _machine(name: str, role: Role, entry: object, ssh_user: str) -> Machine:
         raise InvalidSetup(f'write {key} = "HOST", or {key} = {{ hosts = "HOST", ssh = "USER@HOST" }}')
     hosts = tuple(host.strip("[] ") for host in listed if host.strip())
     ssh = str(fields["ssh"]) if "ssh" in fields else None
-    return Machine(name, role, hosts, _destination(ssh, hosts, ssh_user))
+    return Machine(name, role, hosts, ssh_destination(ssh, hosts, ssh_user))
 
 
 def _checked(description: Description) -> Description:

@@ -43,11 +43,12 @@ class Phase(IntEnum):
     ADMIT_USERS = auto()
     ARRANGE_RENEWAL = auto()
     CHECK_CLIENTS = auto()
+    CHECK_BACKUP = auto()
 
     @property
     def needs_cluster(self) -> bool:
         """If such a phase is blocked, the later ones of this kind are skipped."""
-        return Phase.FOUND <= self <= Phase.ENABLE_AUTH or self is Phase.CHECK_CLIENTS
+        return Phase.FOUND <= self <= Phase.ENABLE_AUTH or self >= Phase.CHECK_CLIENTS
 
 
 class Options(NamedTuple):
@@ -162,6 +163,12 @@ class _Planner:
             return (
                 f"nothing was changed, because {conflict}. Use the directory of the last delivery, or a "
                 "fresh copy of it, and repeat your changes there; if it is lost, give --take-over"
+            )
+        if self._options.founds_again and self._cluster_exists():
+            return (
+                "nothing was changed, because --new-cluster needs empty nodes, and these have a cluster's "
+                "data; leave the flag out to keep that data, or first delete it with "
+                "`clientctl teardown --delete-data`"
             )
         retiring = {machine.name for machine in self._seen.retiring}
         is_in_use = self._seen.is_founded or any(facts["running"] for facts in self._facts.values())
@@ -318,6 +325,8 @@ class _Planner:
             if not facts["may_read_keys"]:
                 yield Step(Phase.ADMIT_USERS, name, f"add {facts['user']} to the group raftd")
             yield Step(Phase.CHECK_CLIENTS, name, "check that it reaches the cluster")
+        if facts and BACKUP_UNIT in units:
+            yield Step(Phase.CHECK_BACKUP, name, "check that the backup works")
 
     def _renewal(self, machine: Machine) -> Iterator[Step]:
         name, chosen, parts = machine.name, self._description.renew_on, self._seen.inspection.renewals

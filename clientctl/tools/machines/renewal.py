@@ -29,6 +29,8 @@ from clientctl.tools.machines.system_python.inspection import Facts
 
 DELIVERY_TIMEOUT_S: Final = 60
 FIRST_RENEWAL_TIMEOUT_S: Final = 10 * 60
+OTHER_HOLDERS: Final = "others"
+"""In the renewing machine's register: those that it does not renew, for a rebuilt directory to revoke."""
 _PROGRAM: Final = "renew-certificates.sh"
 
 
@@ -80,7 +82,8 @@ def files_to_renew(description: Description, directory: Path, facts: Mapping[str
     paths += [path for machine in machines for path in _public_files(directory / machine.name)]
     files = {path.relative_to(directory).as_posix(): read_text(path) or "" for path in paths}
     register = json.loads((directory / REGISTER_FILE).read_text())
-    register["holders"] = {machine.name: register["holders"][machine.name] for machine in machines}
+    others = register[OTHER_HOLDERS] = register["holders"]
+    register["holders"] = {machine.name: others.pop(machine.name) for machine in machines}
     files[REGISTER_FILE] = json.dumps(register)
     for machine in (machine for machine in machines if machine.name in facts):
         own, host = facts[machine.name], machine.hosts[0]

@@ -1,7 +1,9 @@
 """The checks with which a delivery ends."""
 
+import math
 import time
 from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
 from typing import Final
 
 import trio
@@ -10,7 +12,7 @@ from clientctl.connection.administration import Administration
 from clientctl.tools.machines.configuration import proxy_url
 from clientctl.tools.machines.description import Machine
 from clientctl.tools.machines.ssh.connection import Connection
-from clientctl.tools.machines.system_python import inspection
+from clientctl.tools.machines.system_python import inspection, uploader
 from clientctl.tools.machines.system_python.host import Refused
 from clientctl.tools.members.reconciliation import POLL_S
 from clientctl.tools.members.survey import Survey, survey
@@ -24,6 +26,10 @@ CALL_TIMEOUT_MIN_S: Final = 5
 CALL_TIMEOUT_MAX_S: Final = 30
 """A client machine's first call is short, so that a problem is reported early. Later ones get as long as the
 check has taken, so that a slow path passes too."""
+BACKUP_AGE_MAX_S: Final = 300
+"""As for `doctor`."""
+UPLOADER_RESTARTS_MAX: Final = 2
+"""An uploader may fail once because it has started before the cluster."""
 
 
 async def lost_proxies(client: Administration, machines: Sequence[Machine]) -> list[Machine]:
@@ -63,6 +69,35 @@ def check_client(name: str, connection: Connection, wait_s: float, progress: Cal
             is_told = True
         timeout_s = int(max(CALL_TIMEOUT_MIN_S, min(elapsed_s, wait_s - elapsed_s, CALL_TIMEOUT_MAX_S)))
         time.sleep(POLL_S)
+
+
+def check_backup(
+    folder: Path, connection: Connection, since: float, wait_s: float, progress: Callable[[str], None]
+) -> None:
+    """Wait until the uploader on the machine of this folder has a current backup, with all writes up to the
+    monotonic time `since`. Raises Refused."""
+    deadline = time.monotonic() + wait_s
+    first = found = connection.call(uploader.state)
+    while True:
+        age_max_s = min(math.inf if found["has_own_interval"] else BACKUP_AGE_MAX_S, time.monotonic() - since)
+        if found["age_s"] is not None and found["age_s"] <= age_max_s:
+            return
+        is_failing = found["has_stopped"] or found["restarts"] - first["restarts"] >= UPLOADER_RESTARTS_MAX
+        if is_failing or time.monotonic() >= deadline:
+            break
+        if found is first:
+            progress("waiting for the backup")
+        time.sleep(POLL_S)
+        found = connection.call(uploader.state)
+    said = connection.call(uploader.last_words)
+    if "--new-timeline" in said:
+        raise Refused(
+            "the backup does not work, because its URL has the backup of another cluster; choose another "
+            "with `clientctl setup --backup URL`, or add the line BACKUP_FLAGS=--new-timeline to "
+            f"{folder}/backup.env to keep both there; then run `clientctl deliver`"
+        )
+    problem = "does not work" if is_failing else f"is not current after {wait_s:g} s"
+    raise Refused(f"the backup {problem} ({said}); see `sudo journalctl -u raftd-backup` there")
 
 
 def list_problems(server: Machine, found: Survey, versions: Sequence[ListVersion]) -> Iterator[str]:

@@ -1,13 +1,16 @@
 """`clientctl deliver` to machines that are directories. No cluster runs."""
 
+import json
 import shutil
 
 import pytest
 from cryptography import x509
 
 from clientctl.main import run
-from clientctl.tools.machines import delivery
+from clientctl.tools.machines import delivery, renewal
+from clientctl.tools.machines.description import DescriptionFile
 from clientctl.tools.machines.raftd_python import receiver
+from clientctl.tools.machines.system_python.host import write_text
 from clientctl.tools.members.survey import Survey
 from raftd.shared.pb.table_pb2 import ServerReport
 from raftd.shared.tls.loader import version_of
@@ -139,3 +142,31 @@ def test_neither_a_dry_run_nor_an_older_copy_changes_a_machine(made, tmp_path, d
     status, said = deliver()
     assert (status, installed()) == (3, before)
     assert "p1 is a proxy at 10.0.0.9 there, and a proxy at 10.0.0.4 here" in said["(cluster)"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("knows_people", [True, False])
+def test_a_lost_directory_is_rebuilt_and_changes_no_machine(made, tmp_path, deliver, capsys, knows_people):
+    setup = ["setup", f"--dir={made}"]
+    carol = revoke_newcomer(made, "carol")
+    assert run([*setup, "--renew-on=p1", "--admin=alice", "--lifetime=90d", "--nginx=3"]) == 0
+    with (made / "p1/backup.env").open("a") as file:
+        file.write("AWS_REGION=mine\n")
+    assert deliver()[0] == 0
+    description, alice = DescriptionFile(made).description(), certificate(made / "alice/client.crt")
+    for name, text in renewal.files_to_renew(description, made, {}).items():
+        is_older = name == renewal.REGISTER_FILE and not knows_people
+        kept = json.dumps(json.loads(text) | {renewal.OTHER_HOLDERS: {}}) if is_older else text
+        write_text(tmp_path / "root@10.0.0.4/etc/raftd/renewal" / name, kept)
+    assert run([*setup, "--rebuild-from=root@10.0.0.4"]) == 3
+    shutil.rmtree(made)
+    assert run([*setup, "--rebuild-from=root@10.0.0.1"]) == 3
+    assert "they are on p1" in capsys.readouterr().err
+    assert run([*setup, "--rebuild-from=root@10.0.0.4"]) == 0
+    assert ("certificates of alice" in capsys.readouterr().err) != knows_people
+    assert DescriptionFile(made).description() == description
+    status, said = deliver("--new-cluster")  # these nodes have no data
+    assert (status, set(said.values())) == (0, {"up to date"})
+    assert run([*setup, "--remove=alice"]) == 0
+    revoked = serials(made / "n1/client.crl")
+    assert (carol in revoked, alice.serial_number in revoked) == (True, knows_people)

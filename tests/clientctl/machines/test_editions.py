@@ -1,6 +1,8 @@
 """Which copies of a directory may change a machine, and when."""
 
+import json
 import shutil
+import threading
 from contextlib import closing
 
 import pytest
@@ -13,6 +15,7 @@ from clientctl.tools.machines.editions import Conflict
 from clientctl.tools.machines.ssh.command import ssh_command
 from clientctl.tools.machines.ssh.connection import Connection
 from clientctl.tools.machines.system_python import claim
+from clientctl.tools.machines.system_python.host import Refused
 from tests.clientctl.machines.conftest import NODES
 from tests.support.waiting import BOUND_S
 
@@ -107,3 +110,24 @@ def test_a_second_delivery_waits_until_the_first_has_ended(connection):
         assert not second.call(
             claim.lock, holder="second", wait_s=BOUND_S, progress=lambda _: connection.close()
         )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("unread_bytes", [0, 1 << 20])
+def test_a_silent_holder_loses_its_lock_and_then_changes_nothing(connection, tmp_path, unread_bytes):
+    (tmp_path / "machine").mkdir()
+    (tmp_path / "machine/reply").write_text("x" * unread_bytes)
+    assert connection.call(claim.lock, holder="first", wait_s=0) == ""
+    awake = threading.Event()
+    connection._take = lambda _: awake.wait()
+    read = {"call": f"{claim.__name__}:read_files", "arguments": {"directory": "/", "patterns": ["reply"]}}
+    hurry = {"call": f"{claim.__name__}:lock", "arguments": {"holder": "first", "wait_s": 0, "silence_s": 0}}
+    for request in (read, read, hurry):
+        connection._write(json.dumps({"id": -1, **request}))
+    with ssh_command() as ssh, closing(Connection(ssh, "machine")) as second:
+        second.log_in()
+        assert second.call(claim.lock, holder="second", wait_s=BOUND_S) == ""
+        awake.set()
+        with pytest.raises(Refused, match="the lock expired"):
+            connection.call(claim.record, edition="late")
+        assert second.call(claim.read, name="n1")["edition"] == ""

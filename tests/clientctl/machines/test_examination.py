@@ -4,10 +4,14 @@ from pathlib import Path
 
 import pytest
 
+from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.cli.admin.remedies import place_beside
+from clientctl.errors import NotDone
 from clientctl.tools.machines.examination import examine
+from clientctl.tools.machines.system_python.inspection import lost_python
 from clientctl.tools.members.survey import Survey
 from clientctl.tools.remedies import DELIVER, Command
+from raftd.shared import errors
 
 
 def test_without_ssh_a_silent_cluster_is_not_called_down(made, monkeypatch):
@@ -38,3 +42,20 @@ def test_a_remedy_works_where_it_is_printed(tmp_path, monkeypatch, directory, co
     monkeypatch.chdir(tmp_path)
     Path("certs").mkdir()
     assert place_beside(Path(directory)).format(("run ", command)) == f"run {expected}"
+
+
+@pytest.mark.parametrize(("present", "lost"), [("3.11.9", ""), ("3.13.1", "3.11"), (None, "3.11")])
+def test_a_python_that_has_gone_or_changed_is_named(tmp_path, present, lost):
+    assert lost_python(tmp_path) == ""
+    (tmp_path / "lib/python3.11/site-packages").mkdir(parents=True)
+    (tmp_path / "bin").mkdir()
+    if present:
+        (tmp_path / "bin/python").write_text(f"#!/bin/sh\necho Python {present}")
+        (tmp_path / "bin/python").chmod(0o755)
+    assert lost_python(tmp_path) == lost
+
+
+def test_the_only_remedy_for_expired_certificates_is_their_renewal():
+    failure = NotDone(errors.UNAVAILABLE, "TLS handshake failed: certificate has expired")
+    (problem,) = diagnose(Survey(failures={"https://n1:2379": failure})).problems
+    assert problem.remedy.startswith("renew")

@@ -77,6 +77,7 @@ def test_a_cluster_that_is_up_to_date_is_only_checked():
         (Phase.CHANGE_MEMBERS, CLUSTER),
         (Phase.CHECK_SERVERS, CLUSTER),
         (Phase.CHECK_CLIENTS, "app"),
+        (Phase.CHECK_BACKUP, "p1"),
     ]
 
 
@@ -111,7 +112,7 @@ def test_empty_nodes_join_a_listed_one_with_data(witness):
     seen.claims["n2"]["has_data"] = witness == "volume"
     if witness == "preview":
         seen.previews["n2"] = Reply(node=MEMBER)
-    assert not founds(seen, founds_again=True)
+    assert "--new-cluster needs empty nodes" in plan(seen, founds_again=True).refusal
     assert "n1" in plan(seen).names_in(Phase.START)
     assert "n1" in plan(seen).names_in(Phase.CHANGE_MEMBERS)
 

@@ -29,13 +29,14 @@ REQUEST_TIMEOUT_S: Final = 2 * 60.0
 EXIT_TIMEOUT_S: Final = 1.0
 STILL_RUNNING_S: Final = 30.0
 """A call that has reported progress, and then is silent for this long, reports it again."""
+HEARTBEAT_S: Final = 5.0
 PRINTED_LINES: Final = 50
 SESSION_MODULES: Final = (
     *(f"machines/system_python/{name}" for name in ("host", "systemd")),
     "machines/ssh/session",
     *(
         f"machines/system_python/{name}"
-        for name in ("inspection", "installer", "renewer", "claim", "removal", "faults")
+        for name in ("inspection", "installer", "renewer", "claim", "removal", "faults", "uploader")
     ),
 )
 """The modules whose functions can be called on a machine, in the order of their imports."""
@@ -119,6 +120,7 @@ class Connection:
         if "error" in reply:
             self.close()
             raise Refused(reply["error"])
+        _start(self._send_heartbeats)
 
     def call(
         self,
@@ -186,6 +188,11 @@ class Connection:
         with self._writing, suppress(OSError, ValueError):  # `_read_replies` reports why ssh has ended
             _pipe(self._ssh.stdin).write(f"{line}\n".encode())
             _pipe(self._ssh.stdin).flush()
+
+    def _send_heartbeats(self) -> None:
+        while self._reply_reader.is_alive():
+            self._write("{}")
+            self._reply_reader.join(HEARTBEAT_S)
 
     def _end_input(self) -> None:
         with self._writing, suppress(OSError):

@@ -6,6 +6,7 @@ Each message is a line of JSON, with the `id` of the request that it belongs to:
     {"call": "MODULE:FUNCTION", "arguments": {}}  any {"progress": …}, then {"result": …} or {"error": TEXT}
     {"connect": [HOST, PORT]}                     {"result": null} or {"error": TEXT}
     {"data": BASE64}                              likewise, in both directions; empty data ends the tunnel
+    {}                                            none: it is a heartbeat
 
 Replies begin with `MARK`, which tells them from whatever else a login prints. `connection` sends this module
 to the system's Python, so it must run on Python 3.9, and import only what is sent too.
@@ -16,12 +17,14 @@ from __future__ import annotations
 import base64
 import json
 import os
+import select
 import socket
 import subprocess
 import sys
 import threading
+import time
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, Final
 
@@ -31,12 +34,14 @@ MARK: Final = b"\x1eraftd "
 TUNNEL_TIMEOUT_S: Final = 4.0
 """How long a tunnel may take to connect, or to take data."""
 CHUNK_BYTES: Final = 64 * 1024
+POLL_S: Final = 0.5
 
 hung_up: Final = threading.Event()
 """Set when the connection has ended. Calls still run to their end, so that none leaves a change half made."""
 _request: Final = threading.local()
 _output: Final = threading.Lock()
 _tunnels: Final[dict[int, socket.socket]] = {}
+_silence_limits_s: Final[list[float]] = []
 
 
 def serve() -> None:
@@ -45,17 +50,21 @@ def serve() -> None:
     os.umask(0o022)
     os.environ["PATH"] = f"{os.environ.get('PATH', '/usr/bin:/bin')}:/usr/sbin:/sbin"
     os.environ["LC_ALL"] = "C.UTF-8"
+    os.set_blocking(sys.stdout.fileno(), False)  # a reply that nobody reads must not keep this process alive
     _send(0, result=None)
-    for line in sys.stdin.buffer:
-        if not line.endswith(b"\n"):
-            break
+    for line in _lines():
         request = json.loads(line)
         if "data" in request:
             _pass_on(request["id"], base64.b64decode(request["data"]))
-        else:
+        elif request:
             is_tunnel = "connect" in request
             threading.Thread(target=_relay if is_tunnel else _call, args=(request,), daemon=is_tunnel).start()
     hung_up.set()
+
+
+def hang_up_after(silence_s: float) -> None:
+    """Take no more requests once nothing has arrived for this long."""
+    _silence_limits_s.append(silence_s)
 
 
 def login_user() -> str:
@@ -92,6 +101,27 @@ def run_program(argv: list[str], text: str) -> dict[str, Any]:
     """Run a program with `text` as its input, and return its `output` and its `errors`."""
     done = subprocess.run(argv, input=text, capture_output=True, text=True, errors="replace", check=False)
     return {"output": done.stdout, "errors": done.stderr}
+
+
+def _lines() -> Iterator[bytes]:
+    """Yield the complete lines of standard input. Any byte ends a silence, since a line may take minutes."""
+    parts: list[bytes] = []
+    heard_at = time.monotonic()
+    while True:
+        if not select.select([sys.stdin], [], [], POLL_S)[0]:
+            if _silence_limits_s and time.monotonic() - heard_at > min(_silence_limits_s):
+                with suppress(OSError):
+                    print("the lock expired while this computer was silent; run this again", file=sys.stderr)
+                return
+            continue
+        if not (data := os.read(sys.stdin.fileno(), CHUNK_BYTES)):
+            return
+        *ends, rest = data.split(b"\n")
+        for end in ends:
+            yield b"".join([*parts, end])
+            parts = []
+        parts.append(rest)
+        heard_at = time.monotonic()
 
 
 def _call(request: dict[str, Any]) -> None:
@@ -154,4 +184,9 @@ def _send(number: int, **message: object) -> None:
     line = MARK + json.dumps({"id": number, **message}).encode() + b"\n"
     with _output, suppress(OSError):  # the connection has ended
         while line:
-            line = line[os.write(sys.stdout.fileno(), line) :]
+            try:
+                line = line[os.write(sys.stdout.fileno(), line) :]
+            except BlockingIOError:
+                if hung_up.is_set():
+                    return
+                select.select([], [sys.stdout], [], POLL_S)

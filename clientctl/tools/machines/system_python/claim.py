@@ -8,12 +8,13 @@ import time
 from pathlib import Path
 from typing import Final, TypedDict
 
-from clientctl.tools.machines.ssh.session import hung_up, progress, root
+from clientctl.tools.machines.ssh.session import hang_up_after, hung_up, progress, root
 from clientctl.tools.machines.system_python.host import has_data, read_text, write_text
 
 EDITION_FILE: Final = "/etc/raftd/delivered/edition.json"
 LOCK_FILE: Final = "/run/raftd-delivery.lock"
 LOCK_POLL_S: Final = 0.2
+SILENCE_MAX_S: Final = 45.0
 
 
 class Claim(TypedDict):
@@ -40,13 +41,21 @@ def read(name: str) -> Claim:
     )
 
 
+def read_files(directory: str, patterns: list[str]) -> dict[str, str]:
+    """Return the texts of the matching files, by their paths within the directory."""
+    top = Path(root() + directory)
+    paths = (path for pattern in patterns for path in top.glob(pattern) if path.is_file())
+    return {str(path.relative_to(top)): read_text(path) or "" for path in paths}
+
+
 def record(edition: str) -> None:
     write_text(Path(root() + EDITION_FILE), edition)
 
 
-def lock(holder: str, wait_s: float) -> str:
-    """Keep other deliveries out until this connection and its calls have ended. Returns who still has the
-    lock after `wait_s`, or nothing."""
+def lock(holder: str, wait_s: float, silence_s: float = SILENCE_MAX_S) -> str:
+    """Keep other deliveries out until this connection and its calls have ended. From now on, `silence_s`
+    without a heartbeat ends the connection. Returns who still has the lock after `wait_s`, or nothing."""
+    hang_up_after(silence_s)
     path, deadline, is_told = Path(root() + LOCK_FILE), time.monotonic() + wait_s, False
     path.parent.mkdir(parents=True, exist_ok=True)
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)

@@ -79,6 +79,8 @@ class Facts(TypedDict):
     ssh_port: int
     host_keys: list[str]
     is_installed: bool
+    lost_python: str
+    """The version of Python for which raftd was installed, if that is gone. It then counts as uninstalled."""
     is_packaged: bool
     is_compiled: bool
     is_configured: bool
@@ -96,7 +98,7 @@ class Facts(TypedDict):
 def facts(units: list[str]) -> Facts:
     """Describe this machine, and the state of these services."""
     release = dict(re.findall(r'^(\w+)="?([^"\n]*)', read_text(Path("/etc/os-release")) or "", re.MULTILINE))
-    systemd = Systemd("")
+    systemd, lost = Systemd(""), lost_python(CURRENT_RELEASE)
     return Facts(
         system=f"{release.get('ID', platform.system())} {release.get('VERSION_ID', '')}".strip(),
         processor=platform.machine(),
@@ -109,7 +111,8 @@ def facts(units: list[str]) -> Facts:
         may_read_keys=login_user() == "root" or "raftd" in run("id", "-nG", login_user()).split(),
         ssh_port=ssh_port(),
         host_keys=[read_text(path) or "" for path in sorted(Path("/etc/ssh").glob("ssh_host_*_key.pub"))],
-        is_installed=(CURRENT_RELEASE / "bin/python").exists(),
+        is_installed=(CURRENT_RELEASE / "bin/python").exists() and not lost,
+        lost_python=lost,
         is_packaged=os.path.exists("/opt/raftd/packaged"),
         is_compiled=any(CURRENT_RELEASE.glob("lib/*/site-packages/raftd/shared/http2/frames.*.so")),
         is_configured=os.path.exists("/etc/raftd/clientctl.toml"),
@@ -120,6 +123,15 @@ def facts(units: list[str]) -> Facts:
         enforces_selinux=read_text(Path("/sys/fs/selinux/enforce")) == "1",
         renewal=renewal(),
     )
+
+
+def lost_python(release: Path) -> str:
+    """Return the version of Python that a release needs, if its interpreter is gone or has become another."""
+    needed = [path.parent.name.removeprefix("python") for path in release.glob("lib/python3*/site-packages")]
+    with suppress(OSError, Refused):
+        if ".".join(re.findall(r"\d+", run(str(release / "bin/python"), "--version"))[:2]) in needed:
+            return ""
+    return min(needed, default="")
 
 
 def has_nginx() -> bool:

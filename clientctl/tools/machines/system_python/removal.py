@@ -106,7 +106,7 @@ def delete(paths: list[str]) -> None:
     for directory in (
         *map(Path, paths),
         *own,
-        *_UNITS.glob("raftd-*.service.d"),
+        *_UNITS.glob("raftd-*.d"),
         *_UNITS.glob("proxyd*.service.*"),
     ):
         with suppress(OSError):  # `leftovers` names it

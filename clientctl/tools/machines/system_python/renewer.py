@@ -31,11 +31,17 @@ _TRIED: Final = DIRECTORY / ".tried"
 """The digest of the files with which a renewal has succeeded."""
 _COMMENT: Final = "raftd-renewal"
 _DROP_IN: Final = Path(f"/etc/systemd/system/{RENEWAL_UNIT}.service.d/delivered.conf")
+_TIMER_DROP_IN: Final = Path(f"/etc/systemd/system/{RENEWAL_UNIT}.timer.d/delivered.conf")
+_TIMER_SETTINGS: Final = "[Timer]\nRandomizedDelaySec=0\nOnBootSec=10min\n"
+"""The timer of earlier releases delays an overdue renewal by up to an hour."""
 _SSH: Final = (
     f"ssh -F none -i {_KEY} -o IdentitiesOnly=yes -o UserKnownHostsFile={_KNOWN_HOSTS} "
     "-o BatchMode=yes -o ConnectTimeout=15"
 )
 _SETTINGS: Final = f"""\
+[Unit]
+After=ssh.service sshd.service
+
 [Service]
 Environment=CERTS={DIRECTORY}
 Environment="RAFTD_SSH={_SSH}"
@@ -153,6 +159,7 @@ def take_over(files: dict[str, str]) -> bool:
         write_text(DIRECTORY / name, text, 0o600)
     write_text(_KNOWN_HOSTS, "".join(read_text(it) or "" for it in sorted(DIRECTORY.glob(f"*/{HOST_KEYS}"))))
     write_text(_DROP_IN, _SETTINGS)
+    write_text(_TIMER_DROP_IN, _TIMER_SETTINGS)
     systemd.control("daemon-reload")
     systemd.control("enable", "--now", f"{RENEWAL_UNIT}.timer")
     try:
@@ -171,6 +178,7 @@ def resign() -> bool:
     systemd.control("disable", "--now", f"{RENEWAL_UNIT}.timer")
     systemd.control("stop", RENEWAL_UNIT)
     _DROP_IN.unlink(missing_ok=True)
+    _TIMER_DROP_IN.unlink(missing_ok=True)
     RENEWAL_RESULT.unlink(missing_ok=True)
     systemd.control("daemon-reload")
     shutil.rmtree(DIRECTORY)

@@ -54,9 +54,9 @@ class Systemd:
         lines = self.control("list-units", "--plain", "--no-legend", f"--state={state}", *patterns)
         return re.findall(r"^\W*(\S+)\.service ", lines, re.MULTILINE)
 
-    def last_words(self, unit: str) -> str:
+    def last_words(self, unit: str, ignoring: str = "") -> str:
         """Return the last line that a service itself has logged, or else systemd's; nothing if the journal
-        cannot be read."""
+        cannot be read. Lines that match the pattern `ignoring` do not count."""
         with suppress(Refused, OSError):  # only root may
             run("journalctl", "--sync")
         try:
@@ -65,6 +65,7 @@ class Systemd:
         except (Refused, OSError):
             return ""
         own = [line for line in lines if not (_OF_SYSTEMD.match(line) or _FAREWELL.search(line))]
+        own = [line for line in own if not re.fullmatch(ignoring, line)]
         last = ["", *(own or lines[:-1])][-1]
         with suppress(ValueError, TypeError, KeyError):
             event = json.loads(last)

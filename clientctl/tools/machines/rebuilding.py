@@ -1,0 +1,141 @@
+"""Rebuilds a lost directory of `setup` from the machine that renews the certificates. No machine changes."""
+
+import json
+import re
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+from clientctl.arguments.output_file import write_output
+from clientctl.tools.certificates.issuing import EDITION_FILE, REGISTER_FILE, Holder
+from clientctl.tools.machines.description import HOST_KEYS_FILE, DescriptionFile, Machine, ssh_destination
+from clientctl.tools.machines.editions import BACKUP, Edition
+from clientctl.tools.machines.errors import InvalidSetup
+from clientctl.tools.machines.raftd_python.receiver import FOUNDED_FILE
+from clientctl.tools.machines.renewal import OTHER_HOLDERS
+from clientctl.tools.machines.ssh.logins import Logins, logins
+from clientctl.tools.machines.system_python import claim, renewer
+from clientctl.tools.machines.system_python.host import Refused, entries_of
+from raftd.shared.tls.identity import Role
+
+_OF_RENEWAL: Final = [REGISTER_FILE, "[!.]*/[!.]*", "[!.]*/operator/[!.]*"]
+_OF_MACHINE: Final = [
+    *("delivered/*.toml", "delivered/backup.env", "operator/client.key", "operator/client.crt"),
+    *(f"tls/{kind}.{suffix}" for kind in ("client", "peer", "server") for suffix in ("key", "crt")),
+]
+
+
+def rebuild(
+    directory: Path,
+    host: str,
+    user: str,
+    key: str,
+    destinations: Mapping[str, str],
+    say: Callable[[str], None],
+) -> None:
+    """Create the directory from the machine at `host`, and from the keys and settings of the others. `user`,
+    `key` and `destinations` say how to log in. `set_up` then issues what is missing. Raises
+    CertificatesRefused or OSError."""
+    if entries_of(directory):
+        raise InvalidSetup(f"{directory} is not empty; move it aside, or give another --dir")
+    source = Machine(host, Role.CLIENT, (), ssh_destination(destinations.get(host, host), (), user))
+    directory.parent.mkdir(parents=True, exist_ok=True)
+    with logins(key, say) as made, TemporaryDirectory(dir=directory.resolve().parent) as scratch:
+        (draft := Path(scratch, "certs")).mkdir(mode=0o700)
+        file = _fetch_authorities(source, made, draft, say)
+        file.set("ssh-user", user or None)
+        file.set("ssh-key", key or None)
+        for name, destination in {file.description().renew_on: host, **destinations}.items():
+            file.set_ssh(name, destination)
+        file.save()
+        description = file.description()
+        made.open(description.machines)
+        for machine in description.machines:
+            try:
+                _fetch_folder(machine, description.identity_of(machine), made, draft / machine.name)
+            except Refused as refused:
+                say(
+                    f"Warning: {machine.name} gets new keys and default settings ({refused}). To keep its "
+                    f"own, correct that, delete {directory}, and run this again."
+                )
+        draft.rename(directory.resolve())
+
+
+def _fetch_authorities(
+    source: Machine, made: Logins, draft: Path, say: Callable[[str], None]
+) -> DescriptionFile:
+    """Copy what the renewal has, and return the description of the last delivery."""
+    if not source.ssh:
+        raise InvalidSetup("--rebuild-from needs the SSH address of the machine that renews the certificates")
+    made.open([source])
+    try:
+        files = made.to(source).call(claim.read_files, directory=str(renewer.DIRECTORY), patterns=_OF_RENEWAL)
+        edition = Edition.parse(made.to(source).call(claim.read, name="")["edition"])
+    except Refused as refused:
+        raise InvalidSetup(f"{source.name}: {refused}") from None
+    if REGISTER_FILE not in files or "the renewal" not in edition.described:
+        where = edition.described.get("the renewal")
+        remedy = f"they are {where}" if where else "only the machine of --renew-on does"
+        raise InvalidSetup(f"{source.name} does not have the authorities' keys and the description; {remedy}")
+    try:
+        register = json.loads(files[REGISTER_FILE])
+    except ValueError:
+        raise InvalidSetup(f"{renewer.DIRECTORY / REGISTER_FILE} on {source.name} is damaged") from None
+    register["holders"] |= register.pop(OTHER_HOLDERS, {})
+    files |= {REGISTER_FILE: json.dumps(register), EDITION_FILE: edition.as_json(), FOUNDED_FILE: ""}
+    for name, text in files.items():
+        if Path(name).name == renewer.HOST_KEYS:
+            _write(draft, str(Path(name).with_name(HOST_KEYS_FILE)), re.sub(r"(?m)^\S+ ", "", text))
+        else:
+            _write(draft, name, text)
+    file = _described(edition, DescriptionFile(draft, register["cluster"]))
+    if unknown := [
+        holder.name for holder in file.description().holders if holder.name not in register["holders"]
+    ]:
+        say(
+            f"Warning: {source.name} has no record of the present certificates of {', '.join(unknown)}, "
+            "so only replacing the authorities revokes those."
+        )
+    return file
+
+
+def _described(edition: Edition, file: DescriptionFile) -> DescriptionFile:
+    """Fill in a description from the words of `editions.of_directory`, which all releases have recorded."""
+    for name, text in edition.described.items():
+        match text.split():
+            case ["a", "person", role]:
+                file.add(Holder(name, Role(role.strip("()"))))
+            case ["a", role, "at", hosts, *without_ssh]:
+                file.add(Holder(name, Role(role), tuple(hosts.split(","))), "" if without_ssh else None)
+            case [url, "on", machine] if name == BACKUP:
+                file.set("backup", url)
+                file.set("backup-on", machine)
+            case ["on", machine]:
+                file.set("renew-on", machine)
+            case [days, "days"]:
+                file.set("lifetime", f"{days}d")
+            case [*_, count, "proxyd"]:
+                file.set("nginx", int(count))
+            case _:
+                raise InvalidSetup(f"this clientctl does not understand that {name} is {text}; update it")
+    return file
+
+
+def _fetch_folder(machine: Machine, identity: str, made: Logins, folder: Path) -> None:
+    """Raises Refused."""
+    if not machine.ssh:
+        raise Refused("it has no SSH")
+    if (found := made.to(machine).call(claim.read, name=machine.name)["identity"]) != identity:
+        raise Refused(f"the machine at {machine.ssh} is {found or 'new'}")
+    for name, text in (
+        made.to(machine).call(claim.read_files, directory="/etc/raftd", patterns=_OF_MACHINE).items()
+    ):
+        _write(folder, name.removeprefix("tls/").removeprefix("delivered/"), text)
+
+
+def _write(directory: Path, name: str, text: str) -> None:
+    if not (path := directory / name).resolve().is_relative_to(directory.resolve()):
+        raise InvalidSetup(f"a machine has sent the file {name!r}, which is outside its folder")
+    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    write_output(path, text.encode(), 0o644 if path.suffix in (".crt", ".crl", ".toml") else 0o600)

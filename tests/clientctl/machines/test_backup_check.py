@@ -1,0 +1,34 @@
+"""When a delivery takes the backup for working."""
+
+import time
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from clientctl.tools.machines import verification
+from clientctl.tools.machines.system_python import uploader
+from clientctl.tools.machines.system_python.host import Refused
+from tests.support.waiting import BOUND_S
+
+STARTING = {"age_s": None, "has_own_interval": False, "restarts": 0, "has_stopped": False}
+
+
+def check(*states, said="", wait_s=BOUND_S, cluster_age_s=10**6):
+    replies = (STARTING | state for state in states)
+    machine = SimpleNamespace(call=lambda function: next(replies) if function is uploader.state else said)
+    verification.check_backup(Path("certs/p1"), machine, time.monotonic() - cluster_age_s, wait_s, print)
+
+
+def test_an_uploader_may_fail_once_but_not_again_and_again(monkeypatch):
+    monkeypatch.setattr(verification, "POLL_S", 0)
+    check({"restarts": 7}, {"restarts": 8}, {"restarts": 8, "age_s": 1})
+    with pytest.raises(Refused, match=r"another cluster.*certs/p1/backup.env"):
+        check({}, {"restarts": 2}, said="give another URL, or --new-timeline")
+
+
+def test_the_backup_must_be_current_and_newer_than_the_cluster():
+    check({"age_s": 3000, "has_own_interval": True})
+    for age_s, cluster_age_s in ((3000, 10**6), (299, 0)):
+        with pytest.raises(Refused, match=r"is not current.*disk full"):
+            check({"age_s": age_s}, said="disk full", wait_s=0, cluster_age_s=cluster_age_s)
