@@ -32,7 +32,7 @@ _SUBJECTS = {
     "Diagnosis": ("doctor", "endpoint", "top", "du", "check"),
     "Maintenance": ("member", "move-leader", "alarm", "compaction", "defrag", "downgrade"),
     "Backup": ("backup", "snapshot", "make-mirror"),
-    "Machines": ("setup", "deliver", "teardown"),
+    "Machines": ("setup", "deliver", "restore", "teardown"),
     "Security": ("certs", "auth", "user", "role"),
     "This program": ("help", "version", "completion", "etcdctl"),
 }

@@ -31,7 +31,7 @@ _Reply = TypeVar("_Reply", bound="Message")
 _Handler = Callable[..., int]
 
 _UNSET: Final = (0, "0", "")
-_NOT_ON_WINDOWS: Final = ("backup", "certs", "deliver", "setup", "snapshot restore", "teardown")
+_NOT_ON_WINDOWS: Final = ("backup", "certs", "deliver", "restore", "setup", "snapshot restore", "teardown")
 """These commands and groups depend on the permissions, file locks or directory syncs of Unix."""
 
 

@@ -45,6 +45,11 @@ EXAMPLES: Final[Mapping[str, str]] = {
         # Upgrade them to the source tree from which clientctl was installed.
         clientctl deliver --upgrade
     """,
+    "restore": """
+        clientctl restore                  # the newest state of the backup
+        clientctl restore --to '15m ago'   # an earlier one
+        clientctl restore --undo           # the data from before the restore
+    """,
     "deliver": """
         clientctl deliver --dry-run       # see the plan, after `clientctl setup`
         clientctl deliver --enable-auth   # install, with a user for each client

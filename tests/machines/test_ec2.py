@@ -250,7 +250,7 @@ def test_a_backup_is_restored(fleet, load):
         [replace(it, command=it.command.replace("BACKUPS", url.split("/")[2])) for it in block]
         for block in blocks("guides/ec2.md")["Restore"]
     )
-    fill, start = blocks("runbook.md")["Restore a backup"][2:4]
+    fill, start = blocks("runbook.md")["Restore by hand"][1:3]
     follow(fleet, upload)
     client.shell("systemctl start raftd-backup")
     follow(fleet, [*download, *fill, *start, *check])

@@ -13,7 +13,7 @@ from tests.machines import ON_MACHINES
 from tests.machines.load import Load
 from tests.machines.manual import follow
 from tests.machines.site import SERVERS, Site
-from tests.machines.troubles import RUNBOOK, TROUBLES
+from tests.machines.troubles import BY_HAND, RUNBOOK, TROUBLES
 from tests.manual.console import DOCS
 from tests.support.programs import TESTS
 from tests.support.waiting import block_until
@@ -97,7 +97,9 @@ def check_advice(site, diagnosis):
 
 
 def test_each_section_has_its_trouble():
-    assert {heading for trouble in TROUBLES.values() for heading in trouble.headings} == RUNBOOK.keys()
+    """The restore by hand is followed as the cause of "restore-waits"."""
+    remedies = {heading for trouble in TROUBLES.values() for heading in trouble.headings}
+    assert remedies | {BY_HAND} == RUNBOOK.keys()
 
 
 @pytest.mark.parametrize(
@@ -113,6 +115,7 @@ def test_the_runbook_ends_the_trouble(site, pace, name):
     for heading in trouble.headings:
         for block in RUNBOOK[heading][trouble.chosen]:
             pace(site, block)
+    trouble.follow_up(site)
     site.check()
     trouble.tidy_up(site)
     site.reboot(SERVERS)

@@ -11,7 +11,7 @@ from tests.manual.console import blocks
 RUNBOOK = blocks("runbook.md")
 BACKUP = "/var/lib/raftd-backup"
 DELIVER = "clientctl deliver"
-RESTORE = "Restore a backup"
+RESTORE, BY_HAND = "Restore a backup", "Restore by hand"
 REVISION = "$(clientctl get x -w json | grep -o '\"revision\": *[0-9]*' | tr -dc 0-9)"
 
 
@@ -28,6 +28,8 @@ class Trouble(NamedTuple):
     diagnosis: tuple[str, ...] = ()
     chosen: slice = slice(None)
     tidy_up: Callable = nothing
+    follow_up: Callable = nothing
+    """What the section leaves to another page."""
 
 
 def stop_a_majority(site):
@@ -50,7 +52,13 @@ def go_back_to_the_backup(site):
     last = site.load.wait_for_the_backup(site["p1"], BACKUP)
     # The restored cluster's revisions begin at the time in microseconds.
     began_us = time.time() * 1e6
-    site.is_lost = lambda revision: last < revision < began_us
+
+    def is_lost(revision):
+        """A restore that is typed again after it has ended goes back once more."""
+        again = site["n1"].path("/var/lib/raftd").glob("n1.restore-*")
+        return last < revision < max([began_us, *(int(path.name.split("-")[1]) * 1e6 for path in again)])
+
+    site.is_lost = is_lost
 
 
 def empty_all_volumes(site):
@@ -66,11 +74,25 @@ def lose_all_machines(site):
     site.launch(NODES)
 
 
+def interrupt_restores(site):
+    """Kill the command in each phase in turn, so that each run meets what the last has left."""
+    go_back_to_the_backup(site)
+    for phase in ("filling a new", "stopping the nodes", "replacing the nodes", "waiting for the restored"):
+        interrupt_restore(site, phase)
+
+
+def interrupt_restore(site, phase):
+    site.laptop.shell(f"exec 3< <(exec clientctl restore --yes 2>&1); grep -q '{phase}' <&3 && kill -KILL $!")
+
+
 def restore_with_a_dead_machine(site):
     go_back_to_the_backup(site)
     site.launch(["n3"])  # without a configuration, it is as good as dead
-    steps = [step for block in RUNBOOK[RESTORE][:4] for step in block if "203.0.113.13" not in step.command]
-    follow(site.fleet, steps, nodes=("n1", "n2"))
+    make, fill, start = RUNBOOK[BY_HAND]
+    follow(site.fleet, make)
+    for name in ("n1", "n2"):
+        site[name].run("dd", "of=/root/restored.db", stdin=site["p1"].path("/root/restored.db").read_bytes())
+    follow(site.fleet, [*fill, *start], nodes=("n1", "n2"))
     site["n1"].wait_for("systemctl status raftd@n1", "forming the cluster: waiting for n3")
     site["n1"].wait_for("journalctl --boot -u raftd@n1", "Restore without a dead machine")
     assert "surviv" not in site.laptop.attempt("clientctl doctor").stdout
@@ -153,7 +175,6 @@ def stop_the_backup(site):
 
 
 NO_NODE = ("no node serves", "on n1, run `systemctl status raftd@n1`")
-ALL_LOST = ("All nodes have lost their data", RESTORE)
 DELETED = ("Keys were deleted by accident",)
 TROUBLES = {
     "none": Trouble(nothing, ("", "`context deadline exceeded`", "`etcdserver: corrupt cluster`")),
@@ -167,10 +188,15 @@ TROUBLES = {
         ("`has the cluster's data, but no quorum`",),
         ("n2: waits without data", 'see "no quorum" in the runbook, where the survivor is n1'),
     ),
-    "volumes-empty": Trouble(empty_all_volumes, ALL_LOST, NO_NODE),
-    "machines-lost": Trouble(lose_all_machines, ALL_LOST, NO_NODE),
-    "restore": Trouble(go_back_to_the_backup, (RESTORE,)),
-    "restore-waits": Trouble(restore_with_a_dead_machine, ("Restore without a dead machine",), NO_NODE),
+    "volumes-empty": Trouble(empty_all_volumes, (RESTORE,), NO_NODE),
+    "machines-lost": Trouble(lose_all_machines, (RESTORE,), NO_NODE),
+    "restore-interrupted": Trouble(interrupt_restores, (RESTORE,), ("has an unfinished restore",)),
+    "restore-waits": Trouble(
+        restore_with_a_dead_machine,
+        ("Restore without a dead machine",),
+        NO_NODE,
+        follow_up=lambda site: site.laptop.shell(DELIVER),
+    ),
     "quota": Trouble(
         exceed_the_quota,
         ("`mvcc: database space exceeded`",),

@@ -35,6 +35,7 @@ RELATED_COMMANDS = {
     **{f"clientctl backup {it}": "restore" for it in ("list", "verify")},
     **{f"clientctl {it}": "get" for it in ("del", "history", "undelete", "watch")},
     "clientctl role revoke-permission": "grant-permission",
+    "clientctl restore": "deliver",
     "clientctl teardown": "deliver",
     "clientctl check datascale": "perf",
 }

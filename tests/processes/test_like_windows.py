@@ -132,6 +132,7 @@ def test_a_discarded_output_leaves_no_file(tmp_path):
         "certs init",
         "deliver",
         "setup",
+        "restore",
         "teardown",
         "snap restore file",
         "undelete key --from place",

@@ -55,11 +55,13 @@ S3_ENDPOINT = click.option("--s3-endpoint", metavar="URL", help="An S3 server ot
 TIMELINE = click.option(
     "--timeline", type=click.IntRange(1), metavar="N", help="Use this lineage, a TIMELINE of `backup list`."
 )
+REVISION = click.option("--rev", type=click.IntRange(1), metavar="N", help="The revision to restore.")
+TO_HELP = "The moment: 2026-03-01T14:32:00Z, 14:32 (local time), or '15m ago'."
 TO = click.option(
     "--to",
     metavar="TIME",
     callback=_parsed(lambda text: parse_time(text, now_ms())),
-    help="The moment: 2026-03-01T14:32:00Z, 14:32 (local time), or '15m ago'.",
+    help=TO_HELP,
 )
 
 
@@ -108,8 +110,7 @@ def add_commands(group: click.Group) -> None:
     subcommand(backup, "run")(place(flags(_run)))
     subcommand(backup, "list")(place(_list))
     file = click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
-    revision = click.option("--rev", type=click.IntRange(1), metavar="N", help="The revision to restore.")
-    subcommand(backup, "restore")(place(file(TO(revision(TIMELINE(_restore))))))
+    subcommand(backup, "restore")(place(file(TO(REVISION(TIMELINE(_restore))))))
     subcommand(backup, "verify")(place(TIMELINE(_verify)))
 
 

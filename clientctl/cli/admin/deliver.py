@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.arguments.flags_and_toml import parse_interval
 from clientctl.cli.admin import plans
 from clientctl.cli.auth.certs import run_in_directory
 from clientctl.cli.command import subcommand
@@ -33,28 +32,14 @@ def add_commands(group: click.Group) -> None:
     is_flag=True,
     help="Give each client machine a user for the keys below NAME/, and turn authentication on.",
 )
-@click.option(
-    "--software",
-    type=click.Path(exists=True, path_type=Path),
-    metavar="PATH",
-    help="The checkout or Debian package to install.  Default: for a new machine, the release of the others; "
-    "otherwise the source tree from which clientctl was installed.",
-)
+@plans.software_option
 @click.option(
     "--upgrade",
     is_flag=True,
     help="Install it on all machines, even if it is older, and restart them in turn.",
 )
-@click.option("--pure", is_flag=True, help="Install a checkout as plain Python, without compiling it.")
-@click.option(
-    "--wait",
-    type=parse_interval,
-    default="2m",
-    show_default=True,
-    metavar="DURATION",
-    help="How long to wait for another delivery, for all changes of members, for each restarted node to "
-    "catch up, for the client machines to reach the cluster, and for the backup.",
-)
+@plans.pure_option
+@plans.wait_option
 @click.option(
     "--new-cluster", is_flag=True, help="Bootstrap an empty cluster in place of one whose data is gone."
 )

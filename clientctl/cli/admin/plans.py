@@ -1,4 +1,4 @@
-"""What `deliver` and `teardown` share: they find the directory, show their plan, ask, and report."""
+"""What `deliver`, `restore` and `teardown` share: they find the directory, show a plan, ask, and report."""
 
 import os
 import sys
@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from clientctl.arguments.flags_and_toml import parse_interval
 from clientctl.cli.output.streams import say, write_line
 
 if TYPE_CHECKING:
@@ -27,6 +28,25 @@ directory_option: Final = click.option(
 )
 dry_run_option: Final = click.option("--dry-run", is_flag=True, help="Print the plan, and change nothing.")
 yes_option: Final = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+software_option: Final = click.option(
+    "--software",
+    type=click.Path(exists=True, path_type=Path),
+    metavar="PATH",
+    help="The checkout or Debian package to install.  Default: for a new machine, the release of the others; "
+    "otherwise the source tree from which clientctl was installed.",
+)
+pure_option: Final = click.option(
+    "--pure", is_flag=True, help="Install a checkout as plain Python, without compiling it."
+)
+wait_option: Final = click.option(
+    "--wait",
+    type=parse_interval,
+    default="2m",
+    show_default=True,
+    metavar="DURATION",
+    help="How long to wait for another delivery, for all changes of members, for each restarted node to "
+    "catch up, for the client machines to reach the cluster, and for the backup.",
+)
 
 
 def find_directory(given: Path | None) -> Path:

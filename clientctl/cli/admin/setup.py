@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.cli.admin import deliver, plans, teardown
+from clientctl.cli.admin import deliver, plans, restore, teardown
 from clientctl.cli.auth.certs import print_changes, run_in_directory
 from clientctl.cli.command import subcommand
 from clientctl.cli.options import DAYS
@@ -20,9 +20,10 @@ if TYPE_CHECKING:
 
 
 def add_commands(group: click.Group) -> None:
-    """Add `setup`, `deliver` and `teardown` to the root command."""
+    """Add `setup`, `deliver`, `restore` and `teardown` to the root command."""
     subcommand(group, "setup")(_setup)
     deliver.add_commands(group)
+    restore.add_commands(group)
     teardown.add_commands(group)
 
 

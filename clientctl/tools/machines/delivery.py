@@ -20,6 +20,7 @@ from clientctl.tools.machines.errors import InvalidSetup
 from clientctl.tools.machines.installation import STEP_TIMEOUT_S, Installation
 from clientctl.tools.machines.operator_client import operator_client
 from clientctl.tools.machines.outcomes import CLUSTER
+from clientctl.tools.machines.plan import Plan
 from clientctl.tools.machines.planning import (
     Options,
     Phase,
@@ -49,6 +50,8 @@ from raftd.shared.tls.identity import Role
 
 _DONE: Final = {Action.ADD: "joined the cluster", Action.REMOVE: "removed from the cluster"}
 _BY_HAND: Final = "not delivered: copy its folder, and run /opt/raftd/venv/share/raftd/configure.sh FOLDER"
+
+Phases = dict[Phase, Callable[[Sequence[Machine]], None]]
 
 
 class Delivery:
@@ -82,12 +85,32 @@ class Delivery:
         self._seen = observation.observe(folders, logins, options.software)
         self._stale = {name: preview.stale for name, preview in self._seen.previews.items()}
         """Each machine's services with outdated settings, as of its last reply."""
-        self.plan = plan_delivery(self._seen, options)
+        self.plan = self._make_plan()
         self.outcomes = self.plan.begin([machine.name for machine in machines])
 
     def apply(self) -> None:
         """Run each phase of the plan for the machines that it names, except those that have failed."""
-        phases: dict[Phase, Callable[[Sequence[Machine]], None]] = {
+        phases = self._phases()
+        self._remember()
+        for phase in sorted(phases):
+            names = self.plan.names_in(phase)
+            if not names or (phase.needs_cluster and CLUSTER in self.outcomes.dropped):
+                continue
+            try:
+                phases[phase](
+                    [it for it in (*self._seen.in_service, *self._seen.revoked) if it.name in names]
+                )
+            except Blocked as blocked:
+                self.outcomes.drop(CLUSTER, str(blocked))
+                if phase is Phase.INSTALL_SOFTWARE:
+                    return
+        self._conclude()
+
+    def _make_plan(self) -> Plan:
+        return plan_delivery(self._seen, self._options)
+
+    def _phases(self) -> Phases:
+        return {
             Phase.RECOVER_REVOCATIONS: lambda _: self._recover_revocations(),
             Phase.INSTALL_SOFTWARE: self._install_software,
             Phase.VACATE: self._stop_revoked,
@@ -107,20 +130,6 @@ class Delivery:
             Phase.CHECK_CLIENTS: lambda clients: self._each(self._check_client, clients),
             Phase.CHECK_BACKUP: lambda machines: self._each(self._check_backup, machines),
         }
-        self._remember()
-        for phase in sorted(phases):
-            names = self.plan.names_in(phase)
-            if not names or (phase.needs_cluster and CLUSTER in self.outcomes.dropped):
-                continue
-            try:
-                phases[phase](
-                    [it for it in (*self._seen.in_service, *self._seen.revoked) if it.name in names]
-                )
-            except Blocked as blocked:
-                self.outcomes.drop(CLUSTER, str(blocked))
-                if phase is Phase.INSTALL_SOFTWARE:
-                    return
-        self._conclude()
 
     # The directory
 
@@ -184,7 +193,7 @@ class Delivery:
         self._logins.to(proxy).call(
             installer.install_nginx,
             timeout_s=STEP_TIMEOUT_S,
-            progress=lambda text: self._progress(f"{proxy.name}: {text}"),
+            progress=self._progress_of(proxy),
         )
         self.outcomes.note(proxy.name, "installed NGINX")
 
@@ -388,6 +397,9 @@ class Delivery:
         if self._options.software.upgrades:
             self._ask(Request.OUTDATE, machines)
         return [machine for machine in self._remaining(machines) if self._stale.get(machine.name)]
+
+    def _progress_of(self, machine: Machine) -> Callable[[str], None]:
+        return lambda text: self._progress(f"{machine.name}: {text}")
 
     def _failed_nodes(self) -> list[str]:
         return [

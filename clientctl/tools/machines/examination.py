@@ -2,6 +2,7 @@
 healthy cluster after a reboot or within a month."""
 
 import os
+import shlex
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
@@ -17,6 +18,7 @@ from clientctl.tools.machines import claims
 from clientctl.tools.machines.checks import THIS_COMPUTER, Inspection, inspect, server_unit
 from clientctl.tools.machines.description import Description, DescriptionFile
 from clientctl.tools.machines.editions import BACKUP, Edition, explain_conflicts
+from clientctl.tools.machines.observation import Observation, read_volumes
 from clientctl.tools.machines.operator_client import operator_client, refresh_operator
 from clientctl.tools.machines.preparation import MachineFolders
 from clientctl.tools.machines.raftd_python.folder import units_of
@@ -28,7 +30,7 @@ from clientctl.tools.machines.system_python.host import Refused, read_text
 from clientctl.tools.machines.system_python.inspection import RENEWAL_UNIT, Renewal, Unit
 from clientctl.tools.machines.system_python.systemd import NGINX_UNIT
 from clientctl.tools.members.survey import Problem, Survey
-from clientctl.tools.remedies import DELIVER, SETUP
+from clientctl.tools.remedies import DELIVER, SETUP, Command
 from raftd.shared.tls.identity import Role
 
 MONTH: Final = timedelta(days=31)
@@ -48,8 +50,13 @@ def examine(
         made.open(description.machines)
         inspected = inspect(description, made, stands_in=False)
         claimed, _ = claims.read(description.machines, made)
+        volumes = read_volumes(description, made, inspected)
         found = trio.run(survey, operator_client(folders, made))
     problems = list(_of_machines(description, certificates, inspected))
+    if unfinished := Observation(description, Edition(), volumes=volumes).unfinished_restore:
+        command = Command("restore", *shlex.split(unfinished["command"]))
+        advice = ("unless it still runs, finish it with ", command, " before you act on any other line")
+        problems.insert(0, Problem("cluster", "has an unfinished restore", advice))
     if conflict := explain_conflicts(claimed, folders.edition(), certificates.authorities_pem()):
         remedy = "get the directory of the last delivery before you act on any other line"
         problems.insert(0, Problem(THIS_COMPUTER, conflict, remedy))

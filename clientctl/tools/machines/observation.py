@@ -16,9 +16,12 @@ from clientctl.tools.machines.preparation import MachineFolders
 from clientctl.tools.machines.raftd_python.folder import read_folder, stray_files
 from clientctl.tools.machines.raftd_python.receiver import Request
 from clientctl.tools.machines.ssh.logins import Logins
+from clientctl.tools.machines.system_python import restorer
 from clientctl.tools.machines.system_python.claim import Claim
+from clientctl.tools.machines.system_python.host import Refused
 from clientctl.tools.machines.system_python.renewer import digest_of
 from clientctl.tools.members.survey import Survey, survey
+from raftd.shared.tls.identity import Role
 
 
 @dataclass(frozen=True)
@@ -49,10 +52,24 @@ class Observation:
     """Of those that have raftd, and no other machine's identity."""
 
     cluster: Survey = field(default_factory=Survey)
+    volumes: Mapping[str, restorer.Volume] = field(default_factory=dict)
+    """Of the nodes."""
 
     @property
     def in_service(self) -> list[Machine]:
         return [*self.description.machines, *self.retiring]
+
+    @property
+    def last_restore(self) -> restorer.Record | None:
+        """The newest restore that has touched the cluster, as recorded by the node that has come furthest."""
+        records = (record for volume in self.volumes.values() for record in volume["records"])
+        begun = (record for record in records if record["stage"] > restorer.STAGED)
+        return max(begun, key=lambda record: (record["id"], record["stage"]), default=None)
+
+    @property
+    def unfinished_restore(self) -> restorer.Record | None:
+        last = self.last_restore
+        return last if last and last["stage"] < restorer.DONE else None
 
 
 def observe(folders: MachineFolders, logins: Logins, choice: Choice) -> Observation:
@@ -94,4 +111,19 @@ def observe(folders: MachineFolders, logins: Logins, choice: Choice) -> Observat
         claims=claimed,
         previews=previews,
         cluster=cluster,
+        volumes=read_volumes(in_service, logins, found),
     )
+
+
+def read_volumes(description: Description, logins: Logins, found: Inspection) -> dict[str, restorer.Volume]:
+    """Return the nodes' volumes by name. A node that does not tell becomes unreachable in `found`."""
+    volumes = {}
+
+    def read(node: Machine) -> None:
+        try:
+            volumes[node.name] = logins.to(node).call(restorer.volume, name=node.name)
+        except Refused as refused:
+            found.unreachable.setdefault(node.name, str(refused))
+
+    logins.each(read, [node for node in description.of(Role.NODE) if node.ssh])
+    return volumes

@@ -34,7 +34,12 @@ class Phase(IntEnum):
     INSTALL_NGINX = auto()
     FOUND = auto()
     REPLACE = auto()
+    STAGE_DATA = auto()
+    """Only a restore has this phase, the next two, and `AWAIT_CLUSTER`."""
+    STOP_NODES = auto()
+    SWITCH_DATA = auto()
     START = auto()
+    AWAIT_CLUSTER = auto()
     CHANGE_MEMBERS = auto()
     RESTART_NODES = auto()
     CHECK_SERVERS = auto()
@@ -61,6 +66,8 @@ class Options(NamedTuple):
     """The nodes that get new members, and whose data is moved aside."""
     enables_auth: bool = False
     takes_over: bool = False
+    restores: bool = False
+    """The caller adds steps that stop all nodes and give them data."""
 
 
 def plan_delivery(seen: Observation, options: Options) -> Plan:
@@ -109,15 +116,19 @@ class _Planner:
             return Plan(problems=self._problems, refusal=refusal)
         for name in seen.revoked_elsewhere:
             self._exclude(name, revoked_elsewhere(name))
-        is_new = not self._cluster_exists()
-        if is_new and (obstacle := self._obstacle_to_founding()):
+        restores = self._options.restores
+        is_new = not (restores or self._cluster_exists())
+        if not restores and (unfinished := seen.unfinished_restore):
+            command = f"clientctl restore {unfinished['command']}".strip()
+            self._exclude(CLUSTER, f"left alone, because a restore is unfinished; run `{command}` again")
+        elif is_new and (obstacle := self._obstacle_to_founding()):
             self._exclude(CLUSTER, obstacle)
         steps = [*self._of_cluster(conflict), *self._retirements()]
         for machine in (it for it in seen.in_service if it.ssh and it.name not in self._excluded):
             steps += [*self._files(machine), *self._renewal(machine)]
             if machine not in seen.retiring:
                 steps += self._services(machine, is_new=is_new)
-        steps += () if is_new else self._arrivals()
+        steps += () if is_new or restores else self._arrivals()
         if CLUSTER in self._excluded:
             steps = [step for step in steps if not Phase(step.phase.value).needs_cluster]
         leader = seen.cluster.name_of(seen.cluster.leader.table.member_id) if seen.cluster.leader else ""
@@ -193,7 +204,7 @@ class _Planner:
         if (seen.is_founded or seen.cluster.members) and not self._options.founds_again:
             return (
                 "not started, because no listed node that answers has the cluster's data; correct the "
-                "addresses, restore a backup, or give --new-cluster to begin without data"
+                "addresses, run `clientctl restore`, or give --new-cluster to begin without data"
             )
         if waiting := [node.name for node in self._description.of(Role.NODE) if self._state(node) == JOINING]:
             return (
@@ -305,6 +316,7 @@ class _Planner:
             stale.add(BACKUP_UNIT)  # its endpoints change when the node has gone
         if is_new and machine.role is Role.NODE:
             yield Step(Phase.FOUND, name, "bootstrap a new cluster")
+        if (is_new or self._options.restores) and machine.role is Role.NODE:
             stopped, stale = set(units), stale - {server_unit(machine)}
         if facts and NGINX_UNIT in units and not facts["has_nginx"]:
             yield Step(Phase.INSTALL_NGINX, name, "install the distribution's NGINX")

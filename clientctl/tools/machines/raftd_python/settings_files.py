@@ -1,6 +1,7 @@
 """Merges a folder's settings into the files on a machine, which may have been edited there."""
 
 import re
+import shlex
 import tomllib
 from typing import Final
 
@@ -19,6 +20,18 @@ _VARIABLE: Final = re.compile(
 def backup_url(text: str) -> str:
     """Return the URL in the text of a backup.env."""
     return str(["", *_BACKUP_URL.findall(text)][-1])
+
+
+def environment_of(text: str) -> dict[str, str]:
+    """Return the variables of a backup.env. Raises ValueError for a quote that is not closed."""
+    values = {
+        name: line.partition("=")[2].replace("\\\n", "").strip() for name, line in _variables(text).items()
+    }
+    # As in systemd, a quote within a value is an ordinary character.
+    return {
+        name: "".join(shlex.split(value)) if value.startswith(("'", '"')) else re.sub(r"\\(.)", r"\1", value)
+        for name, value in values.items()
+    }
 
 
 def with_backup_url(text: str, url: str) -> str:

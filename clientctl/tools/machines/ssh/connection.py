@@ -36,7 +36,16 @@ SESSION_MODULES: Final = (
     "machines/ssh/session",
     *(
         f"machines/system_python/{name}"
-        for name in ("inspection", "installer", "renewer", "claim", "removal", "faults", "uploader")
+        for name in (
+            "inspection",
+            "installer",
+            "renewer",
+            "claim",
+            "removal",
+            "faults",
+            "uploader",
+            "restorer",
+        )
     ),
 )
 """The modules whose functions can be called on a machine, in the order of their imports."""

@@ -57,14 +57,16 @@ class Inventory(TypedDict):
 
 def inventory(name: str, backup: str) -> Inventory:
     """`name` is the machine's, and `backup` the directory of its backup, or empty."""
-    data = (it for ending in ("", ".removed-*", ".before-*") for it in _DATA.glob(name + ending))
+    data = (
+        it for ending in ("", ".removed-*", ".before-*", ".restore-*") for it in _DATA.glob(name + ending)
+    )
     variables = (read_text(_CONFIGURATION / "backup.env") or "").splitlines()
     return Inventory(
         services=Systemd("").services("loaded"),
         has_renewal=DIRECTORY.exists() or bool(accepted_keys()),
         has_programs=_FUNCTIONS.exists(),
         settings=[str(it) for pattern in (*_SETTINGS, f"{name}.toml") for it in _CONFIGURATION.glob(pattern)],
-        data=[str(directory) for directory in data if entries_of(directory)],
+        data=[str(directory) for directory in data if entries_of(directory) or directory.name != name],
         backup=[str(it) for it in entries_of(Path(backup or _BACKUP)) if _OF_BACKUP.fullmatch(it.name)],
         backup_settings="\n".join(line for line in variables if "BACKUP_URL" in line),
         claim=[str(it) for pattern in _CLAIM for it in _CONFIGURATION.glob(pattern)],

@@ -1,0 +1,107 @@
+"""The `restore` command, which rolls a delivered cluster back to its backup or to a snapshot."""
+
+import shlex
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from clientctl.cli.admin import backup, plans
+from clientctl.cli.auth.certs import run_in_directory
+from clientctl.cli.command import subcommand
+from clientctl.cli.global_flags import names_cluster
+from clientctl.cli.output.streams import NOT_DONE, say_error
+from clientctl.cli.settings import Settings
+from clientctl.tools.backup.times import format_time, now_ms, parse_time
+
+if TYPE_CHECKING:
+    from clientctl.tools.certificates.issuing import CertificateDirectory
+    from clientctl.tools.machines.restore.application import Source
+
+
+def add_commands(group: click.Group) -> None:
+    """Add `restore` to the root command."""
+    subcommand(group, "restore")(_restore)
+
+
+@click.argument("file", required=False, type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.option("--to", metavar="TIME", help=backup.TO_HELP)
+@backup.REVISION
+@backup.TIMELINE
+@click.option("--undo", is_flag=True, help="Return to the data from before the last restore.")
+@plans.directory_option
+@plans.dry_run_option
+@plans.yes_option
+@plans.software_option
+@plans.pure_option
+@plans.wait_option
+def _restore(
+    settings: Settings,
+    file: Path | None,
+    to: str | None,
+    rev: int | None,
+    timeline: int | None,
+    undo: bool,
+    given: Path | None,
+    dry_run: bool,
+    yes: bool,
+    software: Path | None,
+    pure: bool,
+    wait: float,
+) -> int:
+    """Roll the cluster of DIR/cluster.toml back to its backup, or to the snapshot in FILE.
+
+    This shows its plan with the writes that will be lost, and asks. It sets up new machines, and leaves out a
+    minority of dead nodes. It stops no node until all have the new data ready, and keeps their old data.
+    Exits with 3 if a machine failed. If it is interrupted, run it again to resume.
+    """
+    from clientctl.tools.machines.installation import Choice
+    from clientctl.tools.machines.planning import Options
+    from clientctl.tools.machines.restore.application import Restore
+    from clientctl.tools.machines.ssh.logins import logins
+
+    if given is None and names_cluster(click.get_current_context()):
+        raise click.UsageError(
+            "this restores the cluster of a directory, whatever the endpoints are; give --dir"
+        )
+    source, options = _source(file, to, rev, timeline, undo=undo), Options(Choice(software, is_pure=pure))
+    failed: list[str] = []
+
+    def restore(certificates: "CertificateDirectory") -> None:
+        folders = plans.folders_of(certificates)
+        with logins(folders.description.ssh_key, plans.progress) as made:
+            run = Restore(folders, made, wait, plans.progress, options, source)
+            if plans.approve(run.plan, dry_run=dry_run, asks=not yes):
+                run.apply()
+        failed.extend(plans.report(run.outcomes, only_failures=dry_run or bool(run.plan.refusal)))
+        if (names := ", ".join(failed)) and run.is_done:
+            say_error(
+                f"the data is in place, but {names} failed; continue with `deliver`, not with `restore`"
+            )
+        elif names:
+            say_error(f"the restore {'would fail' if dry_run else 'failed'} for {names}")
+
+    status = run_in_directory(plans.find_directory(given), restore)
+    return NOT_DONE if failed else status
+
+
+def _source(
+    file: Path | None, to: str | None, rev: int | None, timeline: int | None, *, undo: bool
+) -> "Source":
+    from clientctl.tools.machines.restore.application import Source
+    from clientctl.tools.machines.restore.planning import UNDO
+
+    if sum((file is not None, to is not None, rev is not None, undo)) > 1:
+        raise click.UsageError("give only one of FILE, --to, --rev and --undo")
+    if timeline and (file or undo):
+        raise click.UsageError("--timeline chooses within the backup; give it without FILE and --undo")
+    if file or undo:
+        return Source(shlex.quote(str(file.absolute())) if file else UNDO, file)
+    flags = [f"--{name}={value}" for name, value in (("rev", rev), ("timeline", timeline)) if value]
+    if to is None:
+        return Source(shlex.join(flags), flags=flags)
+    try:
+        moment = format_time(parse_time(to, now_ms()))  # here, because the machines may be in another zone
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--to") from None
+    return Source(shlex.join(["--to", to, *flags]), flags=[f"--to={moment}", *flags])

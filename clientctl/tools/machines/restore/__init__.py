@@ -1,0 +1,1 @@
+"""A restore: a delivery that gives all nodes other data before it starts them."""

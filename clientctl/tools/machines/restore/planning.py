@@ -1,0 +1,197 @@
+"""The rules that add a restore, or its undoing, to the plan of a delivery. They do no I/O."""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from typing import Final
+
+from clientctl.tools.machines.configuration import peer_url
+from clientctl.tools.machines.errors import InvalidSetup
+from clientctl.tools.machines.observation import Observation
+from clientctl.tools.machines.outcomes import CLUSTER
+from clientctl.tools.machines.plan import Plan, Step
+from clientctl.tools.machines.planning import Phase
+from clientctl.tools.machines.restore.observation import Snapshot
+from clientctl.tools.machines.system_python.restorer import (
+    DONE,
+    EMPTYING,
+    STAGED,
+    SWITCHED,
+    Record,
+    Volume,
+    earlier_data,
+    staged_data,
+)
+from raftd.shared.settings.units import format_size
+from raftd.shared.tls.identity import Role
+
+UNDO: Final = "--undo"
+DATA_FACTOR: Final = 2
+"""A node asks for this many times a snapshot's size to restore it."""
+
+
+def choose_nodes(seen: Observation, delivery: Plan) -> list[str]:
+    """Return the nodes that take part. Raises InvalidSetup if the old cluster could outlive the restore."""
+    listed = seen.description.of(Role.NODE)
+    if by_hand := [node.name for node in listed if not node.ssh]:
+        raise InvalidSetup(f'{by_hand[0]} has no SSH; follow "Restore by hand" in the runbook')
+    reached = [node for node in seen.in_service if node.name in seen.volumes.keys() - delivery.excluded]
+    urls = {peer_url(node).lower() for node in reached}
+    for member in seen.cluster.members:
+        if seen.cluster.is_running(member.id) and urls.isdisjoint(map(str.lower, member.peer_urls)):
+            raise InvalidSetup(f"{member.name} still runs, and cannot be stopped from here; switch it off")
+    nodes = [node.name for node in listed if node in reached]
+    if len(nodes) <= len(listed) // 2:
+        missing = ", ".join(node.name for node in listed if node not in reached)
+        raise InvalidSetup(
+            f"{missing} cannot be stopped, and may still serve; correct that, or replace those machines"
+        )
+    if cut_off := sorted(seen.inspection.cut_off.intersection(nodes)):
+        raise InvalidSetup(f"{', '.join(cut_off)} cannot reach the other nodes; correct that")
+    return nodes
+
+
+def choose_record(seen: Observation, nodes: list[str], command: str, digest: str, now_s: int) -> Record:
+    """Return the unfinished restore that this command resumes, or else a new one. Raises InvalidSetup."""
+    last, unfinished = seen.last_restore, seen.unfinished_restore
+    if unfinished and unfinished["command"] == UNDO:
+        if command != UNDO:
+            raise InvalidSetup("a restore is half undone; first finish that with `clientctl restore --undo`")
+        return {**unfinished, "nodes": nodes}
+    if unfinished and (unfinished["digest"] or unfinished["command"]) == (digest or command):
+        ready = [name for name in nodes if _can_resume(seen, name, unfinished["id"])]
+        if set(unfinished["nodes"]) <= set(ready):
+            return unfinished
+    number = max(
+        [now_s, *(record["id"] + 1 for volume in seen.volumes.values() for record in volume["records"])]
+    )
+    returns_to, title = unfinished["returns_to"] if unfinished else number, ""
+    if command == UNDO:
+        if last is None or last["command"] == UNDO:
+            raise InvalidSetup(
+                "the last restore is undone already" if last else "there is no restore to undo"
+            )
+        returns_to, title = last["returns_to"], f"the data from before the restore of {last['title']}"
+    new = Record(
+        id=number,
+        command=command,
+        digest=digest,
+        title=title,
+        nodes=nodes,
+        returns_to=returns_to,
+        stage=STAGED,
+        incoming="",
+    )
+    if command == UNDO and not unfinished and not _with_earlier_data(seen, new):
+        raise InvalidSetup("no node has data from before the last restore; restore another moment instead")
+    return new
+
+
+def incoming_of(seen: Observation, record: Record, name: str) -> str:
+    """Return a node's `Record.incoming`."""
+    if record["command"] != UNDO:
+        return staged_data(name, record["id"])
+    if number := _first_move(seen.volumes[name], record):
+        return earlier_data(name, number)
+    # Either the restore was cut off before this node, or the node has joined the restored cluster since. Then
+    # it is emptied, for nothing is staged.
+    undone = [known for volume in seen.volumes.values() for known in _undone_by(record, volume)]
+    return staged_data(name, record["id"]) if any(known["stage"] == DONE for known in undone) else ""
+
+
+def check_space(volumes: Mapping[str, Volume], record: Record, snapshot: Snapshot) -> None:
+    """Raise InvalidSetup unless each node has room for the snapshot, the new data and the old."""
+    data_bytes, lacks = DATA_FACTOR * snapshot.size_bytes, []
+    for name in record["nodes"]:
+        for place, missing_bytes in (
+            ("/var/lib/raftd", data_bytes + snapshot.size_bytes - volumes[name]["free_bytes"]),
+            (f"/var/lib/raftd/{name}", data_bytes - volumes[name]["capacity_bytes"]),
+        ):
+            if missing_bytes > 0:
+                lacks.append(f"{name} needs {format_size(missing_bytes)} more in {place}")
+                break
+    if lacks:
+        raise InvalidSetup(f"{', and '.join(lacks)}; delete files, or enlarge the volume")
+
+
+def plan_restore(seen: Observation, delivery: Plan, record: Record, snapshot: Snapshot | None) -> Plan:
+    """There is no `snapshot` if none is needed, or if the backup's machine must first get raftd."""
+    left_out = [node.name for node in seen.description.of(Role.NODE) if node.name not in record["nodes"]]
+    steps = [step for step in delivery.steps if not (step.name in left_out and step.phase is Phase.START)]
+    steps += _steps(seen, delivery, record, snapshot)
+    if left_out:
+        steps = [step for step in steps if step.phase is not Phase.CHANGE_MEMBERS]
+    remedy = (
+        "left out; when it is back or replaced, stop any node there, and run `clientctl deliver --replace {}`"
+    )
+    problems = [*delivery.problems, *((name, remedy.format(name)) for name in left_out)]
+    warnings = [*delivery.warnings, *(snapshot.warnings if snapshot else ())]
+    if needs_snapshot(record) and (unfinished := seen.unfinished_restore):
+        warnings.append(f"this starts over, in place of the unfinished restore of {unfinished['title']}")
+    if record["command"] == UNDO:
+        warnings.append("the revision goes back, so restart any stock clients that watch directly at a node")
+        having = _with_earlier_data(seen, record)
+        if not seen.unfinished_restore and len(having) <= len(seen.description.of(Role.NODE)) // 2:
+            warnings.append(f"the earlier data is only on {', '.join(having)}, so there will be no quorum")
+    steps.sort(key=lambda step: step.phase.value)
+    return replace(delivery, steps=steps, problems=problems, warnings=warnings)
+
+
+def needs_snapshot(record: Record) -> bool:
+    return record["command"] != UNDO and record["stage"] == STAGED
+
+
+def _steps(seen: Observation, delivery: Plan, record: Record, snapshot: Snapshot | None) -> Iterator[Step]:
+    yield Step(Phase.STOP_NODES, CLUSTER, _loss(seen, record, snapshot), is_final=True)
+    for name in sorted(seen.volumes.keys() - delivery.excluded):
+        own = _record_on(seen, name, record["id"])
+        if own and own["stage"] >= SWITCHED:
+            continue
+        yield Step(Phase.STOP_NODES, name, f"stop raftd@{name}")
+        if name not in record["nodes"]:
+            continue
+        if needs_snapshot(record):
+            size = f" ({format_size(snapshot.size_bytes)})" if snapshot else ""
+            yield Step(Phase.STAGE_DATA, name, f"receive the snapshot{size}, and fill a new data directory")
+        text = f"replace its data, and keep the present data in {earlier_data(name, record['id'])}"
+        yield Step(Phase.SWITCH_DATA, name, text if incoming_of(seen, record, name) else "keep its data")
+    if record["command"] == UNDO:
+        for name in record["nodes"]:
+            yield Step(Phase.CHANGE_MEMBERS, name, "join the cluster, if it was no member then")
+    else:
+        yield Step(Phase.AWAIT_CLUSTER, CLUSTER, "check that the restored nodes serve")
+
+
+def _loss(seen: Observation, record: Record, snapshot: Snapshot | None) -> str:
+    if record["command"] == UNDO:
+        return f"return to {record['title']}; every write since that restore is lost"
+    if not needs_snapshot(record):
+        return f"finish the restore of {record['title']}"
+    title = (
+        snapshot.title if snapshot else "that moment of the backup, which can be read once raftd is installed"
+    )
+    present = max((report.table.revision for _, report in seen.cluster.servers()), default=0)
+    extent = f" (the cluster has reached revision {present})" if present else ""
+    return f"go back to {title}; every later write is lost, also to users and roles{extent}"
+
+
+def _record_on(seen: Observation, name: str, number: int) -> Record | None:
+    return next((record for record in seen.volumes[name]["records"] if record["id"] == number), None)
+
+
+def _can_resume(seen: Observation, name: str, number: int) -> bool:
+    own = _record_on(seen, name, number)
+    return own is not None and (own["stage"] < SWITCHED or seen.claims[name]["has_data"])
+
+
+def _undone_by(undoing: Record, volume: Volume) -> list[Record]:
+    return [record for record in volume["records"] if undoing["returns_to"] <= record["id"] < undoing["id"]]
+
+
+def _first_move(volume: Volume, undoing: Record) -> int:
+    """Return the id under which a node has set its original data aside; 0 if it has not."""
+    return next((record["id"] for record in _undone_by(undoing, volume) if record["stage"] >= EMPTYING), 0)
+
+
+def _with_earlier_data(seen: Observation, undoing: Record) -> list[str]:
+    volumes = seen.volumes
+    return [name for name in undoing["nodes"] if _first_move(volumes[name], undoing) in volumes[name]["kept"]]

@@ -1,0 +1,263 @@
+"""Runs on a machine, as root: makes a snapshot of the backup, or gives a node other data.
+
+Each restore, and each undoing, keeps a record on each node, so that any step can be repeated after a crash.
+`clientctl/FORMATS.md` describes the files. Functions may raise Refused or OSError.
+"""
+
+from __future__ import annotations
+
+import base64
+import errno
+import json
+import os
+import shutil
+import subprocess
+import zlib
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, TypedDict
+
+from clientctl.tools.machines.ssh.session import at_hangup, progress, root
+from clientctl.tools.machines.system_python.host import Refused, entries_of, has_data, run, write_text
+from clientctl.tools.machines.system_python.systemd import Systemd
+
+STAGED, STOPPING, EMPTYING, FILLING, SWITCHED, DONE = range(6)
+"""How far a node has come. Until one is past `STAGED`, the cluster is untouched."""
+CHUNK_BYTES: Final = 1 << 20
+_RECORD: Final = "record.json"
+_SNAPSHOT: Final = "snapshot.db"
+
+
+class Record(TypedDict):
+    id: int
+    """When it began, in seconds since 1970; greater than that of any earlier one."""
+    command: str
+    """What finishes it, after `clientctl restore`."""
+    digest: str
+    """That of the operator's file, if one is restored."""
+    title: str
+    """What is restored, in words."""
+    nodes: list[str]
+    returns_to: int
+    """Undoing it brings back the data from before this id: its own, or that of one it supersedes."""
+    stage: int
+    incoming: str
+    """The directory whose content becomes this node's data; empty if the node keeps what it has."""
+
+
+class Volume(TypedDict):
+    records: list[Record]
+    """Oldest first."""
+    kept: list[int]
+    """The ids of those whose earlier data is still here."""
+    free_bytes: int
+    """Next to the data directory, and after the old data has been moved there."""
+    capacity_bytes: int
+    """What the data directory can take."""
+
+
+class Exit(TypedDict):
+    status: int
+    output: str
+    errors: str
+
+
+def staged_data(name: str, number: int) -> str:
+    return f"/var/lib/raftd/{name}.restore-{number}/data"
+
+
+def earlier_data(name: str, number: int) -> str:
+    return f"/var/lib/raftd/{name}.before-{number}"
+
+
+def volume(name: str) -> Volume:
+    data, records = _data(name), _records(name)
+    parent = next(path for path in data.parents if path.exists())
+    free_bytes = capacity_bytes = shutil.disk_usage(parent).free + sum(map(_size_of, _unused(name)))
+    if data.exists() and data.stat().st_dev != parent.stat().st_dev:
+        free_bytes -= _size_of(data)
+        capacity_bytes = shutil.disk_usage(data).free + _size_of(data)
+    ids = [record["id"] for record in records]
+    kept = [number for number in ids if has_data(Path(root() + earlier_data(name, number)))]
+    return Volume(records=records, kept=kept, free_bytes=free_bytes, capacity_bytes=capacity_bytes)
+
+
+# The backup's machine
+
+
+def extract(argv: list[str], variables: dict[str, str]) -> Exit:
+    """Run `backup restore` with a new file as its last argument. The file lasts as long as the connection."""
+    scratch = _extracted().parent
+    shutil.rmtree(scratch, ignore_errors=True)
+    scratch.mkdir(mode=0o700, parents=True)
+    at_hangup(lambda: shutil.rmtree(scratch, ignore_errors=True))
+    progress("reading the backup")
+    return _run([*argv, str(_extracted())], {"TMPDIR": str(scratch), **variables})
+
+
+def extracted_bytes() -> int:
+    return _extracted().stat().st_size
+
+
+def read_extracted(offset: int) -> str:
+    return read_chunk(_extracted(), offset)
+
+
+def read_chunk(path: Path, offset: int) -> str:
+    """Return a part of a file in the form that `receive` takes."""
+    with path.open("rb") as file:
+        file.seek(offset)
+        return base64.b64encode(zlib.compress(file.read(CHUNK_BYTES), 1)).decode()
+
+
+# A node
+
+
+def discard(name: str) -> None:
+    """Delete what was prepared here for restores that this node has not begun."""
+    for workspace in _unused(name):
+        shutil.rmtree(workspace)
+
+
+def receive(name: str, number: int, chunk: str) -> None:
+    """Append to the snapshot. Unless `stage` succeeds, it is deleted when the connection ends."""
+    workspace = _workspace(name, number)
+
+    def clean_up() -> None:
+        if not (workspace / _RECORD).exists():
+            shutil.rmtree(workspace, ignore_errors=True)
+
+    if not workspace.exists():
+        workspace.mkdir(mode=0o700, parents=True)
+        at_hangup(clean_up)
+    with (workspace / _SNAPSHOT).open("ab") as file:
+        file.write(zlib.decompress(base64.b64decode(chunk)))
+
+
+def stage(name: str, record: Record, argv: list[str]) -> Exit:
+    """Fill a new data directory beside the node's own. `argv` is given the snapshot and that directory."""
+    snapshot, staged = _workspace(name, record["id"]) / _SNAPSHOT, root() + record["incoming"]
+    progress("checking the snapshot, and filling a new data directory")
+    ended = _run([*argv, str(snapshot), staged], {})
+    snapshot.unlink()
+    if not ended["status"]:
+        _save(name, record, STAGED)
+    return ended
+
+
+def stop(name: str, record: Record) -> None:
+    """Stop the node, unless it has the new data already. It stays off over a reboot."""
+    reached = next((known["stage"] for known in _records(name) if known["id"] == record["id"]), STAGED)
+    if reached < STOPPING:
+        _save(name, record, STOPPING)
+    if reached < SWITCHED:
+        Systemd(root()).control("disable", "--now", f"raftd@{name}")
+
+
+def switch(name: str, number: int) -> None:
+    """Move the stopped node's data aside, and the incoming data into its place."""
+    data = _data(name)
+    for record in _records(name):
+        if record["id"] == number and record["stage"] == STOPPING:
+            _save(name, record, EMPTYING if record["incoming"] else SWITCHED)
+        # An earlier restore may have been cut off here. Its moves come first, so that no files get mixed.
+        if record["stage"] == EMPTYING:
+            _move_content(data, Path(root() + earlier_data(name, record["id"])))
+            _save(name, record, FILLING)
+        if record["stage"] == FILLING:
+            _move_content(incoming := Path(root() + record["incoming"]), data)
+            with suppress(FileNotFoundError):
+                incoming.rmdir()
+            if not root():
+                run("chown", "--recursive", "raftd:", *map(str, [data, *entries_of(data)]))
+            _save(name, record, SWITCHED)
+
+
+def finish(name: str, number: int) -> None:
+    for record in _records(name):
+        shutil.rmtree(root() + staged_data(name, record["id"]), ignore_errors=True)
+        if record["id"] == number:
+            _save(name, record, DONE)
+
+
+def _data(name: str) -> Path:
+    return Path(f"{root()}/var/lib/raftd/{name}")
+
+
+def _extracted() -> Path:
+    return Path(f"{root()}/var/cache/raftd-restore/{_SNAPSHOT}")
+
+
+def _workspace(name: str, number: int) -> Path:
+    return Path(root() + staged_data(name, number)).parent
+
+
+def _records(name: str) -> list[Record]:
+    records: list[Record] = []
+    for path in _data(name).parent.glob(f"{name}.restore-*/{_RECORD}"):
+        try:
+            records.append(json.loads(path.read_bytes()))
+        except ValueError:
+            raise Refused(f"{path} is damaged; delete it") from None
+    return sorted(records, key=lambda record: record["id"])
+
+
+def _unused(name: str) -> list[Path]:
+    begun = [_workspace(name, record["id"]) for record in _records(name) if record["stage"] > STAGED]
+    return [path for path in _data(name).parent.glob(f"{name}.restore-*") if path not in begun]
+
+
+def _save(name: str, record: Record, reached: int) -> None:
+    record["stage"], workspace = reached, _workspace(name, record["id"])
+    write_text(workspace / _RECORD, json.dumps(record))
+    _sync(workspace, workspace.parent)
+
+
+def _move_content(source: Path, target: Path) -> None:
+    """The directories themselves stay, because either may be a mount point."""
+    target.mkdir(mode=0o700, exist_ok=True)
+    for entry in entries_of(source):
+        try:
+            entry.rename(target / entry.name)
+        except OSError as error:
+            if error.errno != errno.EXDEV:
+                raise
+            run("cp", "--archive", str(entry), str(target))
+            run("sync", "--file-system", str(target))
+            run("rm", "--recursive", str(entry))
+    _sync(target.parent, target, *filter(Path.exists, [source]))
+
+
+def _sync(*directories: Path) -> None:
+    for directory in directories:
+        descriptor = os.open(directory, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+
+
+def _size_of(directory: Path) -> int:
+    size_bytes = 0
+    for path in directory.rglob("*"):
+        with suppress(FileNotFoundError):  # the node may be running
+            size_bytes += path.lstat().st_blocks * 512
+    return size_bytes
+
+
+def _run(argv: list[str], variables: dict[str, str]) -> Exit:
+    """Run a program until it ends, or the connection does."""
+    with subprocess.Popen(
+        argv,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        env={**os.environ, **variables},
+        text=True,
+        errors="replace",
+    ) as process:
+        at_hangup(process.kill)
+        with suppress(OSError):  # if memory runs out, the kernel is to spare the servers beside it
+            Path(f"/proc/{process.pid}/oom_score_adj").write_text("1000")
+        output, errors = process.communicate()
+    return Exit(status=process.returncode, output=output, errors=errors)

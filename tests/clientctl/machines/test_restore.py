@@ -1,0 +1,223 @@
+"""The rules of `clientctl restore`, and its steps on nodes that are directories. No cluster runs."""
+
+import errno
+import itertools
+import shutil
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from clientctl.main import run
+from clientctl.tools.backup.snapshot_file import VERSIONS, rows_of, write_snapshot
+from clientctl.tools.machines.errors import InvalidSetup
+from clientctl.tools.machines.outcomes import CLUSTER
+from clientctl.tools.machines.planning import Phase
+from clientctl.tools.machines.raftd_python.settings_files import environment_of
+from clientctl.tools.machines.restore import observation, planning
+from clientctl.tools.machines.system_python import restorer
+from clientctl.tools.machines.system_python.host import Refused, has_data, write_text
+from clientctl.tools.members.survey import Survey
+from raftd.shared.pb.kv_pb2 import Event
+from tests.clientctl.machines.test_planning import NODES, observed, plan
+
+SNAPSHOT = observation.Snapshot("revision 7", 7, 1000, str)
+FILES = ("data.mdb", "log.mdb")
+
+
+class Crash(Exception):
+    pass
+
+
+class Nodes:
+    """Each file of a node says where its data is from. After `changes_left` changes, the next one crashes."""
+
+    def __init__(self, root):
+        self.root, self.changes_left = root, -1
+        self.reset()
+
+    def reset(self):
+        shutil.rmtree(self.root, ignore_errors=True)
+        for name in NODES:
+            self.fill(f"/var/lib/raftd/{name}", "old")
+
+    def fill(self, directory, text):
+        for file in FILES:
+            write_text(Path(f"{self.root}{directory}/{file}"), text)
+
+    def data(self, *names):
+        return {
+            (self.root / "var/lib/raftd" / name / file).read_text()
+            for name in names or NODES
+            for file in FILES
+        }
+
+    def crashing(self, function):
+        def call(*arguments):
+            self.changes_left -= 1
+            if self.changes_left == -1:
+                raise Crash
+            return function(*arguments)
+
+        return call
+
+    def seen(self, dead=()):
+        seen = observed(volumes={name: restorer.volume(name) for name in NODES if name not in dead})
+        seen.inspection.unreachable |= dict.fromkeys(dead, "timed out")
+        for name in NODES:
+            seen.claims[name]["has_data"] = has_data(self.root / "var/lib/raftd" / name)
+        return seen
+
+    def restore(self, command, text="", dead=(), finishes=True):
+        seen = self.seen(dead)
+        delivery = plan(seen, restores=True)
+        record = planning.choose_record(seen, planning.choose_nodes(seen, delivery), command, "", 1)
+        made = planning.plan_restore(seen, delivery, record, SNAPSHOT)
+        own = {
+            name: record | {"incoming": planning.incoming_of(seen, record, name)} for name in record["nodes"]
+        }
+        for name in made.names_in(Phase.STAGE_DATA):
+            restorer.discard(name)
+            self.fill(own[name]["incoming"], text)
+            restorer._save(name, own[name], restorer.STAGED)
+        for name in filter(own.get, made.names_in(Phase.STOP_NODES)):
+            restorer.stop(name, own[name])
+        for name in made.names_in(Phase.SWITCH_DATA):
+            restorer.switch(name, record["id"])
+        for name in own if finishes else ():
+            restorer.finish(name, record["id"])
+        return made
+
+    def each_interruption(self, command, prepare=lambda: None):
+        """Yield after each point at which a command leaves a restore unfinished."""
+        for changes in itertools.count():
+            self.reset()
+            prepare()
+            self.changes_left = changes
+            try:
+                self.restore(command, "first")
+            except Crash:
+                if self.seen().unfinished_restore:
+                    yield
+            else:
+                assert changes > 20
+                return
+
+
+@pytest.fixture
+def nodes(tmp_path, monkeypatch):
+    monkeypatch.setattr(restorer.os, "fsync", lambda _: None)
+    made = Nodes(tmp_path / "root")
+    monkeypatch.setattr(restorer, "root", lambda: str(made.root))
+    monkeypatch.setattr(restorer, "write_text", made.crashing(write_text))
+    monkeypatch.setattr(Path, "rename", made.crashing(Path.rename))
+    return made
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("command", "expected"), [("", "first"), ("--rev=3", "second"), ("--undo", "old")])
+def test_after_any_interruption_a_restore_is_finished_superseded_or_undone(nodes, command, expected):
+    for _ in nodes.each_interruption(""):
+        assert not plan(nodes.seen()).names_in(Phase.CHANGE_MEMBERS)
+        nodes.restore(command, "second")
+        assert nodes.data() == {expected}
+        assert not plan(nodes.seen()).problems
+        if command != "--undo":
+            nodes.restore("--undo")
+            assert nodes.data() == {"old"}
+
+
+@pytest.mark.slow
+def test_an_interrupted_undoing_is_finished_and_not_repeated(nodes):
+    for _ in nodes.each_interruption("--undo", lambda: nodes.restore("", "restored")):
+        with pytest.raises(InvalidSetup, match="half undone"):
+            nodes.restore("")
+        nodes.restore("--undo")
+        assert (nodes.data(), nodes.data("n1.before-2")) == ({"old"}, {"restored"})
+        with pytest.raises(InvalidSetup, match="undone already"):
+            nodes.restore("--undo")
+
+
+def test_resuming_keeps_what_the_restored_nodes_have_written_since(nodes):
+    nodes.restore("", "first", finishes=False)
+    nodes.fill("/var/lib/raftd/n1", "written")
+    assert nodes.restore("", "second").names_in(Phase.STOP_NODES) == [CLUSTER]
+    assert nodes.data("n1") == {"written"}
+
+
+def test_data_on_a_volume_of_its_own_is_copied(nodes, monkeypatch):
+    def refuse(*_):
+        raise OSError(errno.EXDEV, "another file system")
+
+    monkeypatch.setattr(Path, "rename", refuse)
+    monkeypatch.setattr(restorer, "run", lambda *argv, run=restorer.run: argv[0] == "sync" or run(*argv))
+    nodes.restore("", "first")
+    assert (nodes.data(), nodes.data("n1.before-1")) == ({"first"}, {"old"})
+
+
+def test_only_a_dead_minority_is_left_out(nodes):
+    with pytest.raises(InvalidSetup, match="n1 still runs"):
+        nodes.restore("", dead=["n1"])
+    with pytest.raises(InvalidSetup, match="n2, n3 cannot be stopped"):
+        nodes.restore("", dead=["n2", "n3"])
+    made = nodes.restore("", "first", dead=["n3"])
+    assert (made.names_in(Phase.START), made.names_in(Phase.CHANGE_MEMBERS)) == (["n1", "n2"], [])
+    nodes.fill("/var/lib/raftd/n3", "joined later")
+    nodes.restore("--undo")
+    assert (nodes.data("n1", "n2"), nodes.seen().claims["n3"]["has_data"]) == ({"old"}, False)
+
+
+def test_an_undoing_needs_earlier_data(nodes):
+    with pytest.raises(InvalidSetup, match="no restore to undo"):
+        nodes.restore("--undo")
+    shutil.rmtree(nodes.root)
+    nodes.restore("", "first")
+    with pytest.raises(InvalidSetup, match="no node has data from before"):
+        nodes.restore("--undo")
+
+
+def test_the_plan_names_the_loss_and_needs_space(nodes):
+    (loss,) = (step.text for step in nodes.restore("").steps if step.is_final)
+    assert "revision 7; every later write is lost" in loss
+    volumes = nodes.seen().volumes
+    volumes["n2"]["free_bytes"], volumes["n3"]["capacity_bytes"] = 2999, 1999
+    with pytest.raises(InvalidSetup, match=r"^n2 needs .* n3 needs .* in /var/lib/raftd/n3"):
+        planning.check_space(volumes, {"nodes": NODES}, SNAPSHOT)
+
+
+def test_another_server_reads_only_a_bucket():
+    seen = observed(cluster=Survey())
+    del seen.claims["p1"]
+    with pytest.raises(InvalidSetup, match="p1 has the backup"):
+        observation.reader_of_backup(seen)
+    in_bucket = replace(seen, description=replace(seen.description, backup="s3://bucket"))
+    assert observation.reader_of_backup(in_bucket).name == "n1"
+
+
+def test_the_backup_is_read_with_the_uploaders_variables():
+    text = '# A=1\nB = a+b/c\'d\r\nC="x  y"\nD=--keep 7d \\\n--new-timeline\n'
+    assert environment_of(text) == {"B": "a+b/c'd", "C": "x  y", "D": "--keep 7d --new-timeline"}
+
+
+def test_a_file_is_checked_before_any_machine_is_asked(tmp_path):
+    write_snapshot(
+        file := tmp_path / "a.db", {VERSIONS: rows_of([Event(kv={"key": b"a", "mod_revision": 9})])}
+    )
+    assert observation.of_file(file).title == "revision 9 of a.db"
+    for damaged in (b"", file.read_bytes()[:-1], b"x" + file.read_bytes()[1:]):
+        file.write_bytes(damaged)
+        with pytest.raises(InvalidSetup, match="not a complete snapshot"):
+            observation.of_file(file)
+
+
+def test_a_killed_child_is_reported_with_its_signal():
+    with pytest.raises(Refused, match="SIGKILL, probably for lack of memory"):
+        observation.check_exit({"status": -9, "output": "", "errors": ""}, "restoring")
+
+
+@pytest.mark.parametrize(
+    "flags", ["--undo --rev=3", "--undo --timeline=1", "--to=never", "--endpoints=127.0.0.1:1"]
+)
+def test_flags_that_would_be_ignored_are_refused(flags, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert run(["restore", *flags.split()]) == 2
