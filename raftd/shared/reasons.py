@@ -20,6 +20,7 @@ class Reason(Enum):
     PLAINTEXT_FORBIDDEN = "plaintext-forbidden"
     CERTIFICATE_REQUIRED = "certificate-required"
     HANDSHAKE_FAILED = "handshake-failed"
+    """If a certificate has `expired`, that says whose: "server" or "client"."""
     CONNECTION_FAILED = "connection-failed"
     """In any other way. If the member stands aside, there is its `ailment` too."""
 

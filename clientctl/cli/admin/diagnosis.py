@@ -12,6 +12,7 @@ from clientctl.tools.members.steps import MemberState
 from clientctl.tools.members.survey import LAGGING_ENTRIES, Survey
 from clientctl.tools.members.survey import Problem as Problem
 from clientctl.tools.remedies import DELIVER, SETUP, Command, Remedy
+from raftd.shared.errors import root_cause
 from raftd.shared.limits import BACKUP_REPORT_LASTS_S, MIB
 from raftd.shared.older_texts import kind_of_warning
 from raftd.shared.pb import rpc_pb2
@@ -50,9 +51,7 @@ _CERTIFICATE_REMEDIES: Final = {
     WarningKind.NOT_RELOADED.value: "correct the file before this server restarts; it is then reloaded",
     WarningKind.AUTHORITY_EXPIRES.value: 'see "Revoke and replace" in the security guide',
 }
-_EXPIRED: Final = "certificate has expired"
-"""In OpenSSL's words, for the certificate of either side."""
-_RENEW_EXPIRED: Final = f'renew the certificates; see "{_EXPIRED}" in the runbook'
+_RENEW_EXPIRED: Final = 'renew the certificates; see "certificate has expired" in the runbook'
 _NO_NODE: Final = Problem(
     "cluster",
     "no node serves, so all are down or waiting",
@@ -147,7 +146,7 @@ def _endpoints(survey: Survey) -> Iterator[Problem]:
 
 
 def _is_expiry(failure: KeyValueError) -> bool:
-    return _EXPIRED in describe(failure)
+    return "expired" in root_cause(failure.as_status()).details
 
 
 def _silent_siblings(survey: Survey) -> Iterator[Problem]:
@@ -281,7 +280,7 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
 def _silent(survey: Survey, name: str) -> Problem:
     """Return the problem of a member that neither replicates nor answers clients."""
     if any(map(_is_expiry, _failures_of(survey, name))):
-        return Problem(name, f"runs, but a {_EXPIRED}", _RENEW_EXPIRED)
+        return Problem(name, "runs, but a certificate has expired", _RENEW_EXPIRED)
     if not survey.nodes:
         remedy = f"on {name}, run `systemctl status raftd@{name}`, which says what it waits for, if it runs"
         return Problem(name, "does not answer, or waits for other nodes", remedy)

@@ -101,7 +101,7 @@ class Delivery:
                     [it for it in (*self._seen.in_service, *self._seen.revoked) if it.name in names]
                 )
             except Blocked as blocked:
-                self.outcomes.drop(CLUSTER, str(blocked))
+                self.outcomes.drop(CLUSTER, self._logins.loss() or str(blocked))
                 if phase is Phase.INSTALL_SOFTWARE:
                     return
         self._conclude()
@@ -345,6 +345,8 @@ class Delivery:
             self.outcomes.note(CLUSTER, *changes)
 
     def _client(self) -> Administration:
+        if loss := self._logins.loss():
+            raise Blocked(loss)
         try:
             return operator_client(self._folders, self._logins)
         except ValueError as error:

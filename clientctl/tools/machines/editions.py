@@ -26,7 +26,8 @@ from clientctl.tools.machines.system_python.host import read_text
 HISTORY_MAX: Final = 1000
 """A machine that has missed more editions than this passes for diverged."""
 BACKUP: Final = "the backup"
-"""A key of `Edition.described`."""
+RENEWAL: Final = "the renewal"
+"""Keys of `Edition.described`."""
 
 
 @dataclass(frozen=True)
@@ -96,7 +97,7 @@ def of_directory(certificates: CertificateDirectory, description: Description) -
             digests[f"{machine.name}/{name}"] = _digest([*salt.split(), *files[name].strip().splitlines()])
     settings = {
         BACKUP: description.backup and f"{description.backup} on {description.backup_on}",
-        "the renewal": description.renew_on and f"on {description.renew_on}",
+        RENEWAL: description.renew_on and f"on {description.renew_on}",
         "the lifetime": description.lifetime_days and f"{description.lifetime_days:g} days",
         "the NGINX": description.nginx and f"in front of {description.nginx} proxyd",
     }

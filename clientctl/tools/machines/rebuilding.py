@@ -10,7 +10,7 @@ from typing import Final
 from clientctl.arguments.output_file import write_output
 from clientctl.tools.certificates.issuing import EDITION_FILE, REGISTER_FILE, Holder
 from clientctl.tools.machines.description import HOST_KEYS_FILE, DescriptionFile, Machine, ssh_destination
-from clientctl.tools.machines.editions import BACKUP, Edition
+from clientctl.tools.machines.editions import BACKUP, RENEWAL, Edition
 from clientctl.tools.machines.errors import InvalidSetup
 from clientctl.tools.machines.raftd_python.receiver import FOUNDED_FILE
 from clientctl.tools.machines.renewal import OTHER_HOLDERS
@@ -74,8 +74,8 @@ def _fetch_authorities(
         edition = Edition.parse(made.to(source).call(claim.read, name="")["edition"])
     except Refused as refused:
         raise InvalidSetup(f"{source.name}: {refused}") from None
-    if REGISTER_FILE not in files or "the renewal" not in edition.described:
-        where = edition.described.get("the renewal")
+    if REGISTER_FILE not in files or RENEWAL not in edition.described:
+        where = edition.described.get(RENEWAL)
         remedy = f"they are {where}" if where else "only the machine of --renew-on does"
         raise InvalidSetup(f"{source.name} does not have the authorities' keys and the description; {remedy}")
     try:

@@ -16,6 +16,8 @@ _WORDS: Final = {
     "TLSV1_ALERT_PROTOCOL_VERSION": "the two sides allow no common version of TLS",
     "UNSUPPORTED_PROTOCOL": "the two sides allow no common version of TLS",
 }
+_CERT_HAS_EXPIRED: Final = 10
+"""OpenSSL's X509_V_ERR_CERT_HAS_EXPIRED."""
 _KEY_ID_ADVICE: Final = "if a trusted authority has signed it, reissue it with authorityKeyIdentifier"
 _ADVICE: Final = {
     "certificate signature failure": _KEY_ID_ADVICE,
@@ -35,6 +37,13 @@ def reason_of(error: ssl.SSLError) -> Reason:
     """Return the reason for a call whose handshake has failed with this error."""
     lacks_certificate = error.reason == "TLSV13_ALERT_CERTIFICATE_REQUIRED"
     return Reason.CERTIFICATE_REQUIRED if lacks_certificate else Reason.HANDSHAKE_FAILED
+
+
+def details_of(error: ssl.SSLError) -> dict[str, str]:
+    """Return the further details of that call's failure."""
+    if isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == _CERT_HAS_EXPIRED:
+        return {"expired": "server"}
+    return {"expired": "client"} if error.reason == "SSLV3_ALERT_CERTIFICATE_EXPIRED" else {}
 
 
 def explained(error: ssl.SSLError) -> str:

@@ -1,5 +1,6 @@
 """What `doctor --dir` says about machines that it cannot reach, and the commands that it suggests."""
 
+import ssl
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ from clientctl.tools.machines.system_python.inspection import lost_python
 from clientctl.tools.members.survey import Survey
 from clientctl.tools.remedies import DELIVER, Command
 from raftd.shared import errors
+from raftd.shared.tls.handshake_errors import details_of
 
 
 def test_without_ssh_a_silent_cluster_is_not_called_down(made, monkeypatch):
@@ -57,5 +59,7 @@ def test_a_python_that_has_gone_or_changed_is_named(tmp_path, present, lost):
 
 def test_the_only_remedy_for_expired_certificates_is_their_renewal():
     failure = NotDone(errors.UNAVAILABLE, "TLS handshake failed: certificate has expired")
+    (error := ssl.SSLCertVerificationError()).verify_code = 10
+    failure.details = details_of(error)
     (problem,) = diagnose(Survey(failures={"https://n1:2379": failure})).problems
     assert problem.remedy.startswith("renew")

@@ -1,65 +1,27 @@
 """The plans of `deliver` and `teardown`, for observations that are made up."""
 
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
 from clientctl.tools.machines import teardown
-from clientctl.tools.machines.checks import Inspection, expected_units
-from clientctl.tools.machines.description import Description, Machine
 from clientctl.tools.machines.editions import Edition
-from clientctl.tools.machines.installation import SOFTWARE, Choice, Offer, offer_for
-from clientctl.tools.machines.observation import Observation
+from clientctl.tools.machines.installation import SOFTWARE, Choice, offer_for
 from clientctl.tools.machines.outcomes import CLUSTER
-from clientctl.tools.machines.planning import Options, Phase, plan_delivery
+from clientctl.tools.machines.planning import Phase
 from clientctl.tools.machines.raftd_python.receiver import EMPTY, JOINING, MEMBER
 from clientctl.tools.machines.remote import Reply
-from clientctl.tools.machines.software import Software
 from clientctl.tools.members.survey import Survey
-from raftd.shared.pb.table_pb2 import ServerReport
-from raftd.shared.tls.identity import Role
-
-NODES = ["n1", "n2", "n3"]
-ROLES = {**dict.fromkeys(NODES, Role.NODE), "p1": Role.PROXY, "app": Role.CLIENT}
-MACHINES = {name: Machine(name, role, (name,), name) for name, role in ROLES.items()}
-DESCRIPTION = Description("test", list(MACHINES.values()), [], "/backup", "p1")
-EDITION = Edition("ours", {"alice": "a person"}).following([])
-FACTS = {"system": "debian 12", "processor": "aarch64", "systemd": 252, "python": "3.11", "source": "old"}
-FACTS |= {"memory_mib": 430, "available_mib": 300, "disk_mib": 5000, "is_packaged": False, "has_nginx": False}
-FACTS |= {"is_installed": True, "is_configured": True, "is_compiled": False, "may_read_keys": True}
-FACTS |= {"enforces_selinux": False}
-NEWER = Offer(Software(Path(), False, b"", "new"), "the checkout")
-
-
-def survey(names, *, by_node=True):
-    """The first member leads."""
-    found, report = Survey(), ServerReport()
-    for number, name in enumerate(names, 1):
-        report.table.members.add(id=number, name=name, peer_urls=[f"https://{name}:2380"])
-    report.table.member_id = report.table.leader = int(by_node)
-    found.add("endpoint", [report])
-    return found
-
-
-def observed(state=MEMBER, **changes):
-    """A running cluster that is up to date, with these changes."""
-    facts = {name: FACTS | {"running": expected_units(it, DESCRIPTION)} for name, it in MACHINES.items()}
-    claim = {"edition": EDITION.as_json(), "authorities": "", "has_data": False}
-    seen = Observation(
-        DESCRIPTION,
-        EDITION,
-        is_founded=True,
-        inspection=Inspection(facts),
-        claims={name: claim | {"identity": f"{name} of test"} for name in MACHINES},
-        previews={name: Reply(node=state if name in NODES else EMPTY) for name in MACHINES},
-        cluster=survey(NODES) if state == MEMBER else Survey(),
-    )
-    return replace(seen, **changes)
-
-
-def plan(seen, **options):
-    return plan_delivery(seen, Options(**options))
+from tests.clientctl.machines.observations import (
+    DESCRIPTION,
+    EDITION,
+    MACHINES,
+    NEWER,
+    NODES,
+    observed,
+    plan,
+    survey,
+)
 
 
 def for_good(seen, **options):

@@ -19,7 +19,7 @@ from clientctl.tools.machines.system_python import restorer
 from clientctl.tools.machines.system_python.host import Refused, has_data, write_text
 from clientctl.tools.members.survey import Survey
 from raftd.shared.pb.kv_pb2 import Event
-from tests.clientctl.machines.test_planning import NODES, observed, plan
+from tests.clientctl.machines.observations import NODES, observed, plan
 
 SNAPSHOT = observation.Snapshot("revision 7", 7, 1000, str)
 FILES = ("data.mdb", "log.mdb")

@@ -89,7 +89,8 @@ class Connection:
         self._replies: dict[int, queue.SimpleQueue[_Message]] = {0: queue.SimpleQueue()}
         self._tunnels: dict[int, socket.socket] = {}
         self._writing = threading.Lock()
-        self._failure = ""
+        self.failure = ""
+        """Why the connection has ended; empty while it lasts."""
         # BatchMode does not reach a jump host's ssh, but that cannot prompt without a terminal either.
         variables = None if may_prompt else {**os.environ, "SSH_ASKPASS_REQUIRE": "never"}
         try:
@@ -173,8 +174,8 @@ class Connection:
         replies = self._replies[number] = queue.SimpleQueue()
         began_at, activity = time.monotonic(), ""
         try:
-            if self._failure:
-                raise Refused(self._failure)
+            if self.failure:
+                raise Refused(self.failure)
             self._write(json.dumps({"id": number, **request}))
             while (elapsed_s := time.monotonic() - began_at) < timeout_s:
                 try:
@@ -233,10 +234,10 @@ class Connection:
             self._ssh.wait(EXIT_TIMEOUT_S)
         self._ssh.kill()
         reason = explain(self.destination, self._ssh.wait(), list(self.printed))
-        self._failure = f"the SSH connection was lost: {reason}" if has_logged_in else reason
+        self.failure = f"the SSH connection was lost: {reason}" if has_logged_in else reason
         self._end_input()
         for replies in list(self._replies.values()):
-            replies.put({"error": self._failure})
+            replies.put({"error": self.failure})
         for tunnel in list(self._tunnels.values()):
             session.deliver(tunnel, b"")
 

@@ -80,6 +80,11 @@ class Logins:
 
         return dial
 
+    def loss(self) -> str:
+        """Return why the connections to all servers have ended; nothing unless they have."""
+        failures = [self.to(server).failure for server in self._gateways()]
+        return failures[0] if failures and all(failures) else ""
+
     def close(self) -> None:
         for connection in list(self._connections.values()):
             connection.close()

@@ -21,7 +21,7 @@ from raftd.shared.tasks.awake_clock import Timeout, awake_time
 from raftd.shared.tasks.containment import spawn_detached
 from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.credentials import TlsCredentials
-from raftd.shared.tls.handshake_errors import explained, reason_of
+from raftd.shared.tls.handshake_errors import details_of, explained, reason_of
 from raftd.shared.transport.client.addresses import connect_to_any, resolve
 from raftd.shared.transport.client.connection import DialedConnection, DialedStream
 from raftd.shared.transport.http2_stream import decoded
@@ -108,6 +108,7 @@ class Server:
     async def _connect(self) -> DialedConnection:
         """Raises Status."""
         reason, problem = Reason.CONNECTION_DROPPED, "no answer, not even a refusal"
+        details: dict[str, str] = {}
         is_resolved_here = not socket_path(self.address) and self._options.tunnel is None
         hosts = await resolve(self.address, self._options.logs_slow_dns) if is_resolved_here else []
         if hosts and self._credentials is None:
@@ -124,9 +125,12 @@ class Server:
                 return await self._open(hosts, on_progress)
             except ssl.SSLError as error:
                 reason, problem = reason_of(error), f"TLS handshake failed: {explained(error)}"
+                details = details_of(error)
             except OSError as error:
                 reason, problem = _socket_failure(error)
-        raise not_connected(self.address, reason, problem)
+        failure = not_connected(self.address, reason, problem)
+        failure.details = {**failure.details, **details}
+        raise failure
 
     async def _open(self, hosts: list[str], on_progress: Callable[[], None]) -> DialedConnection:
         """Connect and wait for the server's settings, since the kernel accepts connections even for a hung
