@@ -97,7 +97,8 @@ def check_backup(
             f"{folder}/backup.env to keep both there; then run `clientctl deliver`"
         )
     problem = "does not work" if is_failing else f"is not current after {wait_s:g} s"
-    raise Refused(f"the backup {problem} ({said}); see `sudo journalctl -u raftd-backup` there")
+    patience = "" if is_failing else "a large database may need a longer --wait; otherwise "
+    raise Refused(f"the backup {problem} ({said}); {patience}see `sudo journalctl -u raftd-backup` there")
 
 
 def list_problems(server: Machine, found: Survey, versions: Sequence[ListVersion]) -> Iterator[str]:
