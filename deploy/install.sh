@@ -251,6 +251,7 @@ remove_everything() {
     systemd daemon-reload
     if [[ $purge ]]; then
         rm -rf "$configuration" "$root/var/lib/raftd-renewal" "$units"/{raftd@,raftd-backup,raftd-renewal,proxyd@,proxyd.}*.service.d
+        rm -rf "$units/raftd-renewal.timer.d"
         # The directory may be a mount point, which cannot be removed.
         [[ ! -d $root/var/lib/raftd ]] || find "$root/var/lib/raftd" -mindepth 1 -delete
         rmdir "$root/var/lib/raftd" 2>/dev/null || true
