@@ -211,6 +211,9 @@ class Authenticator:
             return b""
 
         async def confirm(ask: AskLeader) -> bytes:
+            if self._node.policy.enabled and not self._node.policy.token_key:
+                # The leader compares only revisions, and the key comes without a new one. So wait for it.
+                raise Status(errors.FAILED_PRECONDITION, "raftd: this member lacks the token key")
             until_s = await ask_for_token_renewal(token, ask)
             found.append((self._node.policy, until_s))
             return b""

@@ -1,5 +1,7 @@
 """A member that lags serves its clients from the leader's state, with the usual guarantees."""
 
+from dataclasses import replace
+
 import pytest
 import trio
 
@@ -14,7 +16,7 @@ from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.pb.peer_pb2 import ReadRequest
 from raftd.shared.transport.client.channel import connect
-from tests.support.methods import KV
+from tests.support.methods import AUTH, KV, MAINTENANCE
 from tests.support.nodes.calls import grant, keep_alive, refused, time_to_live
 from tests.support.nodes.serving import serving
 from tests.support.nodes.sickness import hold_back
@@ -101,7 +103,7 @@ async def test_watches_get_each_event_once(tmp_path):
 async def test_the_leaders_permissions_apply(tmp_path, monkeypatch, cheap_hashes):
     async with with_users(tmp_path, "node", 3) as (call, channel, _):
         leader, (_, slow) = await channel.members.leader(), await channel.members.followers()
-        await until(lambda: slow.node.policy.enabled)
+        await until(lambda: slow.node.policy.token_key)
         await hold_back(slow, leader, monkeypatch)
         lease = (await call("root", rpc.LeaseGrantRequest(TTL=600))).ID
         signed_in = User("ann", "of ann").dialling(dial)(slow.address)
@@ -143,3 +145,40 @@ async def test_a_member_answers_only_with_the_state_that_the_read_needs(tmp_path
         await until(lambda: only.node.reads.waiting)
         await only.put(b"k", b"new")
     assert b"new" in replies[0]
+
+
+@pytest.mark.parametrize("kind", ["Hash", "HashKV", "HashKV of the revision"])
+async def test_hashes_wait_for_the_acknowledged_writes(tmp_path, kind):
+    async with serving(tmp_path, 3) as members, trio.open_nursery() as nursery:
+        leader, (slow, _) = await members.leader(), await members.followers()
+
+        async def check_hash(revision):
+            named = revision if kind.endswith("revision") else 0
+            request = rpc.HashRequest() if kind == "Hash" else rpc.HashKVRequest(revision=named)
+            assert (await slow.call(MAINTENANCE[kind.split()[0]], request)).header.revision == revision
+
+        await slow.flush_tables()
+        with pytest.MonkeyPatch.context() as patch:
+            await hold_back(slow, leader, patch)
+            nursery.start_soon(check_hash, (await slow.put(b"k", b"v")).header.revision)
+            await until(lambda: any(read.forward is None for read in slow.node.reads.waiting))
+
+
+@pytest.mark.parametrize("has_token", [False, True])
+async def test_a_member_that_lacks_the_token_key_refuses_nobody(tmp_path, cheap_hashes, has_token):
+    """The key follows in an entry of its own, which leaves the policy's revision as it is."""
+    async with with_users(tmp_path, "node", 3) as (_, channel, tokens), trio.open_nursery() as nursery:
+        leader, (_, slow) = await channel.members.leader(), await channel.members.followers()
+
+        async def call():
+            if has_token:
+                await slow.channel.unary(KV["Range"], range_request("a/k"), metadata={"token": tokens["ann"]})
+            else:
+                await slow.call(AUTH["Authenticate"], auth.AuthenticateRequest(name="ann", password="of ann"))
+
+        await until(lambda: slow.node.policy.token_key)
+        with pytest.MonkeyPatch.context() as patch:
+            await hold_back(slow, leader, patch)
+            patch.setattr(slow.node, "policy", replace(slow.node.policy, token_key=b""))
+            nursery.start_soon(call)
+            await until(lambda: any(read.forward is None for read in slow.node.reads.waiting))
