@@ -184,7 +184,10 @@ class Applier:
             with self._store.storage_errors:
                 state.end_flush()
         needs_worker = bool(self._entries) and (is_awaited or is_due) and not self._apply_slice()
-        if (flush := state.begin_flush_if_due(now, is_requested=is_flush_requested())) is not None:
+        flush = state.begin_flush_if_due(
+            now, is_requested=is_flush_requested(), has_background_work=self._has_background_work
+        )
+        if flush is not None:
             self._submit_flush(flush)
         if not (self._has_background_work and state.may_run_step):
             self._background_at = math.inf

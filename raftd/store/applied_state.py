@@ -87,7 +87,9 @@ class AppliedState:
         """True if nothing may be applied until a flush has ended, or has begun."""
         return self._entry_bytes >= self._max_unflushed_bytes or self._unflushed_rows >= MAX_UNFLUSHED_ROWS
 
-    def begin_flush_if_due(self, now: float, *, is_requested: bool = False) -> FlushJob | None:
+    def begin_flush_if_due(
+        self, now: float, *, is_requested: bool = False, has_background_work: bool = False
+    ) -> FlushJob | None:
         """Return the job for the flush thread, if a flush begins now."""
         is_urgent = is_requested or self.is_stalled or self._background_rows >= BACKGROUND_FLUSH_ROWS
         if self.flush is not None:
@@ -97,14 +99,17 @@ class AppliedState:
             return None
         if self._is_dirty:
             self._idle_at = now + MERGE_IDLE_S
-        if self._is_merge_due(now) or (self._is_dirty and (is_urgent or self._are_memtables_due(now))):
+        is_merge_due = self._is_merge_due(now, has_background_work)
+        if is_merge_due or (self._is_dirty and (is_urgent or self._are_memtables_due(now))):
             self.flush = self._freeze(is_urgent=is_urgent)
             self._merge_at = now + MERGE_INTERVAL_S
         return self.flush
 
-    def _is_merge_due(self, now: float) -> bool:
+    def _is_merge_due(self, now: float, has_background_work: bool) -> bool:
         buffer = self._store.change_buffer
-        return not buffer.is_empty and (buffer.is_suspended or now >= min(self._merge_at, self._idle_at))
+        # Background work runs only between flushes, and slow merges leave no gap. Its own flushes merge too.
+        is_time = not has_background_work and now >= min(self._merge_at, self._idle_at)
+        return not buffer.is_empty and (buffer.is_suspended or is_time)
 
     def _are_memtables_due(self, now: float) -> bool:
         if self._flush_at == math.inf:

@@ -10,6 +10,7 @@ from raftd.store import Store, verify
 from tests.node.lifecycle.recoveries import crash, restore, save, start
 from tests.support.kv.directories import TINY_BUFFER
 from tests.support.nodes.serving import FAST, serving
+from tests.support.waiting import until
 
 KEYS = [b"%02d" % number for number in range(20)]
 
@@ -55,3 +56,17 @@ async def test_the_buffer_stays_empty_while_the_tables_are_copied(members):
 async def test_a_backup_has_the_buffered_rows(members):
     await restore(members, await save(members))
     assert {await members.all[0].get(key) for key in KEYS} == {b"new"}
+
+
+async def test_merges_that_follow_each_other_do_not_starve_a_lazy_deletion(members):
+    """They do so on a slow volume, for as long as scattered writes keep refilling the buffer."""
+    node, steps = members.all[0].node, []
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("raftd.store.applied_state.MERGE_INTERVAL_S", 0.0)
+        patch.setattr(node._store.change_buffer, "limits", replace(TINY_BUFFER, merged_pages=0.0))
+        await members.all[0].put(KEYS[0], b"newer")
+        await members.all[0].flush_tables()
+        patch.setattr(node.state_machine, "background_step", lambda tables: bool(steps.append(tables)))
+        node.applier._has_background_work = True
+        await until(lambda: steps)
+        assert not node._store.change_buffer.is_empty
