@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from raftd.shared.bolt.layout import PAGE_BYTES
+from raftd.shared.bolt.layout import BRANCH, HEAD, PAGE_BYTES
 from raftd.shared.bolt.reader import BoltFile, NotBolt
 from raftd.shared.bolt.writer import write_bolt
 
@@ -56,3 +56,16 @@ def test_damage_is_noticed_or_harmless(tmp_path):
         (tmp_path / "db").write_bytes(changed)
         with suppress(NotBolt), BoltFile(tmp_path / "db") as file:
             assert len(list(file.rows(b"key"))) <= 400
+
+
+def test_no_branch_has_a_single_child(tmp_path, monkeypatch):
+    """bbolt panics when it has to rebalance such a child."""
+    monkeypatch.setattr("raftd.shared.bolt.writer.PENDING_LEAVES_MAX", 9)
+    for count in range(2, 40):
+        rows = {b"%01000d" % number: bytes(2000) for number in range(count)}
+        written(tmp_path / "db", {b"key": rows})
+        content = (tmp_path / "db").read_bytes()
+        heads = [HEAD.unpack_from(content, offset) for offset in range(0, len(content), PAGE_BYTES)]
+        assert min(children for _, kind, children, _ in heads if kind == BRANCH) > 1
+        with BoltFile(tmp_path / "db") as file:
+            assert dict(file.rows(b"key")) == rows

@@ -86,7 +86,8 @@ class _Writer:
         size_bytes = HEAD.size
         for child in children:
             child_bytes = BRANCH_ELEMENT.size + len(child[0])
-            if len(pending) > 1 and size_bytes + child_bytes > PAGE_BYTES:
+            # bbolt cannot rebalance an only child, so the last one overflows its predecessors' page instead.
+            if len(pending) > 1 and size_bytes + child_bytes > PAGE_BYTES and child is not children[-1]:
                 parents.append((pending[0][0], self._branch(pending)))
                 pending, size_bytes = [], HEAD.size
             pending.append(child)
