@@ -127,8 +127,9 @@ class _Registration:
         self.id = session
         self.numbering = Numbering[_Command]()
         self.finish = partial(finish, self)
-        self.used_at = trio.current_time()
-        """When a command last ended that has entered the log, or may yet."""
+        self.used_at = math.inf
+        """When it was registered, or a command last ended that has entered the log, or may yet. Infinite for
+        a resumed session, whose first command must keep its number."""
 
 
 class Session(CommandQueue):
@@ -395,6 +396,7 @@ class Session(CommandQueue):
         if result.outcome == Outcome.DEFINITE and result.code == errors.OK:
             registered = Registered.FromString(result.body)
             self._registration = _Registration(registered.session, self._on_results)
+            self._registration.used_at = trio.current_time()
             self.cluster_id = registered.cluster_id
         elif not errors.TIMEOUT.matches(result):  # after a timeout, `fill` tries again
             # Even if the registration's own outcome is unknown, the commands that need it were never sent.
