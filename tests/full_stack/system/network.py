@@ -302,6 +302,9 @@ class Socket(_Endpoint):
 
     def _deliver(self) -> None:
         world = self._network.world
+        if self._busy_until > world.now and self.path.trouble not in BYTES_PER_S:
+            self._busy_until = world.now  # the link is fast again, also for what has queued up
+            self._outgoing = deque(Segment(segment.content, world.now) for segment in self._outgoing)
         while self._outgoing:
             wait_s = self._outgoing[0].arrives_at - world.now
             if -wait_s > self._dead_after_s:
