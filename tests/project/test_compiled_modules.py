@@ -181,7 +181,10 @@ def test_no_new_generator_relies_on_its_clean_up():
         cleans_up = isinstance(node, ast.With) or (isinstance(node, ast.Try) and node.finalbody)
         return cleans_up and has(node.body, ast.Yield | ast.YieldFrom)
 
-    assert functions_where(yields_before_clean_up) == {"transaction._columns", "transaction.scan_records"}
+    assert functions_where(yields_before_clean_up) == {
+        "transaction._columns_in_place",
+        "transaction.scan_records",
+    }
 
 
 @pytest.mark.slow
