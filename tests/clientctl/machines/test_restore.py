@@ -145,6 +145,27 @@ def test_resuming_keeps_what_the_restored_nodes_have_written_since(nodes):
     assert nodes.data("n1") == {"written"}
 
 
+def test_resuming_without_a_node_does_not_start_over_once_the_cluster_runs(nodes):
+    nodes.restore("", "first", finishes=False)
+    with pytest.raises(InvalidSetup, match="runs already, but without n3"):
+        nodes.restore("", "second", dead=["n3"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("restores_again", [True, False])
+def test_a_restore_that_has_left_a_node_behind_never_gives_it_mixed_data(nodes, restores_again):
+    for _ in nodes.each_interruption(""):
+        nodes.restore("--rev=3", "second", dead=["n3"])
+        nodes.fill("/var/lib/raftd/n3", "second")  # by `deliver --replace`
+        if restores_again:
+            nodes.restore("--rev=4", "third")
+        nodes.restore("--undo")
+        if restores_again:
+            assert nodes.data() == {"second"}
+        elif nodes.seen().claims["n3"]["has_data"]:
+            assert nodes.data() == {"old"}
+
+
 def test_data_on_a_volume_of_its_own_is_copied(nodes, monkeypatch):
     def refuse(*_):
         raise OSError(errno.EXDEV, "another file system")

@@ -61,6 +61,7 @@ def choose_record(seen: Observation, nodes: list[str], command: str, digest: str
         ready = [name for name in nodes if _can_resume(seen, name, unfinished["id"])]
         if set(unfinished["nodes"]) <= set(ready):
             return unfinished
+        _refuse_if_serving(seen, unfinished, ready)
     number = max(
         [now_s, *(record["id"] + 1 for volume in seen.volumes.values() for record in volume["records"])]
     )
@@ -86,16 +87,30 @@ def choose_record(seen: Observation, nodes: list[str], command: str, digest: str
     return new
 
 
+def _refuse_if_serving(seen: Observation, unfinished: Record, ready: list[str]) -> None:
+    """Raise InvalidSetup if starting a restore over could drop writes that its cluster has acknowledged."""
+    records = [_record_on(seen, name, unfinished["id"]) for name in ready]
+    if records and all(own and own["stage"] >= SWITCHED for own in records) and any(seen.cluster.servers()):
+        missing = ", ".join(name for name in unfinished["nodes"] if name not in ready)
+        raise InvalidSetup(
+            f"the restored cluster runs already, but without {missing}; bring that back, or else run "
+            "`clientctl snapshot save FILE` and `clientctl restore FILE`"
+        )
+
+
 def incoming_of(seen: Observation, record: Record, name: str) -> str:
     """Return a node's `Record.incoming`."""
     if record["command"] != UNDO:
         return staged_data(name, record["id"])
-    if number := _first_move(seen.volumes[name], record):
+    undone = [known for volume in seen.volumes.values() for known in _undone_by(record, volume)]
+    has_ended = any(known["stage"] == DONE for known in undone)
+    # A node that was left behind in the middle of that move may have got other data since.
+    is_torn = has_ended and any(own["stage"] == EMPTYING for own in _undone_by(record, seen.volumes[name]))
+    if (number := _first_move(seen.volumes[name], record)) and not is_torn:
         return earlier_data(name, number)
     # Either the restore was cut off before this node, or the node has joined the restored cluster since. Then
     # it is emptied, for nothing is staged.
-    undone = [known for volume in seen.volumes.values() for known in _undone_by(record, volume)]
-    return staged_data(name, record["id"]) if any(known["stage"] == DONE for known in undone) else ""
+    return staged_data(name, record["id"]) if has_ended else ""
 
 
 def check_space(volumes: Mapping[str, Volume], record: Record, snapshot: Snapshot) -> None:

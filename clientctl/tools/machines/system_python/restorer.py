@@ -156,8 +156,10 @@ def stop(name: str, record: Record) -> None:
 
 def switch(name: str, number: int) -> None:
     """Move the stopped node's data aside, and the incoming data into its place."""
-    data = _data(name)
-    for record in _records(name):
+    data, records = _data(name), _records(name)
+    # A still older restore has ended without this node, whose present data it must not touch.
+    first = next((record["returns_to"] for record in records if record["id"] == number), number)
+    for record in (record for record in records if record["id"] >= first):
         if record["id"] == number and record["stage"] == STOPPING:
             _save(name, record, EMPTYING if record["incoming"] else SWITCHED)
         # An earlier restore may have been cut off here. Its moves come first, so that no files get mixed.
