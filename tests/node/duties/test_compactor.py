@@ -1,6 +1,7 @@
 """The leader keeps the configured amount of history, and finishes every compaction."""
 
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -143,6 +144,8 @@ async def test_space_is_reclaimed_soon(tmp_path: Path, autojump_clock: MockClock
 
 class BusyNode:
     """A slow leader with enough old versions for this many compaction steps."""
+
+    applier = SimpleNamespace(is_in_memory=True)
 
     def __init__(self, steps: int, answer_s: float) -> None:
         self.is_leader, self.tables = True, self
