@@ -75,19 +75,19 @@ async def lines(address: str, path: str, body: Any, count: int) -> list[Any]:
 @pytest.mark.parametrize("via", ["proxy", NGINX])
 async def test_curl(cluster: LocalCluster, tmp_path: Path, via: str) -> None:
     async with gateway(cluster, tmp_path, via) as address:
-        status, text = await curl(address, "/v3/kv/put", {"key": b64("curl"), "value": b64("1")})
+        status, text = await curl(address, "/v3/kv/put", {"key": b64(f"curl by {via}"), "value": b64("1")})
         assert status == 200
         revision = int(json.loads(text)["header"]["revision"])
-        status, text = await curl(address, "/v3/kv/range", {"key": b64("curl")})
+        status, text = await curl(address, "/v3/kv/range", {"key": b64(f"curl by {via}")})
         (kv,) = json.loads(text)["kvs"]
         assert kv == {
-            "key": b64("curl"),
+            "key": b64(f"curl by {via}"),
             "value": b64("1"),
             "create_revision": str(revision),
             "mod_revision": str(revision),
             "version": "1",
         }
-        watch = {"create_request": {"key": b64("curl"), "start_revision": str(revision)}}
+        watch = {"create_request": {"key": b64(f"curl by {via}"), "start_revision": str(revision)}}
         created, events = await lines(address, "/v3/watch", watch, 2)
         assert created["created"] is True
         assert events["events"] == [{"kv": kv}]
