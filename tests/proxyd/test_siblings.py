@@ -108,7 +108,7 @@ def test_only_a_clear_surplus_moves(own, others, moved):
 
 
 async def stock(address, key):
-    """Each kind of client yields after each put. This one also needs its watch to go on."""
+    """Each kind of client yields after each put. This one also needs its watch to resume."""
     async with connect(address, isolated=True) as channel, channel.stream(WATCH) as watch:
         await watch.send(rpc.WatchRequest(create_request={"key": key}))
         while await watch.receive_all():

@@ -114,7 +114,7 @@ def incoming_of(seen: Observation, record: Record, name: str) -> str:
 
 
 def check_space(volumes: Mapping[str, Volume], record: Record, snapshot: Snapshot) -> None:
-    """Raise InvalidSetup unless each node has room for the snapshot, the new data and the old."""
+    """Raise InvalidSetup unless each node has space for the snapshot, the new data and the old."""
     data_bytes, lacks = DATA_FACTOR * snapshot.size_bytes, []
     for name in record["nodes"]:
         for place, missing_bytes in (
