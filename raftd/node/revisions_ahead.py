@@ -10,8 +10,6 @@ from raftd.node.apply_progress import ApplyProgress
 
 CONNECTIONS_MAX: Final = 10_000
 """Beyond this many, the connection that has been quiet longest is forgotten."""
-ANY_CONNECTION: Final = "local"
-"""The peer of a node's own calls, such as those for a lock. Any client may have seen their results."""
 
 
 class RevisionsAhead:
@@ -43,4 +41,4 @@ class RevisionsAhead:
 
     def min_revision_for(self, peer: str) -> int:
         """Return the revision that this connection's serializable reads must see, or 0 for any."""
-        return max(self._shown.get(peer, 0), self._shown.get(ANY_CONNECTION, 0)) if self.is_ahead else 0
+        return self._shown.get(peer, 0) if self.is_ahead else 0

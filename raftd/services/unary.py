@@ -11,7 +11,6 @@ from raftd.kv.auth.policy import Access
 from raftd.kv.limits import Limits
 from raftd.node.node import Node
 from raftd.node.read import R, Read, run_read
-from raftd.node.revisions_ahead import ANY_CONNECTION
 from raftd.services.response_header import Headers
 from raftd.services.session_writes import SessionWrites
 from raftd.services.writes import Writes
@@ -21,7 +20,7 @@ from raftd.shared.http2.chunks import Serialized, beginning
 from raftd.shared.session.fast_codec import revision_of
 from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.local_calls import invoke, own_call
+from raftd.shared.transport.local_calls import OWN_PEER, invoke, own_call
 
 
 def _ignore(answer: Serialized | Exception) -> None:
@@ -43,10 +42,12 @@ class Unary:
         """The limits on the requests that this node admits to the log."""
         return self._writes.limits
 
-    async def write(self, kind: Kind, request: bytes, deadline: float = math.inf, user: str = "") -> bytes:
-        """Execute a command of `user`. `deadline` is the caller's, on Trio's clock."""
+    async def write(
+        self, kind: Kind, request: bytes, deadline: float = math.inf, user: str = "", peer: str = OWN_PEER
+    ) -> bytes:
+        """Execute a command of `user`, for the connection from `peer`. `deadline` is on Trio's clock."""
         return bytes(
-            await invoke(partial(self._session_writes.write, kind), request, own_call(deadline, user))
+            await invoke(partial(self._session_writes.write, kind), request, own_call(deadline, user, peer))
         )
 
     async def read(self, read: Read[bytes], deadline: float = math.inf) -> bytes:
@@ -54,9 +55,9 @@ class Unary:
         a client that stays on one node never goes back in time."""
         return self._headers.complete(await self.read_bare(read, deadline))
 
-    async def read_any(self, read: Read[Serialized], deadline: float = math.inf) -> Serialized:
+    async def read_any(self, read: Read[Serialized], call: Call) -> Serialized:
         """Like `read`, for a reply that may be in chunks."""
-        return self._show(ANY_CONNECTION, await self.read_bare(read, deadline))
+        return self._show(call.peer, await self.read_bare(read, call.deadline))
 
     def _show(self, peer: str, reply: Serialized) -> Serialized:
         """Return a reply with its full header, for the connection from `peer`."""

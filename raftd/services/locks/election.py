@@ -71,7 +71,7 @@ class Election:
 
     async def resign(self, request: election_pb2.ResignRequest, call: Call) -> election_pb2.ResignResponse:
         leader = _leader_of(request)
-        header = await self._queues.leave(leader.key, leader.rev, call.deadline, call.user)
+        header = await self._queues.leave(leader.key, leader.rev, call)
         return election_pb2.ResignResponse(header=header)
 
     async def observe(self, request: election_pb2.LeaderRequest, call: Call) -> None:

@@ -4,7 +4,6 @@ first one owns the name, and the others wait for their predecessors.
 The node runs `raftd.shared.etcd.lock_recipe` on behalf of its callers.
 """
 
-import math
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -26,6 +25,7 @@ from raftd.shared.log import get_logger
 from raftd.shared.pb import kv_pb2, rpc_pb2
 from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
+from raftd.shared.transport.local_calls import own_call
 from raftd.watch.hub import Watcher, WatchersOutbox
 from raftd.watch.publisher import Publisher
 from raftd.watch.range_index import key_range
@@ -64,13 +64,13 @@ class KeyQueues:
         if lease:
             return lease
         grant = rpc_pb2.LeaseGrantRequest(TTL=DEFAULT_TTL_S).SerializeToString()
-        reply = await self.unary.write(Kind.LEASE_GRANT, grant, call.deadline, call.user)
+        reply = await self.unary.write(Kind.LEASE_GRANT, grant, call.deadline, call.user, call.peer)
         return rpc_pb2.LeaseGrantResponse.FromString(reply).ID
 
     async def enter(self, name: bytes, lease: int, value: bytes, call: Call) -> QueueEntry:
         """Join the end of the queue. A caller that is already queued keeps its position and value."""
         key = lock_recipe.key_of(name, lease)
-        reply = await self.execute(lock_recipe.entry(name, lease, value), call.deadline, call.user)
+        reply = await self.execute(lock_recipe.entry(name, lease, value), call)
         is_first = lock_recipe.is_first(key, reply)
         if reply.succeeded:
             return QueueEntry(key, reply.header.revision, reply.header, value, lease, is_first)
@@ -87,7 +87,7 @@ class KeyQueues:
         """
         if entry.is_first:
             return entry.header
-        read = partial(self.range, deadline=call.deadline, user=call.user)
+        read = partial(self.range, call=call)
 
         def warn(key: bytes) -> None:
             shown = {"name": lock_recipe.quoted(name), "key": lock_recipe.quoted(key)}
@@ -106,7 +106,9 @@ class KeyQueues:
 
     async def _withdraw(self, name: bytes, entry: QueueEntry, call: Call) -> None:
         with trio.move_on_after(ATTEMPT_S, shield=True):
-            await self.execute(lock_recipe.withdrawal(name, entry.key, entry.revision), math.inf, call.user)
+            await self.execute(
+                lock_recipe.withdrawal(name, entry.key, entry.revision), own_call(user=call.user)
+            )
 
     async def _until_deleted(self, own: bytes, other: bytes, start_revision: int) -> None:
         """Wait until one of the keys is deleted, or may have been."""
@@ -116,28 +118,30 @@ class KeyQueues:
                 if reply.canceled or any(event.type == event.DELETE for event in reply.events):
                     return
 
-    async def leave(self, key: bytes, revision: int, deadline: float, user: str) -> rpc_pb2.ResponseHeader:
+    async def leave(self, key: bytes, revision: int, call: Call) -> rpc_pb2.ResponseHeader:
         """Leave the queue. Does nothing if the entry is already lost."""
-        reply = await self.execute(lock_recipe.release(key, revision), deadline, user)
+        reply = await self.execute(lock_recipe.release(key, revision), call)
         return reply.header
 
     async def change(self, key: bytes, revision: int, lease: int, value: bytes, call: Call) -> bool:
         """Change an entry's value, keeping its position. Return False if the entry is lost."""
-        reply = await self.execute(lock_recipe.change(key, revision, lease, value), call.deadline, call.user)
+        reply = await self.execute(lock_recipe.change(key, revision, lease, value), call)
         return reply.succeeded
 
     async def first(self, name: bytes, call: Call) -> tuple[rpc_pb2.ResponseHeader, kv_pb2.KeyValue | None]:
         """Return the response header and the first key in the queue, if any."""
-        found = await self.range(lock_recipe.first(name), call.deadline, call.user)
+        found = await self.range(lock_recipe.first(name), call)
         return found.header, found.kvs[0] if found.kvs else None
 
-    async def execute(self, request: rpc_pb2.TxnRequest, deadline: float, user: str) -> rpc_pb2.TxnResponse:
-        reply = await self.unary.write(Kind.TXN, request.SerializeToString(), deadline, user)
+    async def execute(self, request: rpc_pb2.TxnRequest, call: Call) -> rpc_pb2.TxnResponse:
+        reply = await self.unary.write(
+            Kind.TXN, request.SerializeToString(), call.deadline, call.user, call.peer
+        )
         return rpc_pb2.TxnResponse.FromString(reply)
 
-    async def range(self, request: rpc_pb2.RangeRequest, deadline: float, user: str) -> rpc_pb2.RangeResponse:
-        read = range_read(self._state_machine, request, user)
-        return rpc_pb2.RangeResponse.FromString(bytes(await self.unary.read_any(read, deadline)))
+    async def range(self, request: rpc_pb2.RangeRequest, call: Call) -> rpc_pb2.RangeResponse:
+        read = range_read(self._state_machine, request, call.user)
+        return rpc_pb2.RangeResponse.FromString(bytes(await self.unary.read_any(read, call)))
 
     @asynccontextmanager
     async def watching(

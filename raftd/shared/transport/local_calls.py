@@ -11,6 +11,7 @@ from raftd.shared.transport.admission import Account
 from raftd.shared.transport.call import Call, Metadata, Start, client_left
 from raftd.shared.transport.method import Method
 
+OWN_PEER: Final = "local"
 _OWN: Final = Method.unary("own call")
 
 
@@ -50,9 +51,9 @@ class AwaitedCall(Call):
         return self._tasks
 
 
-def own_call(deadline: float = math.inf, user: str = "") -> Call:
+def own_call(deadline: float = math.inf, user: str = "", peer: str = OWN_PEER) -> Call:
     """Return a caller for `invoke` and for handlers, which stands for this server."""
-    call = AwaitedCall(_OWN, lambda request, call: None, (), "local")
+    call = AwaitedCall(_OWN, lambda request, call: None, (), peer)
     call.deadline, call.user = deadline, user
     return call
 

@@ -13,10 +13,11 @@ from clientctl.user import User
 from raftd.services.forwarded_reads import answers
 from raftd.shared import errors
 from raftd.shared.pb import auth_pb2 as auth
+from raftd.shared.pb import election_pb2, lock_pb2
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.pb.peer_pb2 import ReadRequest
 from raftd.shared.transport.client.channel import connect
-from tests.support.methods import AUTH, KV, MAINTENANCE
+from tests.support.methods import AUTH, ELECTION, KV, LOCK, MAINTENANCE
 from tests.support.nodes.calls import grant, keep_alive, refused, time_to_live
 from tests.support.nodes.serving import serving
 from tests.support.nodes.sickness import hold_back
@@ -66,16 +67,21 @@ async def test_only_a_connection_that_has_seen_a_revision_is_held_to_it(tmp_path
         monkeypatch.setattr(type(slow.node.applier), "is_stalled", stalled)
         await leader.put(b"k", b"v")
         for method, request in (
-            ("Range", range_request("k")),
-            ("Range", range_request("k", prefix=True)),
-            ("Put", rpc.PutRequest(key=b"k")),
+            (KV["Range"], range_request("k")),
+            (KV["Range"], range_request("k", prefix=True)),
+            (KV["Put"], rpc.PutRequest(key=b"k")),
+            (LOCK["Lock"], lock_pb2.LockRequest(name=b"lock")),
+            (LOCK["Unlock"], lock_pb2.UnlockRequest(key=b"absent")),
+            (ELECTION["Campaign"], election_pb2.CampaignRequest(name=b"election")),
+            (ELECTION["Leader"], election_pb2.LeaderRequest(name=b"election")),
         ):
             async with connect(slow.address, isolated=True) as channel:
-                seen = await channel.unary(KV[method], request, timeout=BOUND_S)
+                seen = await channel.unary(method, request, timeout=BOUND_S)
                 for end in (b"", b"z"):
                     stale = rpc.RangeRequest(key=b"k", range_end=end, serializable=True)
                     reply = await channel.unary(KV["Range"], stale, timeout=BOUND_S)
                     assert reply.header.revision >= seen.header.revision > 1
+        await slow.call(AUTH["RoleAdd"], auth.AuthRoleAddRequest(name="written by the node itself"))
         assert await slow.get(b"k", serializable=True) is None
 
 
