@@ -211,10 +211,10 @@ $(DOCS_VENV)/.ready: docs/theme/requirements.txt
 reference: $(READY)
 	@$(BIN)/python -m tests.manual.reference
 
-build/etcdload: bench/etcdload/main.go
+build/etcdload: $(wildcard bench/etcdload/*.go)
 	@test -d /usr/share/gocode/src/go.etcd.io/etcd/clientv3 || \
 	  { echo 'make: this needs: sudo apt-get install golang-go golang-etcd-server-dev' >&2; exit 1; }
-	@GO111MODULE=off GOPATH=/usr/share/gocode GOFLAGS= go build -o $@ $<
+	@GO111MODULE=off GOPATH=/usr/share/gocode GOFLAGS= go build -o $@ ./bench/etcdload
 
 # Compares with the newest etcd on the PATH, and rewrites the figures in the README and the manual. If a comparison fails,
 # the others are still used, and `make missing-figures` repeats only that one.

@@ -10,6 +10,7 @@ STORIES, SERVICE = "full_stack/test_full_stack.py", "full_stack/test_service.py"
 LEAKS = "cluster/test_leaks.py"
 CALLS_FOR = {
     "bench/": ("bench/test_commands.py", "processes/test_demo.py"),
+    "bench/etcdload/": ("torture/test_torture.py",),
     "bench/trials/": ("bench/test_failover.py",),
     "clientctl/": (STORIES, "clientctl/test_sync.py", "clientctl/watch"),
     "clientctl/cli/": ("clientctl/cli", "cluster/test_health.py"),

@@ -1,6 +1,6 @@
 """`python -m tests.torture.bugs [TEXT]`: puts bugs back, one by one, and prints what catches each.
 
-`tests` of an edit is here the module that must fail, with its arguments.
+`tests` of an edit is here the module that must fail, with its arguments. Run `make build/etcdload` first.
 """
 
 import re
@@ -9,10 +9,11 @@ import tempfile
 from pathlib import Path
 
 from tests.seeded_bugs.edits import EDITS, Edit
-from tests.seeded_bugs.suite import copy_of_project, run_with
+from tests.seeded_bugs.suite import ROOT, copy_of_project, run_with
 
 CRASHES = "tests.torture.crashes --seed 1 --states 5000"
 CLUSTER = "tests.torture --seed 1 --minutes 0.7 --rate 60 --election-timeout 900 --faults"
+FULL_LOAD = f"tests.torture --seed 1 --service --load {ROOT}/build/etcdload --faults"
 SHOWN_CHARACTERS = 600
 
 
@@ -59,6 +60,14 @@ BUGS = (
         f"{CLUSTER} partition",
     ),
     Edit(
+        39,
+        "a read misses the last entry before its read index",
+        "raftd/node/read_scheduler.py",
+        "max(read.min_applied_index, state.index)",
+        "max(read.min_applied_index, state.index - 1)",
+        f"{FULL_LOAD} kill:follower",
+    ),
+    Edit(
         38,
         "the renewal of a lease gives it no time",
         "raftd/duties/lease_countdown.py",
@@ -81,7 +90,10 @@ def failure_with(edit: Edit, folder: Path) -> str | None:
     """Return how the check fails in a copy of the project that has the bug; None if it does not."""
     with copy_of_project(folder) as copy:
         done = run_with(copy, edit, "-m", *edit.tests.split())
-    found = re.search("FAILED (?!no verdict)(.*)", done.stdout + done.stderr)
+    finding = (
+        "stale read" if edit.tests.startswith(FULL_LOAD) else "(?!no verdict)"
+    )  # a long wait is no proof
+    found = re.search(f"FAILED ({finding}.*)", done.stdout + done.stderr)
     return found[1] if found else None
 
 

@@ -3,7 +3,7 @@
 import signal
 import ssl
 from collections.abc import Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 from random import Random
 
@@ -47,14 +47,21 @@ async def check_service(
     async with trio.open_nursery() as nursery:
         await nursery.start(clients.run)
         aged_at = trio.current_time() + WINDOW_S  # from then on, renewing the long leases takes checkpoints
-        if load_program:
-            await _restart_in_turn(cluster, load_program)
-            nursery.start_soon(saturate, cluster, load_program, DAY_S)
-        await trio.sleep_until(max(aged_at, trio.current_time() + CATCH_UP_S))
-        for fault, target in (row for name in faults for row in named(name)):
-            if target in TARGETS and fault.name not in SAME_AS_A_KILL:
-                await _check_row(cluster, clients, fault, target, Random(f"{seed} {fault.name}"))
+        async with _at_full_load(cluster, load_program) if load_program else nullcontext():
+            await trio.sleep_until(max(aged_at, trio.current_time() + CATCH_UP_S))
+            for fault, target in (row for name in faults for row in named(name)):
+                if target in TARGETS and fault.name not in SAME_AS_A_KILL:
+                    await _check_row(cluster, clients, fault, target, Random(f"{seed} {fault.name}"))
         nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def _at_full_load(cluster: Cluster, load_program: str):
+    await _restart_in_turn(cluster, load_program)
+    async with trio.open_nursery() as nursery:
+        end_load = await nursery.start(saturate, cluster, load_program, DAY_S)
+        yield
+        end_load()
 
 
 async def _restart_in_turn(cluster: Cluster, load_program: str) -> None:

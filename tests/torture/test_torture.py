@@ -1,5 +1,6 @@
 """A slice of `make torture`."""
 
+import os
 import subprocess
 import sys
 from itertools import islice
@@ -75,3 +76,10 @@ async def test_a_cluster_keeps_its_guarantees_under_faults(tmp_path):
     assert set(summary.faults) == set(SLICE)
     assert summary.counts["revisions of answered writes"]
     assert summary.counts.keys() & {"passwords changed", "roles replaced"}
+
+
+@pytest.mark.needs("go")
+def test_the_saturating_load_tells_right_answers_from_wrong_ones(tmp_path):
+    environ = os.environ | {"GOCACHE": str(tmp_path), "GO111MODULE": "off", "GOFLAGS": ""}
+    command = ["go", "test", "-vet=off", "checker.go", "checker_test.go"]
+    subprocess.run(command, cwd=ROOT / "bench/etcdload", env=environ, check=True)
