@@ -181,7 +181,9 @@ class BuildOnAllCores(build_ext):
 
         def compile_in_parallel(sources: list[str], **options: object) -> list[str]:
             compile_c = partial(compile_serially, **options)
-            modules = [it for it in sources if Path(it).read_bytes().startswith(DECLARATIONS.encode())]
+            modules = [
+                source for source in sources if Path(source).read_bytes().startswith(DECLARATIONS.encode())
+            ]
             flags = precompile_header(compile_c, Path(modules[0]).parent) if modules else []
 
             def compile_one(source: str) -> list[str]:

@@ -262,7 +262,7 @@ async def _run(
     stop = trio.Event()
     production_rows = RANDOM_KEYS if flags["random_keys"] else PRODUCTION
     rows = production_rows if flags["production"] else tasks(flags["quick"], peer_load)
-    chosen = [it for it in rows if any(text in it.name for text in flags["wanted"] or [""])]
+    chosen = [task for task in rows if any(text in task.name for text in flags["wanted"] or [""])]
     if not chosen:
         raise LoadFailed("--task matches no row; try 'put' or '64 clients'")
     delaying = partial(delaying_prefixes, delay_ms=flags.get("sync_delay_ms", 0))

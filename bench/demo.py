@@ -167,7 +167,10 @@ async def kill_the_leader(cluster: ClusterUnderTest, probe: Probe) -> float:
     await fault.heal(cluster, leader)
     successor, statuses = await cluster.steady_state(math.inf, config.FAILOVER_ENTRIES_BEHIND)
     say(f"{successor} leads now")
-    say("applied index  " + "  ".join(f"{it} {statuses[it].raftAppliedIndex}" for it in sorted(statuses)))
+    say(
+        "applied index  "
+        + "  ".join(f"{status} {statuses[status].raftAppliedIndex}" for status in sorted(statuses))
+    )
     return gap_ms
 
 

@@ -73,7 +73,12 @@ class Snapshot(_ByKey):
 
         :meta private:
         """
-        events = [event for it in responses for event in it.events if event.kv.mod_revision > self.revision]
+        events = [
+            event
+            for response in responses
+            for event in response.events
+            if event.kv.mod_revision > self.revision
+        ]
         if not events:
             return self
         values = self._values.copy()

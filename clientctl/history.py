@@ -261,7 +261,10 @@ async def differences(
         size_bytes += reply.ByteSize()
         if size_bytes > REVERT_BYTES_MAX:
             raise ValueError(f"more than {REVERT_BYTES_MAX >> 20} MiB have changed: use a smaller range")
-        values = [it.response_range.kvs[0].value if it.response_range.kvs else None for it in reply.responses]
+        values = [
+            response.response_range.kvs[0].value if response.response_range.kvs else None
+            for response in reply.responses
+        ]
         pairs = zip(names, values[::2], values[1::2], strict=True)
         found += [Difference(name, then, now) for name, then, now in pairs if then != now]
     return Differences(start, end, revision, present_revision, found)

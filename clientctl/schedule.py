@@ -49,6 +49,21 @@ def now() -> datetime:
     return datetime.now(UTC)
 
 
+class _Clock:
+    """The wall clock, plus the time that tests have skipped in a cluster."""
+
+    def __init__(self) -> None:
+        self._skipped_at_start = skipped_time.by_cluster.copy()
+
+    def now(self, cluster_id: int) -> datetime:
+        return now() + skipped_time.of(cluster_id)
+
+    def without_new_skips(self, cluster_id: int) -> datetime:
+        """Like `now`, but without what was skipped since this clock was made. A test may skip time before a
+        schedule's first step, and expects the ticks of that time."""
+        return now() + self._skipped_at_start.get(cluster_id, timedelta())
+
+
 @dataclass(slots=True)
 class _Claim:
     """An attempt to replace `last`, as read from the cluster `cluster_id`, by `value`. It `is_uncertain` once
@@ -78,7 +93,7 @@ class Schedule:
         self._claimed: datetime | None = None
         self._cluster_id = 0
         self._interrupted: deque[_Claim] = deque()
-        self._skipped_at_start = skipped_time.by_cluster.copy()
+        self._clock = _Clock()
         weakref.finalize(self, _warn_of, key, self._interrupted)
 
     def __repr__(self) -> str:
@@ -110,7 +125,7 @@ class Schedule:
     async def _next_claim(self) -> _Claim:
         """Wait until a tick is due."""
         while True:
-            last = await retry(self._last_claim, self._limits)
+            last = await retry(self._read_or_reset, self._limits)
             due = self._times.after(self._time_of(last))
             with skipped_time.until_a_skip():
                 if (wait_s := (due - self._now()).total_seconds()) > 0:
@@ -122,28 +137,41 @@ class Schedule:
             return _Claim(last, self._cluster_id, due, self._value_of(due))
 
     def _now(self) -> datetime:
-        return now() + skipped_time.of(self._cluster_id)
+        return self._clock.now(self._cluster_id)
 
-    async def _last_claim(self) -> KeyValue:
-        """Read the schedule's key. The first worker of a new or changed schedule sets it to the current time,
-        so past ticks never run. After a restore, a worker sets it to the last tick that it knows of."""
+    async def _read_or_reset(self) -> KeyValue:
+        """Return the schedule's key, once it holds a tick from which this worker can go on."""
         while True:
             reply = await self._client.get(self._key)
-            # A test may skip time between creating a schedule and its first step.
-            skipped = self._skipped_at_start if self._claimed is None else skipped_time.by_cluster
-            since = now() + skipped.get(reply.header.cluster_id, timedelta())
-            if found := reply.kvs:
-                stored, cluster_id = self._time_of(found[0]), reply.header.cluster_id
-                # Only at a worker's start, or the workers of two schedules would keep resetting each other.
-                if self._claimed is None and self._is_of_other_times(found[0]):
-                    since = max(since, stored)
-                elif self._claimed and stored < self._claimed and differ(self._cluster_id, cluster_id):
-                    since = self._claimed
-                else:
-                    self._claimed, self._cluster_id = stored, cluster_id
-                    return found[0]
-            unchanged = compare(self._key, "mod", "=", found[0].mod_revision if found else 0)
-            await self._client.txn([unchanged], [put_request(self._key, self._value_of(since))])
+            last, cluster_id = reply.kvs[0] if reply.kvs else None, reply.header.cluster_id
+            if last is None:
+                await self._reset(0, self._starting_time(cluster_id))
+            elif (corrected := self._correction_of(last, cluster_id)) is not None:
+                await self._reset(last.mod_revision, corrected)
+            else:
+                self._claimed, self._cluster_id = self._time_of(last), cluster_id
+                return last
+
+    def _starting_time(self, cluster_id: int) -> datetime:
+        """Return the time from which a new or changed schedule counts, so that its past ticks never run."""
+        is_first_step = self._claimed is None
+        return self._clock.without_new_skips(cluster_id) if is_first_step else self._clock.now(cluster_id)
+
+    def _correction_of(self, last: KeyValue, cluster_id: int) -> datetime | None:
+        """Return the time that the key should hold instead, if the schedule has changed, or if a restore has
+        undone ticks."""
+        stored = self._time_of(last)
+        # Only at a worker's start, or the workers of two schedules would keep resetting each other.
+        if self._claimed is None and self._is_of_other_times(last):
+            return max(self._starting_time(cluster_id), stored)
+        if self._claimed and stored < self._claimed and differ(self._cluster_id, cluster_id):
+            return self._claimed
+        return None
+
+    async def _reset(self, mod_revision: int, time: datetime) -> None:
+        """Set the key to `time`, unless another worker has changed it since `mod_revision`."""
+        unchanged = compare(self._key, "mod", "=", mod_revision)
+        await self._client.txn([unchanged], [put_request(self._key, self._value_of(time))])
 
     def _value_of(self, due: datetime) -> bytes:
         return f"{due.isoformat()} {secrets.token_hex(8)} {self._times}".encode()

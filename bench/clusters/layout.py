@@ -117,7 +117,9 @@ def plan(directory: Path, layout: Layout, flags: Sequence[str] = ()) -> ClusterR
     passed to the nodes. With TLS, this also creates the certificates."""
     if layout.tls:
         hosts = ("127.0.0.1", "localhost")
-        nodes, proxies = ({it.name: hosts for it in group} for group in (layout.nodes, layout.proxies))
+        nodes, proxies = (
+            {server.name: hosts for server in group} for group in (layout.nodes, layout.proxies)
+        )
         make_certificates(directory, layout.token, nodes, proxies)
     scheme = "https" if layout.tls else "http"
     initial_cluster = ",".join(f"{node.name}={scheme}://127.0.0.1:{node.peer_port}" for node in layout.nodes)

@@ -39,7 +39,8 @@ def spread(cluster: ClusterRecord, round_trip_ms: float, ports: Sequence[int]) -
     def rewritten(argv: tuple[str, ...]) -> tuple[str, ...]:
         flags = ("", *argv)
         return tuple(
-            relayed(it) if flag in _NAMING_OTHER_SITES else it for flag, it in zip(flags, argv, strict=False)
+            relayed(argument) if flag in _NAMING_OTHER_SITES else argument
+            for flag, argument in zip(flags, argv, strict=False)
         )
 
     timers: tuple[str, ...] = ()

@@ -20,7 +20,7 @@ async def enable_users(cluster: ClusterUnderTest) -> None:
     remains root. Raises ClusterFailed."""
     permission = auth_pb2.Permission(permType=auth_pb2.Permission.READWRITE, key=b"a", range_end=b"z")
     calls: list[tuple[str, Any]] = [
-        ("RoleAdd", auth_pb2.AuthRoleAddRequest(name=it)) for it in ("root", _USER)
+        ("RoleAdd", auth_pb2.AuthRoleAddRequest(name=name)) for name in ("root", _USER)
     ]
     for user, role in (("root", "root"), (ADMIN, "root"), (_USER, _USER)):
         calls.append(("UserAdd", auth_pb2.AuthUserAddRequest(name=user, password=_PASSWORD)))

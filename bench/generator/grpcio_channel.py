@@ -50,7 +50,7 @@ class GrpcioChannel:
             return await trio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=self._threads)
         except grpc.RpcError as error:
             text = error.details() or ""
-            trailers = {it.key: str(it.value) for it in error.trailing_metadata() or ()}
+            trailers = {trailer.key: str(trailer.value) for trailer in error.trailing_metadata() or ()}
             outcome = OUTCOMES_BY_TEXT.get(trailers.get(OUTCOME_TRAILER, ""))
             # grpcio words its own failures to connect as earlier releases do.
             status = received_status(error.code().value[0], text, trailers.get(REASON_TRAILER, ""))
@@ -68,6 +68,6 @@ def _channel(tls: Tls | None, address: str) -> grpc.Channel:
     if not tls:
         return grpc.insecure_channel(address, _OPTIONS)
     authorities, key, chain = (
-        Path(it).read_bytes() if it else None for it in (tls.cacert, tls.key, tls.cert)
+        Path(path).read_bytes() if path else None for path in (tls.cacert, tls.key, tls.cert)
     )
     return grpc.secure_channel(address, grpc.ssl_channel_credentials(authorities, key, chain), _OPTIONS)

@@ -105,7 +105,9 @@ class Recording:
         points = []
         for second, samples in enumerate(seconds):
             ordered = Distribution(samples, (waits for _, waits in self.backlogs) if second == last else ())
-            p50, p99 = (milliseconds(percentile(ordered, it)) if ordered else None for it in (0.5, 0.99))
+            p50, p99 = (
+                milliseconds(percentile(ordered, share)) if ordered else None for share in (0.5, 0.99)
+            )
             points.append(
                 Second(
                     second=second, operations=answers[second], errors=failures[second], p50_ms=p50, p99_ms=p99

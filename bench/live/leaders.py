@@ -44,11 +44,11 @@ async def leader_of_whole_cluster(client: Client) -> Leader | str:
     found = await survey(client)
     if (leader := found.leader) is not None:
         following = {
-            member for member, it in found.nodes.items() if it.table.leader == leader.table.member_id
+            member for member, report in found.nodes.items() if report.table.leader == leader.table.member_id
         }
-        if absent := [found.name_of(it.id) for it in found.members if it.id not in following]:
+        if absent := [found.name_of(member.id) for member in found.members if member.id not in following]:
             return f"{', '.join(absent)} to run"
-        (member,) = (it for it in found.members if it.id == leader.table.member_id)
+        (member,) = (member for member in found.members if member.id == leader.table.member_id)
         return Leader(member.id, leader.table.term, member.name, ", ".join(member.client_urls), True)
     if found.members:
         return "a leader"
@@ -57,7 +57,7 @@ async def leader_of_whole_cluster(client: Client) -> Leader | str:
         members = (await client.member_list()).members
     except KeyValueError as error:
         return f"all endpoints ({error})"
-    named = [it for it in members if {it.ID} == {status.leader for status in statuses}]
+    named = [member for member in members if {member.ID} == {status.leader for status in statuses}]
     term = max(status.raftTerm for status in statuses)
     return (
         Leader(named[0].ID, term, named[0].name, ", ".join(named[0].clientURLs), False)

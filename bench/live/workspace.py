@@ -40,11 +40,13 @@ async def own_prefix(workload: Workload) -> str | None:
             permissions = await permissions_of(client, await user_name(workload.user, certificate))
         except (KeyValueError, OSError, ValueError):
             return None  # the run meets the same trouble, and reports it
-    for it in permissions or ():
-        is_prefix = 0 < len(it.key) <= config.PREFIX_BYTES_MAX and it.range_end == prefix_end(it.key)
-        if is_prefix and it.permType == Permission.READWRITE:
+    for permission in permissions or ():
+        is_prefix = 0 < len(permission.key) <= config.PREFIX_BYTES_MAX and permission.range_end == prefix_end(
+            permission.key
+        )
+        if is_prefix and permission.permType == Permission.READWRITE:
             with suppress(UnicodeDecodeError):
-                return it.key.decode()
+                return permission.key.decode()
     return None
 
 

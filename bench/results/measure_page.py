@@ -47,9 +47,9 @@ tr > :first-child { padding-left: 0 } tr > :first-child, .words td { text-align:
 def page(document: MeasureDocument) -> str:
     title = escape(f"Measurement of {', '.join(document['flags']['endpoints'])}")
     figures = "".join(
-        f"<div><dt>{escape(it.title)}</dt><dd>{escape(it.value)}</dd>"
-        f"<dd>{'<br>'.join(map(escape, it.detail.split('; ')))}</dd></div>"
-        for it in content.key_figures(document)
+        f"<div><dt>{escape(figure.title)}</dt><dd>{escape(figure.value)}</dd>"
+        f"<dd>{'<br>'.join(map(escape, figure.detail.split('; ')))}</dd></div>"
+        for figure in content.key_figures(document)
     )
     caveats = "".join(f"<p>{escape(line)}</p>" for line in content.caveats(document))
     conditions = "".join(_row("td", row) for row in content.conditions(document))
@@ -80,7 +80,7 @@ def _throughput(document: MeasureDocument) -> Iterator[str]:
         "<p>Each point is a number of clients, which call again as soon as they have an answer. The solid "
         "line is the median, and the dashed one is p99. The limit is where they turn straight up.</p>"
     )
-    charts = (latency_by_throughput(content.closed_runs(document, it)) for it in ("put", "get"))
+    charts = (latency_by_throughput(content.closed_runs(document, operation)) for operation in ("put", "get"))
     yield f'<div class="charts">{"".join(charts)}</div>'
 
 

@@ -58,7 +58,10 @@ def _failover_time(document: MeasureDocument) -> tuple[str, str]:
     if not medians:
         return _UNMEASURED, "on three or more nodes, add --failover"
     (longest_ms, how), *others = sorted(medians, reverse=True)
-    details = [f"median outage when the leader was {how}", *(f"{it}: {number(ms)} ms" for ms, it in others)]
+    details = [
+        f"median outage when the leader was {how}",
+        *(f"{label}: {number(ms)} ms" for ms, label in others),
+    ]
     return f"{number(longest_ms)} ms", "; ".join(details)
 
 
@@ -87,7 +90,9 @@ def latency_table(document: MeasureDocument) -> Table:
 
 
 def throughput_table(document: MeasureDocument) -> Table:
-    puts, gets = ({run["clients"]: run for run in closed_runs(document, it)} for it in ("put", "get"))
+    puts, gets = (
+        {run["clients"]: run for run in closed_runs(document, operation)} for operation in ("put", "get")
+    )
 
     def cells(run: Step | None) -> tuple[str, str]:
         return ("–", "–") if run is None else (rate_text(run), number(run["latency_ms"]["p99"]))
@@ -128,7 +133,9 @@ def caveats(document: MeasureDocument) -> list[str]:
         for machine in document.get("machines", ())
         if machine["other_cpu_share"] > MEASURE_OTHER_CPU_SHARE
     ]
-    if rising := [f"{it}s" for it in ("put", "get") if _is_rising(closed_runs(document, it))]:
+    if rising := [
+        f"{operation}s" for operation in ("put", "get") if _is_rising(closed_runs(document, operation))
+    ]:
         lines.append(
             f"The rate of {_listed(rising)} was still rising at the last step, so the peak may be higher."
         )
@@ -205,7 +212,9 @@ def conditions(document: MeasureDocument) -> list[tuple[str, str]]:
 
 def summary(document: MeasureDocument) -> str:
     parts = [
-        "\n".join(f"{it.title + ':':17}{it.value} ({it.detail})" for it in key_figures(document)),
+        "\n".join(
+            f"{figure.title + ':':17}{figure.value} ({figure.detail})" for figure in key_figures(document)
+        ),
         "\n".join(caveats(document)),
         *(aligned(header, rows) for header, rows in tables(document)),
     ]

@@ -55,42 +55,40 @@ def notes(document: GrowthDocument) -> list[str]:
     return refusals + [f"{what}: elections of a leader meanwhile: {n}" for what, n in elections.items() if n]
 
 
-def time_ms(runs: Runs, operation: str, server: str, access_path: str) -> float | None:
+def time_ms(runs: Runs, operation: str, server: str, size: str) -> float | None:
     """Return the median over the rounds; None if there is none."""
-    times = [run["ms"] for run in _cell(runs, operation, server, access_path) if run["ms"] is not None]
+    times = [run["ms"] for run in _cell(runs, operation, server, size) if run["ms"] is not None]
     return median(times) if times else None
 
 
-def _cell(runs: Runs, operation: str, server: str, access_path: str) -> Runs:
-    wanted = (operation, server, access_path)
+def _cell(runs: Runs, operation: str, server: str, size: str) -> Runs:
+    wanted = (operation, server, size)
     return [run for run in runs if (run["operation"], run["server"], run["way"]) == wanted]
 
 
 def _row(runs: Runs, operation: str, servers: Sequence[str]) -> list[str]:
     cells = []
-    for access_path in (FEW, MANY):
+    for size in (FEW, MANY):
         for server in servers:
-            time = time_ms(runs, operation, server, access_path)
-            is_refused = time is None and _cell(runs, operation, server, access_path)
+            time = time_ms(runs, operation, server, size)
+            is_refused = time is None and _cell(runs, operation, server, size)
             cells.append("refused" if is_refused else number(time))
         if PEER in servers:
-            cells.append(_ratio(runs, operation, access_path))
+            cells.append(_ratio(runs, operation, size))
     for server in servers:
-        few, many = (time_ms(runs, operation, server, access_path) for access_path in (FEW, MANY))
+        few, many = (time_ms(runs, operation, server, size) for size in (FEW, MANY))
         cells.append(number(many / few if few and many else None))
     return [TITLES[operation], *cells]
 
 
-def _ratio(runs: Runs, operation: str, access_path: str) -> str:
-    ours, peer = (time_ms(runs, operation, server, access_path) for server in (OURS, PEER))
+def _ratio(runs: Runs, operation: str, size: str) -> str:
+    ours, peer = (time_ms(runs, operation, server, size) for server in (OURS, PEER))
     return number(ours / peer if ours is not None and peer else None)
 
 
 def _memory_row(memory: Sequence[NodeMemory], name: MemoryKind, servers: Sequence[str]) -> list[str]:
     cells = {
-        (server, access_path): _mebibytes(memory, name, server, access_path)
-        for access_path in (FEW, MANY)
-        for server in servers
+        (server, size): _mebibytes(memory, name, server, size) for size in (FEW, MANY) for server in servers
     }
     row = [number(cell) for cell in cells.values()]
     for server in servers:
@@ -101,11 +99,11 @@ def _memory_row(memory: Sequence[NodeMemory], name: MemoryKind, servers: Sequenc
     return [_MEMORY[name], *row]
 
 
-def _mebibytes(memory: Sequence[NodeMemory], name: MemoryKind, server: str, access_path: str) -> float | None:
+def _mebibytes(memory: Sequence[NodeMemory], name: MemoryKind, server: str, size: str) -> float | None:
     """Return the median memory use of the nodes, or None if there is no measurement."""
     mine = [
         size
         for each in memory
-        if (each["server"], each["way"]) == (server, access_path) and (size := each[name])
+        if (each["server"], each["way"]) == (server, size) and (used_bytes := each[name])
     ]
     return median(mine) / (1 << 20) if mine else None

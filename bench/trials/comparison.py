@@ -151,7 +151,10 @@ _USUAL_VALUE_BYTES: Final = 1000
 _production = partial(Task, value_bytes=_USUAL_VALUE_BYTES, is_production=True)
 _stock_production = partial(_stock_task, value_bytes=_USUAL_VALUE_BYTES, is_production=True)
 PRODUCTION: Final = (
-    *(_production("put", "linearizable", config.COMPARE_STEADY_CLIENTS, rate=it) for it in (20, 200, 500)),
+    *(
+        _production("put", "linearizable", config.COMPARE_STEADY_CLIENTS, rate=rate)
+        for rate in (20, 200, 500)
+    ),
     _production("get", "linearizable", config.COMPARE_STEADY_CLIENTS, rate=500),
     _stock_production("prefix", config.COMPARE_STEADY_CLIENTS, rate=200),
     _production("put", "linearizable", 1),
@@ -371,7 +374,7 @@ def order(rounds: int, chosen: list[Task]) -> Iterator[tuple[int, Task, AccessPa
     """Yield the round number, task and access path of every run."""
     steps = [(number, task) for number in range(1, rounds + 1) for task in chosen]
     # A production row has all its rounds before the next, whose background work would distort its latencies.
-    for number, task in sorted(steps, key=lambda it: chosen.index(it[1]) if it[1].is_production else 0):
+    for number, task in sorted(steps, key=lambda step: chosen.index(step[1]) if step[1].is_production else 0):
         # Rotate the order, so that no access path always runs first.
         shift = number % len(ACCESS_PATHS)
         for access_path in ACCESS_PATHS[shift:] + ACCESS_PATHS[:shift]:
@@ -406,7 +409,7 @@ def rate_for(task: Task, round_number: int, runs: list[Run]) -> float | None:
 def _used(before: Usage, after: Usage, operations: int) -> Cost:
     cpu_s = after.cpu_s - before.cpu_s
     machine_s = after.machine_s - before.machine_s
-    each_s = [it - before.cpu_s_by_pid.get(pid, 0.0) for pid, it in after.cpu_s_by_pid.items()]
+    each_s = [cpu_s - before.cpu_s_by_pid.get(pid, 0.0) for pid, cpu_s in after.cpu_s_by_pid.items()]
     return {
         "cpu_s_per_1000": round(1000 * cpu_s / operations, 6) if operations else None,
         "busiest_cpu_s_per_1000": round(1000 * max(each_s) / operations, 6)

@@ -83,7 +83,11 @@ class _LazyGroup(CommandGroup):
         self._load_all()
         rows = []
         for subject, names in _SUBJECTS.items():
-            rows += [("", ""), (f"[{subject}]", ""), *((it, summary(self.commands[it])) for it in names)]
+            rows += [
+                ("", ""),
+                (f"[{subject}]", ""),
+                *((name, summary(self.commands[name])) for name in names),
+            ]
         with formatter.section("Commands"):
             formatter.write_dl(rows[1:], col_max=max(map(len, self.commands)))
 

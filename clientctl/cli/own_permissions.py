@@ -34,7 +34,13 @@ def describe(permissions: Sequence[Permission]) -> str:
     """Return what the permissions allow, such as "read the keys with the prefix 'app/'"."""
     clauses = []
     for access, verb in _VERBS.items():
-        ranges = sorted({(it.key, it.range_end) for it in permissions if it.permType == access})
+        ranges = sorted(
+            {
+                (permission.key, permission.range_end)
+                for permission in permissions
+                if permission.permType == access
+            }
+        )
         shown = [_keys(key, end) for key, end in ranges[:SHOWN_RANGES_MAX]]
         if len(ranges) > len(shown):
             shown.append(f"and {len(ranges) - len(shown)} more")

@@ -159,9 +159,9 @@ class Administration:
                 )
             except Status as status:
                 raise not_done_error(status) from None
-            for it in page.folders:
-                keys, live, stored = sums.get(it.name, (0, 0, 0))
-                sums[it.name] = keys + it.keys, live + it.live_bytes, stored + it.stored_bytes
+            for folder in page.folders:
+                keys, live, stored = sums.get(folder.name, (0, 0, 0))
+                sums[folder.name] = keys + folder.keys, live + folder.live_bytes, stored + folder.stored_bytes
             if progress is not None:
                 progress(page.progress)
             if not page.next:
@@ -170,7 +170,7 @@ class Administration:
         found = [
             FolderSize(name, keys, live, max(0, stored - live)) for name, (keys, live, stored) in sums.items()
         ]
-        return sorted(found, key=lambda it: (-it.live_bytes - it.history_bytes, it.name))
+        return sorted(found, key=lambda folder: (-folder.live_bytes - folder.history_bytes, folder.name))
 
     async def member_names(self, endpoint: str | None = None) -> dict[int, str]:
         """Return the members' names by id, as far as a server knows them; empty if none answers, and for
@@ -178,7 +178,7 @@ class Administration:
         for candidate in self.endpoints if endpoint is None else (endpoint,):
             with suppress(KeyValueError):
                 table = await self.leader_table(candidate)
-                return {} if table is None else {it.id: it.name for it in table.members}
+                return {} if table is None else {member.id: member.name for member in table.members}
         return {}
 
     async def health(self, endpoint: str, *, timeout: Duration | None = None) -> None:

@@ -86,11 +86,13 @@ class _Cron:
         self._seconds, self._minutes = fields[0] if fields[5:] else "0", " ".join(fields[-5:])
         self._offsets = [timedelta(0)]
         if self._seconds != "0":
-            offsets = (it - _EPOCH for it in self._times(f"{self._seconds} * * * * *", _EPOCH - _SECOND))
-            self._offsets = list(takewhile(lambda it: it < _MINUTE, offsets))
+            offsets = (
+                moment - _EPOCH for moment in self._times(f"{self._seconds} * * * * *", _EPOCH - _SECOND)
+            )
+            self._offsets = list(takewhile(lambda offset: offset < _MINUTE, offsets))
 
     def __str__(self) -> str:
-        zone = "/".join(f"{it.astimezone(self._timezone):%z}" for it in _SEASONS)
+        zone = "/".join(f"{season.astimezone(self._timezone):%z}" for season in _SEASONS)
         return f"cron {self._seconds} {self._minutes} {zone}"
 
     def nearest(self, moment: datetime, *, reverse: bool) -> datetime:

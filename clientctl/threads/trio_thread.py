@@ -238,9 +238,9 @@ class TrioThread:
         exiting, except `closing`, to clean up. From now on, tasks that find a resource closed fail with the
         error of `ended`."""
         self._is_closing = True
-        for block in [it for it in self._blocks if it.is_left or not it.value.is_set]:
+        for block in [block for block in self._blocks if block.is_left or not block.value.is_set]:
             block._end()
-        for block in [it for it in self._blocks if it._leaving.is_set() and it is not closing]:
+        for block in [block for block in self._blocks if block._leaving.is_set() and block is not closing]:
             await block._exited.wait()
 
     def call_soon(self, function: Callable[[], object]) -> None:

@@ -251,7 +251,9 @@ class LeaderWatch:
     async def broken_paths(self) -> list[BrokenPath]:
         """Probe the paths to all members, and return those that do not work."""
         table = self._table
-        addresses = {it.id: address for it in table.members if (address := table.address_of(it.id))}
+        addresses = {
+            listed.id: address for listed in table.members if (address := table.address_of(listed.id))
+        }
         return await broken_paths(
             addresses,
             lambda member, timeout_s: self._probe(addresses[member], timeout_s),

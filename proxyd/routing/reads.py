@@ -308,7 +308,7 @@ class Reads:
     ) -> list[ReadResult]:
         """Return the results of a hedged flight that count, and avoid the nodes that they have overtaken. The
         failures of a hedge do not count: the first node still answers, or fails."""
-        earlier = list(itertools.takewhile(lambda it: it is not view, flight.sent_at))
+        earlier = list(itertools.takewhile(lambda asked: asked is not view, flight.sent_at))
         first = [
             result
             for result in results
@@ -354,7 +354,9 @@ class Reads:
         retried = [read for read in batch.reads if read.id in refused and read.deadline > now]
         self._counters.retried += len(retried)
         retry = replace(batch, reads=retried, failed_at=batch.failed_at | {member_id})
-        if self._table.leader is None and any(errors.REVISION_UNREACHABLE.matches(it) for it in results):
+        if self._table.leader is None and any(
+            errors.REVISION_UNREACHABLE.matches(refusal) for refusal in results
+        ):
             retry.is_stranded = True
         self._route(retry)
         unfinished = large | {read.id for read in retried}

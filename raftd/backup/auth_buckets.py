@@ -19,16 +19,16 @@ def buckets_of(policy: Policy) -> Mapping[bytes, Rows]:
 
 
 def _roles(policy: Policy) -> Rows:
-    for name, permissions in sorted(policy.roles.items(), key=lambda it: it[0].encode()):
+    for name, permissions in sorted(policy.roles.items(), key=lambda item: item[0].encode()):
         role = auth_pb2.StoredRole(name=name.encode())
-        for it in permissions:
-            kind = auth_pb2.Permission.Type.ValueType(it.access)
-            role.keyPermission.add(permType=kind, key=it.key, range_end=it.range_end)
+        for permission in permissions:
+            kind = auth_pb2.Permission.Type.ValueType(permission.access)
+            role.keyPermission.add(permType=kind, key=permission.key, range_end=permission.range_end)
         yield role.name, role.SerializeToString()
 
 
 def _users(policy: Policy) -> Rows:
-    for name, user in sorted(policy.users.items(), key=lambda it: it[0].encode()):
+    for name, user in sorted(policy.users.items(), key=lambda item: item[0].encode()):
         options = auth_pb2.UserAddOptions(no_password=not user.password)
         stored = auth_pb2.StoredUser(
             name=name.encode(), password=user.password, roles=user.roles, options=options
@@ -45,9 +45,9 @@ def policy_in(rows: Callable[[bytes], Iterable[tuple[bytes, bytes]]]) -> Policy:
     return Policy(
         head.get(_ENABLED) == b"\1",
         int.from_bytes(head.get(_REVISION, b"\1"), "big"),
-        {it.name.decode(): User(it.password, tuple(sorted(it.roles))) for it in users},
+        {user.name.decode(): User(user.password, tuple(sorted(user.roles))) for user in users},
         {
-            it.name.decode(): tuple(Permission(p.permType, p.key, p.range_end) for p in it.keyPermission)
-            for it in roles
+            role.name.decode(): tuple(Permission(p.permType, p.key, p.range_end) for p in role.keyPermission)
+            for role in roles
         },
     )

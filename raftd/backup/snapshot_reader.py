@@ -28,7 +28,7 @@ from raftd.kv.schema.version_rows import (
     NO_REVISION_KEY,
     REVISIONS,
     UPDATED,
-    Live,
+    KeyRow,
     delete_rows,
     live_revision_key,
     main_and_sub,
@@ -160,7 +160,7 @@ class _Restoration:
         row = state.row_before_bump() if self._is_auto else state.row()
         yield {STATE: {STATE_KEY: row, RESTORED_KEY: digest}}
 
-    def _live_rows(self, leases: Mapping[int, object]) -> Iterator[tuple[bytes, Live]]:
+    def _live_rows(self, leases: Mapping[int, object]) -> Iterator[tuple[bytes, KeyRow]]:
         """Yield the rows of `keys`, and collect those of `lease_keys`."""
         for physical, packed in self._live.items():
             create_revision, main, sub, version, lease = unpack(packed)

@@ -4,7 +4,7 @@ all writes while it is unknown which members' data is correct (`raftd.duties.cor
 Each member monitors its own disk and reports to the leader periodically, and at once on a change. The reply
 lists all members with alarms, so that every node can show them and is prepared to become leader. Alarms are
 not in the log: they are local conditions, and applying an entry must not depend on them. Releases that lack
-this call have no alarms. For releases up to 129ee3a3, which send no vitals, it also carries the ailments.
+this call have no alarms. For members that send no vitals, it also carries the ailments.
 
 As in etcd, an operator may also raise NOSPACE for member 0. This *cluster-wide* alarm is held by the member
 that received the request.

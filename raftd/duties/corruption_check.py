@@ -110,10 +110,10 @@ class CorruptionCheck:
                     await self._deliver_verdicts(dict.fromkeys(voters, AGREES), revision)
                 return True
             answers = await self._collect_hashes(voters, revision)
-            failures = {member: it for member, it in answers.items() if isinstance(it, Status)}
+            failures = {member: answer for member, answer in answers.items() if isinstance(answer, Status)}
             if any(failed.code in NO_SUCH_CALL for failed in failures.values()) or not self._node.is_leader:
                 return False
-            hashes = {member: it for member, it in answers.items() if not isinstance(it, Status)}
+            hashes = {member: answer for member, answer in answers.items() if not isinstance(answer, Status)}
             is_compacted = any(errors.COMPACTED.matches(failure) for failure in failures.values())
             if not is_compacted and len({compacted for compacted, _ in {*hashes.values()} - {_DAMAGED}}) <= 1:
                 await self._deliver_verdicts(verdicts(voters, hashes), revision)
@@ -240,7 +240,7 @@ def _save_snapshot(store: Store) -> Path:
 def verdicts(voters: Collection[int], hashes: Mapping[int, MemberHash]) -> dict[int, Verdict.ValueType]:
     """Return a verdict for each voter that answered. A hash is correct if a majority of all voters has it, or
     if all other answers report corruption. Returns no verdicts if too few voters answered."""
-    counted = Counter(it for it in hashes.values() if it != _DAMAGED)
+    counted = Counter(digest for digest in hashes.values() if digest != _DAMAGED)
     if not counted:
         return {}
     correct, count = counted.most_common(1)[0]
@@ -249,4 +249,4 @@ def verdicts(voters: Collection[int], hashes: Mapping[int, MemberHash]) -> dict[
             return dict.fromkeys(hashes, UNDECIDED)
         if len(hashes) == count:
             return {}
-    return {member: AGREES if it == correct else DIFFERS for member, it in hashes.items()}
+    return {member: AGREES if digest == correct else DIFFERS for member, digest in hashes.items()}

@@ -78,17 +78,19 @@ class LeaderPriority:
             await trio.sleep_until(next_period_at(CHECK_S))
             ready = self._check_health()
             now, priorities = trio.current_time(), self._links.priorities()
-            preferred = [it for it in ready if priorities[it] > self._priority]
+            preferred = [candidate for candidate in ready if priorities[candidate] > self._priority]
             for member in preferred:
                 self._log_if_flapping(member, now)
-            better = [it for it in preferred if self._health[it].is_stable(now)]
+            better = [candidate for candidate in preferred if self._health[candidate].is_stable(now)]
             if better and not self._node.is_leaving:
                 await self._hand_over(max(better, key=priorities.__getitem__))
 
     def successor(self) -> int | None:
         """Return the member to which a stopping or sick leader should hand over; None if any will do."""
         priorities = self._links.priorities()
-        ready = {it: priorities[it] for it in self._caught_up() if it in priorities}
+        ready = {
+            candidate: priorities[candidate] for candidate in self._caught_up() if candidate in priorities
+        }
         is_choice = len(set(ready.values())) > 1 or self._node.health.ailments().keys() & priorities.keys()
         return max(ready, key=ready.__getitem__) if ready and is_choice else None
 

@@ -123,7 +123,9 @@ class LeaseCountdown:
 
     def any_unrecorded(self, now_ms: int, limit: int) -> list[int]:
         """Like `unrecorded`, for up to `limit` of all leases."""
-        found = (it.lease.id for it in self._countdowns.values() if it.is_unrecorded(now_ms))
+        found = (
+            countdown.lease.id for countdown in self._countdowns.values() if countdown.is_unrecorded(now_ms)
+        )
         return list(islice(found, limit))
 
     def on_recorded(self, lease_ids: Iterable[int], renewed_ms: int) -> None:

@@ -115,7 +115,9 @@ class Leases:
         if not (clock.has_long_leases and self._uses_checkpoints):
             return ttls
         if pending := clock.unrecorded(ids, renewed_ms):
-            self._unrecorded.update(dict.fromkeys(it for it in pending if it not in self._recording))
+            self._unrecorded.update(
+                dict.fromkeys(lease_id for lease_id in pending if lease_id not in self._recording)
+            )
             self._notify()
             with trio.move_on_at(trio.current_time() + CHECKPOINT_WAIT_S if takes_pending else deadline):
                 while pending and clock is self._clock_of(term):
@@ -127,7 +129,7 @@ class Leases:
         if pending and not takes_pending:
             raise TIMEOUT.status()
         waiting = set(pending)
-        return [PENDING_TTL if it in waiting else ttl for it, ttl in zip(ids, ttls, strict=True)]
+        return [PENDING_TTL if lease_id in waiting else ttl for lease_id, ttl in zip(ids, ttls, strict=True)]
 
     def _countdown_time_ms(self) -> int:
         return self._node.cluster_time_ms() + self._node.held_time_ms()

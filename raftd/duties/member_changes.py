@@ -145,7 +145,9 @@ class MemberChanges:
                 before, term = self._membership.cluster, self._node.term
                 after, member_id = apply_change(before, change, self._situation())
                 if change.action == change.JOIN:
-                    self._asked_at = {it: at for it, at in self._asked_at.items() if after.member(it)}
+                    self._asked_at = {
+                        member: at for member, at in self._asked_at.items() if after.member(member)
+                    }
                     self._asked_at[member_id] = trio.current_time()
                 if after == before:
                     return self._reply(member_id)
@@ -181,8 +183,10 @@ class MemberChanges:
         situation, after = self._situation(), self._membership.cluster.without(removed)
         timeout_ms = self._election_timeout_ticks * config.TICK_MS
         return not has_reachable_majority(after, situation) and any(
-            it.role is MemberRole.JOINING and it.has_joined and situation.silent_ms.get(it.id, 0) < timeout_ms
-            for it in after.members
+            member.role is MemberRole.JOINING
+            and member.has_joined
+            and situation.silent_ms.get(member.id, 0) < timeout_ms
+            for member in after.members
         )
 
     def _note_announcement(self, change: peer_pb2.MemberChange) -> None:
@@ -190,7 +194,9 @@ class MemberChanges:
         if change.action == change.UPDATE and change.client_urls:  # an operator's update has none
             self._announced[change.id] = now, change
         self._announced = {
-            member: it for member, it in self._announced.items() if now - it[0] < ANNOUNCEMENT_LASTS_S
+            member: announced
+            for member, announced in self._announced.items()
+            if now - announced[0] < ANNOUNCEMENT_LASTS_S
         }
 
     def _leads_in(self, term: int) -> bool:
@@ -211,7 +217,7 @@ class MemberChanges:
             nursery.start_soon(execute, self._node, single(Kind.COMPACT_STEP, b""))
             while self._leads_in(term):
                 status = node.raft_status()
-                synced = {it.node_id: it.match_index for it in status.followers}
+                synced = {follower.node_id: follower.match_index for follower in status.followers}
                 synced[node.node_id] = status.durable_index
                 writers = [member for member, end in synced.items() if end >= index]
                 refusal = removal_refusal(
@@ -234,9 +240,15 @@ class MemberChanges:
 
     def _situation(self) -> Situation:
         followers = self._node.raft_status().followers
-        in_contact = [it.node_id for it in followers if it.ticks_since_contact < self._election_timeout_ticks]
+        in_contact = [
+            follower.node_id
+            for follower in followers
+            if follower.ticks_since_contact < self._election_timeout_ticks
+        ]
         new_id = random.SystemRandom().getrandbits(64) or 1
-        silent_ms = {it.node_id: it.ticks_since_contact * config.TICK_MS for it in followers}
+        silent_ms = {
+            follower.node_id: follower.ticks_since_contact * config.TICK_MS for follower in followers
+        }
         for member_id, asked_at in self._asked_at.items():
             # It asks once per REQUEST_TIMEOUT_S, so its silence begins when the next request is due.
             overdue_s = trio.current_time() - asked_at - REQUEST_TIMEOUT_S
@@ -322,7 +334,7 @@ def _log_change(
         "the members have changed", action=action, member=f"{member_id:x}", name=member.name if member else ""
     )
     if change.action == change.JOIN and (
-        replaced := [it for it in before.members if not after.member(it.id)]
+        replaced := [member for member in before.members if not after.member(member.id)]
     ):
         event = "a node with an empty data directory has replaced a silent member"
         log.warning(event, name=change.name, former=f"{replaced[0].id:x}")

@@ -219,7 +219,11 @@ def _with_new_urls(
     moves = {change.id: change}
     for _ in cluster.members:
         wanted = {url for move in moves.values() for url in move.peer_urls}
-        holders = [it.id for it in cluster.members if it.id in moving and wanted.intersection(it.peer_urls)]
+        holders = [
+            member.id
+            for member in cluster.members
+            if member.id in moving and wanted.intersection(member.peer_urls)
+        ]
         moves = {holder: moving[holder] for holder in holders} | moves
     movers = [member for member in cluster.members if member.id in moves]
     for member in movers:
@@ -274,11 +278,13 @@ def removal_refusal(
     # Alarms must not keep the operator from replacing a member that is down or has one itself.
     is_working = bool(removed & set(situation.reachable) - alarmed)
     remaining = [member for member in after.members if member.role is MemberRole.VOTER]
-    unfit = [it for it in remaining if it.id not in writers or (is_working and it.id in alarmed)]
+    unfit = [
+        member for member in remaining if member.id not in writers or (is_working and member.id in alarmed)
+    ]
     if len(remaining) - len(unfit) >= majority(len(remaining)):
         is_strict = is_declared and not removed.isdisjoint(situation.reachable)
         declared = dict(cluster.declaration.members) if is_strict and cluster.declaration else {}
-        if not (unfit := [it for it in unfit if it.name in declared]):
+        if not (unfit := [member for member in unfit if member.name in declared]):
             return None
     ailment = "has an alarm or is sick" if unfit[0].id in writers else "does not write to its disk"
     text = f"raftd: the cluster would depend on {unfit[0].name}, which {ailment}: repair or remove that first"

@@ -36,7 +36,9 @@ def slow_sync_s(syncs: Histogram, before: list[int]) -> float:
     counts = [now - earlier for (_, now), earlier in zip(syncs.cumulative(), before, strict=True)]
     within = counts[-1] - max(SLOW_SYNCS_IGNORED, counts[-1] // 100)
     bounds_s = syncs.bounds_s
-    return next((it for it, count in zip(bounds_s, counts, strict=False) if count >= within), bounds_s[-1])
+    return next(
+        (bound_s for bound_s, count in zip(bounds_s, counts, strict=False) if count >= within), bounds_s[-1]
+    )
 
 
 class TimerAdvice:

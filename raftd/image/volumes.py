@@ -29,8 +29,10 @@ def data_directory(node: NodeConfiguration, plain: NodeConfiguration, warn: Call
     configured = node.directory.absolute()
     others = _other_places(node)
     earlier = (plain.directory.absolute(), *_other_places(plain))
-    with_data = [it for it in dict.fromkeys((configured, *others, *earlier)) if has_data(it)]
-    mounted = [it for it in others if is_on_volume(it)]
+    with_data = [
+        directory for directory in dict.fromkeys((configured, *others, *earlier)) if has_data(directory)
+    ]
+    mounted = [directory for directory in others if is_on_volume(directory)]
     candidates = with_data or mounted or [configured]
     if len(candidates) > 1:
         raise ConfigurationError(
@@ -56,10 +58,10 @@ def data_directory(node: NodeConfiguration, plain: NodeConfiguration, warn: Call
 def _other_places(node: NodeConfiguration) -> list[Path]:
     """Return where else the person may expect the data, given these settings."""
     if node.is_default("data-dir") and node.directory.is_relative_to(HOME):
-        of_etcd = [it / f"{node.name}.etcd" for it in _ETCD_WORKING_DIRECTORIES]
+        of_etcd = [directory / f"{node.name}.etcd" for directory in _ETCD_WORKING_DIRECTORIES]
         return list(dict.fromkeys((*of_etcd, *_CUSTOMARY)))
     if not node.directory.is_absolute() and Path.cwd() == HOME:
-        return [it / node.directory for it in _ETCD_WORKING_DIRECTORIES]
+        return [directory / node.directory for directory in _ETCD_WORKING_DIRECTORIES]
     return []
 
 

@@ -166,7 +166,11 @@ async def _join(configuration: NodeConfiguration, store: Store, me: Member, dial
                 links = PeerLinks(identity, {}, _ignore, _ignore, _ignore, dial=dial)
                 fetcher = SnapshotFetcher(store, links)
                 nursery.start_soon(fetcher.run)
-            others = {it.id: address_of(it.peer_urls[0]) for it in cluster.members if it.id != reply.id}
+            others = {
+                member.id: address_of(member.peer_urls[0])
+                for member in cluster.members
+                if member.id != reply.id
+            }
             links.set_peers(others, dict.fromkeys(others, ""), 0, ())
             fetcher.need(reply.leader, reply.members_index)
             with trio.move_on_after(REQUEST_TIMEOUT_S):

@@ -94,7 +94,8 @@ def with_restored_address(configuration: NodeConfiguration, directory: Path) -> 
     own = tuple(
         url
         for name, url in members
-        if name == configuration.name and any(may_lead_to(url, it) for it in configuration.listen_peer_urls)
+        if name == configuration.name
+        and any(may_lead_to(url, other) for other in configuration.listen_peer_urls)
     )
     return (
         replace(configuration, initial_advertise_peer_urls=own) if len(dict(members)) > 1 else configuration

@@ -119,9 +119,9 @@ class NodeMetrics:
 
     def _health(self) -> Iterator[Metric]:
         node = self._node
-        ailments = {it.name.lower(): float(node.health.has(it)) for it in Ailment}
+        ailments = {ailment.name.lower(): float(node.health.has(ailment)) for ailment in Ailment}
         yield gauges("raftd_member_sick", "Whether this member has the ailment.", "ailment", ailments)
-        ages_s = {it.name.lower(): node.health.ages_s.get(it, 0.0) for it in Work}
+        ages_s = {work.name.lower(): node.health.ages_s.get(work, 0.0) for work in Work}
         about = "The age of this member's oldest unfinished work of each kind, in steps of 0.2 s."
         yield gauges("raftd_oldest_work_seconds", about, "work", ages_s)
         about = "Whether this member is sick, and leaves the work to the others."
@@ -159,7 +159,9 @@ class NodeMetrics:
     def _peers(self) -> Iterator[Metric]:
         up = {self._membership.name_of(peer): float(is_up) for peer, is_up in self._links.connected().items()}
         yield gauges("raftd_peer_up", "Whether both of a peer's streams are open.", "peer", up)
-        trips = {self._membership.name_of(peer): it for peer, it in self._links.round_trips_s().items()}
+        trips = {
+            self._membership.name_of(peer): seconds for peer, seconds in self._links.round_trips_s().items()
+        }
         about = "The shortest round trip to a peer in the last five minutes."
         yield gauges("raftd_peer_round_trip_seconds", about, "peer", trips)
         counted = self._links.counters
@@ -175,15 +177,15 @@ class NodeMetrics:
     def _network(self) -> Iterator[Metric]:
         """Yield etcd's metrics of peers, which name them by id."""
         peers = {f"{peer:x}": traffic for peer, traffic in self._links.traffic().items()}
-        sent = {peer: it.sent_bytes for peer, it in peers.items()}
+        sent = {peer: traffic.sent_bytes for peer, traffic in peers.items()}
         yield counters("etcd_network_peer_sent_bytes_total", "Bytes of Raft messages sent.", "To", sent)
-        received = {peer: it.received_bytes for peer, it in peers.items()}
+        received = {peer: traffic.received_bytes for peer, traffic in peers.items()}
         about = "Bytes of Raft messages received."
         yield counters("etcd_network_peer_received_bytes_total", about, "From", received)
-        failures = {peer: it.failures for peer, it in peers.items()}
+        failures = {peer: traffic.failures for peer, traffic in peers.items()}
         about = "Raft messages that could not be sent."
         yield counters("etcd_network_peer_sent_failures_total", about, "To", failures)
-        trips = {peer: it.round_trips for peer, it in peers.items()}
+        trips = {peer: traffic.round_trips for peer, traffic in peers.items()}
         yield histograms("etcd_network_peer_round_trip_time_seconds", "Round trips of pings.", "To", trips)
         about = "Whether both of a peer's streams are open."
         active = GaugeMetricFamily("etcd_network_active_peers", about, labels=["Local", "Remote"])

@@ -76,14 +76,14 @@ class Reporter:
         times_s = {revision: self._times.time_of(revision) for revision in revisions[:TIMED_REVISIONS_MAX]}
         return NodeReport(
             learners=cluster.learners,
-            joining=[it.id for it in cluster.members if it.role is MemberRole.JOINING],
+            joining=[member.id for member in cluster.members if member.role is MemberRole.JOINING],
             disconnected=[peer for peer, is_up in self._links.connected().items() if not is_up],
             entries_behind={
-                it.node_id: max(0, status.commit_index - it.match_index)
-                for it in status.followers
-                if it.match_index and it.ticks_since_contact * config.TICK_MS < 2 * timeout_ms
+                follower.node_id: max(0, status.commit_index - follower.match_index)
+                for follower in status.followers
+                if follower.match_index and follower.ticks_since_contact * config.TICK_MS < 2 * timeout_ms
             },
-            unlisted=self._configuration.unlisted(it.name for it in cluster.members),
+            unlisted=self._configuration.unlisted(member.name for member in cluster.members),
             round_trip_us=int(round_trip_s * 1e6),
             sync_us=int(sync_s * 1e6),
             advised_heartbeat_ms=heartbeat_ms,

@@ -461,7 +461,7 @@ class Node:
                 while True:
                     await self._clock.sleep()
                     self.applier.begin_slice()
-                    self.applier.page_cache.remedy(self._nursery)
+                    self.applier.page_cache.warm_up_or_warn(self._nursery)
                     self.reads.begin_slice()
                     self._turn_now()
                     if self._failure is not None:

@@ -2,8 +2,10 @@
 
 LMDB is read through a memory map, where a page that is not cached blocks its thread until the disk delivers.
 The size of the database does not predict that: a small one is cold after a reboot, and a large one may be
-used only in part. So this goes by the major page faults of the process. Each one leaves the tables to the
-workers for a while, and if they meet more, it stays so.
+used only in part. So this goes by the major page faults of the process.
+
+The cache counts as *cold* for a moment after each fault, and worker threads then do all reads. The moments
+add up, and the cache is *thrashing* once they reach `COLD_S_MAX`. If that keeps happening, memory is short.
 """
 
 import math
@@ -49,11 +51,12 @@ class PageCache:
         self._path = path
         self._size_bytes = size_bytes
         self._faults = major_faults()
-        self._cold_until = self._remedy_at = -math.inf
+        self._cold_until = self._next_remedy_at = -math.inf
         # After a reboot, loading the program has caused faults already.
         self._is_warm_up_due = self._faults > 0
         self._is_thrashing = False
         self._thrashing_since = self._thrashed_at = -math.inf
+        """The start and the latest moment of the last spell of thrashing."""
 
     @property
     def lacks_memory(self) -> bool:
@@ -66,8 +69,8 @@ class PageCache:
         faults = major_faults()
         if faults == self._faults and self.is_warm:
             return True
-        now = trio.current_time()
-        cold_s = max(0.0, self._cold_until - now) + (faults - self._faults) * COLD_S_PER_FAULT
+        now, new_faults = trio.current_time(), faults - self._faults
+        cold_s = max(0.0, self._cold_until - now) + new_faults * COLD_S_PER_FAULT
         self._faults, self._cold_until = faults, now + min(cold_s, COLD_S_MAX)
         self._is_thrashing = cold_s >= COLD_S_MAX
         if self._is_thrashing:
@@ -77,15 +80,15 @@ class PageCache:
         self.is_warm = not cold_s
         return self.is_warm
 
-    def remedy(self, nursery: trio.Nursery) -> None:
+    def warm_up_or_warn(self, nursery: trio.Nursery) -> None:
         """After many faults, read the database into the cache in the background, or warn that it does not
         fit."""
-        if not (self._is_thrashing or self._is_warm_up_due) or trio.current_time() < self._remedy_at:
+        if not (self._is_thrashing or self._is_warm_up_due) or trio.current_time() < self._next_remedy_at:
             return
         size_bytes, memory_bytes = self._size_bytes(), budgets.limit_bytes()
         fits = size_bytes * DATABASES_PER_MEMORY < memory_bytes
         if self._is_thrashing:
-            self._remedy_at = trio.current_time() + REMEDY_INTERVAL_S
+            self._next_remedy_at = trio.current_time() + REMEDY_INTERVAL_S
             if not fits:
                 log.warning(
                     "the database is being read from the disk, which slows requests down",
@@ -98,13 +101,13 @@ class PageCache:
             nursery.start_soon(self._warm_up, size_bytes)
 
     async def _warm_up(self, size_bytes: int) -> None:
-        self._remedy_at = math.inf
+        self._next_remedy_at = math.inf  # one warm-up at a time
         limiter = trio.CapacityLimiter(1)
         with suppress(OSError):  # whoever needs that page will report it
             for offset in range(0, size_bytes, WARM_UP_CHUNK_BYTES):
                 await trio.to_thread.run_sync(self._read, offset, limiter=limiter, abandon_on_cancel=True)
                 await trio.sleep(WARM_UP_CHUNK_BYTES / WARM_UP_BYTES_PER_S)
-        self._remedy_at = trio.current_time() + REMEDY_INTERVAL_S
+        self._next_remedy_at = trio.current_time() + REMEDY_INTERVAL_S
 
     def _read(self, offset: int) -> None:
         with self._path.open("rb", buffering=0) as file:

@@ -87,7 +87,7 @@ def decode(batch: bytes) -> list[raft.Message]:
         decoded = [message for field in _fields_of(batch) for message in _messages.decode(field)]
     except (DecodeError, msgspec.DecodeError, ValueError, RecursionError) as error:
         raise MalformedMessage(f"it is no list of messages that this version knows: {error}") from None
-    return [tuple.__new__(_KINDS_BY_SHAPE[type(it)], msgspec.structs.astuple(it)) for it in decoded]
+    return [tuple.__new__(_KINDS_BY_SHAPE[type(item)], msgspec.structs.astuple(item)) for item in decoded]
 
 
 def decode_vitals(batch: bytes) -> Vitals | None:

@@ -64,13 +64,13 @@ _COMMANDS_KEY = "raftd-commands"
 """Present if the sender serves `Peer.Commands`, and "all" if it takes changes of users and tokens there."""
 
 _VITALS_KEY = "raftd-vitals"
-"""Present if the sender understands `Vitals`, and serves `Peer.Echo`. Not sent up to 129ee3a3."""
+"""Present if the sender understands `Vitals`, and serves `Peer.Echo`. Format level 9 does not imply it."""
 
 _READS_KEY = "raftd-reads"
 """Present if the sender serves `Peer.Read`."""
 
 _PATHS_KEY = "raftd-paths"
-"""Only 129ee3a3 sends it, and serves `Peer.Echo` too."""
+"""Sent instead of `_VITALS_KEY` by early versions of format level 9, which serve `Peer.Echo` too."""
 
 _FORKS_KEY = "raftd-forks"
 """Present if the sender understands MEMBER_LEFT_OUT. Not sent by earlier releases."""
@@ -352,7 +352,9 @@ class PeerLinks:
         known = self.round_trips_s()
         if leader != self._identity.node_id:
             return known.get(leader or 0, 0.0)
-        return max(sorted([known[it] for it in voters if it in known])[: len(voters) // 2], default=0.0)
+        return max(
+            sorted([known[voter] for voter in voters if voter in known])[: len(voters) // 2], default=0.0
+        )
 
     def priorities(self) -> dict[int, int]:
         """Return each peer's last announced leader priority."""
@@ -397,7 +399,7 @@ class PeerLinks:
         """The newest entry format that all members are known to read. One that has not connected since this
         node started is at the cluster's format level."""
         return min(
-            [PAYLOAD_FORMAT, *[it.payload_format or self._format_level for it in self._peers.values()]]
+            [PAYLOAD_FORMAT, *[peer.payload_format or self._format_level for peer in self._peers.values()]]
         )
 
     @property

@@ -1,7 +1,8 @@
 """Writes beside members of earlier releases.
 
-Up to 490e3d1 they lack `Peer.Commands`, and up to d8357d87 they take no changes of users or tokens there.
-Such writes are forwarded one by one, without a session, so a failover can leave their outcome unknown.
+Up to format level 6 they lack `Peer.Commands`. Up to the first versions of level 9, they take no changes of
+users or tokens there. Such writes are forwarded one by one, without a session, so a failover can leave their
+outcome unknown.
 """
 
 from functools import partial

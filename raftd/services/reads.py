@@ -89,7 +89,9 @@ def txn_read(
     if request.ByteSize() > CHECKED_INLINE_BYTES_MAX:
         read.cost = Cost.SCAN  # its operations take long even before they touch a row
     if not read.linearizable:  # then all its operations are ranges
-        read.named_revision = max([it.request_range.revision for it in (*request.success, *request.failure)])
+        read.named_revision = max(
+            [operation.request_range.revision for operation in (*request.success, *request.failure)]
+        )
     read.is_inline_only = refuses_large
     read.forward = None if refuses_large else partial(ask_for_response, ReadRequest.TXN, request, user)
     return read

@@ -525,7 +525,12 @@ class RelayedStream(SessionStream):
             self._send_after_turn()
         else:
             self._reply(
-                [it._replace(body=prefix + it.body) if it.session and it.code == OK else it for it in results]
+                [
+                    result._replace(body=prefix + result.body)
+                    if result.session and result.code == OK
+                    else result
+                    for result in results
+                ]
             )
 
 
@@ -588,7 +593,9 @@ class MemberStream(SessionStream):
 
     def _batches(self, request: session_pb2.Request) -> list[Batch]:
         batches = batches_of(request)
-        self._remaining_ms = {it.session: it.remaining_ms for it in batches if _AUTH in it.kinds}
+        self._remaining_ms = {
+            received.session: received.remaining_ms for received in batches if _AUTH in received.kinds
+        }
         users = zip(batches, request.users, strict=False)
         self._users = {_sender(batch.session, batch.sequences): user for batch, user in users}
         return batches

@@ -107,11 +107,11 @@ class Member:
         """
         assert self._daemon is not None
         serving = self._cluster.thread.start(self._daemon.is_serving.wait)
-        ends = {it._ended: it for it in (self, *others) if it._ended is not None}
+        ends = {cluster._ended: cluster for cluster in (self, *others) if cluster._ended is not None}
         awaited: list[Future[Any]] = [serving, *ends]
         deadline = time.monotonic() + START_S
         # Some builds of Python time their waits by the wall clock, which may jump.
-        while not any(it.done() for it in awaited) and (left_s := deadline - time.monotonic()) > 0:
+        while not any(future.done() for future in awaited) and (left_s := deadline - time.monotonic()) > 0:
             wait(awaited, left_s, FIRST_COMPLETED)
         if not serving.done():
             serving.cancel()

@@ -40,7 +40,7 @@ def offsets(monkeypatch):
 async def remedy(cache):
     async with trio.open_nursery() as nursery:
         cache.check()
-        cache.remedy(nursery)
+        cache.warm_up_or_warn(nursery)
 
 
 @pytest.mark.parametrize(("number", "cold_s"), [(1, COLD_S_PER_FAULT), (10**6, COLD_S_MAX)])

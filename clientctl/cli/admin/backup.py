@@ -211,13 +211,13 @@ def _list(settings: Settings, url: str, s3_endpoint: str | None) -> int:
         return DONE
     rows = [
         (
-            *(str(it["timeline"]), it["cluster_id"], it["from"], it["to"]),
-            f"{it['first_revision']}-{it['last_revision']}",
-            *((str(it["snapshots"]), format_size(it["size"])) if it["snapshots"] else ("gap", "")),
-            it["verified"] or "",
-            "yes" if it["live"] else "",
+            *(str(span["timeline"]), span["cluster_id"], span["from"], span["to"]),
+            f"{span['first_revision']}-{span['last_revision']}",
+            *((str(span["snapshots"]), format_size(span["size"])) if span["snapshots"] else ("gap", "")),
+            span["verified"] or "",
+            "yes" if span["live"] else "",
         )
-        for it in spans
+        for span in spans
     ]
     headings = ("TIMELINE", "CLUSTER", "FROM", "TO", "REVISIONS", "SNAPSHOTS", "SIZE", "VERIFIED", "LIVE")
     write(replies.table(headings, rows))
@@ -229,7 +229,7 @@ def _spans(timeline: "Timeline") -> Iterator[dict[str, Any]]:
     from clientctl.tools.backup.objects import VERIFIED, Entry
 
     def row(first: int, last: int, begin: Entry, end: Entry, snapshots: int = 0, size: int = 0) -> Any:
-        checks = [it.end_ms for it in timeline.of_kind(VERIFIED) if first <= it.revision <= last]
+        checks = [entry.end_ms for entry in timeline.of_kind(VERIFIED) if first <= entry.revision <= last]
         return {
             "timeline": timeline.id.number,
             "cluster_id": f"{timeline.id.cluster_id:x}",
@@ -244,11 +244,13 @@ def _spans(timeline: "Timeline") -> Iterator[dict[str, Any]]:
         }
 
     previous = None
-    for it in timeline.spans():
-        if previous and previous.revision + 1 < it.first.revision:
-            yield row(previous.revision + 1, it.first.revision - 1, previous, it.first)
-        yield row(it.first.revision, it.last.revision, it.first, it.last, it.snapshots, it.size_bytes)
-        previous = it.last
+    for span in timeline.spans():
+        if previous and previous.revision + 1 < span.first.revision:
+            yield row(previous.revision + 1, span.first.revision - 1, previous, span.first)
+        yield row(
+            span.first.revision, span.last.revision, span.first, span.last, span.snapshots, span.size_bytes
+        )
+        previous = span.last
     if previous and timeline.reached > previous.revision:
         yield row(previous.revision + 1, timeline.reached, previous, timeline.entries[-1])
 
@@ -286,7 +288,7 @@ def _restore(
             f"{format_time(other.last_ms)}; if that is your cluster's, give --timeline {other.id.number}"
         )
     _warn(chosen, restored, to)
-    bump = max(it.reached for it in timelines) - restored.revision + config.BUMP_MARGIN
+    bump = max(timeline.reached for timeline in timelines) - restored.revision + config.BUMP_MARGIN
     name = shlex.quote(str(file))
     write_line(
         f"{file} has revision {restored.revision} of timeline {chosen.id.number}, "
@@ -328,7 +330,7 @@ def warn_of_gap(timeline: "Timeline", revision: int, to: int) -> None:
             "may also mean a later state; --rev is exact"
         )
     entries = timeline.of_kind(SNAPSHOT, SEGMENT)
-    seen_ms = max(min(it.end_ms, to) for it in entries if it.begin_ms <= to)
+    seen_ms = max(min(entry.end_ms, to) for entry in entries if entry.begin_ms <= to)
     is_cut_off = revision < entries[-1].revision and not timeline.covers(revision, revision + 1)
     if to - seen_ms > (0 if is_cut_off else 2 * config.HEARTBEAT_S * 1000):
         say(f"the backup has no record between {format_time(seen_ms)} and {format_time(to)}")
@@ -342,7 +344,7 @@ def _warn(timeline: "Timeline", restored: "Restored", to: int | None) -> None:
     if restored.stale_auth_ms is not None:
         say(f"users and roles are those of {format_time(restored.stale_auth_ms)}; they changed after that")
     if guessed := restored.guessed_ttls:
-        some = ", ".join(f"{it % 2**64:016x}" for it in sorted(guessed)[:_LEASES_NAMED])
+        some = ", ".join(f"{lease % 2**64:016x}" for lease in sorted(guessed)[:_LEASES_NAMED])
         more = f" and {len(guessed) - _LEASES_NAMED} more" if len(guessed) > _LEASES_NAMED else ""
         say(
             f"the backup lacks the TTL of lease {some}{more}; to keep their keys, they get "
@@ -363,9 +365,11 @@ def _verify(settings: Settings, url: str, s3_endpoint: str | None, timeline: int
         timelines = repository.timelines()
         require_backup(timelines)
         results = [
-            (it.id.number, result)
-            for it in (timelines if timeline is None else [choose_timeline(timelines, timeline, None, None)])
-            for result in verify(repository, it)
+            (candidate.id.number, result)
+            for candidate in (
+                timelines if timeline is None else [choose_timeline(timelines, timeline, None, None)]
+            )
+            for result in verify(repository, candidate)
         ]
     problems = dict.fromkeys(str(result) for _, result in results if isinstance(result, BackupError))
     for number, result in results:

@@ -117,13 +117,13 @@ def _next_commands(
     yield "\nThe cluster is ready. Check it with:"
     yield f"    clientctl doctor{flag}"
     roles = (Role.CLIENT, Role.PROXY, Role.NODE)
-    if machine := next((it for role in roles for it in description.of(role) if it.ssh), None):
+    if machine := next((machine for role in roles for machine in description.of(role) if machine.ssh), None):
         clientctl = "clientctl" if machine.role is Role.CLIENT else "sudo clientctl"
         yield f"Use it on {machine.name}:"
         yield f"    {ssh.hint(machine.ssh)}"
         yield f"    {clientctl} put {machine.name}/greeting hello"
         yield f"    {clientctl} get {machine.name}/greeting"
-    if proxy := next((it for it in description.of(Role.PROXY) if it.ssh), None):
+    if proxy := next((machine for machine in description.of(Role.PROXY) if machine.ssh), None):
         address = f"127.0.0.1:{PROXY_METRICS_PORT}"
         yield f"See its status at http://{address}/status while this runs:"
         yield f"    {ssh.hint(proxy.ssh, '-N', '-L', f'{PROXY_METRICS_PORT}:{address}')}"

@@ -54,8 +54,10 @@ def _doctor(settings: Settings, no_backup: bool, directory: Path | None) -> int:
     context = click.get_current_context()
     if directory is None and not names_cluster(context):
         # On Windows, any user may create a folder \etc.
-        trusted = [Path(it) for it in DIRECTORIES if not (IS_WINDOWS and it.startswith("/"))]
-        directory = next((it for it in trusted if os.access(it / _OPERATORS_SETTINGS, os.R_OK)), None)
+        trusted = [
+            Path(directory) for directory in DIRECTORIES if not (IS_WINDOWS and directory.startswith("/"))
+        ]
+        directory = next((path for path in trusted if os.access(path / _OPERATORS_SETTINGS, os.R_OK)), None)
     if directory is not None and not IS_WINDOWS and (directory / "cluster.toml").exists():
         found = _survey_over_ssh(directory)
         settings = settings._replace(cert=str(directory / "root/client.crt"))
@@ -77,9 +79,14 @@ def _doctor(settings: Settings, no_backup: bool, directory: Path | None) -> int:
         problems = [problem._asdict() for problem in diagnosis.problems]
         write(replies.json_line(diagnosis._asdict() | {"problems": problems}))
     else:
-        lines = [f"{it.subject}: {it.problem}. Remedy: {it.remedy}." for it in diagnosis.problems]
+        lines = [
+            f"{problem.subject}: {problem.problem}. Remedy: {problem.remedy}."
+            for problem in diagnosis.problems
+        ]
         lines.append(diagnosis.summary if lines else f"All is well. {diagnosis.summary}")
-        printable = ("".join(it if it.isprintable() else "?" for it in line) for line in lines)
+        printable = (
+            "".join(character if character.isprintable() else "?" for character in line) for line in lines
+        )
         write("".join(f"{line}\n" for line in printable).encode())
     return NEGATIVE if diagnosis.problems else DONE
 

@@ -97,7 +97,7 @@ def _status(settings: Settings, cluster: bool) -> int:
         # Scripts cut the lines by position, so there the name comes last.
         at = headings.index("ID") + 1 if settings.write_out == "table" else len(headings)
         headings.insert(at, "NAME")
-        for row, response in zip(rows, [it for it in responses if it.status], strict=True):
+        for row, response in zip(rows, [response for response in responses if response.status], strict=True):
             row.insert(at, printable(response.name.encode()))
     write_rows(
         settings,
@@ -172,7 +172,7 @@ async def _active_alarms(client: "Client", endpoint: str) -> str:
     except InvalidRequest:  # a certificate that names no user may still read the leader table
         table = await client.leader_table(endpoint)
         alarms = () if table is None else table.alarms.raised
-    names = dict.fromkeys(AlarmType.Name(it.alarm) for it in alarms)
+    names = dict.fromkeys(AlarmType.Name(alarm.alarm) for alarm in alarms)
     return f"Active Alarm(s): {' '.join(names)}" if names else ""
 
 

@@ -38,7 +38,9 @@ def _move_leader(settings: Settings, member: str) -> int:
         request = MoveLeaderRequest(targetID=target)
         reply = await client.call_once(MAINTENANCE["MoveLeader"], request, endpoint=endpoint)
         names = {
-            it.ID: f" ({printable(it.name.encode())})" for it in listed.members if not settings.as_etcdctl
+            member.ID: f" ({printable(member.name.encode())})"
+            for member in listed.members
+            if not settings.as_etcdctl
         }
         return f"{leader:x}{names.get(leader, '')}", f"{target:x}{names.get(target, '')}", reply
 

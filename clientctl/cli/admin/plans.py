@@ -102,7 +102,7 @@ def approve(plan: "Plan", *, dry_run: bool, asks: bool) -> bool:
 def report(outcomes: "Outcomes", *, only_failures: bool) -> list[str]:
     """Print one line for each machine, and one more for each further failure. Returns the failed ones."""
     for name, outcome in outcomes.by_name.items():
-        failures = [f"FAILED: {it}" for it in outcome.failures]
+        failures = [f"FAILED: {failure}" for failure in outcome.failures]
         if failures or not only_failures:
             print_line(f"{name}: {'; '.join([*outcome.changes, *failures[:1]]) or outcome.summary}")
         for failure in failures[1:]:
@@ -119,4 +119,4 @@ def progress(line: str) -> None:
 
 
 def _printable(line: str) -> str:
-    return "".join(it if it.isprintable() else "?" for it in line)
+    return "".join(character if character.isprintable() else "?" for character in line)

@@ -182,7 +182,7 @@ def _holders(flags: dict[str, tuple[str, ...]]) -> "list[Holder]":
             name, _, hosts = text.partition("=")
             if hosts and role is Role.ADMIN:
                 raise click.UsageError(f"--admin {text}: give a name alone")
-            holders.append(Holder(name, role, tuple(it.strip("[] ") for it in hosts.split(",") if it)))
+            holders.append(Holder(name, role, tuple(host.strip("[] ") for host in hosts.split(",") if host)))
     return holders
 
 
@@ -199,7 +199,7 @@ def _edited(
     from clientctl.tools.machines.preparation import adopt
 
     check_holders(added)
-    if both := sorted({it.name for it in added} & set(removed)):
+    if both := sorted({machine.name for machine in added} & set(removed)):
         raise InvalidSetup(f"{both[0]} is both added and removed; run setup once for each")
     file = DescriptionFile(certificates.directory)
     known: list[Holder] = []
@@ -207,7 +207,7 @@ def _edited(
         known = [*certificates.holders(), *certificates.holders(revoked=True)]
         file = file if file.exists else adopt(certificates)
     for name in removed:
-        if not file.remove(name) and (name == "root" or name not in [it.name for it in known]):
+        if not file.remove(name) and (name == "root" or name not in [machine.name for machine in known]):
             raise InvalidSetup(f"--remove {name}: {file.path} has no such machine or person")
     for holder in added:
         file.add(holder)

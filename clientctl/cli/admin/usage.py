@@ -62,7 +62,7 @@ def _top(settings: Settings, cluster: bool, sort: str | None, limit: int, once: 
             _redraw(_tables(answers, sort, limit))
             await trio.sleep(REFRESH_S)
             answers = await _ask(client, endpoints, limit, must_succeed=False)
-        failed = {endpoint: it for endpoint, it in answers.items() if isinstance(it, str)}
+        failed = {endpoint: answer for endpoint, answer in answers.items() if isinstance(answer, str)}
         for endpoint, reason in failed.items():
             say(f"Failed to get the usage of endpoint {endpoint} ({reason})")
             del answers[endpoint]
@@ -115,7 +115,7 @@ def _ranked(rows: Sequence[Any], sort: str | None) -> list[Any]:
     """Sort rows by one measure, or by how close they come to the highest in any, so that each measure's
     leader is near the top."""
     measured = [_measures(row) for row in rows]
-    highest = {name: max((it[name] for it in measured), default=0) or 1 for name in _MEASURES}
+    highest = {name: max((folder[name] for folder in measured), default=0) or 1 for name in _MEASURES}
 
     def rank(index: int) -> list[float]:
         shares = [measured[index][name] / highest[name] for name in ((sort,) if sort else _MEASURES)]
@@ -130,8 +130,8 @@ def _tables(answers: _Answers, sort: str | None, limit: int) -> str:
         if isinstance(answer, str):
             parts.append(f"{endpoint}: {printable(answer.encode())}\n")
             continue
-        clients = [_client_row(it) for it in _ranked(answer.clients, sort)[:limit]]
-        prefixes = [_prefix_row(it) for it in _ranked(answer.prefixes, sort)[:limit]]
+        clients = [_client_row(row) for row in _ranked(answer.clients, sort)[:limit]]
+        prefixes = [_prefix_row(row) for row in _ranked(answer.prefixes, sort)[:limit]]
         parts += [
             f"{endpoint}, the last {answer.seconds:.0f} s\n",
             columns(_CLIENT_HEADINGS, clients, text_from=7),
@@ -231,19 +231,24 @@ def _du(settings: Settings, prefix: str, depth: int, separator: str, limit: int)
             folders = measure(lambda done: bar.update(max(0, round(done * _BAR_STEPS) - bar.pos)))
     if settings.write_out == "json":
         write(
-            json_line([{name: _json_value(value) for name, value in it._asdict().items()} for it in folders])
+            json_line(
+                [{name: _json_value(value) for name, value in folder._asdict().items()} for folder in folders]
+            )
         )
         return DONE
 
     def row(some: Sequence[Any], name: str) -> list[str]:
-        keys, live, history = (sum(it[column] for it in some) for column in (1, 2, 3))
+        keys, live, history = (sum(folder[column] for folder in some) for column in (1, 2, 3))
         return [f"{keys:,}", format_size(live), format_size(history), name]
 
     shown, rest = folders[: limit or None], folders[limit or len(folders) :]
     own = os.fsencode(prefix)
     rows = [
-        row([it], printable(it.name) if it.name != own else f"{printable(own)} (in no subfolder)".lstrip())
-        for it in shown
+        row(
+            [folder],
+            printable(folder.name) if folder.name != own else f"{printable(own)} (in no subfolder)".lstrip(),
+        )
+        for folder in shown
     ]
     if rest:
         rows.append(row(rest, f"({len(rest):,} more folders)"))

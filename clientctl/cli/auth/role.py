@@ -55,8 +55,12 @@ def simple_role(settings: Settings, role: str, reply: "AuthRoleGetResponse") -> 
     lines = [f"Role {role}".encode()]
     for heading, access in ((b"KV Read:", Permission.READ), (b"KV Write:", Permission.WRITE)):
         lines.append(heading)
-        permissions = [it for it in reply.perm if it.permType in (access, Permission.READWRITE)]
-        lines += [b"\t" + shown_keys(it, as_etcdctl=settings.as_etcdctl) for it in permissions]
+        permissions = [
+            permission for permission in reply.perm if permission.permType in (access, Permission.READWRITE)
+        ]
+        lines += [
+            b"\t" + shown_keys(permission, as_etcdctl=settings.as_etcdctl) for permission in permissions
+        ]
     return b"".join(line + b"\n" for line in lines)
 
 

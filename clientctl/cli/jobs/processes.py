@@ -69,16 +69,22 @@ def children_since(started: int, processes: Iterable[Process]) -> set[int]:
     if not ADOPTS_ORPHANS:
         return set()
     ours = os.getpid(), os.getsid(0)
-    return {it.pid for it in processes if (it.parent, it.session) == ours and it.started >= started}
+    return {
+        process.pid
+        for process in processes
+        if (process.parent, process.session) == ours and process.started >= started
+    }
 
 
 def with_descendants(roots: Collection[int], processes: Collection[Process]) -> list[Process]:
     """Return the processes in `roots` and all their descendants, parents first."""
     found: dict[int, Process] = {}
-    generation = [it for it in processes if it.pid in roots and it.parent not in roots]
+    generation = [process for process in processes if process.pid in roots and process.parent not in roots]
     while generation:
-        found |= {it.pid: it for it in generation}
-        generation = [it for it in processes if it.parent in found and it.pid not in found]
+        found |= {process.pid: process for process in generation}
+        generation = [
+            process for process in processes if process.parent in found and process.pid not in found
+        ]
     return list(found.values())
 
 

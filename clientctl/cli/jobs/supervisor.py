@@ -62,7 +62,11 @@ class Supervisor:
         """Return the result of `operate`. After a stop signal, wait for its jobs however long they take, then
         cancel it and return None. If this call is cancelled or fails, the jobs are terminated."""
         # An ignored signal stays so, for the job too, as `nohup` expects.
-        numbers = [it for it in (*_STOP_SIGNALS, *_OTHER_SIGNALS) if signal.getsignal(it) != signal.SIG_IGN]
+        numbers = [
+            number
+            for number in (*_STOP_SIGNALS, *_OTHER_SIGNALS)
+            if signal.getsignal(number) != signal.SIG_IGN
+        ]
         on_signal = partial(self._on_signal, trio.lowlevel.current_trio_token())
         handlers = {number: signal.signal(number, on_signal) for number in numbers}
         if not IS_WINDOWS:  # if a parent has left it ignored, the kernel discards the commands' exit statuses
@@ -122,7 +126,7 @@ class Supervisor:
                 if self.stop_signal and not self._commands:
                     return
                 witnesses = self._witness.pids | self._outside_witness.pids
-                processes.reap_orphans({it.pid for it in self._commands} | witnesses)
+                processes.reap_orphans({process.pid for process in self._commands} | witnesses)
             if self._received:
                 await self._pass_on_signals()
             with trio.move_on_after(REAP_S):
@@ -176,9 +180,9 @@ class Supervisor:
         if not (commands := self._commands.copy()):
             return []
         everything = await trio.to_thread.run_sync(processes.all_processes)
-        own = [it.pid for it in commands if it.poll() is None]
-        known = {it.pid for it in everything if (it.pid, it.started) in self._known}
+        own = [process.pid for process in commands if process.poll() is None]
+        known = {process.pid for process in everything if (process.pid, process.started) in self._known}
         adopted = processes.children_since(min(commands.values()), everything) - self._witness.pids
         found = processes.with_descendants({*own, *known, *adopted}, everything)
-        self._known = {(it.pid, it.started) for it in found}
-        return own + [it.pid for it in found if not it.has_ended and it.pid not in own]
+        self._known = {(process.pid, process.started) for process in found}
+        return own + [process.pid for process in found if not process.has_ended and process.pid not in own]

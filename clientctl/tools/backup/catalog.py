@@ -30,17 +30,17 @@ class Timeline:
         self.snapshots = self.of_kind(SNAPSHOT)
         self.segments = self.of_kind(SEGMENT)
         self.marks = marks
-        self.origin = max((it.origin for it in marks), default=0)
+        self.origin = max((mark.origin for mark in marks), default=0)
         """As in `Mark`. Unless it is 0, the cluster id is that of no other lineage."""
 
     @property
     def is_live(self) -> bool:
-        return any(it.is_live for it in self.marks)
+        return any(mark.is_live for mark in self.marks)
 
     @property
     def recency(self) -> tuple[int, int]:
         """Is highest for the timeline that was written last. Earlier releases left no marks."""
-        return max((it.turn for it in self.marks), default=0), self.last_ms
+        return max((mark.turn for mark in self.marks), default=0), self.last_ms
 
     @property
     def first_ms(self) -> int:
@@ -53,7 +53,9 @@ class Timeline:
     @property
     def reached(self) -> int:
         """The newest revision that was ever stored, whether or not its object is still there."""
-        return max([0, *(it.revision for it in self.marks), *(it.revision for it in self.entries[-1:])])
+        return max(
+            [0, *(mark.revision for mark in self.marks), *(entry.revision for entry in self.entries[-1:])]
+        )
 
     def of_kind(self, *kinds: str) -> list[Entry]:
         return [entry for entry in self.entries if entry.kind in kinds]
@@ -61,11 +63,11 @@ class Timeline:
     def without(self, names: Collection[str]) -> "Timeline":
         if not names:
             return self
-        return Timeline(self.id, (it for it in self.entries if it.name not in names), self.marks)
+        return Timeline(self.id, (entry for entry in self.entries if entry.name not in names), self.marks)
 
     def verified_revision(self, snapshot: Entry) -> int:
         """Return the newest revision to which a replay from the snapshot was verified; 0 if none."""
-        return max((it.revision for it in self._checks(snapshot, VERIFIED)), default=0)
+        return max((check.revision for check in self._checks(snapshot, VERIFIED)), default=0)
 
     def failure(self, snapshot: Entry) -> Entry | None:
         """Return the snapshot's last failed check, unless one of a later revision has passed."""
@@ -74,17 +76,21 @@ class Timeline:
 
     def _checks(self, snapshot: Entry, kind: str) -> list[Entry]:
         # A check's `after` and `begin_ms` are the position of the snapshot that it was replayed from.
-        return [it for it in self.of_kind(kind) if (it.after, it.begin_ms) == snapshot.position]
+        return [entry for entry in self.of_kind(kind) if (entry.after, entry.begin_ms) == snapshot.position]
 
     def spans(self) -> list[Span]:
         """Return what can be restored, oldest first."""
         spans: list[Span] = []
-        for entry in sorted(self.of_kind(SNAPSHOT, SEGMENT), key=lambda it: (it.after, it.kind != SNAPSHOT)):
+        for entry in sorted(
+            self.of_kind(SNAPSHOT, SEGMENT), key=lambda entry: (entry.after, entry.kind != SNAPSHOT)
+        ):
             if not spans or entry.after > spans[-1].last.revision:
                 if entry.kind == SEGMENT:
                     continue
                 # A segment that began before the snapshot may reach beyond it.
-                across = [it for it in self.segments if it.after < entry.revision < it.revision]
+                across = [
+                    segment for segment in self.segments if segment.after < entry.revision < segment.revision
+                ]
                 if across:
                     spans.append(Span(entry, max(across, key=by_position), 0, across[-1].size_bytes))
                 else:
@@ -104,11 +110,15 @@ class Timeline:
     def chain(self, revision: int, time_ms: int | None = None) -> tuple[Entry, list[Entry]]:
         """Return the newest snapshot, not later than `time_ms`, and the segments that lead from it to
         `revision`. Raises BackupError."""
-        bases = [it for it in self.snapshots if it.revision <= revision and is_by(it, time_ms)]
+        bases = [
+            snapshot
+            for snapshot in self.snapshots
+            if snapshot.revision <= revision and is_by(snapshot, time_ms)
+        ]
         if not bases:
             raise BackupError(f"the backup has no snapshot at or before revision {revision}; see backup list")
         reached, segments = bases[-1].revision, []
-        for segment in sorted(self.segments, key=lambda it: (it.after, -it.revision)):
+        for segment in sorted(self.segments, key=lambda segment: (segment.after, -segment.revision)):
             if reached < revision and segment.after <= reached < segment.revision:
                 segments.append(segment)
                 reached = segment.revision
@@ -127,11 +137,12 @@ def is_by(entry: Entry, time_ms: int | None) -> bool:
 
 def timelines_of(entries: Iterable[Entry], marks: Collection[Mark] = ()) -> list[Timeline]:
     """Return the timelines by number. One whose folder is gone counts only if it is live or was the last."""
-    last_turn = max((it.turn for it in marks), default=0)
+    last_turn = max((mark.turn for mark in marks), default=0)
     grouped = defaultdict[TimelineId, list[Entry]](list)
-    grouped.update({it.timeline: [] for it in marks if it.is_live or it.turn == last_turn})
+    grouped.update({mark.timeline: [] for mark in marks if mark.is_live or mark.turn == last_turn})
     for entry in entries:
         grouped[entry.timeline].append(entry)
     return [
-        Timeline(it, grouped[it], [mark for mark in marks if mark.timeline == it]) for it in sorted(grouped)
+        Timeline(name, grouped[name], [mark for mark in marks if mark.timeline == name])
+        for name in sorted(grouped)
     ]

@@ -26,7 +26,7 @@ def choose_timeline(
     require_backup(timelines)
     if number is not None:
         timelines = [_numbered(timelines, number)]
-    if revision is not None and (having := [it for it in timelines if it.has(revision)]):
+    if revision is not None and (having := [timeline for timeline in timelines if timeline.has(revision)]):
         if len(having) > 1:
             raise Ambiguous(having, f"revision {revision} is in")
         return having[0]
@@ -34,22 +34,24 @@ def choose_timeline(
 
 
 def require_backup(timelines: Sequence[Timeline]) -> None:
-    if not any(it.entries for it in timelines):
+    if not any(timeline.entries for timeline in timelines):
         raise BackupError("there is no backup at this URL; check it, or start `clientctl backup run`")
 
 
 def outlived(timelines: Sequence[Timeline], chosen: Timeline) -> list[Timeline]:
     """Return the older timelines that went on after the chosen one began. It may be of a copy of their
     cluster, and not of a successor."""
-    return [it for it in timelines if it.id < chosen.id and it.last_ms > chosen.first_ms]
+    return [
+        timeline for timeline in timelines if timeline.id < chosen.id and timeline.last_ms > chosen.first_ms
+    ]
 
 
 def _numbered(timelines: Sequence[Timeline], number: int) -> Timeline:
-    found = [it for it in timelines if it.id.number == number and it.entries]
+    found = [timeline for timeline in timelines if timeline.id.number == number and timeline.entries]
     if not found:
         raise BackupError(f"there is no timeline {number}; see backup list")
     if len(found) > 1:
-        folders = " and ".join(it.id.folder for it in found)
+        folders = " and ".join(timeline.id.folder for timeline in found)
         raise BackupError(f"the folders {folders} have the same number: copy yours to a URL of its own")
     return found[0]
 
@@ -63,18 +65,20 @@ def _written_last(timelines: Sequence[Timeline]) -> Timeline:
         # Without marks, only the times can tell whether the two were written side by side.
         return timeline.last_ms > max(last.first_ms, last.last_ms - LIVE_S * 1000)
 
-    if rivals := [it for it in timelines if it is not last and is_live(it)]:
+    if rivals := [timeline for timeline in timelines if timeline is not last and is_live(timeline)]:
         raise Ambiguous([last, *rivals], "clusters are being backed up to")
     return last
 
 
 def _written_at(timelines: Sequence[Timeline], time_ms: int) -> Timeline:
-    begun = [it for it in timelines if any(is_by(snapshot, time_ms) for snapshot in it.snapshots)]
+    begun = [
+        timeline for timeline in timelines if any(is_by(snapshot, time_ms) for snapshot in timeline.snapshots)
+    ]
     if not begun:
         raise BackupError(f"the backup begins after {format_time(time_ms)}; see backup list")
-    if all(it.last_ms < time_ms for it in begun):
+    if all(timeline.last_ms < time_ms for timeline in begun):
         return _written_last(begun)
-    current = [it for it in begun if it.last_ms >= time_ms or it.is_live]
+    current = [timeline for timeline in begun if timeline.last_ms >= time_ms or timeline.is_live]
     if len(current) > 1:
         raise Ambiguous(current, f"{format_time(time_ms)} is in")
     return current[0]

@@ -49,7 +49,7 @@ def is_related(lineage: Lineage, timeline: Timeline) -> bool:
 
 
 def _ids_of(lineage: Lineage) -> list[int]:
-    return [lineage.id, *(it.parent for it in lineage.ancestors)]
+    return [lineage.id, *(ancestor.parent for ancestor in lineage.ancestors)]
 
 
 async def check_last_change(client: Client, revision: int, last_row: Row | None) -> None:
@@ -141,7 +141,10 @@ def descends_from(repository: Repository, timeline: Timeline, snapshot: Path, re
             return all(row in theirs for row in ours if row[1])  # both are sorted, and `in` consumes
 
         # If damage hides that revision, a later snapshot stands in.
-        for last in [shared, *(it.revision for it in timeline.snapshots if shared < it.revision <= revision)]:
+        for last in [
+            shared,
+            *(snapshot.revision for snapshot in timeline.snapshots if shared < snapshot.revision <= revision),
+        ]:
             try:
                 return replayed(repository, timeline, Moment(last), partial(includes_ours, last))[0]
             except StorageError:

@@ -28,7 +28,7 @@ def find_moment(
         raise error
     moment = _moment_at(repository, timeline, time_ms) if revision is None else Moment(revision)
     reached = max(
-        (it.last.revision for it in timeline.spans() if it.first.revision <= moment.revision), default=0
+        (span.last.revision for span in timeline.spans() if span.first.revision <= moment.revision), default=0
     )
     lost = _lost_after(repository, timeline, reached) if 0 < reached <= moment.revision else None
     if lost and (reached < moment.revision or (time_ms is not None and lost.begin_ms <= time_ms)):
@@ -53,7 +53,7 @@ def lost_end(timeline: Timeline) -> BackupError | None:
 def backdated(timeline: Timeline, time_ms: int) -> list[Entry]:
     """Return the objects that claim to be from before this time, but follow changes that were seen well after
     it. The uploader's clock has gone back in between, and nothing tells which reading was right."""
-    claiming = [it for it in timeline.of_kind(SNAPSHOT, SEGMENT) if it.begin_ms <= time_ms]
+    claiming = [entry for entry in timeline.of_kind(SNAPSHOT, SEGMENT) if entry.begin_ms <= time_ms]
     present_ms, skew_ms = now_ms(), CLOCK_SKEW_S * 1000
     reached, position = 0, 0
     for later in timeline.segments:
@@ -61,37 +61,43 @@ def backdated(timeline: Timeline, time_ms: int) -> list[Entry]:
         if later.after < later.revision and time_ms < later.begin_ms <= present_ms:
             while position < len(claiming) and claiming[position].revision < later.revision:
                 reached, position = claiming[position].revision, position + 1
-            following = [it for it in claiming[position : position + 1] if it.after >= later.revision]
+            following = [
+                entry for entry in claiming[position : position + 1] if entry.after >= later.revision
+            ]
             # A second uploader may have stored the same changes late, so a gap must remain without these.
-            if any(reached < it.after and it.end_ms + skew_ms < later.begin_ms for it in following):
+            if any(reached < entry.after and entry.end_ms + skew_ms < later.begin_ms for entry in following):
                 return claiming[position:]
     return []
 
 
 def _lost_after(repository: Repository, timeline: Timeline, revision: int) -> Entry | None:
     """Return the absent object that cuts off the next segment from a span that ends at `revision`."""
-    following = next((it for it in timeline.segments if it.after > revision), None)
+    following = next((segment for segment in timeline.segments if segment.after > revision), None)
     if following and not timeline.has(following.revision):
         with suppress(Damaged):
             lost = Entry.parse(repository.get_record(following, Segment).previous)
-            if lost and all(it.name != lost.name for it in timeline.entries):
+            if lost and all(entry.name != lost.name for entry in timeline.entries):
                 return lost
     return None
 
 
 def _moment_at(repository: Repository, timeline: Timeline, time_ms: int | None) -> Moment:
     if time_ms is not None:
-        timeline = timeline.without({it.name for it in backdated(timeline, time_ms)})
+        timeline = timeline.without({entry.name for entry in backdated(timeline, time_ms)})
     entries = timeline.of_kind(SNAPSHOT, SEGMENT)
-    revision = max((it.revision for it in entries if is_by(it, time_ms)), default=0)
+    revision = max((entry.revision for entry in entries if is_by(entry, time_ms)), default=0)
     if time_ms is None:
         return Moment(revision)
-    across = [it for it in timeline.segments if it.begin_ms <= time_ms < it.end_ms and it.revision > revision]
+    across = [
+        segment
+        for segment in timeline.segments
+        if segment.begin_ms <= time_ms < segment.end_ms and segment.revision > revision
+    ]
     failures = []
     for entry in across:
         try:
             batches = repository.get_record(entry, Segment).batches
-            revision = max([revision, *(it.revision for it in batches if it.seen_ms <= time_ms)])
+            revision = max([revision, *(batch.revision for batch in batches if batch.seen_ms <= time_ms)])
         except Damaged as damaged:
             failures.append(damaged)
     if across and len(failures) == len(across):

@@ -60,10 +60,10 @@ class Replay:
         self._opened: dict[str, SnapshotFile] = {}
         self.base, self._segments = timeline.chain(moment.revision, moment.time_ms)
         self._file = self._open(self.base)
-        earlier = (it for it in timeline.segments if it.revision <= moment.revision)
+        earlier = (segment for segment in timeline.segments if segment.revision <= moment.revision)
         # The last object that recorded leases and users before the moment.
         self._observation = max(
-            [self.base, *(it for it in earlier if is_by(it, moment.time_ms))], key=by_position
+            [self.base, *(entry for entry in earlier if is_by(entry, moment.time_ms))], key=by_position
         )
         self._seen_ms = self._observation.end_ms
         self._ttls = self._file.leases()
@@ -169,9 +169,9 @@ class Replay:
             found.update({lease: ttls[lease] for lease in leases if ttls.get(lease)})
             leases.difference_update(found)
 
-        later = [it for it in self._timeline.entries if it.position > self._observation.position]
+        later = [entry for entry in self._timeline.entries if entry.position > self._observation.position]
         misses = 0
-        for entry in (it for it in later if it.kind == SEGMENT):
+        for entry in (entry for entry in later if entry.kind == SEGMENT):
             if not leases or misses == LEASE_SEARCH_SEGMENTS:
                 break
             with suppress(Damaged):
@@ -180,7 +180,7 @@ class Replay:
                 take(ttls)
         if leases:
             take(self._file.leases())
-        if leases and (snapshot := next((it for it in later if it.kind == SNAPSHOT), None)):
+        if leases and (snapshot := next((entry for entry in later if entry.kind == SNAPSHOT), None)):
             with suppress(Damaged, NotBolt):
                 take(self._open(snapshot).leases())
         return found
@@ -190,8 +190,8 @@ class Replay:
         wanted = self._observation.auth
         if wanted in (0, self.base.auth):
             return self.base
-        later = (it for it in self._timeline.snapshots if it.position > self.base.position)
-        return next((it for it in later if it.auth == wanted), None)
+        later = (snapshot for snapshot in self._timeline.snapshots if snapshot.position > self.base.position)
+        return next((entry for entry in later if entry.auth == wanted), None)
 
     def _open(self, entry: Entry) -> SnapshotFile:
         if entry.digest in self._opened:
@@ -217,7 +217,7 @@ def replayed(
     bypassed: list[Damaged] = []
     with scratch_directory(scratch) as directory:
         while True:
-            usable = timeline.without({it.name for it in bypassed})
+            usable = timeline.without({entry.name for entry in bypassed})
             try:
                 with ExitStack() as stack:
                     return consume(Replay(repository, usable, moment, Path(directory), stack)), bypassed
@@ -231,7 +231,9 @@ def restore(repository: Repository, timeline: Timeline, moment: Moment, path: Pa
     """Write the moment to a new file, which appears only once it is complete."""
     with scratch_directory(path.parent) as directory:
         partial = Path(directory) / "restored"
-        facts, bypassed = replayed(repository, timeline, moment, lambda it: it.write(partial), partial.parent)
+        facts, bypassed = replayed(
+            repository, timeline, moment, lambda state: state.write(partial), partial.parent
+        )
         partial.chmod(0o600)
         sync(partial)
         partial.rename(path)

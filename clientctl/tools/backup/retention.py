@@ -27,11 +27,11 @@ def expired(timeline: Timeline, policy: Policy, now_ms: int, idle_s: float = 0.0
         return _recorded_s(timeline, snapshot, policy) + idle_s
 
     # A check's `after` and `begin_ms` are the position of the snapshot that it was replayed from.
-    verified = [(it.after, it.begin_ms) for it in timeline.of_kind(VERIFIED)]
-    failed = {(it.after, it.begin_ms) for it in timeline.of_kind(FAILED)}
-    sound = [it for it in timeline.snapshots if it.position not in failed]
-    old = [it for it in sound if it.end_ms <= now_ms - policy.keep_s * 1000]
-    old = old[: bisect_left(old, True, key=lambda it: age_s(it) < policy.keep_s)]
+    verified = [(check.after, check.begin_ms) for check in timeline.of_kind(VERIFIED)]
+    failed = {(check.after, check.begin_ms) for check in timeline.of_kind(FAILED)}
+    sound = [snapshot for snapshot in timeline.snapshots if snapshot.position not in failed]
+    old = [snapshot for snapshot in sound if snapshot.end_ms <= now_ms - policy.keep_s * 1000]
+    old = old[: bisect_left(old, True, key=lambda entry: age_s(entry) < policy.keep_s)]
     if not verified or not old:
         return []
     base = min(old[-1].position, max(verified))
@@ -39,13 +39,15 @@ def expired(timeline: Timeline, policy: Policy, now_ms: int, idle_s: float = 0.0
     preferred = [*sound, *timeline.snapshots]
     kept = _first_of_each(preferred, DAY_S, policy.keep_daily, present_ms)
     kept |= _first_of_each(preferred, 7 * DAY_S, policy.keep_weekly, present_ms)
-    return [it for it in timeline.entries if _needed_until(it) < base and it not in kept]
+    return [entry for entry in timeline.entries if _needed_until(entry) < base and entry not in kept]
 
 
 def _recorded_s(timeline: Timeline, since: Entry, policy: Policy) -> float:
     """Return for how long uploaders have been writing the timeline after this object."""
     gap_max_ms = 2 * max(HEARTBEAT_S, policy.interval_s) * 1000
-    times_ms = sorted([since.end_ms, *(it.end_ms for it in timeline.entries if it.position > since.position)])
+    times_ms = sorted(
+        [since.end_ms, *(entry.end_ms for entry in timeline.entries if entry.position > since.position)]
+    )
     return sum(later - at for at, later in pairwise(times_ms) if later - at <= gap_max_ms) / 1000
 
 
@@ -60,7 +62,7 @@ def _first_of_each(snapshots: Iterable[Entry], period_s: int, count: int, now_ms
     first: dict[int, Entry] = {}
     for snapshot in snapshots:
         first.setdefault(snapshot.end_ms // period_ms, snapshot)
-    return {it for period, it in first.items() if count and period > now_ms // period_ms - count}
+    return {snapshot for period, snapshot in first.items() if count and period > now_ms // period_ms - count}
 
 
 def delete_expired(
@@ -73,8 +75,10 @@ def delete_expired(
         if entry := Entry.parse(name.removesuffix(PARTIAL)):
             (entries if entry.name == name else partial).append(entry)
     timeline = Timeline(identity, entries)
-    names = [it.name + PARTIAL for it in partial if _recorded_s(timeline, it, policy) + idle_s > DAY_S]
-    names += [it.name for it in expired(timeline, policy, now_ms, idle_s)]
+    names = [
+        entry.name + PARTIAL for entry in partial if _recorded_s(timeline, entry, policy) + idle_s > DAY_S
+    ]
+    names += [entry.name for entry in expired(timeline, policy, now_ms, idle_s)]
     for count, name in enumerate(names):
         repository.progress("Deleting expired objects", count, len(names))
         repository.storage.delete(name)

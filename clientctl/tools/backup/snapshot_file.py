@@ -82,7 +82,7 @@ class SnapshotFile(BoltFile):
 
     def compacted_revision(self) -> int:
         meta = dict(self.rows(META))
-        return max(revision_of(meta.get(it, b"")) for it in (b"scheduledCompactRev", b"finishedCompactRev"))
+        return max(revision_of(meta.get(key, b"")) for key in (b"scheduledCompactRev", b"finishedCompactRev"))
 
     def revision(self, last_row: Row | None) -> int:
         """Return the snapshot's revision. Compaction may have removed the rows of the newest one."""

@@ -76,7 +76,9 @@ def _parse_moment(text: str, present_ms: int) -> datetime:
     first, second = (moment.replace(fold=fold).timestamp() for fold in (0, 1))
     if name and not offset:
         # An abbreviation means different zones around the world, so only this machine's own is known.
-        if fitting := [it for it in (first, second) if time.localtime(it).tm_zone.upper() == name]:
+        if fitting := [
+            moment for moment in (first, second) if time.localtime(moment).tm_zone.upper() == name
+        ]:
             return datetime.fromtimestamp(fitting[0], UTC)
         raise ValueError(f"{name} is not this machine's zone at {text!r}: give an offset, such as +01:00")
     if first != second:

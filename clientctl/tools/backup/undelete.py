@@ -30,14 +30,21 @@ async def history_of(
     header, lineage = await read_cluster(client)
     if len(timelines) == 1 and not (lineage and timelines[0].origin):
         return [(timelines[0], math.inf)]  # nothing tells whose it is, and there is no other
-    own = [it for it in timelines if it.id.cluster_id == header.cluster_id and it.snapshots]
-    if len(own) > 1 or not (lineage and all(it.origin for it in own)):
+    own = [
+        timeline
+        for timeline in timelines
+        if timeline.id.cluster_id == header.cluster_id and timeline.snapshots
+    ]
+    if len(own) > 1 or not (lineage and all(timeline.origin for timeline in own)):
         own = await _sift(client, repository, own, header.revision)
-    found = [(it, math.inf) for it in own]
+    found = [(timeline, math.inf) for timeline in own]
     if lineage:
         for fork in lineage.ancestors:
             # If several timelines have one cluster id, they may be of different lineages.
-            if len(parents := [it for it in timelines if it.id.cluster_id == fork.parent]) == 1:
+            if (
+                len(parents := [timeline for timeline in timelines if timeline.id.cluster_id == fork.parent])
+                == 1
+            ):
                 found.append((parents[0], lineage.shared_with(fork.parent)))
     return found
 
@@ -47,7 +54,7 @@ async def _sift(
 ) -> list[Timeline]:
     """Return those that have the cluster's HashKV, or else the only one for which that cannot be told."""
     proven, possible = [], []
-    for timeline in sorted(timelines, key=lambda it: it.spans()[-1].last.position, reverse=True):
+    for timeline in sorted(timelines, key=lambda timeline: timeline.spans()[-1].last.position, reverse=True):
         if (last := timeline.spans()[-1].last.revision) <= revision:
             try:
                 await check_history(client, repository, timeline, last)
@@ -69,7 +76,10 @@ def choose_own(
     if begun := [
         (timeline, shared)
         for timeline, shared in history
-        if any(it.revision <= (revision or shared) and is_by(it, time_ms) for it in timeline.snapshots)
+        if any(
+            snapshot.revision <= (revision or shared) and is_by(snapshot, time_ms)
+            for snapshot in timeline.snapshots
+        )
     ]:
         return begun
     what = "this cluster" if revision is None and time_ms is None else "that moment of this cluster"
@@ -234,8 +244,10 @@ def find_deleted(
 def before_deletions(timeline: Timeline, deleted_at: int, shared: float) -> list[Moment]:
     """Return the moments that may precede the last deletion, newest first: those before each gap after the
     last recorded deletion, and the one before that deletion. Revisions after `shared` do not count."""
-    ends = [it.last.revision for it in reversed(timeline.spans()[:-1]) if it.last.revision >= deleted_at]
-    return [Moment(it) for it in [*ends, deleted_at - 1] if 0 < it <= shared]
+    ends = [
+        span.last.revision for span in reversed(timeline.spans()[:-1]) if span.last.revision >= deleted_at
+    ]
+    return [Moment(revision) for revision in [*ends, deleted_at - 1] if 0 < revision <= shared]
 
 
 def _contains(keys: Range, key: bytes) -> bool:

@@ -21,7 +21,7 @@ from clientctl.tools.backup.snapshot_file import SnapshotFile
 def compare(repository: Repository, timeline: Timeline, revision: int, check: Check) -> None:
     """Restore a revision from the check's snapshot, and compare the result with the cluster's HashKV. Raises
     Mismatch, or another BackupError if the revision cannot be restored."""
-    others = {it.name for it in timeline.snapshots} - {check.snapshot}
+    others = {snapshot.name for snapshot in timeline.snapshots} - {check.snapshot}
     with scratch_directory() as directory:
         path = Path(directory) / "restored"
         restored = restore(repository, timeline.without(others), Moment(revision), path)
@@ -53,10 +53,12 @@ def trusted(repository: Repository, timeline: Timeline, moment: Moment) -> Timel
     try:
         compare(repository, timeline, failed.revision, check)
     except Mismatch:
-        for earlier in [it for it in timeline.snapshots if it.position < base.position][-1:]:
+        for earlier in [snapshot for snapshot in timeline.snapshots if snapshot.position < base.position][
+            -1:
+        ]:
             if _has_hash(repository, timeline, failed.revision, replace(check, snapshot=earlier.name)):
                 return timeline.without({base.name})
-        passed = [it.revision for it in timeline.of_kind(VERIFIED) if it.revision < failed.revision]
+        passed = [check.revision for check in timeline.of_kind(VERIFIED) if check.revision < failed.revision]
         advice = f"--rev {passed[-1]} is the last that passed one" if passed else "no earlier one has passed"
         raise Mismatch(
             f"revision {failed.revision} has failed its verification: it differs from the cluster's; {advice}"
@@ -98,7 +100,7 @@ def verify(repository: Repository, timeline: Timeline) -> Iterator[BackupError |
     yield from _missing(timeline, links)
     if lost := lost_end(timeline):
         yield lost
-    snapshots = {it.name for it in timeline.snapshots}
+    snapshots = {snapshot.name for snapshot in timeline.snapshots}
     for name, (revision, check) in checks.items():
         try:
             if name not in snapshots:
@@ -113,7 +115,7 @@ def verify(repository: Repository, timeline: Timeline) -> Iterator[BackupError |
 
 def _missing(timeline: Timeline, links: list[tuple[Entry, str]]) -> Iterator[Damaged]:
     """Yield the absent objects that segments continue, unless others cover them or retention removed them."""
-    names, spans = {it.name for it in timeline.entries}, timeline.spans()
+    names, spans = {entry.name for entry in timeline.entries}, timeline.spans()
 
     def is_covered(after: int, revision: int) -> bool:
         return any(span.first.revision <= after and revision <= span.last.revision for span in spans)

@@ -202,7 +202,7 @@ class CertificateDirectory:
     def shared_operator_folders(self) -> list[Path]:
         """Return the servers' copies of the certificate of `OPERATOR`, which earlier releases gave them."""
         copies = sorted(self.directory.glob(f"*/{OPERATOR_FOLDER}/{CLIENT}.crt"))
-        return [it.parent for it in copies if not _has_own_operator(it.parent.parent)]
+        return [copy.parent for copy in copies if not _has_own_operator(copy.parent.parent)]
 
     def refresh_shared_operator(self) -> None:
         """Copy the current certificate of `OPERATOR` into `shared_operator_folders`."""
@@ -272,7 +272,7 @@ class CertificateDirectory:
         register = self._load()
         known = self._holder(register, name)
         revoked = register["revoked"]
-        kinds = [it for it in AUTHORITIES if it in (*HOLDINGS[Role(known["role"])], *known["serials"])]
+        kinds = [kind for kind in AUTHORITIES if kind in (*HOLDINGS[Role(known["role"])], *known["serials"])]
         for kind in kinds:
             # Move the serials to the revoked list, so that they stay revoked if the holder gets new
             # certificates.
@@ -295,7 +295,9 @@ class CertificateDirectory:
         lists = [(kind, self._authority_path(kind, "crl")) for kind in REVOCABLE]
         for holder in self.holders():
             if (folder := self.directory / holder.name).is_dir():
-                lists += [(it, folder / f"{it}.crl") for it in _TRUSTS[holder.role] if it in REVOCABLE]
+                lists += [
+                    (kind, folder / f"{kind}.crl") for kind in _TRUSTS[holder.role] if kind in REVOCABLE
+                ]
         return not all(_lists_all(path, revoked[kind]) for kind, path in lists)
 
     def complete_lists(self) -> None:
@@ -349,18 +351,21 @@ class CertificateDirectory:
         return [
             name
             for name, known in register["holders"].items()
-            if any(set(it) <= set(register["revoked"].get(kind, ())) for kind, it in known["serials"].items())
+            if any(
+                set(serials) <= set(register["revoked"].get(kind, ()))
+                for kind, serials in known["serials"].items()
+            )
         ]
 
     def list_versions(self) -> list[ListVersion]:
         """Return the versions of the authorities' revocation lists, as servers report them."""
         versions = []
         for kind in REVOCABLE:
-            authority, listed = (self._authority_path(kind, it) for it in ("crt", "crl"))
+            authority, listed = (self._authority_path(kind, suffix) for suffix in ("crt", "crl"))
             certificate = _read_certificate(authority, "restore it from a backup")
             versions += [
-                version_of(it, certificate)
-                for it in lists_by(_read_pem(authority).decode(), _read_pem(listed).decode())
+                version_of(part, certificate)
+                for part in lists_by(_read_pem(authority).decode(), _read_pem(listed).decode())
             ]
         return versions
 
@@ -588,7 +593,7 @@ def _lists_all(path: Path, serials: Iterable[int]) -> bool:
     """True if a file revokes all of `serials`. While authorities are being replaced, it has several lists."""
     try:
         parts = pem_blocks(path.read_bytes(), REVOCATION_LIST)
-        listed = {it.serial_number for part in parts for it in x509.load_pem_x509_crl(part)}
+        listed = {entry.serial_number for part in parts for entry in x509.load_pem_x509_crl(part)}
     except (FileNotFoundError, ValueError):
         return False
     return bool(parts) and listed.issuperset(serials)

@@ -135,7 +135,7 @@ def unfitness(machine: Machine, facts: Facts, *, needs_python: bool) -> Iterator
 def shared_destinations(machines: Sequence[Machine]) -> Iterator[Problem]:
     """Yield a problem for each machine whose SSH destination is another's too: one would get both folders."""
     for machine in (machine for machine in machines if machine.ssh):
-        if others := [it.name for it in machines if it.ssh == machine.ssh and it != machine]:
+        if others := [other.name for other in machines if other.ssh == machine.ssh and other != machine]:
             problem = f"it shares the SSH address {machine.ssh} with {', '.join(others)}"
             yield Problem(
                 machine.name, problem, ("give each its own with ", Command("setup", "--ssh", "NAME=HOST"))

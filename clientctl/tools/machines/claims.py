@@ -37,7 +37,9 @@ def lock(
     """Keep other runs off the machines until `logins` closes. Raises InvalidSetup if another one stays."""
     holder = f"the run {secrets.token_hex(3)} of {signature(directory)}"
     # All runs take the locks in one order, so that no two wait for each other.
-    for machine in sorted((it for it in machines if it.ssh), key=lambda it: canonical(it.hosts[0])):
+    for machine in sorted(
+        (machine for machine in machines if machine.ssh), key=lambda machine: canonical(machine.hosts[0])
+    ):
         try:
             other = logins.to(machine).call(
                 claim.lock,

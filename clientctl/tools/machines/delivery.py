@@ -98,7 +98,11 @@ class Delivery:
                 continue
             try:
                 phases[phase](
-                    [it for it in (*self._seen.in_service, *self._seen.revoked) if it.name in names]
+                    [
+                        machine
+                        for machine in (*self._seen.in_service, *self._seen.revoked)
+                        if machine.name in names
+                    ]
                 )
             except Blocked as blocked:
                 self.outcomes.drop(CLUSTER, self._logins.loss() or str(blocked))
@@ -148,7 +152,7 @@ class Delivery:
         """Record in the directory what the machines have told."""
         if self._folders.edition() != self._seen.edition:
             raise InvalidSetup(f"{self._directory} has changed since the plan was made; deliver again")
-        delivered = (editions.Edition.parse(it["edition"]) for it in self._seen.claims.values())
+        delivered = (editions.Edition.parse(claim["edition"]) for claim in self._seen.claims.values())
         editions.save(self._directory, self._seen.edition.following(delivered))
         if self._seen.cluster.members:
             self._folders.note_founded()
@@ -169,7 +173,7 @@ class Delivery:
     def _install_software(self, machines: Sequence[Machine]) -> None:
         offer, choice, facts = self._seen.software, self._options.software, self._seen.inspection.facts
         assert offer.software is not None
-        self._progress(f"installing {offer.title} on {', '.join(it.name for it in machines)}")
+        self._progress(f"installing {offer.title} on {', '.join(machine.name for machine in machines)}")
         installation = Installation(
             offer.software, choice, facts, self._logins, self._directory, self._progress
         )
@@ -252,7 +256,9 @@ class Delivery:
         """Give up at once if it is plain that no leader can be elected."""
         nodes, unreached = self._folders.in_service().of(Role.NODE), self._failed_nodes()
         # A proxy that gets or loses NGINX closes its port for a moment, so the others must serve then.
-        switching = [it for it in machines if self._seen.previews.get(it.name, remote.Reply()).surplus]
+        switching = [
+            machine for machine in machines if self._seen.previews.get(machine.name, remote.Reply()).surplus
+        ]
         self._ask(Request.START, [machine for machine in machines if machine not in switching])
         for machine in switching:
             self._ask(Request.START, [machine])
@@ -313,7 +319,9 @@ class Delivery:
             self._folders.update()
             self._install_folders(self._folders.in_service().machines)
         revoked = self._folders.revoked()
-        self._stop_revoked(it for it in revoked if it.role is Role.NODE and it.name not in remaining)
+        self._stop_revoked(
+            machine for machine in revoked if machine.role is Role.NODE and machine.name not in remaining
+        )
 
     def _restart_nodes(self, nodes: Sequence[Machine]) -> None:
         """Restart each while all others are healthy, and the leader last."""
@@ -385,7 +393,9 @@ class Delivery:
                     self.outcomes.note(machine.name, text)
                 else:
                     self.outcomes.fail(machine.name, f"{text}; deliver again")
-        if servers := [it for it in machines if not it.ssh and it.role is not Role.CLIENT]:
+        if servers := [
+            machine for machine in machines if not machine.ssh and machine.role is not Role.CLIENT
+        ]:
             with suppress(Blocked):  # the cluster's outcome has it already
                 found, versions = trio.run(survey, self._client()), self._folders.certificates.list_versions()
                 for server in servers:
@@ -405,7 +415,9 @@ class Delivery:
 
     def _failed_nodes(self) -> list[str]:
         return [
-            it.name for it in self._folders.in_service().of(Role.NODE) if it.name in self.outcomes.dropped
+            machine.name
+            for machine in self._folders.in_service().of(Role.NODE)
+            if machine.name in self.outcomes.dropped
         ]
 
     def _remaining(self, machines: Iterable[Machine]) -> list[Machine]:

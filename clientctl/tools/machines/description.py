@@ -194,10 +194,10 @@ class DescriptionFile:
         tables = (*_TABLES.values(), _PEOPLE)
         for key, value in document.items():
             if key not in (*_SETTINGS, *tables):
-                known = ", ".join((*_SETTINGS, *(f"[{it}]" for it in tables)))
+                known = ", ".join((*_SETTINGS, *(f"[{table}]" for table in tables)))
                 raise InvalidSetup(f"{self.path}: {key!r} is unknown; there are {known}")
             entries = value if key in tables and isinstance(value, dict) else ()
-            if misplaced := [it for it in _SETTINGS if "-" in it and it in entries]:
+            if misplaced := [setting for setting in _SETTINGS if "-" in setting and setting in entries]:
                 raise InvalidSetup(
                     f"{self.path}: {misplaced[0]} is in [{key}]; move it above the first table"
                 )
@@ -273,7 +273,9 @@ def _parsed(document: Mapping[str, Any]) -> Description:
         if str(role).lower() not in (Role.ADMIN, Role.CLIENT):
             raise InvalidSetup(f'{name} in [{_PEOPLE}] must be "admin" or "client"')
         people.append(Holder(name, Role(role.lower())))
-    servers = [it.name for role in (Role.PROXY, Role.NODE) for it in machines if it.role is role]
+    servers = [
+        machine.name for role in (Role.PROXY, Role.NODE) for machine in machines if machine.role is role
+    ]
     backup_on = document.get("backup-on", servers[0] if servers else "")
     if servers and backup_on not in servers:
         raise InvalidSetup(f"backup-on: {backup_on!r} is no node or proxy; name one of them")
@@ -301,7 +303,7 @@ def _machine(name: str, role: Role, entry: object, ssh_user: str) -> Machine:
     if not (
         fields.keys() <= {"hosts", "ssh"}
         and isinstance(listed, list)
-        and all(isinstance(it, str) for it in (*listed, fields.get("ssh", "")))
+        and all(isinstance(text, str) for text in (*listed, fields.get("ssh", "")))
     ):
         key = f'"{name}"' if name.isprintable() else repr(name)
         raise InvalidSetup(f'write {key} = "HOST", or {key} = {{ hosts = "HOST", ssh = "USER@HOST" }}')

@@ -131,7 +131,9 @@ def explain_conflicts(claims: Mapping[str, Claim], own: Edition, authorities: st
         return ""
     kind = next(kind for kind in Conflict if kind in found.values())
     names = [name for name in found if found[name] is kind]
-    theirs = max((Edition.parse(claims[name]["edition"]) for name in names), key=lambda it: len(it.history))
+    theirs = max(
+        (Edition.parse(claims[name]["edition"]) for name in names), key=lambda edition: len(edition.history)
+    )
     text = f"{kind.value} {', '.join(names)}"
     if not theirs.id:
         return text

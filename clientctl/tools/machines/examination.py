@@ -93,7 +93,9 @@ def is_set_up_without_backup(directory: Path | None) -> bool:
 def _of_machines(
     description: Description, certificates: CertificateDirectory, found: Inspection
 ) -> Iterator[Problem]:
-    servers = {it.name for it in description.machines if it.ssh and it.role is not Role.CLIENT}
+    servers = {
+        machine.name for machine in description.machines if machine.ssh and machine.role is not Role.CLIENT
+    }
     if servers and servers <= found.unreachable.keys():
         problem = (
             "has no server that SSH reaches; if its ports are closed to this computer, it only seems down"

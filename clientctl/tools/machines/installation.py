@@ -85,7 +85,9 @@ def lacks_software(name: str, facts: Mapping[str, Facts], choice: Choice, offer:
     if own["source"] != offer.software.digest:
         return True
     is_final = own["is_compiled"] or choice.is_pure or offer.software.is_package
-    return not is_final and any(_kind(it) == _kind(own) and _can_compile(it) for it in facts.values())
+    return not is_final and any(
+        _kind(found) == _kind(own) and _can_compile(found) for found in facts.values()
+    )
 
 
 def obstacles(machine: Machine, facts: Facts, offer: Offer) -> Iterator[Problem]:
@@ -145,7 +147,10 @@ class Installation:
     ) -> None:
         """Build one wheel for these machines, and install it on all."""
         # Compiling slows a machine down, which harms a node most.
-        builder = max(machines, key=lambda it: (_can_compile(self._facts[it.name]), it.role is not Role.NODE))
+        builder = max(
+            machines,
+            key=lambda machine: (_can_compile(self._facts[machine.name]), machine.role is not Role.NODE),
+        )
         try:
             wheel = self._wheel(builder, python, archive)
         except Refused as refused:
@@ -192,7 +197,7 @@ class Installation:
         """Add a file to a cache, and drop the older releases that no machine has."""
         path.parent.mkdir(parents=True, exist_ok=True)
         write_output(path, content, 0o644)
-        for old in sorted(cache.iterdir(), key=lambda it: it.stat().st_mtime)[:-KEPT_RELEASES]:
+        for old in sorted(cache.iterdir(), key=lambda path: path.stat().st_mtime)[:-KEPT_RELEASES]:
             if not any(facts["source"].startswith(old.name) for facts in self._facts.values()):
                 shutil.rmtree(old, ignore_errors=True)
 

@@ -104,7 +104,9 @@ def observe(folders: MachineFolders, logins: Logins, choice: Choice) -> Observat
         revoked=folders.revoked(),
         revoked_holders=[holder.name for holder in certificates.holders(revoked=True)],
         revoked_elsewhere=folders.revoked_elsewhere(),
-        stray_files=[str(path) for it in in_service.machines for path in stray_files(directory / it.name)],
+        stray_files=[
+            str(path) for machine in in_service.machines for path in stray_files(directory / machine.name)
+        ],
         renewal_digest=digest_of(renewal.files_to_renew(in_service, directory, found.facts)),
         software=offer_for(choice, found.facts, directory),
         inspection=found,

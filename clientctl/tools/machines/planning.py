@@ -85,7 +85,13 @@ def revoked_elsewhere(name: str) -> str:
 def missing_founders(seen: Observation, failed: Set[str]) -> str:
     """Say why no cluster is founded while these machines have failed: such a node may have the data of
     one."""
-    if not (nodes := [it.name for it in seen.in_service if it.role is Role.NODE and it.name in failed]):
+    if not (
+        nodes := [
+            machine.name
+            for machine in seen.in_service
+            if machine.role is Role.NODE and machine.name in failed
+        ]
+    ):
         return ""
     gone = [machine.name for machine in seen.retiring if machine.name in failed]
     hint = f"; if {gone[0]} has no data, run `clientctl certs revoke {gone[0]}`" if gone else ""
@@ -106,7 +112,9 @@ class _Planner:
         ]
         self._recovers = any(preview.lists for preview in seen.previews.values())
         self._leaving = [machine for machine in seen.revoked if machine.ssh and machine.role is not Role.NODE]
-        self._edition = seen.edition.following(Edition.parse(it["edition"]) for it in seen.claims.values())
+        self._edition = seen.edition.following(
+            Edition.parse(claim["edition"]) for claim in seen.claims.values()
+        )
 
     def plan(self) -> Plan:
         seen = self._seen
@@ -124,7 +132,9 @@ class _Planner:
         elif is_new and (obstacle := self._obstacle_to_founding()):
             self._exclude(CLUSTER, obstacle)
         steps = [*self._of_cluster(conflict), *self._retirements()]
-        for machine in (it for it in seen.in_service if it.ssh and it.name not in self._excluded):
+        for machine in (
+            machine for machine in seen.in_service if machine.ssh and machine.name not in self._excluded
+        ):
             steps += [*self._files(machine), *self._renewal(machine)]
             if machine not in seen.retiring:
                 steps += self._services(machine, is_new=is_new)
@@ -132,7 +142,9 @@ class _Planner:
         if CLUSTER in self._excluded:
             steps = [step for step in steps if not Phase(step.phase.value).needs_cluster]
         leader = seen.cluster.name_of(seen.cluster.leader.table.member_id) if seen.cluster.leader else ""
-        steps.sort(key=lambda it: (it.phase.value, it.phase is Phase.RESTART_NODES and it.name == leader))
+        steps.sort(
+            key=lambda step: (step.phase.value, step.phase is Phase.RESTART_NODES and step.name == leader)
+        )
         return Plan(steps, self._problems, frozenset(self._excluded), warnings=list(self._warnings()))
 
     # What is in the way
@@ -160,8 +172,8 @@ class _Planner:
                 lack := lack_of_memory(self._description.nginx, facts["memory_mib"])
             ):
                 self._exclude(name, lack)
-        for machine in (it for it in seen.in_service if it.name in seen.claims):
-            former = (it for it in self._leaving if it.hosts[0] == machine.hosts[0])
+        for machine in (machine for machine in seen.in_service if machine.name in seen.claims):
+            former = (other for other in self._leaving if other.hosts[0] == machine.hosts[0])
             known = seen.claims[machine.name]["identity"]
             if known not in ("", identity_of(machine), *map(identity_of, former)):
                 remedy = "correct the address, or delete /etc/raftd/delivered there to reuse it"
@@ -227,8 +239,9 @@ class _Planner:
         if software and self._gets_software and not self._options.software.upgrades:
             sources = {name: facts["source"] for name, facts in self._facts.items() if facts["is_installed"]}
             if others := sorted(name for name, source in sources.items() if source != software.digest):
+                names = ", ".join(machine.name for machine in self._gets_software)
                 yield (
-                    f"{', '.join(it.name for it in self._gets_software)} will not get the release that was "
+                    f"{names} will not get the release that was "
                     f"installed on {', '.join(others)}; name that with --software, or give all machines this "
                     "one with --upgrade"
                 )
@@ -253,7 +266,9 @@ class _Planner:
         for machine in self._leaving:
             phase = Phase.VACATE if machine.hosts[0] in in_use else Phase.RETIRE_OTHERS
             yield Step(phase, machine.name, "stop it, and delete its keys and settings", is_final=True)
-        for node in (it for it in (*self._seen.retiring, *self._seen.revoked) if it.role is Role.NODE):
+        for node in (
+            machine for machine in (*self._seen.retiring, *self._seen.revoked) if machine.role is Role.NODE
+        ):
             is_valid = node in self._seen.retiring
             is_member = members is not None and (
                 node.name in members or peer_url(node) in members.get("", ())
@@ -269,7 +284,11 @@ class _Planner:
     def _newly_revoked(self) -> list[str]:
         """Return the holders that `setup` has revoked, and that a machine still takes for valid."""
         delivered = [Edition.parse(claim["edition"]) for claim in self._seen.claims.values()]
-        return [name for name in self._seen.revoked_holders if any(name in it.described for it in delivered)]
+        return [
+            name
+            for name in self._seen.revoked_holders
+            if any(name in record.described for record in delivered)
+        ]
 
     def _arrivals(self) -> Iterator[Step]:
         members = self._members()
@@ -386,7 +405,10 @@ class _Planner:
     def _members(self) -> dict[str, Sequence[str]] | None:
         """Return the members' peer URLs by name; None unless there is one cluster, and it has a leader."""
         found = self._seen.cluster
-        if found.leader is None or len({it.table.cluster_id for it in found.nodes.values()} - {0}) > 1:
+        if (
+            found.leader is None
+            or len({report.table.cluster_id for report in found.nodes.values()} - {0}) > 1
+        ):
             return None
         return {
             member.name or member.expected_name: member.peer_urls for member in found.leader.table.members

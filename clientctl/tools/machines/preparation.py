@@ -264,7 +264,7 @@ def adopt(certificates: CertificateDirectory) -> DescriptionFile:
         folder = directory / holder.name
         ssh = _read(folder / SSH_FILE)
         if ssh is None and (not is_of_setup or is_present(folder / "clientctl.toml")):
-            ssh = ""  # it has been served by other means
+            ssh = ""  # not deployed over SSH
         if holder.role is Role.CLIENT and ssh and not holder.hosts:
             holder = replace(holder, hosts=(re.sub(r".*@", "", ssh.strip()),))
         if holder.name != OPERATOR:

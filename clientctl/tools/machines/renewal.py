@@ -42,7 +42,7 @@ def arrange(
     outcomes: Outcomes,
 ) -> None:
     """Give these machines their parts: `renew_on` renews with the `files_to_renew`, and no other does."""
-    chosen = next((it for it in description.machines if it.name == description.renew_on), None)
+    chosen = next((machine for machine in description.machines if machine.name == description.renew_on), None)
     key = ""
     if chosen is not None and chosen.name not in outcomes.dropped:
         with outcomes.catching(chosen.name):
@@ -93,7 +93,9 @@ def files_to_renew(description: Description, directory: Path, facts: Mapping[str
             f"{user}@{host}" if port == 22 else f"ssh://{user}@{address}:{port}"
         )
         known_as = host if port == 22 else f"[{host}]:{port}"
-        files[f"{machine.name}/{renewer.HOST_KEYS}"] = "".join(f"{known_as} {it}" for it in own["host_keys"])
+        files[f"{machine.name}/{renewer.HOST_KEYS}"] = "".join(
+            f"{known_as} {key}" for key in own["host_keys"]
+        )
     return files
 
 

@@ -95,7 +95,7 @@ class Teardown:
     ) -> None:
         self._folders, self._logins, self._deletes = folders, logins, deletes
         self._description = description = folders.in_service()
-        self._machines = [*description.machines, *(it for it in folders.revoked() if it.ssh)]
+        self._machines = [*description.machines, *(machine for machine in folders.revoked() if machine.ssh)]
         progress("checking the machines")
         logins.open(self._machines)
         claims.lock(self._machines, logins, folders.certificates.directory, wait_s, progress)
@@ -113,7 +113,9 @@ class Teardown:
     def apply(self) -> None:
         for phase in Phase:
             names = set(self.plan.names_in(phase)) - self.outcomes.dropped
-            self._logins.each(partial(self._run, phase), [it for it in self._machines if it.name in names])
+            self._logins.each(
+                partial(self._run, phase), [machine for machine in self._machines if machine.name in names]
+            )
         for outcome in self.outcomes.by_name.values():
             outcome.summary = "nothing to remove"
         nodes = {node.name for node in self._description.of(Role.NODE)}
@@ -126,16 +128,16 @@ class Teardown:
 
     def leftovers(self) -> Iterator[str]:
         """Yield a line for each place that still has something of the cluster."""
-        for machine in (it for it in self._machines if it.name not in self.plan.excluded):
+        for machine in (machine for machine in self._machines if machine.name not in self.plan.excluded):
             with self.outcomes.catching(machine.name):
                 left = self._logins.to(machine).call(removal.leftovers, backup=self._backup_on(machine))
                 yield f"{machine.name}: {', '.join(left)}"
         yield from (f"{name}: everything" for name in sorted(self.plan.excluded))
-        for machine in (it for it in self._folders.revoked() if not it.ssh):
+        for machine in (machine for machine in self._folders.revoked() if not machine.ssh):
             yield f"{machine.name}: what remained at {machine.hosts[0]} when it was retired"
         urls = {
             self._description.backup,
-            *(backup_url(it["backup_settings"]) for it in self._inventories.values()),
+            *(backup_url(inventory["backup_settings"]) for inventory in self._inventories.values()),
         }
         for url in sorted(urls - {"", *map(self._backup_on, self._machines)}):
             yield f"the backup in {url}"

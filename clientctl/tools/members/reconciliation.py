@@ -46,7 +46,7 @@ async def observe(client: Administration, others: Sequence[str] = ()) -> Cluster
     """Return the cluster's state as its leader knows it. `others` are asked if the endpoints lead to no
     leader. Raises Blocked."""
     found = await survey(client, others)
-    if found.foreign_urls or len({it.table.cluster_id for it in found.nodes.values()} - {0}) > 1:
+    if found.foreign_urls or len({report.table.cluster_id for report in found.nodes.values()} - {0}) > 1:
         raise Blocked("the nodes belong to different clusters; run `clientctl doctor`")
     if (leader := found.leader) is None:
         raise Blocked("no leader answers; run `clientctl doctor`")
@@ -58,23 +58,23 @@ async def observe(client: Administration, others: Sequence[str] = ()) -> Cluster
     except KeyValueError as error:
         raise Blocked(f"cannot list the members: {error}") from None
     behind = {**leader.node.entries_behind, leader_id: 0}
-    following = {member for member, it in found.nodes.items() if it.table.leader == leader_id}
+    following = {member for member, report in found.nodes.items() if report.table.leader == leader_id}
     working = {member for member in following if not found.has_hung_disk(member)}
-    alarmed = {alarm.member_id for it in found.nodes.values() for alarm in it.table.alarms.raised}
-    expected = {it.id: it.expected_name for it in found.members}
+    alarmed = {alarm.member_id for report in found.nodes.values() for alarm in report.table.alarms.raised}
+    expected = {member.id: member.expected_name for member in found.members}
     members = [
         MemberState(
-            it.ID,
-            it.name,
-            tuple(it.peerURLs),
-            is_voter=not it.isLearner,
-            is_in_contact=it.ID in behind or it.ID in following,
-            is_healthy=it.ID in working and behind.get(it.ID, LAGGING_ENTRIES) < LAGGING_ENTRIES,
-            has_alarm=it.ID in alarmed,
-            expected_name=expected.get(it.ID, ""),
-            client_urls=tuple(advertised(it.clientURLs, listed.header.cluster_id)),
+            member.ID,
+            member.name,
+            tuple(member.peerURLs),
+            is_voter=not member.isLearner,
+            is_in_contact=member.ID in behind or member.ID in following,
+            is_healthy=member.ID in working and behind.get(member.ID, LAGGING_ENTRIES) < LAGGING_ENTRIES,
+            has_alarm=member.ID in alarmed,
+            expected_name=expected.get(member.ID, ""),
+            client_urls=tuple(advertised(member.clientURLs, listed.header.cluster_id)),
         )
-        for it in listed.members
+        for member in listed.members
     ]
     declaration = listed.declaration if listed.HasField("declaration") else None
     return ClusterState(members, found.name_of(leader_id), endpoint, declaration)
@@ -87,7 +87,11 @@ async def until_healthy(client: Administration, timeout_s: float) -> ClusterStat
     while True:
         try:
             state = await observe(client)
-            ailing = [it.name_among({}) for it in state.members if not (it.is_voter and it.is_healthy)]
+            ailing = [
+                member.name_among({})
+                for member in state.members
+                if not (member.is_voter and member.is_healthy)
+            ]
             if not ailing:
                 return state
             reason = f"{', '.join(ailing)} did not catch up; run `clientctl doctor`"
@@ -175,7 +179,7 @@ class _Applier:
             state = await observe(self.client, self._addresses)
         except Blocked as blocked:
             return str(blocked)
-        self._addresses = [url for it in state.members for url in it.client_urls[:1]]
+        self._addresses = [url for member in state.members for url in member.client_urls[:1]]
         must_declare = state.declaration is not None and not self._is_recorded(state.declaration)
         if self.retired is None:
             check_names(state, self.declared)
@@ -254,5 +258,5 @@ class _Applier:
 async def _has_only(client: Administration, declared: Mapping[str, str]) -> bool:
     """True if there is no leader to ask, and the other servers know of no undeclared node."""
     found = await survey(client)
-    names = {it.name for it in found.members if it.name}
+    names = {member.name for member in found.members if member.name}
     return found.leader is None and bool(names) and names <= declared.keys()

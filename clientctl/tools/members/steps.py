@@ -86,7 +86,7 @@ class _Difference:
 
     def holder_of(self, url: str) -> str:
         """Return the name of the member that has this peer URL; empty if it is free."""
-        return next((name for name, it in (self.kept | self.surplus).items() if it.is_at(url)), "")
+        return next((name for name, member in (self.kept | self.surplus).items() if member.is_at(url)), "")
 
 
 def next_step(
@@ -112,7 +112,7 @@ def next_removal(state: ClusterState, declared: Mapping[str, str]) -> Step | Non
     difference = _difference(state, declared, declared)
     if not difference.kept:
         raise Blocked("none of the listed nodes is a member; add one before you remove the others")
-    kept = {name: it.peer_urls[0] for name, it in difference.kept.items()}
+    kept = {name: member.peer_urls[0] for name, member in difference.kept.items()}
     return next_step(state, kept) if difference.surplus else None
 
 
@@ -130,9 +130,9 @@ def check_names(state: ClusterState, declared: Mapping[str, str]) -> None:
 
 def _difference(state: ClusterState, declared: Mapping[str, str], known: Mapping[str, str]) -> _Difference:
     """A member that has not joined goes by the name that `known` has for its URL, if no other has that."""
-    joined = {it.name for it in state.members}
+    joined = {member.name for member in state.members}
     awaited = {name: url for name, url in known.items() if name not in joined}
-    members = {it.name_among(awaited): it for it in state.members}
+    members = {member.name_among(awaited): member for member in state.members}
     surplus = sorted(members.keys() - declared.keys(), key=lambda name: (name == state.leader, name))
     kept = {name: members[name] for name in declared if name in members}
     return _Difference(declared, kept, {name: members[name] for name in surplus})
@@ -154,8 +154,12 @@ def _move(difference: _Difference) -> Step | None:
     movers = [name for name, holder in holders.items() if holder != name and holder not in difference.surplus]
     if not movers:
         return None
-    name = min(movers, key=lambda it: (bool(holders[it]), kept[it].is_healthy))
-    ailing = [other for other, it in (kept | difference.surplus).items() if it.is_voter and not it.is_healthy]
+    name = min(movers, key=lambda name: (bool(holders[name]), kept[name].is_healthy))
+    ailing = [
+        other
+        for other, member in (kept | difference.surplus).items()
+        if member.is_voter and not member.is_healthy
+    ]
     return Step(Action.WAIT, ailing[0]) if ailing and kept[name].is_healthy else Step(Action.MOVE, name)
 
 
@@ -183,7 +187,7 @@ def _remove_working(difference: _Difference) -> Step | None:
     if not surplus:
         return None
     needed = set(map(difference.holder_of, difference.declared.values()))
-    name = min(surplus, key=lambda it: (_wait_for(it, surplus[it]) is None, it not in needed))
+    name = min(surplus, key=lambda name: (_wait_for(name, surplus[name]) is None, name not in needed))
     waits = (_wait_for(other, member) for other, member in difference.kept.items())
     return next(filter(None, waits), Step(Action.REMOVE, name, surplus[name].id))
 

@@ -77,18 +77,21 @@ class Survey:
         return advertised(urls, self._newest_table().cluster_id)
 
     def _newest_table(self) -> TableUpdate:
-        tables = [it.table for it in (*self.nodes.values(), *self.proxies.values()) if it.table.members]
+        tables = [
+            report.table for report in (*self.nodes.values(), *self.proxies.values()) if report.table.members
+        ]
         return max(tables, key=lambda table: (table.members_index, table.term), default=TableUpdate())
 
     @property
     def leader(self) -> ServerReport | None:
-        leaders = [it for member, it in self.nodes.items() if it.table.leader == member]
-        return max(leaders, key=lambda it: it.table.term, default=None)
+        leaders = [report for member, report in self.nodes.items() if report.table.leader == member]
+        return max(leaders, key=lambda report: report.table.term, default=None)
 
     def is_running(self, member_id: int) -> bool:
         """True if the member has answered, or another one is in contact with it."""
         return member_id in self.nodes or any(
-            member_id == it.table.leader or member_id in it.node.entries_behind for it in self.nodes.values()
+            member_id == report.table.leader or member_id in report.node.entries_behind
+            for report in self.nodes.values()
         )
 
     def has_hung_disk(self, member_id: int) -> bool:
@@ -116,11 +119,13 @@ class Survey:
         )
 
     def name_of(self, member_id: int) -> str:
-        names = (it.name or it.expected_name for it in self.members if it.id == member_id)
+        names = (member.name or member.expected_name for member in self.members if member.id == member_id)
         return next(names, "") or f"{member_id:x}"
 
     def servers(self) -> Iterator[tuple[str, ServerReport]]:
-        yield from sorted(((self.name_of(member), it) for member, it in self.nodes.items()), key=_first)
+        yield from sorted(
+            ((self.name_of(member), report) for member, report in self.nodes.items()), key=_first
+        )
         for endpoint, answering in sorted(self.proxies.items(), key=_first):
             for report in sorted([answering, *answering.siblings], key=lambda report: report.listen_address):
                 which = f" ({report.listen_address})" if answering.siblings else ""
@@ -141,7 +146,7 @@ async def survey(
     unheard = found.unheard_urls()
     await _ask_all(client, unheard, found)
     if found.leader is None:
-        await _ask_all(client, [it for it in others if it not in unheard], found)
+        await _ask_all(client, [other for other in others if other not in unheard], found)
     return found
 
 

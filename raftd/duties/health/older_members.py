@@ -1,4 +1,4 @@
-"""Stands in for the vitals of followers that send none, the last release of which is 129ee3a3."""
+"""Stands in for the vitals of followers that send none: all below format level 9, and the first at it."""
 
 from collections import deque
 from collections.abc import Callable
@@ -30,4 +30,7 @@ class OlderFollowers:
                 ages_s.append(self._proposed.age_s(follower.match_index, now))
 
     def vitals(self) -> dict[int, Vitals]:
-        return {it: Vitals(longest_wait_ms=round(1000 * max(ages_s))) for it, ages_s in self._ages_s.items()}
+        return {
+            member: Vitals(longest_wait_ms=round(1000 * max(ages_s)))
+            for member, ages_s in self._ages_s.items()
+        }

@@ -15,7 +15,7 @@ from raftd.kv.schema.version_rows import Version
 from raftd.kv.schema.write_set import Change, WriteSet
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.session.fast_codec import found, header_only
+from raftd.shared.session.fast_codec import header_only, single_key_response
 
 COPIED_BYTES_MAX: Final = 256 * 1024
 """Bytes of existing values that one group's write set and replies may copy into the log."""
@@ -134,16 +134,16 @@ class _LeaderKeySpace(KeySpace):
         if operation.request is not None:
             return self._read_range(operation.request)
         for key, version in self.versions(operation.key, b""):
-            return [found(header_only(self.revision), version.key_value(key))]
+            return [single_key_response(header_only(self.revision), version.key_value(key))]
         return [header_only(self.revision)]
 
     def _read_range(self, request: rpc_pb2.RangeRequest) -> list[bytes]:
         if not (is_short_range_request(request) and self._state.begin_lookups()):
             raise _Deferred
-        lives = self._state.short_range(request.key, request.range_end, self.changes)
-        if lives is None:
+        key_rows = self._state.short_range(request.key, request.range_end, self.changes)
+        if key_rows is None:
             raise _Deferred
-        reply = execute_short_range(request, self.revision, lives, self._key_value)
+        reply = execute_short_range(request, self.revision, key_rows, self._key_value)
         self._copy(sum([len(chunk) for chunk in reply]))
         return reply
 

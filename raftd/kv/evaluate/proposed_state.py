@@ -12,7 +12,7 @@ from operator import attrgetter
 from typing import Final, TypeVar
 
 from raftd.kv.mvcc.store import View
-from raftd.kv.schema.version_rows import Live, Version, version_of
+from raftd.kv.schema.version_rows import KeyRow, Version, version_of
 from raftd.kv.schema.write_set import Change
 from raftd.shared.etcd.key_ranges import KeyRange, range_of, range_with
 
@@ -42,7 +42,7 @@ def _unmetered(rows_max: int, work: Callable[[], None]) -> int | None:
     return 0
 
 
-def _short_range(view: View, key: bytes, range_end: bytes) -> dict[bytes, Live] | None:
+def _short_range(view: View, key: bytes, range_end: bytes) -> dict[bytes, KeyRow] | None:
     rows = list(islice(view.live(key, range_end), SHORT_RANGE_KEYS_MAX + 1))
     if len(rows) > SHORT_RANGE_KEYS_MAX:
         return None
@@ -128,23 +128,23 @@ class ProposedState:
         self._index(self._view)
         return self._after(change, self._view)
 
-    def short_range(self, key: bytes, range_end: bytes, changes: list[Change]) -> dict[bytes, Live] | None:
+    def short_range(self, key: bytes, range_end: bytes, changes: list[Change]) -> dict[bytes, KeyRow] | None:
         """Return the keys that a range would have after `changes`, with their metadata; None if it is
         long."""
         assert self._view is not None
         view, keys = self._view, range_of(key, range_end)
         self._index(view)
-        lives = self._scan(lambda: _short_range(view, key, range_end))
-        if lives is None:
+        key_rows = self._scan(lambda: _short_range(view, key, range_end))
+        if key_rows is None:
             return None
         newer = [(found, version) for found, version in self._versions.items() if keys.holds(found)]
         newer += [(change.key, self._after(change, view)) for change in changes if keys.holds(change.key)]
-        for found, it in newer:
-            if it.version:
-                lives[found] = it.create_revision, it.mod_revision, 0, it.version, it.lease
+        for found, latest in newer:
+            if latest.version:
+                key_rows[found] = latest.create_revision, latest.mod_revision, 0, latest.version, latest.lease
             else:
-                lives.pop(found, None)
-        return lives if len(lives) <= SHORT_RANGE_KEYS_MAX else None
+                key_rows.pop(found, None)
+        return key_rows if len(key_rows) <= SHORT_RANGE_KEYS_MAX else None
 
     def is_lease_within(self, lease: int, ranges: list[KeyRange]) -> bool:
         """Return True if all keys of a lease certainly lie within these merged ranges. This counts keys that

@@ -29,13 +29,13 @@ from raftd.kv.schema.key_encoding import HISTORY, KEYS
 from raftd.kv.schema.lease_rows import attach, detach_all
 from raftd.kv.schema.metadata import FIELDS_OF_RANGE, State
 from raftd.kv.schema.tables import ROWS_IN_COLUMNS, Transaction, next_rows
-from raftd.kv.schema.version_rows import REVISIONS, Live, delete_rows, live_revision_keys, revision_key_of
+from raftd.kv.schema.version_rows import REVISIONS, KeyRow, delete_rows, live_revision_keys, revision_key_of
 
 
 def delete_live(
     transaction: Transaction,
     physicals: Sequence[bytes],
-    lives: Sequence[Live],
+    key_rows: Sequence[KeyRow],
     keys: Sequence[bytes],
     changes: Sequence[tuple[int, int]],
 ) -> dict[bytes, bytes]:
@@ -43,9 +43,9 @@ def delete_live(
     the tombstone rows for the caller to insert into `revisions`."""
     revision_keys = list(starmap(revision_key_of, changes))
     transaction.insert_all(HISTORY, dict.fromkeys(map(add, physicals, revision_keys), ()))
-    transaction.delete_all(KEYS, physicals, lives)
-    detach_all(transaction, [live[-1] for live in lives], physicals)
-    rows = delete_rows(live_revision_keys(lives), keys, [revision for revision, _ in changes])
+    transaction.delete_all(KEYS, physicals, key_rows)
+    detach_all(transaction, [live[-1] for live in key_rows], physicals)
+    rows = delete_rows(live_revision_keys(key_rows), keys, [revision for revision, _ in changes])
     return dict(zip(revision_keys, rows, strict=True))
 
 
@@ -55,7 +55,7 @@ def run_deletion_step(transaction: Transaction, state: State, most: int) -> None
     oldest, *others = state.deletions
     deletion = tombstone_of(oldest)
     start, end, staging_prefix = deletion.start, deletion.end, deletion.staging_prefix
-    physicals, lives = next_rows(deletion.pending_columns(transaction, start, end), most)
+    physicals, key_rows = next_rows(deletion.pending_columns(transaction, start, end), most)
     written, values = next_rows(
         transaction.scan_columns(KEYS, staging_prefix + start, staging_prefix + end), most
     )
@@ -64,11 +64,11 @@ def run_deletion_step(transaction: Transaction, state: State, most: int) -> None
     if len(written) >= most:
         end = min(end, written[-1].removeprefix(staging_prefix) + b"\0")
     count = bisect_left(physicals, end)
-    physicals, lives = physicals[:count], lives[:count]
+    physicals, key_rows = physicals[:count], key_rows[:count]
     if physicals:
         keys, revision = key_encoding.short_keys(physicals), deletion.revision
         changes = [(revision, sub) for sub in range(deletion.sub, deletion.sub + len(physicals))]
-        transaction.insert_all(REVISIONS, delete_live(transaction, physicals, lives, keys, changes))
+        transaction.insert_all(REVISIONS, delete_live(transaction, physicals, key_rows, keys, changes))
     count = bisect_left(written, staging_prefix + end)
     _unstage(transaction, deletion, written[:count], values[:count])
     left = [deletion.rest(end, len(physicals)).row()] if is_range(end, deletion.end) else []

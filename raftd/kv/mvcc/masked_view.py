@@ -19,7 +19,7 @@ from raftd.kv.schema.metadata import STATE, STATE_KEY, State
 from raftd.kv.schema.tables import BlockReader, Reader, Transaction, in_columns
 from raftd.kv.schema.version_rows import (
     REVISIONS,
-    Live,
+    KeyRow,
     delete_rows,
     live_revision_keys,
     main_and_sub,
@@ -54,7 +54,7 @@ class MaskedReader:
         self._reader = reader
         self._state = state
         self._revision = revision
-        self._known: dict[bytes, tuple[bytes, Live]] = {}
+        self._known: dict[bytes, tuple[bytes, KeyRow]] = {}
         """Recently seen rows of `keys`, by the revision keys of their tombstones."""
         self._reached: tuple[int, bytes] | None = None
         """The last sub-revision reached in `revisions`, with its row in `keys`, from which a paged scan
@@ -130,10 +130,10 @@ class MaskedReader:
             return deletion.columns_of_keys(self._reader, start, end)
         return in_columns(self.scan(table, start, end))
 
-    def _tombstone_rows(self, physicals: Sequence[bytes], lives: Sequence[Live]) -> list[bytes]:
+    def _tombstone_rows(self, physicals: Sequence[bytes], key_rows: Sequence[KeyRow]) -> list[bytes]:
         """Return the tombstone rows that `revisions` will have for these keys."""
-        revisions = [self._revision] * len(lives)
-        return delete_rows(live_revision_keys(lives), key_encoding.short_keys(physicals), revisions)
+        revisions = [self._revision] * len(key_rows)
+        return delete_rows(live_revision_keys(key_rows), key_encoding.short_keys(physicals), revisions)
 
     def _scan_revisions(
         self, deletion: Tombstone, start: bytes, end: bytes | None, reverse: bool
@@ -166,14 +166,14 @@ class MaskedReader:
                     yield revision_key, self._tombstone_rows([physical], [live])[0]
             return
         sub, low = self._near(deletion, start)
-        for physicals, lives in deletion.pending_columns(self._reader, low, high):
+        for physicals, key_rows in deletion.pending_columns(self._reader, low, high):
             revision_keys = [revision_key_of(revision, sub + number) for number in range(len(physicals))]
             if revision_keys[0] >= end:
                 return
             if revision_keys[-1] >= start:
                 self._reached = sub, physicals[0]
                 for revision_key, row in zip(
-                    revision_keys, self._tombstone_rows(physicals, lives), strict=True
+                    revision_keys, self._tombstone_rows(physicals, key_rows), strict=True
                 ):
                     if start <= revision_key < end:
                         yield revision_key, row

@@ -19,7 +19,7 @@ from raftd.kv.schema.version_rows import (
     DELETED,
     NO_REVISION_KEY,
     REVISIONS,
-    Live,
+    KeyRow,
     change_of,
     key_of,
     live_revision_key,
@@ -31,9 +31,9 @@ from raftd.kv.schema.version_rows import (
 from raftd.shared import bulk
 from raftd.shared.etcd.key_ranges import KeyRange
 
-Row = tuple[bytes, Live]
+Row = tuple[bytes, KeyRow]
 """A row of `keys`: the physical key and the version's metadata."""
-Columns = tuple[Sequence[bytes], Sequence[Live]]
+Columns = tuple[Sequence[bytes], Sequence[KeyRow]]
 """A batch of rows, as one sequence of keys and one of values."""
 
 CHANGES_MAX: Final = 100_000
@@ -135,13 +135,13 @@ class RangeScan:
             if revision_key != NO_REVISION_KEY
         ]
         merged = 0
-        for physicals, lives in key_encoding.columns(self._view.reader, *self._keys, has_links=False):
+        for physicals, key_rows in key_encoding.columns(self._view.reader, *self._keys, has_links=False):
             up_to = bisect_right(then, physicals[-1], merged, key=itemgetter(0))
             if up_to == merged and changed.keys().isdisjoint(physicals):
-                yield physicals, lives
+                yield physicals, key_rows
             else:
                 unchanged = [
-                    (row, live) for row, live in zip(physicals, lives, strict=True) if row not in changed
+                    (row, live) for row, live in zip(physicals, key_rows, strict=True) if row not in changed
                 ]
                 others = self._rows_at(iter([revision_key for _, revision_key in then[merged:up_to]]))
                 yield from in_columns(merge(unchanged, others))

@@ -15,7 +15,7 @@ from raftd.kv.schema.key_encoding import KEYS
 from raftd.kv.schema.lease_rows import LEASE_KEYS, find_lease, lease_key, lease_of, physical_of
 from raftd.kv.schema.metadata import FIELDS_OF_RANGE
 from raftd.kv.schema.tables import Reader, in_columns
-from raftd.kv.schema.version_rows import Live, revision_key_of
+from raftd.kv.schema.version_rows import KeyRow, revision_key_of
 
 _STAGING_BIT: Final = 1 << 63
 STAGING_START: Final = _STAGING_BIT.to_bytes(8, "big")
@@ -65,7 +65,7 @@ class Tombstone(ABC):
     @abstractmethod
     def scan_pending(
         self, reader: Reader, start: bytes, end: bytes, reverse: bool
-    ) -> Iterator[tuple[bytes, Live]]: ...
+    ) -> Iterator[tuple[bytes, KeyRow]]: ...
 
     @abstractmethod
     def count_pending(self, reader: Reader, start: bytes, end: bytes) -> int: ...
@@ -139,7 +139,7 @@ class RangeTombstone(Tombstone):
 
     def scan_pending(
         self, reader: Reader, start: bytes, end: bytes, reverse: bool
-    ) -> Iterator[tuple[bytes, Live]]:
+    ) -> Iterator[tuple[bytes, KeyRow]]:
         return reader.scan(KEYS, start, end, reverse)
 
     def count_pending(self, reader: Reader, start: bytes, end: bytes) -> int:
@@ -206,14 +206,14 @@ class LeaseTombstone(Tombstone):
     def pending_columns(self, reader: Reader, start: bytes, end: bytes) -> Columns:
         for rows, _ in reader.scan_columns(LEASE_KEYS, self._lease + start, self._lease + end):
             physicals = list(map(physical_of, rows))
-            lives = reader.get_all(KEYS, physicals)
-            gone = list(map(self._is_pending, lives))
+            key_rows = reader.get_all(KEYS, physicals)
+            gone = list(map(self._is_pending, key_rows))
             if any(gone):
-                yield list(compress(physicals, gone)), list(compress(lives, gone))
+                yield list(compress(physicals, gone)), list(compress(key_rows, gone))
 
     def scan_pending(
         self, reader: Reader, start: bytes, end: bytes, reverse: bool
-    ) -> Iterator[tuple[bytes, Live]]:
+    ) -> Iterator[tuple[bytes, KeyRow]]:
         for row, _ in reader.scan(LEASE_KEYS, self._lease + start, self._lease + end, reverse):
             if self._is_pending(live := reader.get(KEYS, physical_of(row))):
                 yield physical_of(row), live
@@ -290,7 +290,7 @@ class LeaseTombstone(Tombstone):
     def _lease(self) -> bytes:
         return lease_key(self.lease_id)
 
-    def _is_pending(self, value: Live | bytes | None) -> bool:
+    def _is_pending(self, value: KeyRow | bytes | None) -> bool:
         """Return True if the row of `keys` with this value is pending. A trie link's value is bytes."""
         if value is None or isinstance(value, bytes):
             return False

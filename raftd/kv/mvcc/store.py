@@ -54,7 +54,7 @@ from raftd.kv.schema.version_rows import (
     DELETED,
     NO_REVISION_KEY,
     REVISIONS,
-    Live,
+    KeyRow,
     change_of,
     in_reply,
     key_of,
@@ -88,7 +88,7 @@ _END_OF_HISTORY: Final = b"\xff" * REVISION_BYTES
 assert len(NO_REVISION_KEY) == REVISION_BYTES
 
 
-_live_of: Final[Callable[[tuple[bytes, Live]], Live]] = itemgetter(1)
+_key_row_of: Final[Callable[[tuple[bytes, KeyRow]], KeyRow]] = itemgetter(1)
 """Return the metadata from a (key, value) pair of `keys`."""
 
 
@@ -160,8 +160,8 @@ class View:
         rows = [key_encoding.find(self.reader, key) for key in keys]
         known = [row for row in rows if row is not None]
         found = zip(known, self.reader.get_all(KEYS, known), strict=True)
-        lives = {row: live for row, live in found if live is not None}
-        versions = dict(zip(lives, self.in_reply(list(lives.values())), strict=True))
+        key_rows = {row: live for row, live in found if live is not None}
+        versions = dict(zip(key_rows, self.in_reply(list(key_rows.values())), strict=True))
         return [b"" if row is None else versions.get(row, b"") for row in rows]
 
     def key_values(self, key: bytes, range_end: bytes) -> Iterator[kv_pb2.KeyValue]:
@@ -174,16 +174,16 @@ class View:
         """Return the serialized KeyValues with these revision keys."""
         return list(map(key_value_of, self._rows_at(revision_keys)))
 
-    def in_reply(self, lives: Sequence[Live]) -> list[bytes]:
+    def in_reply(self, key_rows: Sequence[KeyRow]) -> list[bytes]:
         """Return the versions that these rows of `keys` refer to, as elements of `RangeResponse.kvs`."""
         return (
-            self._in_reply(lives)
+            self._in_reply(key_rows)
             if self._version_cache is None
-            else self._version_cache.get_all(lives, self._in_reply)
+            else self._version_cache.get_all(key_rows, self._in_reply)
         )
 
-    def _in_reply(self, lives: Sequence[Live]) -> list[bytes]:
-        return in_reply(self.versions(live_revision_keys(lives)))
+    def _in_reply(self, key_rows: Sequence[KeyRow]) -> list[bytes]:
+        return in_reply(self.versions(live_revision_keys(key_rows)))
 
     def _rows_at(self, revision_keys: Sequence[bytes]) -> list[bytes]:
         rows = self.reader.get_all(REVISIONS, revision_keys)
@@ -215,7 +215,7 @@ class View:
             if number <= values:
                 self._version(revision_key)
 
-    def live(self, key: bytes, range_end: bytes) -> Iterator[tuple[bytes, Live]]:
+    def live(self, key: bytes, range_end: bytes) -> Iterator[tuple[bytes, KeyRow]]:
         """Yield the rows of `keys` for the range, in key order."""
         keys = interval(key, range_end)
         if keys is None:
@@ -226,11 +226,11 @@ class View:
         """Yield the revision keys of the range's versions at `revision`, in key order. The revision must be
         readable."""
         if revision == self.revision:
-            return map(live_revision_key, map(_live_of, self.live(key, range_end)))
+            return map(live_revision_key, map(_key_row_of, self.live(key, range_end)))
         keys = interval(key, range_end)
         return self._version_of(key, revision) if keys is None else self._versions(keys, revision)
 
-    def _live_row(self, key: bytes) -> Iterator[tuple[bytes, Live]]:
+    def _live_row(self, key: bytes) -> Iterator[tuple[bytes, KeyRow]]:
         physical = key_encoding.find(self.reader, key)
         live = None if physical is None else self.reader.get(KEYS, physical)
         if physical is not None and live is not None:
@@ -345,13 +345,13 @@ class View:
                 physicals = attached_from(self.reader, lease_id, end)
         return True
 
-    def keys_of(self, physicals: Sequence[bytes], lives: Sequence[Live]) -> Sequence[bytes]:
+    def keys_of(self, physicals: Sequence[bytes], key_rows: Sequence[KeyRow]) -> Sequence[bytes]:
         """Decode the keys of rows of `keys`."""
         if not self.has_links or key_encoding.are_short(physicals):
             return key_encoding.short_keys(physicals)
         keys = list(map(key_encoding.short_key, physicals))
         revision_keys = [
-            live_revision_key(live) for key, live in zip(keys, lives, strict=True) if key is None
+            live_revision_key(live) for key, live in zip(keys, key_rows, strict=True) if key is None
         ]
         long_keys: list[bytes] = []
         for first in range(0, len(revision_keys), READ_BATCH_VERSIONS):
@@ -359,7 +359,7 @@ class View:
         their_keys = iter(long_keys)
         return [next(their_keys) if key is None else key for key in keys]
 
-    def key_of(self, physical: bytes, live: Live) -> bytes:
+    def key_of(self, physical: bytes, live: KeyRow) -> bytes:
         """Decode the key of a row of `keys`."""
         key = key_encoding.short_key(physical)
         return key_of(self._version(live_revision_key(live))) if key is None else key
@@ -447,13 +447,13 @@ class MvccStore(View):
 
     def _write_deletes(self, keys: Sequence[bytes], positions: Sequence[tuple[int, int]]) -> None:
         physicals = key_encoding.physical_keys(self._transaction, keys, self._state)
-        lives = self._transaction.get_all(KEYS, physicals)
-        if None in lives:
+        key_rows = self._transaction.get_all(KEYS, physicals)
+        if None in key_rows:
             self.missed_deletes = True
-            found = [live is not None for live in lives]
+            found = [live is not None for live in key_rows]
             keys, positions = list(compress(keys, found)), list(compress(positions, found))
-            physicals, lives = list(compress(physicals, found)), list(compress(lives, found))
-        self._insert_versions(delete_live(self._transaction, physicals, lives, keys, positions))
+            physicals, key_rows = list(compress(physicals, found)), list(compress(key_rows, found))
+        self._insert_versions(delete_live(self._transaction, physicals, key_rows, keys, positions))
 
     def _write_puts(
         self, keys: list[bytes], values: list[bytes], leases: list[int], positions: list[tuple[int, int]]
@@ -505,13 +505,13 @@ class MvccStore(View):
         else:
             found = key_encoding.columns(self.reader, *keys, self.has_links)
         most = DELETE_BATCH_KEYS if eager_max == math.inf else int(eager_max) + 1
-        physicals, lives = next_rows(found, most)
+        physicals, key_rows = next_rows(found, most)
         if keys is not None and len(physicals) > eager_max and self._are_short(keys):
             count = self._transaction.count_between(KEYS, *key_encoding.bounds(*keys))
             return self._delete_lazily(keys, count)
         while physicals:
-            self._delete(physicals, lives)
-            physicals, lives = next_rows(found, DELETE_BATCH_KEYS)
+            self._delete(physicals, key_rows)
+            physicals, key_rows = next_rows(found, DELETE_BATCH_KEYS)
         return self._changes - before
 
     def _are_short(self, keys: KeyRange) -> bool:
@@ -556,23 +556,23 @@ class MvccStore(View):
                 )
                 return self._delete_lazily(keys, found.keys, 0 if are_all else lease_id)
         physicals = attached(self._transaction, lease_id)
-        lives: list[Live] = []
+        key_rows: list[KeyRow] = []
         for first in range(0, len(physicals), DELETE_BATCH_KEYS):
-            lives += self._transaction.get_all(KEYS, physicals[first : first + DELETE_BATCH_KEYS])
-        assert None not in lives, f"table {KEYS} lacks a key of lease {lease_id}"
+            key_rows += self._transaction.get_all(KEYS, physicals[first : first + DELETE_BATCH_KEYS])
+        assert None not in key_rows, f"table {KEYS} lacks a key of lease {lease_id}"
         if self.has_links:  # otherwise the rows are already in key order
-            in_order = sorted(zip(self.keys_of(physicals, lives), physicals, lives, strict=True))
-            physicals, lives = [row for _, row, _ in in_order], [live for _, _, live in in_order]
-        self._delete(physicals, lives)
+            in_order = sorted(zip(self.keys_of(physicals, key_rows), physicals, key_rows, strict=True))
+            physicals, key_rows = [row for _, row, _ in in_order], [live for _, _, live in in_order]
+        self._delete(physicals, key_rows)
         return len(physicals)
 
-    def _delete(self, physicals: Sequence[bytes], lives: Sequence[Live]) -> None:
+    def _delete(self, physicals: Sequence[bytes], key_rows: Sequence[KeyRow]) -> None:
         """Delete live keys, given with their rows in `keys`."""
         transaction, revision = self._transaction, self._state.revision + 1
         for first in range(0, len(physicals), DELETE_BATCH_KEYS):
             give_way()
             gone = physicals[first : first + DELETE_BATCH_KEYS]
-            before = lives[first : first + DELETE_BATCH_KEYS]
+            before = key_rows[first : first + DELETE_BATCH_KEYS]
             keys = self.keys_of(gone, before)
             positions = [(revision, sub) for sub in range(self._changes, self._changes + len(gone))]
             self._insert_versions(delete_live(transaction, gone, before, keys, positions))

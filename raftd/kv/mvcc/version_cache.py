@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Final, cast
 
-from raftd.kv.schema.version_rows import Live
+from raftd.kv.schema.version_rows import KeyRow
 
 GENERATION_BYTES: Final = 12 * 1024 * 1024
 """The capacity of each of the two generations."""
@@ -18,18 +18,18 @@ class VersionCache:
     call, and an entry that is lost in a race is simply read again."""
 
     def __init__(self, kept_bytes: int = GENERATION_BYTES) -> None:
-        self._young: dict[Live, bytes] = {}
-        self._old: dict[Live, bytes] = {}
+        self._young: dict[KeyRow, bytes] = {}
+        self._old: dict[KeyRow, bytes] = {}
         self._young_bytes = 0
         self._kept_bytes = kept_bytes
 
-    def get_all(self, lives: Sequence[Live], read: Callable[[list[Live]], list[bytes]]) -> list[bytes]:
+    def get_all(self, key_rows: Sequence[KeyRow], read: Callable[[list[KeyRow]], list[bytes]]) -> list[bytes]:
         """Return these versions, calling `read` for the cache misses."""
-        found = list(map(self._young.get, lives))
+        found = list(map(self._young.get, key_rows))
         if all(found):
             return cast(list[bytes], found)
         missing = [number for number, version in enumerate(found) if version is None]
-        others = [lives[number] for number in missing]
+        others = [key_rows[number] for number in missing]
         versions = list(map(self._old.get, others))
         if not all(versions):
             unknown = iter(
@@ -41,11 +41,11 @@ class VersionCache:
         self._keep(others, cast(list[bytes], versions))
         return cast(list[bytes], found)
 
-    def _keep(self, lives: list[Live], versions: list[bytes]) -> None:
+    def _keep(self, key_rows: list[KeyRow], versions: list[bytes]) -> None:
         size_bytes = sum(map(len, versions)) + OVERHEAD_BYTES * len(versions)
         if size_bytes > CACHED_READ_BYTES_MAX:
             return
         if self._young_bytes + size_bytes > self._kept_bytes:
             self._young, self._old, self._young_bytes = {}, self._young, 0
-        self._young.update(zip(lives, versions, strict=True))
+        self._young.update(zip(key_rows, versions, strict=True))
         self._young_bytes += size_bytes

@@ -20,7 +20,7 @@ from typing import Any, Final
 from raftd.kv.mvcc.range_scan import Columns, RangeScan, Row
 from raftd.kv.mvcc.store import View
 from raftd.kv.schema.tables import ROWS_IN_COLUMNS, in_columns, next_rows
-from raftd.kv.schema.version_rows import Live, in_reply, live_revision_keys, varint, without_values
+from raftd.kv.schema.version_rows import KeyRow, in_reply, live_revision_keys, varint, without_values
 from raftd.shared.bulk import give_way, merge_sorted
 from raftd.shared.errors import REPLY_TOO_LARGE
 from raftd.shared.pb import kv_pb2, rpc_pb2
@@ -71,10 +71,10 @@ def execute_range(
     if is_by_key(request) and not request.count_only:
         columns = scan.columns()
         most = request.limit + 1 if is_page else KEYS_READ_TO_COUNT
-        physicals, lives = next_rows(columns, most)
+        physicals, key_rows = next_rows(columns, most)
         # Most ranges end within this first read, and need no separate count.
         count = len(physicals) if len(physicals) < most else None
-        columns = chain([(physicals, lives)], columns)
+        columns = chain([(physicals, key_rows)], columns)
     if count is None:
         count = scan.count()
     reply = [header_only(view.revision)]
@@ -107,13 +107,13 @@ class _ReplyBuilder:
         self._keys_at_once = KEYS_READ_FIRST
         self.parts: list[bytes] = []
 
-    def read(self, view: View, lives: Sequence[Live]) -> None:
+    def read(self, view: View, key_rows: Sequence[KeyRow]) -> None:
         """Add the versions that these rows refer to. Each chunk is built by one call that holds the GIL, so
         chunks are kept to about `CHUNK_BYTES`."""
         begin = 0
-        while begin < len(lives):
+        while begin < len(key_rows):
             end = begin + self._keys_at_once
-            self.add(view.in_reply(lives[begin:end]))
+            self.add(view.in_reply(key_rows[begin:end]))
             begin = end
             each_bytes = self._size_bytes // self._keys
             self._keys_at_once = max(1, min(ROWS_IN_COLUMNS, CHUNK_BYTES // each_bytes))
@@ -141,7 +141,7 @@ def is_short_range_request(request: rpc_pb2.RangeRequest) -> bool:
 def execute_short_range(
     request: rpc_pb2.RangeRequest,
     revision: int,
-    lives: Mapping[bytes, Live],
+    key_rows: Mapping[bytes, KeyRow],
     key_value: Callable[[bytes], bytes],
 ) -> list[bytes]:
     """Return what `execute_range` would if the range had these keys. `key_value` returns a key's serialized
@@ -149,17 +149,17 @@ def execute_short_range(
     reply = [header_only(revision)]
     if not request.count_only:
         limit = request.limit if request.limit > 0 else sys.maxsize
-        by_key = sorted(lives.items(), reverse=_is_backwards(request))
+        by_key = sorted(key_rows.items(), reverse=_is_backwards(request))
         rows = list(_sorted_by_metadata(_selected(iter(by_key), request, limit), request, limit))
         keys = [key for key, _ in rows[:limit]]
         if request.keys_only:
-            reply += in_reply(without_values(keys, [lives[key] for key in keys]))
+            reply += in_reply(without_values(keys, [key_rows[key] for key in keys]))
         else:
             reply += in_reply([key_value(key) for key in keys])
         if len(rows) > limit:
             reply.append(_MORE)
-    if lives:
-        reply.append(_COUNT + varint(len(lives)))
+    if key_rows:
+        reply.append(_COUNT + varint(len(key_rows)))
     return reply
 
 
@@ -234,10 +234,10 @@ def _sorted(rows: Iterator[Any], by: Callable[[Any], Any], order: int, limit: in
 
 
 def _with_values(view: View, rows: Iterator[Row]) -> Iterator[tuple[bytes, Row]]:
-    for physicals, lives in in_columns(rows):
-        key_values = map(kv_pb2.KeyValue.FromString, view.versions(live_revision_keys(lives)))
+    for physicals, key_rows in in_columns(rows):
+        key_values = map(kv_pb2.KeyValue.FromString, view.versions(live_revision_keys(key_rows)))
         yield from zip(
-            [key_value.value for key_value in key_values], zip(physicals, lives, strict=True), strict=True
+            [key_value.value for key_value in key_values], zip(physicals, key_rows, strict=True), strict=True
         )
 
 

@@ -92,8 +92,8 @@ def _live_page(
 
 def _live_sizes(view: View, start: bytes, range_end: bytes) -> Iterator[tuple[bytes, int]]:
     live = view.live(start, range_end)
-    while lives := [row for _, row in islice(live, VERSIONS_AT_ONCE)]:
-        for row in view.reader.get_all(REVISIONS, live_revision_keys(lives)):
+    while key_rows := [row for _, row in islice(live, VERSIONS_AT_ONCE)]:
+        for row in view.reader.get_all(REVISIONS, live_revision_keys(key_rows)):
             yield key_of(row), key_value_bytes(row)
 
 

@@ -18,7 +18,6 @@ REVISIONS: Final = "revisions"
 NO_REVISION_KEY: Final = bytes(16)
 UPDATED, CREATED, DELETED = 0, 1, 2
 """The kinds of change."""
-assert DELETED == 2, "as in `delete_rows`"
 
 _CHANGE_AT: Final = 16
 _KEY_VALUE_AT: Final = 17
@@ -27,17 +26,17 @@ revision_key_of: Final = _REVISION_KEY.pack
 """Encode a revision and a sub-revision as a revision key, which sorts like the pair."""
 main_and_sub: Final = _REVISION_KEY.unpack
 
-Live = tuple[int, int, int, int, int]
+KeyRow = tuple[int, int, int, int, int]
 """A row of table `keys`, the metadata of a live version: create revision, mod revision, mod sub-revision,
 version, lease."""
 
 
-def live_revision_keys(lives: Sequence[Live]) -> list[bytes]:
+def live_revision_keys(key_rows: Sequence[KeyRow]) -> list[bytes]:
     """Return the revision keys of live versions."""
-    return [revision_key_of(main, sub) for _, main, sub, _, _ in lives]
+    return [revision_key_of(main, sub) for _, main, sub, _, _ in key_rows]
 
 
-def live_revision_key(live: Live) -> bytes:
+def live_revision_key(live: KeyRow) -> bytes:
     """Return the revision key of a live version."""
     _, main, sub, _, _ = live
     return revision_key_of(main, sub)
@@ -107,7 +106,7 @@ _UNSIGNED: Final = (1 << 64) - 1
 """protobuf encodes a negative number as its 64-bit two's complement."""
 
 
-def without_values(keys: Sequence[bytes], lives: Sequence[Live]) -> list[bytes]:
+def without_values(keys: Sequence[bytes], key_rows: Sequence[KeyRow]) -> list[bytes]:
     """Return serialized KeyValues without values, built from the rows in `keys`."""
     return [
         b"\x0a%b%b\x10%b\x18%b\x20%b%b"
@@ -119,7 +118,7 @@ def without_values(keys: Sequence[bytes], lives: Sequence[Live]) -> list[bytes]:
             varint(version),
             _lease_field(lease),
         )
-        for key, (create_revision, revision, _, version, lease) in zip(keys, lives, strict=True)
+        for key, (create_revision, revision, _, version, lease) in zip(keys, key_rows, strict=True)
     ]
 
 

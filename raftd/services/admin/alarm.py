@@ -49,7 +49,7 @@ class AlarmCalls:
         if request.action == _GET:
             if self.reported() is None:  # an operator can list and clear a member's own without a quorum
                 await self._alarms.until_known(self._writes.deadline(call.deadline))
-            return [it for it in self.raised() if request.alarm in (rpc_pb2.NONE, it.alarm)]
+            return [alarm for alarm in self.raised() if request.alarm in (rpc_pb2.NONE, alarm.alarm)]
         if call.identity is not None and call.identity.role not in ADMIN_ROLES:
             raise admin_needed(call.identity.role)
         member = request.memberID
@@ -85,7 +85,9 @@ class AlarmCalls:
             if raised:
                 await self._alarms.raise_cluster_wide()
             else:
-                others = [it.id for it in self._membership.cluster.members if it.id != self._own_id]
+                others = [
+                    listed.id for listed in self._membership.cluster.members if listed.id != self._own_id
+                ]
                 await self._alarms.clear_cluster_wide(others)
             return
         if member == self._own_id:

@@ -60,7 +60,7 @@ class FairAdmission(Admission):
         client.calls += ticket.count
         client.in_flight += ticket.count
         # Small replies, and those of writes, are sent even if they do not fit.
-        if client.unsent_bytes > UNREAD_PER_CLIENT_BYTES_MAX and ticket.usual is not None:
+        if client.unsent_bytes > UNREAD_PER_CLIENT_BYTES_MAX and ticket.default_lane is not None:
             ticket.refuse(too_many_unread())
         else:
             self.lanes.admit(ticket)
@@ -217,8 +217,8 @@ class CallTicket(Ticket):
     """The time that a node has spent reading the store for this call."""
 
     def __init__(self, account: ClientAccount, client: Client, call: Call) -> None:
-        usual = account.admission.lanes.of_method.get(call.method.name)
-        super().__init__(client, usual, 1, 0 if call.request is None else len(call.request))
+        default_lane = account.admission.lanes.of_method.get(call.method.name)
+        super().__init__(client, default_lane, 1, 0 if call.request is None else len(call.request))
         self.account = account
         self.call = call
 

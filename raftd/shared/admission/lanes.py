@@ -1,7 +1,11 @@
 """Fair queuing for the requests of busy clients, so that a flood waits here instead of ahead of others.
 
 The queues behind this point (sessions, the log, the peer links) are first in, first out, so they must stay
-short. A lane therefore admits only a `Window` of work. Modest clients bypass the lanes.
+short. A lane therefore admits only a `Window` of work.
+
+A *busy* client has many calls in flight, and they pass through the lanes. A *modest* one has few, which
+bypass them. The server is *contended* while it has a modest client. Only then do the windows of small
+requests adapt to the latency, because nobody else would gain from that.
 """
 
 import heapq
@@ -30,7 +34,7 @@ STREAM_WINDOW_MAX: Final = 4 * WINDOW_MAX
 """The largest window of the commands, and of the reads, of all session streams."""
 LARGE_WINDOW_BYTES_MIN: Final = BUSY_CALLS * SMALL_BYTES
 LARGE_WINDOW_BYTES_MAX: Final = BUFFER_BYTES // 16
-LARGE_LONE_DELAY_S: Final = 16 * LATENCY_GOAL_S
+LARGE_UNCONTENDED_DELAY_S: Final = 16 * LATENCY_GOAL_S
 """The latency that large requests may add while no modest client is present."""
 
 _QUEUED_METHODS: Final = ("Range", "Put", "DeleteRange", "Txn", "LeaseGrant", "LeaseRevoke")
@@ -40,16 +44,16 @@ _OVERHEAD_BYTES: Final = 2048
 
 class Ticket:
     """A call or a session stream's batch, from its arrival to its result: `count` requests of `size_bytes` in
-    total, which wait in the `usual` lane unless they are large."""
+    total, which wait in `default_lane` unless they are large."""
 
     lane: "Lane | None" = None
     """The lane that it has entered or waits for."""
     cost = 0
     is_queued = False
 
-    def __init__(self, client: Client, usual: "Lane | None", count: int, size_bytes: int) -> None:
+    def __init__(self, client: Client, default_lane: "Lane | None", count: int, size_bytes: int) -> None:
         self.client = client
-        self.usual = usual
+        self.default_lane = default_lane
         self.count = count
         self.size_bytes = size_bytes
         self.began_at = self.admitted_at = time.monotonic()
@@ -81,14 +85,14 @@ class Lanes:
         self.delayed = 0
         """The total of requests that had to wait."""
         # Large requests are paced even without a modest client here, since other servers may have some.
-        self.large = Lane(self, LARGE_WINDOW_BYTES_MIN, LARGE_WINDOW_BYTES_MAX, LARGE_LONE_DELAY_S)
+        self.large = Lane(self, LARGE_WINDOW_BYTES_MIN, LARGE_WINDOW_BYTES_MAX, LARGE_UNCONTENDED_DELAY_S)
         self.commands = Lane(self, WINDOW_MIN, STREAM_WINDOW_MAX)
         self.reads = Lane(self, WINDOW_MIN, STREAM_WINDOW_MAX)
         self.of_method = {name: Lane(self, WINDOW_MIN, WINDOW_MAX) for name in _QUEUED_METHODS}
 
     def admit(self, ticket: Ticket) -> None:
         """Start a ticket that its client's `in_flight` includes, now or in its turn; or refuse it."""
-        lane = self._choose(ticket)
+        lane = self._lane_for(ticket)
         if lane is None or lane.try_enter(ticket):
             ticket.start()
         elif has_share(ticket.client.queued_bytes, self.queued_bytes, BUFFER_BYTES):
@@ -101,8 +105,8 @@ class Lanes:
         lane, ticket.lane, client = ticket.lane, None, ticket.client
         if lane is not None:
             lane.leave(ticket, now)
-        elif ticket.usual is not None and client.demanding_at < now - MODEST_S and not client.is_proxy:
-            # Not judged at its start, when a flood looks modest too.
+        elif ticket.default_lane is not None and _is_modest(client, now):
+            # This is judged when a call ends, because the first calls of a flood look modest too.
             if now >= self.contended_until:
                 self.large.window.shrink()  # its window was sized for a much longer delay
             self.contended_until = now + MODEST_S
@@ -120,15 +124,23 @@ class Lanes:
         self.queued_bytes += change_bytes
         client.queued_bytes += change_bytes
 
-    def _choose(self, ticket: Ticket) -> "Lane | None":
+    def _lane_for(self, ticket: Ticket) -> "Lane | None":
         client, is_large = ticket.client, ticket.size_bytes > ticket.count * SMALL_BYTES
-        if ticket.usual is None or client.is_proxy or not (is_large or client.in_flight > MODEST_CALLS):
+        if (
+            ticket.default_lane is None
+            or client.is_proxy
+            or not (is_large or client.in_flight > MODEST_CALLS)
+        ):
             return None
         client.demanding_at = ticket.began_at
         ticket.cost = ticket.size_bytes if is_large else ticket.count
         if is_large:
             return self.large
-        return ticket.usual if client.in_flight > BUSY_CALLS else None
+        return ticket.default_lane if client.in_flight > BUSY_CALLS else None
+
+
+def _is_modest(client: Client, now: float) -> bool:
+    return client.demanding_at < now - MODEST_S and not client.is_proxy
 
 
 def queue_is_full() -> Status:
@@ -137,14 +149,14 @@ def queue_is_full() -> Status:
 
 class Lane:
     """Admits a window of requests, or a single larger one, and queues the others by self-clocked fair
-    queuing. `lone_delay_s` is the queuing delay allowed while no modest client is present."""
+    queuing. `uncontended_delay_s` is the queuing delay allowed while no modest client is present."""
 
     def __init__(
-        self, lanes: Lanes, window_min: int, window_max: int, lone_delay_s: float = math.inf
+        self, lanes: Lanes, window_min: int, window_max: int, uncontended_delay_s: float = math.inf
     ) -> None:
         self._lanes = lanes
-        self._lone_delay_s = lone_delay_s
-        self._is_always_on = lone_delay_s < math.inf
+        self._uncontended_delay_s = uncontended_delay_s
+        self._always_adapts = uncontended_delay_s < math.inf
         self.in_flight = 0
         self.window = Window(window_min, window_max)
         self._queue: list[tuple[int, int, Ticket]] = []
@@ -152,7 +164,7 @@ class Lane:
         self._waiting = 0
         self._finish_times: dict[Client, int] = {}
         self._virtual_time = 0
-        self._will_start = False
+        self._is_start_scheduled = False
 
     def try_enter(self, ticket: Ticket) -> bool:
         """Let a ticket in if it need not wait."""
@@ -169,7 +181,7 @@ class Lane:
         self._lanes.delayed += 1
         heapq.heappush(self._queue, (finish_time, self._lanes.delayed, ticket))
         ticket.lane, ticket.admitted_at = self, math.inf
-        self._count(ticket, 1)
+        self._count_queued(ticket, 1)
         self.window.was_full = True
 
     def queued_before(self, when: float) -> list[Ticket]:
@@ -178,48 +190,47 @@ class Lane:
     def leave(self, ticket: Ticket, now: float) -> None:
         """Remove a ticket from the queue, or record the end of one that has entered."""
         if ticket.is_queued:
-            self._count(ticket, -1)
+            self._count_queued(ticket, -1)
             if len(self._queue) > 2 * self._waiting:
                 self._queue = [item for item in self._queue if item[2].is_queued]
                 heapq.heapify(self._queue)
             return
         self.in_flight -= ticket.cost
         entered_at = ticket.admitted_at
-        if entered_at >= self.window.round_began and (
-            self._is_always_on or now < self._lanes.contended_until
-        ):
+        if entered_at >= self.window.round_began and self._is_adapting(now):
             is_round_complete = self.window.record(ticket.cost, now - entered_at)
             if is_round_complete:
                 self._end_round(now)
-        if self._waiting and not self._will_start:
-            self._will_start = True
+        if self._waiting and not self._is_start_scheduled:
+            self._is_start_scheduled = True
             Poller.get().call_soon(self._start_waiting)
 
+    def _is_adapting(self, now: float) -> bool:
+        return self._always_adapts or now < self._lanes.contended_until
+
     def _has_capacity(self, cost: int, now: float) -> bool:
-        is_on = self._is_always_on or now < self._lanes.contended_until
-        return not self.in_flight or self.in_flight + cost <= (
-            self.window.size if is_on else self.window.size_max
-        )
+        limit = self.window.size if self._is_adapting(now) else self.window.size_max
+        return not self.in_flight or self.in_flight + cost <= limit
 
     def _end_round(self, now: float) -> None:
         is_contended = now < self._lanes.contended_until
-        delay_s = LATENCY_GOAL_S if is_contended else self._lone_delay_s
+        delay_s = LATENCY_GOAL_S if is_contended else self._uncontended_delay_s
         # Beside a modest client, one more large request is already a lot.
-        self.window.end_round(now, delay_s, may_slow_start=not (self._is_always_on and is_contended))
+        self.window.end_round(now, delay_s, may_slow_start=not (self._always_adapts and is_contended))
         self.window.was_full = self._waiting > 0
 
     def _start_waiting(self) -> None:
-        self._will_start = False
+        self._is_start_scheduled = False
         now = time.monotonic()
         while self._waiting and self._has_capacity(self._queue[0][2].cost, now):
             self._virtual_time, _, ticket = heapq.heappop(self._queue)
             if ticket.is_queued:
-                self._count(ticket, -1)
+                self._count_queued(ticket, -1)
                 self.in_flight += ticket.cost
                 ticket.admitted_at = now
                 ticket.start()
 
-    def _count(self, ticket: Ticket, sign: int) -> None:
+    def _count_queued(self, ticket: Ticket, sign: int) -> None:
         ticket.is_queued = sign > 0
         self._waiting += sign
         self._lanes.count_queued(ticket.client, sign * (ticket.size_bytes + _OVERHEAD_BYTES))

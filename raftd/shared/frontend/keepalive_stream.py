@@ -83,9 +83,11 @@ class KeepAliveStream:
         del self._leases[: len(responses) - repeated]
         self._is_renewing, self._responses = False, responses
         if TAKES_PENDING not in self._call.metadata:
-            self._pending[:repeated] = [it.ID for it in responses[:repeated] if it.TTL == PENDING_TTL]
-            self._pending += [it.ID for it in responses[repeated:] if it.TTL == PENDING_TTL]
-            self._responses = [it for it in responses if it.TTL != PENDING_TTL]
+            self._pending[:repeated] = [
+                response.ID for response in responses[:repeated] if response.TTL == PENDING_TTL
+            ]
+            self._pending += [response.ID for response in responses[repeated:] if response.TTL == PENDING_TTL]
+            self._responses = [response for response in responses if response.TTL != PENDING_TTL]
         if self._responses:
             self._deadline = math.inf
         self.advance()

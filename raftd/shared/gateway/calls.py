@@ -7,7 +7,7 @@ import trio
 
 from raftd.shared.gateway.routes import Route
 from raftd.shared.http2.chunks import Serialized
-from raftd.shared.http2.flow_control import Stream
+from raftd.shared.http2.flow_control import Stream, detached_stream
 from raftd.shared.transport.admission import Account
 from raftd.shared.transport.local_calls import AwaitedCall
 
@@ -47,7 +47,7 @@ async def call_stream(
     serialized = list(requests)
     call.request = None if route.method.client_streaming else serialized.pop(0)
     replies = _Replies()
-    call.carry(replies, Stream(0, 0))
+    call.carry(replies, detached_stream())
     call.on_messages(serialized, True)
 
     async def answer() -> None:

@@ -46,6 +46,11 @@ class Stream:
         self.window = window
 
 
+def detached_stream() -> Stream:
+    """Return a stream for a call that no HTTP/2 connection carries, and that so has no id or send window."""
+    return Stream(number=0, window=0)
+
+
 class Outgoing:
     """The frames to be sent, and the other side's windows.
 

@@ -57,7 +57,9 @@ def entry(
 ) -> tuple[tuple[dict[str, str]], dict[str, Any]]:
     """Turn an event into the fields of a journal entry; structlog's last processor."""
     line = structlog.processors.JSONRenderer()(None, "", dict(event))
-    fields = {f"{_PREFIX}{_field_name(name)}"[:_NAME_CHARACTERS_MAX]: str(it) for name, it in event.items()}
+    fields = {
+        f"{_PREFIX}{_field_name(name)}"[:_NAME_CHARACTERS_MAX]: str(value) for name, value in event.items()
+    }
     priority = PRIORITIES.get(str(event.get("level")), PRIORITIES["info"])
     return ({"MESSAGE": str(line), "PRIORITY": str(priority), **fields},), {}
 

@@ -47,7 +47,7 @@ def set_time_slices(slice_ns: int) -> None:
     """Set the slice of all threads that have the default scheduling policy. New threads inherit it."""
     if sys.platform != "linux" or _SCHED_SETATTR is None:
         return
-    for thread in filter(None, [it.native_id for it in threading.enumerate()]):
+    for thread in filter(None, [thread.native_id for thread in threading.enumerate()]):
         with suppress(OSError):  # the thread has just ended, or a sandbox forbids it
             if os.sched_getscheduler(thread) == os.SCHED_OTHER:
                 nice = os.getpriority(os.PRIO_PROCESS, thread)

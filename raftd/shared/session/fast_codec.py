@@ -87,7 +87,7 @@ def revision_of(reply: bytes) -> int:
         return 0
 
 
-def found(header: bytes, key_value: bytes) -> bytes:
+def single_key_response(header: bytes, key_value: bytes) -> bytes:
     """Build a serialized RangeResponse from a serialized header and one serialized KeyValue."""
     return header + _before_key_value(len(key_value)) + key_value + _COUNT_OF_ONE
 

@@ -20,7 +20,7 @@ def checked_host(host: str) -> str:
     if not name.isascii():
         checked_host(name.encode("idna").decode())
     if ":" in name or not all(
-        0 < len(it) <= _LABEL_CHARACTERS_MAX for it in name.removesuffix(".").split(".")
+        0 < len(label) <= _LABEL_CHARACTERS_MAX for label in name.removesuffix(".").split(".")
     ):
         raise ValueError(host)
     return name

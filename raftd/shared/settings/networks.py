@@ -16,8 +16,8 @@ def parse_networks(value: str | Iterable[str]) -> Networks:
     listed = value if isinstance(value, str) else ",".join(map(str, value))
     words = [word for part in listed.lower().split(",") if (word := part.strip())]
     try:
-        expanded = [it for word in words for it in (PRIVATE if word == "private" else (word,))]
-        return tuple(dict.fromkeys(ip_network(it, strict=False) for it in expanded))
+        expanded = [network for word in words for network in (PRIVATE if word == "private" else (word,))]
+        return tuple(dict.fromkeys(ip_network(network, strict=False) for network in expanded))
     except ValueError:
         raise ValueError("private, or networks such as 172.18.0.0/16, separated by commas") from None
 

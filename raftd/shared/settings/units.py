@@ -42,7 +42,7 @@ def parse_duration(text: str, unit: str = "") -> float:
 def format_duration(seconds: float) -> str:
     """Format a duration in the largest unit that keeps it whole: `300ms`, `90s`, `3d`."""
     total_ns = round(seconds * _SECOND_NS)
-    unit = next(it for it in ("d", "h", "m", "s", "ms", "us", "ns") if total_ns % _UNITS_NS[it] == 0)
+    unit = next(unit for unit in ("d", "h", "m", "s", "ms", "us", "ns") if total_ns % _UNITS_NS[unit] == 0)
     return f"{total_ns // _UNITS_NS[unit]}{unit}" if total_ns else "0"
 
 

@@ -26,7 +26,7 @@ class DaemonCertificates:
                 "plaintext is allowed: anybody on these networks can read the traffic, and pose as a member",
                 networks=",".join(self.plaintext_networks),
             )
-        self._in_use = {counter: it for counter, it in by_counter.items() if it is not None}
+        self._in_use = {counter: count for counter, count in by_counter.items() if count is not None}
         self.refusals = RefusalLog()
         for key in dict.fromkeys(certificates.key_file for certificates in self._in_use.values()):
             # A key that cannot be opened has come from systemd, which keeps its copy private.
@@ -52,7 +52,9 @@ class DaemonCertificates:
         return {"calls_refused": self.refusals.count, **expiries}
 
     def revocation_lists(self) -> list[ListVersion]:
-        return [version for it in self._in_use.values() for version in it.material.revocations.versions]
+        return [
+            version for loaded in self._in_use.values() for version in loaded.material.revocations.versions
+        ]
 
     def warnings(self) -> list[str]:
         """Return problems that need an operator's attention, for Maintenance.Status."""

@@ -45,8 +45,8 @@ def _alternative_names(certificate: x509.Certificate) -> tuple[set[str], list[st
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
         return set(), []
-    addresses = {canonical_host(str(it)) for it in names.get_values_for_type(x509.IPAddress)}
-    return addresses, [it.lower() for it in names.get_values_for_type(x509.DNSName)]
+    addresses = {canonical_host(str(address)) for address in names.get_values_for_type(x509.IPAddress)}
+    return addresses, [name.lower() for name in names.get_values_for_type(x509.DNSName)]
 
 
 async def _resolves_to(names: list[str], host: str) -> bool:
@@ -56,7 +56,7 @@ async def _resolves_to(names: list[str], host: str) -> bool:
         if not name.startswith("*."):
             with suppress(OSError, UnicodeError):  # a name that does not resolve matches nothing
                 if address in {
-                    canonical_host(str(it[4][0])) for it in await trio.socket.getaddrinfo(name, None)
+                    canonical_host(str(found[4][0])) for found in await trio.socket.getaddrinfo(name, None)
                 }:
                     return True
     return bool(names) and await trio.to_thread.run_sync(

@@ -153,7 +153,7 @@ def load(
     credentials = TlsCredentials(chain, key, authorities, protocols)
     with _tried(files.certificate, files.authorities, credentials):
         distrust = try_credentials(credentials)
-    newest = max(trusted, key=lambda it: it.not_valid_after_utc, default=None)
+    newest = max(trusted, key=lambda authority: authority.not_valid_after_utc, default=None)
     return Material(
         authority_validity=(newest.not_valid_before_utc, newest.not_valid_after_utc) if newest else None,
         credentials=credentials,
@@ -357,7 +357,9 @@ def _revocations(path: Path, authorities: list[x509.Certificate]) -> Revocations
             issuer, numbers = listed.issuer.public_bytes(), [revoked.serial_number for revoked in listed]
         except PARSE_ERRORS:
             raise CertificateRefused(f"{path} is not a list of revoked certificates in PEM or DER") from None
-        if (signer := next((it for it in authorities if _is_signed_by(listed, it)), None)) is None:
+        if (
+            signer := next((authority for authority in authorities if _is_signed_by(listed, authority)), None)
+        ) is None:
             raise CertificateRefused(f"{path} is not signed by one of the trusted authorities")
         versions.append(version := version_of(listed, signer))
         own = Revoked(frozenset((issuer, number) for number in numbers), version.issued_s)

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import trio
 
 from raftd.shared.http2.chunks import Serialized
-from raftd.shared.http2.flow_control import Stream
+from raftd.shared.http2.flow_control import Stream, detached_stream
 from raftd.shared.tasks.polling import Poller
 from raftd.shared.transport.call import Call, Metadata, client_left
 from raftd.shared.transport.http2_stream import StreamMessages
@@ -31,8 +31,8 @@ class LocalStream(StreamMessages):
         self._call = _LocalCall(method, handler, nursery, metadata, self)
         requests, replies = _Direction(self, self, self._call), _Direction(self, self._call, self)
         requests.opposite, replies.opposite = replies, requests
-        self.carry(requests, Stream(0, 0))
-        self._call.carry(replies, Stream(0, 0))
+        self.carry(requests, detached_stream())
+        self._call.carry(replies, detached_stream())
 
     async def __aenter__(self) -> "LocalStream":
         self._call.execute()

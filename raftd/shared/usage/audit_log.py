@@ -162,11 +162,11 @@ def _line(record: _Record) -> dict[str, Any] | None:
     reply = parsed(operation, answer, is_reply=True) if isinstance(answer, bytes) else None
     keys = keys_of(operation, request, reply)
     if not (isinstance(answer, Status) and errors.is_refusal(answer)):
-        keys = [it for it in keys if it.operation != "Range"]
+        keys = [entry for entry in keys if entry.operation != "Range"]
         if (operation == "Txn" and not keys) or (operation == "Alarm" and not getattr(request, "action", 0)):
             return None
     line: dict[str, Any] = {"time": _timestamp(time), **caller._asdict(), "operation": operation}
-    line |= {"keys": [_fields_of(it) for it in keys], **_subjects(operation, request, reply)}
+    line |= {"keys": [_fields_of(entry) for entry in keys], **_subjects(operation, request, reply)}
     if isinstance(answer, Status):
         return line | {"result": _result_of(answer), "error": answer.text}
     if isinstance(reply, rpc_pb2.DeleteRangeResponse):

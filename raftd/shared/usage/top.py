@@ -62,7 +62,7 @@ def _clients(clients: Clients, owners: Iterable[str], seconds: float, rows: int)
     usage = {}
     for column in range(len(_CLIENT_MEASURES)):
         for _, name in heapq.nlargest(
-            rows, [(it[column], name) for name, it in measures.items() if it[column]]
+            rows, [(measure[column], name) for name, measure in measures.items() if measure[column]]
         ):
             usage[name] = row = ClientUsage(name=name)
             row.address = clients.by_name[name].address if name in clients.by_name else ""
@@ -89,7 +89,7 @@ def _prefixes(clients: Clients, seconds: float, rows: int) -> dict[bytes, Prefix
             calls_of[prefix, name] += calls
     for (prefix, name), _ in calls_of.most_common():
         usage[prefix].client = usage[prefix].client or name
-    for client in heapq.nlargest(rows, clients.by_name.values(), key=lambda it: it.watches):
+    for client in heapq.nlargest(rows, clients.by_name.values(), key=lambda client: client.watches):
         for prefix, watches in _watched_prefixes(client).items():
             row = usage.get(prefix) or usage.setdefault(prefix, PrefixUsage(prefix=prefix))
             row.client = row.client or client.name

@@ -30,10 +30,10 @@ class Directory:
     def list(self, folder: str = "", start: str = "") -> Iterator[tuple[str, int]]:
         with self._translated_errors():
             self.check_mounted()
-            for name in [folder] if folder else filter(lambda it: it[0].isdigit(), _names_in(self._path)):
+            for name in [folder] if folder else filter(lambda name: name[0].isdigit(), _names_in(self._path)):
                 if is_present(self._path / name) and (self._path / name).is_dir():
-                    files = (f"{name}/{it}" for it in _names_in(self._path / name))
-                    yield from ((it, _size_of(self._path / it)) for it in files if it >= start)
+                    files = (f"{name}/{file}" for file in _names_in(self._path / name))
+                    yield from ((file, _size_of(self._path / file)) for file in files if file >= start)
 
     def exists(self, name: str) -> bool:
         with self._translated_errors():
@@ -125,5 +125,7 @@ def _mount_points(table: Path) -> set[Path]:
     except OSError:
         return set()
     escaped = (row[1] for row in rows if len(row) > 1 and not row[0].startswith(b"#"))
-    points = (re.sub(rb"\\([0-3][0-7]{2})", lambda it: bytes([int(it[1], 8)]), it) for it in escaped)
-    return {Path(os.fsdecode(it)) for it in points}
+    points = (
+        re.sub(rb"\\([0-3][0-7]{2})", lambda escape: bytes([int(escape[1], 8)]), point) for point in escaped
+    )
+    return {Path(os.fsdecode(point)) for point in points}

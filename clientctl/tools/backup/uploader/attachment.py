@@ -116,7 +116,7 @@ class Attachment:
 
         clones: list[Timeline] = []
         while True:
-            found = await self._find(source, [it for it in timelines if it not in clones])
+            found = await self._find(source, [timeline for timeline in timelines if timeline not in clones])
             own = found.timeline
             if own is None or own.id == self.timeline or not await is_of_clone(context, own.id, is_ours):
                 break
@@ -214,7 +214,7 @@ class Attachment:
 def twins_of(timeline: TimelineId, marks: list[Mark]) -> set[TimelineId]:
     """Return the later live timelines with the same cluster id. Two uploaders may each have begun one."""
     live = {mark.timeline for mark in marks if mark.is_live}
-    return {it for it in live if it.cluster_id == timeline.cluster_id and it > timeline}
+    return {other for other in live if other.cluster_id == timeline.cluster_id and other > timeline}
 
 
 def _read_tip(repository: Repository, timeline: Timeline) -> Tip:

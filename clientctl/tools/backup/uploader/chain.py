@@ -21,7 +21,7 @@ class Chain:
 
     @property
     def revision(self) -> int:
-        return max(it.revision for it in self._ends)
+        return max(end.revision for end in self._ends)
 
     @property
     def _ends(self) -> list[Entry]:
@@ -31,7 +31,7 @@ class Chain:
         return replace(self, segments=[*self.segments, segment])
 
     def rebased(self, snapshot: Entry) -> "Chain":
-        return Chain(snapshot, [it for it in self.segments if it.revision > snapshot.revision])
+        return Chain(snapshot, [segment for segment in self.segments if segment.revision > snapshot.revision])
 
     def check_last(self, repository: Repository) -> None:
         """Look for the object that the next segment continues."""
@@ -47,19 +47,23 @@ class Chain:
         each snapshot."""
         ours = [self.base, *self.segments]
         identity = self.base.timeline
-        timeline = Timeline(identity, repository.entries(identity.folder, min(it.name for it in ours)))
-        sizes = {it.name: it.size_bytes for it in timeline.entries}
+        timeline = Timeline(identity, repository.entries(identity.folder, min(entry.name for entry in ours)))
+        sizes = {entry.name: entry.size_bytes for entry in timeline.entries}
         for entry in ours:
             if (size_bytes := sizes.pop(entry.name, None)) != entry.size_bytes:
                 fate = "vanished from" if size_bytes is None else "changed in"
                 raise Lost(f"{entry.name} has {fate} the storage")
         if not self.has_failed and (failed := timeline.failure(self.base)):
             raise Lost(f"revision {failed.revision} has failed another uploader's verification")
-        changes = [it for it in timeline.segments if it.name in sizes and it.after < it.revision]
-        changes = [it for it in changes if it.revision > self.base.revision]
-        checks = [it for it in timeline.of_kind(VERIFIED) if it.position > self.base.position]
+        changes = [
+            segment
+            for segment in timeline.segments
+            if segment.name in sizes and segment.after < segment.revision
+        ]
+        changes = [change for change in changes if change.revision > self.base.revision]
+        checks = [check for check in timeline.of_kind(VERIFIED) if check.position > self.base.position]
         # The uploader of a clone replays its own snapshot, so only the checks of that one give it away.
-        newest_by_snapshot = {(it.after, it.begin_ms): it for it in checks}
+        newest_by_snapshot = {(check.after, check.begin_ms): check for check in checks}
         return [*changes[-1:], *newest_by_snapshot.values()]
 
 

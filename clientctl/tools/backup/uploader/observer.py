@@ -38,7 +38,7 @@ async def read_leases(client: Client, known: dict[int, int]) -> dict[int, int]:
 
 async def read_members(client: Client) -> str:
     """Return a checksum of the members' ids and peer URLs. A clone has the same ids, but other addresses."""
-    members = sorted((it.ID, sorted(it.peerURLs)) for it in (await client.member_list()).members)
+    members = sorted((member.ID, sorted(member.peerURLs)) for member in (await client.member_list()).members)
     return f"{zlib.crc32(repr(members).encode()):08x}"
 
 

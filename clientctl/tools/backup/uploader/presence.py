@@ -55,8 +55,8 @@ class Presence:
             if old in marks:
                 turn = _next_turn(marks) if has_written else old.turn
                 self._write(replace(old, turn=turn, revision=self._revision), marks)
-            others = [it for it in marks if it.is_live and it != old]
-            self._first_seen_s = {it: first_seen_s.get(it, monotonic_s) for it in others}
+            others = [mark for mark in marks if mark.is_live and mark != old]
+            self._first_seen_s = {mark: first_seen_s.get(mark, monotonic_s) for mark in others}
             for mark, since_s in self._first_seen_s.items():
                 if monotonic_s - since_s > config.LIVE_S:
                     self._retire(mark, mark.revision)
@@ -65,7 +65,9 @@ class Presence:
         """Return the live marks of other uploaders on a timeline."""
         with self._lock:
             marks = self._repository.marks()
-            return {it for it in marks if it.is_live and it.timeline == timeline and it != self._mark}
+            return {
+                mark for mark in marks if mark.is_live and mark.timeline == timeline and mark != self._mark
+            }
 
     def leave(self) -> None:
         """Record that the uploader has stopped for good."""
@@ -79,10 +81,12 @@ class Presence:
         old, mark = self._mark, replace(mark, nonce=secrets.token_hex(_NONCE_BYTES) + self.members)
         self._repository.put_mark(mark)
         self._mark = mark
-        for it in marks:
-            is_outdated = it.timeline == mark.timeline and not it.is_live and it.revision <= mark.revision
-            if it == old or is_outdated:
-                self._repository.storage.delete(it.name)
+        for other in marks:
+            is_outdated = (
+                other.timeline == mark.timeline and not other.is_live and other.revision <= mark.revision
+            )
+            if other == old or is_outdated:
+                self._repository.storage.delete(other.name)
 
     def _retire(self, mark: Mark, revision: int) -> None:
         # If the mark is gone, so may be the objects that it tells of.
@@ -92,4 +96,4 @@ class Presence:
 
 
 def _next_turn(marks: list[Mark]) -> int:
-    return 1 + max((it.turn for it in marks), default=0)
+    return 1 + max((mark.turn for mark in marks), default=0)

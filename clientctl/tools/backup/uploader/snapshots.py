@@ -59,11 +59,13 @@ async def store_snapshot(
     """Store a snapshot that a restore prefers to those among `predecessors`. Raises NotDone, StorageError or
     OSError."""
     time_ms, revision = snapshot.time_ms, snapshot.revision
-    for it in predecessors:
-        if it.kind == SNAPSHOT and it.revision > revision:
+    for predecessor in predecessors:
+        if predecessor.kind == SNAPSHOT and predecessor.revision > revision:
             raise NotDone(errors.UNAVAILABLE, "the member that gave its snapshot is behind the backup")
-        if it.kind == SNAPSHOT and it.revision == revision:
-            time_ms = max(time_ms, it.end_ms + 1)  # only their times order the objects of one revision
+        if predecessor.kind == SNAPSHOT and predecessor.revision == revision:
+            time_ms = max(
+                time_ms, predecessor.end_ms + 1
+            )  # only their times order the objects of one revision
     entry = Entry(timeline, SNAPSHOT, time_ms, time_ms, revision, revision, snapshot.auth)
     entry = await in_thread(context.repository.put_file, entry, snapshot.path)
     context.health.say(f"stored a snapshot of revision {revision}")

@@ -130,7 +130,9 @@ def _unpacked(stream: IO[bytes]) -> dict[str, str]:
         if len(content) > ARCHIVE_BYTES_MAX:
             raise Refused(f"the archive has more than {ARCHIVE_BYTES_MAX >> 20} MiB; clean its folder")
         with tarfile.open(fileobj=io.BytesIO(content), mode="r:") as archive:
-            members = {it.name.removeprefix("./"): it for it in archive if it.type == tarfile.REGTYPE}
+            members = {
+                member.name.removeprefix("./"): member for member in archive if member.type == tarfile.REGTYPE
+            }
     except tarfile.TarError:
         raise Refused("the input is no archive of certificates") from None
     return {
@@ -153,7 +155,9 @@ def main(tls: str, operator: str, group: str = "") -> int:
     os.umask(0o022)
     try:
         offered = {
-            name: it for name, it in _unpacked(sys.stdin.buffer).items() if group or name not in _PAIRS
+            name: content
+            for name, content in _unpacked(sys.stdin.buffer).items()
+            if group or name not in _PAIRS
         }
         files = CertificateFiles(offered, Path(tls), Path(operator))
         files.install(group)

@@ -29,7 +29,9 @@ def read_folder(folder: Path) -> dict[str, str]:
 def stray_files(folder: Path) -> list[Path]:
     """Return the files that look as if the machine would get them, although it does not."""
     taken, suffixes = read_folder(folder), (".toml", *PEM_SUFFIXES)
-    return [it for it in sorted(folder.glob("[!.]*")) if it.suffix in suffixes and it.name not in taken]
+    return [
+        path for path in sorted(folder.glob("[!.]*")) if path.suffix in suffixes and path.name not in taken
+    ]
 
 
 def unit_of(file: str) -> str:

@@ -152,7 +152,7 @@ def instance_settings(settings: str, index: int) -> str:
     own = {
         key: value for key, value in tomllib.loads(settings).items() if key.replace("_", "-") in _OWN_PORTS
     }
-    texts = [str(it) for value in own.values() for it in (value if isinstance(value, list) else [value])]
+    texts = [str(item) for value in own.values() for item in (value if isinstance(value, list) else [value])]
     offset = index * _stride({int(port[0]) for text in texts for port in _PORT.finditer(text)})
 
     def shifted(value: object) -> object:
@@ -198,6 +198,6 @@ def configuration(address: str, count: int, *, with_headers: bool = True) -> str
         addressing=_ADDRESSING if with_headers else "",
         servers="\n".join(f"        server 127.0.0.1:{port} max_fails=0;" for port in ports),
         listeners="\n".join(
-            f"        listen {it} backlog={BACKLOG} so_keepalive=30s:10s:3;" for it in addresses
+            f"        listen {address} backlog={BACKLOG} so_keepalive=30s:10s:3;" for address in addresses
         ),
     )

@@ -34,10 +34,12 @@ def with_value(text: str, path: tuple[str, ...], value: object) -> str:
     parent[path[-1]] = value
     newline = "\r\n" if "\r\n" in text else "\n"
     statements = list(_statements(text if text.endswith("\n") or not text else text + newline))
-    texts = ["" if it.path[: len(path)] == path else it.text for it in statements]
+    texts = ["" if statement.path[: len(path)] == path else statement.text for statement in statements]
     if value is not None:
         line = _assignment(path[-1], value) + newline
-        siblings = [at for at, it in enumerate(statements) if it.table == path[:-1] and it.path]
+        siblings = [
+            at for at, statement in enumerate(statements) if statement.table == path[:-1] and statement.path
+        ]
         if siblings:
             texts[next((at for at in siblings if not texts[at]), siblings[-1])] += line
         elif len(path) == 1:
@@ -73,8 +75,8 @@ def _statements(text: str) -> Iterator[_Statement]:
 
 def _pruned(table: Mapping[str, Any]) -> dict[str, Any]:
     """Return the table without removed keys and empty tables."""
-    values = {key: _pruned(it) if isinstance(it, dict) else it for key, it in table.items()}
-    return {key: it for key, it in values.items() if it not in (None, {})}
+    values = {key: _pruned(value) if isinstance(value, dict) else value for key, value in table.items()}
+    return {key: value for key, value in values.items() if value not in (None, {})}
 
 
 def _assignment(key: str, value: object) -> str:
@@ -87,6 +89,6 @@ def _key(key: str) -> str:
 
 def _value(value: object) -> str:
     if isinstance(value, dict):
-        return f"{{ {', '.join(_assignment(key, it) for key, it in value.items())} }}"
+        return f"{{ {', '.join(_assignment(key, item) for key, item in value.items())} }}"
     # JSON's escapes are TOML's, but for DEL and surrogate pairs.
     return json.dumps(value, ensure_ascii=False, default=str).replace("\x7f", "\\u007f")

@@ -41,7 +41,11 @@ class Logins:
         with_ssh = [machine for machine in machines if machine.ssh]
         self._servers += [machine for machine in with_ssh if machine.role is not Role.CLIENT]
         tried = self._connections.keys() | self._failures.keys()
-        destinations = [it for it in dict.fromkeys(machine.ssh for machine in with_ssh) if it not in tried]
+        destinations = [
+            destination
+            for destination in dict.fromkeys(machine.ssh for machine in with_ssh)
+            if destination not in tried
+        ]
         host_keys = {machine.ssh: machine.host_keys for machine in with_ssh}
         self.each(
             lambda destination: self._log_in_silently(destination, host_keys[destination]), destinations

@@ -106,7 +106,8 @@ def facts(units: list[str]) -> Facts:
         python=_newest_python(),
         memory_mib=memory_mib(),
         available_mib=memory_mib("MemAvailable"),
-        disk_mib=min(shutil.disk_usage(it).free for it in ("/opt", "/var") if os.path.isdir(it)) // _MIB,
+        disk_mib=min(shutil.disk_usage(path).free for path in ("/opt", "/var") if os.path.isdir(path))
+        // _MIB,
         user=login_user(),
         may_read_keys=login_user() == "root" or "raftd" in run("id", "-nG", login_user()).split(),
         ssh_port=ssh_port(),

@@ -129,7 +129,7 @@ def join_group(user: str) -> None:
 
 def _python() -> str:
     candidates = (f"python3.{minor}" for minor in range(14, 10, -1))
-    return next((it for it in candidates if _succeeds(it, "-c", _HAS_VENV)), "")
+    return next((candidate for candidate in candidates if _succeeds(candidate, "-c", _HAS_VENV)), "")
 
 
 def _succeeds(*argv: str) -> bool:

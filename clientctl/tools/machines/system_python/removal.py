@@ -58,18 +58,20 @@ class Inventory(TypedDict):
 def inventory(name: str, backup: str) -> Inventory:
     """`name` is the machine's, and `backup` the directory of its backup, or empty."""
     data = (
-        it for ending in ("", ".removed-*", ".before-*", ".restore-*") for it in _DATA.glob(name + ending)
+        path for ending in ("", ".removed-*", ".before-*", ".restore-*") for path in _DATA.glob(name + ending)
     )
     variables = (read_text(_CONFIGURATION / "backup.env") or "").splitlines()
     return Inventory(
         services=Systemd("").services("loaded"),
         has_renewal=DIRECTORY.exists() or bool(accepted_keys()),
         has_programs=_FUNCTIONS.exists(),
-        settings=[str(it) for pattern in (*_SETTINGS, f"{name}.toml") for it in _CONFIGURATION.glob(pattern)],
+        settings=[
+            str(path) for pattern in (*_SETTINGS, f"{name}.toml") for path in _CONFIGURATION.glob(pattern)
+        ],
         data=[str(directory) for directory in data if entries_of(directory) or directory.name != name],
-        backup=[str(it) for it in entries_of(Path(backup or _BACKUP)) if _OF_BACKUP.fullmatch(it.name)],
+        backup=[str(path) for path in entries_of(Path(backup or _BACKUP)) if _OF_BACKUP.fullmatch(path.name)],
         backup_settings="\n".join(line for line in variables if "BACKUP_URL" in line),
-        claim=[str(it) for pattern in _CLAIM for it in _CONFIGURATION.glob(pattern)],
+        claim=[str(path) for pattern in _CLAIM for path in _CONFIGURATION.glob(pattern)],
     )
 
 
@@ -122,5 +124,5 @@ def leftovers(backup: str) -> list[str]:
     left = sorted(map(str, paths))
     with suppress(KeyError):
         left.append(f"the user {pwd.getpwnam('raftd').pw_name}")
-    packages = [os.path.basename(it) for it in ("python3", "gcc", NGINX) if shutil.which(it)]
+    packages = [os.path.basename(program) for program in ("python3", "gcc", NGINX) if shutil.which(program)]
     return [*left, f"the distribution's {' and '.join(packages)}"]

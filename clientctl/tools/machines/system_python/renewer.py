@@ -157,7 +157,9 @@ def take_over(files: dict[str, str]) -> bool:
             shutil.rmtree(folder)
     for name, text in files.items():
         write_text(DIRECTORY / name, text, 0o600)
-    write_text(_KNOWN_HOSTS, "".join(read_text(it) or "" for it in sorted(DIRECTORY.glob(f"*/{HOST_KEYS}"))))
+    write_text(
+        _KNOWN_HOSTS, "".join(read_text(path) or "" for path in sorted(DIRECTORY.glob(f"*/{HOST_KEYS}")))
+    )
     write_text(_DROP_IN, _SETTINGS)
     write_text(_TIMER_DROP_IN, _TIMER_SETTINGS)
     systemd.control("daemon-reload")

@@ -69,7 +69,9 @@ class Systemd:
         last = ["", *(own or lines[:-1])][-1]
         with suppress(ValueError, TypeError, KeyError):
             event = json.loads(last)
-            return ": ".join(str(event[it]) for it in ("event", "reason", "error", "remedy") if it in event)
+            return ": ".join(
+                str(event[field]) for field in ("event", "reason", "error", "remedy") if field in event
+            )
         return last
 
     def mark_stale(self, unit: str) -> None:
