@@ -102,7 +102,7 @@ def _memory_row(memory: Sequence[NodeMemory], name: MemoryKind, servers: Sequenc
 def _mebibytes(memory: Sequence[NodeMemory], name: MemoryKind, server: str, size: str) -> float | None:
     """Return the median memory use of the nodes, or None if there is no measurement."""
     mine = [
-        size
+        used_bytes
         for each in memory
         if (each["server"], each["way"]) == (server, size) and (used_bytes := each[name])
     ]

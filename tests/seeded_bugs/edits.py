@@ -379,8 +379,8 @@ EDITS = (
         0,
         "an unknown permission type breaks snapshots",
         "raftd/backup/auth_buckets.py",
-        "kind = auth_pb2.Permission.Type.ValueType(it.access)",
-        "kind = (0, 1, 2)[it.access]",
+        "kind = auth_pb2.Permission.Type.ValueType(permission.access)",
+        "kind = (0, 1, 2)[permission.access]",
         "tests/auth/test_tokens.py::test_an_unknown_permission_type_permits_nothing_and_breaks_nothing",
     ),
     Edit(
