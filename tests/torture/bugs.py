@@ -61,11 +61,11 @@ BUGS = (
     ),
     Edit(
         39,
-        "a read misses the last entry before its read index",
+        "a read does not wait for its read index",
         "raftd/node/read_scheduler.py",
         "max(read.min_applied_index, state.index)",
-        "max(read.min_applied_index, state.index - 1)",
-        f"{FULL_LOAD} kill:follower",
+        "read.min_applied_index",
+        f"{FULL_LOAD} slow-path:follower quarter-speed",  # a follower that keeps up hides it
     ),
     Edit(
         38,
