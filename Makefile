@@ -219,7 +219,7 @@ build/etcdload: $(wildcard bench/etcdload/*.go)
 # Compares with the newest etcd on the PATH, and rewrites the figures in the README and the manual. If a comparison fails,
 # the others are still used, and `make missing-figures` repeats only that one.
 ROUNDS ?= 3
-COMPARISONS = production million plaintext uncompiled regions zones
+COMPARISONS = production million plaintext equal-timeouts regions zones
 COMPILED_BIN = $(INSTALLED)/opt/raftd/venv/bin
 COMPARE = bench compare --quick --peer-load build/etcdload --peer-load-only --warmup 0.3
 # A flush comes after ten seconds at the latest, so each run of the main set includes one.
@@ -228,12 +228,13 @@ IN_README = --task 'put, 64 clients' --task 'linearizable get, 64 clients' --tas
 MAIN_ROWS = $(IN_README) --task 'put, 1 client' --task 'free lock' --task 'list of ten keys, 64' --task '20 kB' --task '100 kB'
 PLAINTEXT_ROWS = --task 'put, 1' --task 'put, 64' --task 'put, 256' --task 'get, 1 client' \
   --task 'linearizable get, 256' --task '100 keys' --task 'contended lock' --task 'a watch'
-DISTANT = --rounds 1 --seconds 1 --task '1 client' --task 'put, 64 clients'
+DISTANT = --rounds $(ROUNDS) --seconds 1 --task '1 client' --task 'put, 64 clients'
 COMPARE_production = $(COMPILED_BIN)/$(COMPARE) $(PRODUCTION) --rounds $(ROUNDS) $(MAIN_ROWS)
 COMPARE_million = $(COMPILED_BIN)/$(COMPARE) $(PRODUCTION) --rounds $(ROUNDS) --random-keys 1000000 --write-iops 3000 \
   --task '200 per second' --task '64 clients'
 COMPARE_plaintext = $(COMPILED_BIN)/$(COMPARE) --rounds $(ROUNDS) --seconds 1 --trials 5 $(PLAINTEXT_ROWS)
-COMPARE_uncompiled = $(BIN)/$(COMPARE) $(PRODUCTION) --rounds $(ROUNDS) $(IN_README)
+COMPARE_equal-timeouts = $(COMPILED_BIN)/$(COMPARE) --rounds 1 --seconds 1 --trials 5 --task 'put, 1 client' \
+  --peer-flags '--election-timeout=300 --heartbeat-interval=50'
 COMPARE_regions = $(COMPILED_BIN)/$(COMPARE) $(DISTANT) --round-trip 40 --trials 3
 COMPARE_zones = $(COMPILED_BIN)/$(COMPARE) $(DISTANT) --round-trip 2 --trials 0
 

@@ -74,13 +74,10 @@ nav:
       - Metrics: reference/metrics.md
       - reference/formats.md
       - reference/special-cases.md
-      - Development versions: reference/development-versions.md
+      - reference/versions.md
       - reference/glossary.md
   - Design:
       - design/architecture.md
-      - design/serving.md
       - design/decisions.md
       - design/benchmarks.md
       - design/evidence.md
-      - design/terms.md
-      - Contributing: design/contributing.md

@@ -6,6 +6,8 @@ without credentials share one proxy.
 
 When a node refuses a user's stream, that user's client streams end with UNAVAILABLE. The clients then reopen
 them, get the refusal, and authenticate again.
+
+Users thus share neither batches nor watches, and each costs about 170 kB.
 """
 
 from collections import Counter

@@ -3,6 +3,8 @@ only for programs that share these objects; a permit from `Semaphore.new_permit`
 
 The task or thread is not enough for the guess. A generator, such as a dependency of FastAPI, may be
 resumed by another thread, which has meanwhile worked for another user.
+
+Nothing new may use this module.
 """
 
 import inspect

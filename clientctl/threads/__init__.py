@@ -1,1 +1,4 @@
-"""Runs the Trio client on a background thread, for `clientctl.sync` and `clientctl.aio`."""
+"""Runs the Trio client on a background thread, for `clientctl.sync` and `clientctl.aio`.
+
+Retries, sessions and failover thus exist once, at the price of two thread switches for each call.
+"""

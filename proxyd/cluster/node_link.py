@@ -3,6 +3,8 @@
 A link gets calls while its node's watch is up (`proxyd.cluster.leader_watch` runs it). A read that the node
 does not answer fails with UNAVAILABLE, at once if the stream breaks, and `proxyd.routing.reads` retries it on
 another node. Writes have their own stream on it (`proxyd.cluster.leader_link`).
+
+Every node has a link, so that a proxy need not connect to a new leader.
 """
 
 import math

@@ -3,6 +3,8 @@
 On the shared session stream a node must answer in time, a large reply would delay the others, and each hop
 would copy it several times. Here the reply passes through in the chunks in which it arrives. Followers are
 preferred, as for all reads, and a very large range is split among several of them.
+
+An unlimited range costs two to three times as much as a get.
 """
 
 import math

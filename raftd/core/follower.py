@@ -1,6 +1,8 @@
 """The follower role: accepts entries and heartbeats from the leader, and asks it for read indexes.
 
 A follower never changes the role itself; `Raft` does when `deadline` has passed.
+
+One that applies too slowly refuses entries, or its log would fill its memory.
 """
 
 from typing import Final

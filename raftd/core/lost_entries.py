@@ -4,6 +4,8 @@ reach.
 Raft assumes that a disk keeps what was acknowledged. A disk restored from an older copy, such as a machine
 image, does not. The leader knows which acknowledgements it has counted, and broadcasts them so that later
 leaders know too.
+
+This knowledge is lost if all members stop.
 """
 
 from collections.abc import Iterable

@@ -2,6 +2,9 @@
 
 This module handles role transitions and dispatches to the roles, which do the work. It has no clock,
 randomness or I/O of its own. The node calls it from one task, and the simulation calls it in the same way.
+
+A node that `has_split_off` stops, and deletes nothing, since it may have acknowledged writes. If both parts
+of a split have changed their members, nodes of both may stop.
 """
 
 from collections.abc import Sequence

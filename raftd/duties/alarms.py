@@ -8,6 +8,8 @@ this call have no alarms. For members that send no vitals, it also carries the a
 
 As in etcd, an operator may also raise NOSPACE for member 0. This *cluster-wide* alarm is held by the member
 that received the request.
+
+An operator's alarm ends when that member restarts.
 """
 
 import math

@@ -1,4 +1,8 @@
-"""Runs a node with its services and duties, and shuts them down gracefully."""
+"""Runs a node with its services and duties, and shuts them down gracefully.
+
+A stopping leader hands over first, and serves a moment longer, so that its clients find the successor. If no
+transfer succeeds within a second, it stops anyway, and the others hold an election.
+"""
 
 from functools import partial
 from typing import Final

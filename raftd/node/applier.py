@@ -13,6 +13,8 @@ Invariants:
   to look up.
 - Whenever the state is not lent, it is exactly at an entry's end, and `on_applied` has been called up to it.
 - After an entry has failed halfway, nothing more is flushed.
+
+A large entry thus wastes a few milliseconds first, and reads wait while the worker has the state.
 """
 
 import math

@@ -1,4 +1,8 @@
-"""A node's timers: when its next turn is due, cluster time, and how long it has been without a leader."""
+"""A node's timers: when its next turn is due, cluster time, and how long it has been without a leader.
+
+A node's own stall does not count as the leader's silence, up to one election timeout, or busy machines would
+hold elections. A hung leader may be replaced that much later.
+"""
 
 import math
 from collections.abc import Iterator

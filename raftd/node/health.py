@@ -6,6 +6,8 @@ not ready. It keeps replicating and voting. If it is merely slow, it still serve
 leader. Otherwise it turns them away, so that they treat it as dead, until it has recovered or is needed.
 
 Ailments are not in the log. Vitals carry them to the leader, and the leader's view back.
+
+A sick member does not exit, so that it is back within seconds if another one fails.
 """
 
 import math

@@ -6,6 +6,8 @@ member that is *on its reserve*:
 - Cluster time stands still, so that nothing falls due: no checkpoint of leases, and no renewal of tokens.
 - Upkeep that can wait, such as compaction, waits for space.
 - Leases still expire, but at growing intervals, which take some 75 entries in a year.
+
+The journal is preallocated. Flushes and the log's LMDB commits can wait, and are repeated until they fit.
 """
 
 import math

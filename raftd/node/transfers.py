@@ -2,6 +2,9 @@
 
 Heartbeats have connections of their own, but on a thin link they wait in the same queue as the entries, or
 are dropped from it. An election would only start the transfer over.
+
+So a leader with a thin link stays, and all writes are slow, unless the link drops the followers' replies for
+an election timeout.
 """
 
 from collections.abc import Callable

@@ -3,6 +3,8 @@
 The interpreter hands over the GIL only between bytecodes, so never within compiled code or a built-in such as
 `sorted`. Sorting a million rows that way takes seconds, and freeing them a tenth of one. This module is not
 compiled.
+
+A large sort merges its runs in Python, and so takes longer in all.
 """
 
 import gc

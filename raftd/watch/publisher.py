@@ -2,6 +2,9 @@
 
 One task publishes the events of newly applied entries to the synced watchers. Another serves the lagging
 watchers from the history, at their own pace, and never delays the first.
+
+Events do not wait for the flush, since a majority has their entry. So they come from memory or from the
+tables, and the two must meet without a gap.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterator

@@ -5,6 +5,7 @@ import re
 import sys
 import textwrap
 from pathlib import Path
+from statistics import median
 
 from bench.results.compare_tables import (
     busiest_cpu_of,
@@ -20,7 +21,7 @@ from bench.results.plots_compare import draw_outages, draw_puts
 from tests.manual.markup import table, text
 from tests.manual.reference import ROOT
 
-README, PAGE, IMAGES = "README.md", "docs/design/benchmarks.md", "docs/images"
+README, PAGE, FURTHER, IMAGES = "README.md", "docs/design/benchmarks.md", "bench/README.md", "docs/images"
 PATHS = {
     "stock-leader": "at the leader",
     "stock-nodes": "at all nodes",
@@ -32,44 +33,45 @@ COMPARED = ("etcd", "stock")
 """The README's speeds are always those through a proxy, whichever path is faster."""
 FAULTS = {"kill": "killed", "pause": "silent", "term": "stopped gracefully"}
 BUSY_PUTS, BUSY_GETS, STEADY_PUTS = "put, 64 clients", "linearizable get, 64 clients", "put, 200 per second"
-BUSY_LISTS, LOCKS = "list of ten keys, 64 clients", "take and release a free lock, 1 client"
+LOCKS = "take and release a free lock, 1 client"
 FAILOVER_COLUMNS = {"etcd": "etcd", "stock-nodes": "raftd, at all nodes", "stock": "raftd, through a proxy"}
 FAILOVER_LABELS = {"proxy": "raftd, Python library", **dict(reversed(FAILOVER_COLUMNS.items()))}
 LINE_WIDTH = 130
-LEVEL = 0.03
-"""Two figures that differ by at most this share of the greater one count as level."""
 
 
-def marked(values, texts, better=min):
-    """Return the texts for etcd and then for raftd's paths, in bold where they beat the other system. etcd
-    has to beat every path."""
-
-    def beats(one, other):
-        return better(one, other) == one and abs(one - other) > LEVEL * max(one, other)
-
-    theirs, *ours = values
-    wins = [all(beats(theirs, it) for it in ours), *(beats(it, theirs) for it in ours)]
-    return [f"**{shown}**" if won else shown for shown, won in zip(texts, wins, strict=True)]
-
-
-def compared(values, decimals=0, better=min, unit="", with_ratios=False):
-    """Return the cells for etcd's value and then raftd's. Bold and ratios follow from the printed numbers."""
-    values = [round(value, decimals) for value in values]
-    texts = [f"{value:,.{decimals}f}{unit}" for value in values]
-    if with_ratios and values[0]:
-        texts[1:] = [
-            f"{it} ({value / values[0]:.2f}×)" for it, value in zip(texts[1:], values[1:], strict=True)
-        ]
-    return marked(values, texts, better)
+def compared(samples, decimals=0, with_ratios=False):
+    """Return the cells for etcd's measurements and then raftd's: the median and the range. A ratio follows
+    from the printed numbers, and is left out if its range overlaps etcd's."""
+    spreads = [[round(pick(values), decimals) for pick in (median, min, max)] for values in samples]
+    their_median, their_low, their_high = spreads[0]
+    cells = []
+    for middle, low, high in spreads:
+        shown = f"{middle:,.{decimals}f}"
+        if low != high:
+            shown += f" ({low:,.{decimals}f}–{high:,.{decimals}f})"
+        if with_ratios and their_median and (low > their_high or high < their_low):
+            shown += f", {middle / their_median:.2f}×"
+        cells.append(shown)
+    return cells
 
 
 def medians(document, task, figure, paths=("stock",), with_ratios=False):
     """Return the cells for etcd and these paths; empty for a path on which the task does not run."""
     paths = ("etcd", *paths)
-    found = {path: its.median(figure) for path in paths if (its := cell(document["runs"], task, path))}
-    decimals, better = int(figure in (p50_of, p99_of)), max if figure is rate_of else min
-    cells = dict(zip(found, compared(found.values(), decimals, better, with_ratios=with_ratios), strict=True))
+    found = {
+        path: [value for value in map(figure, runs.by_round.values()) if value is not None]
+        for path in paths
+        if (runs := cell(document["runs"], task, path))
+    }
+    decimals = int(figure in (p50_of, p99_of))
+    cells = dict(zip(found, compared(found.values(), decimals, with_ratios), strict=True))
     return [cells.get(path, "") for path in paths]
+
+
+def outages(document, fault, paths=COMPARED):
+    """Return the cells for the time without a write."""
+    results = document["failover"][fault]
+    return compared([[trial["unavailable_ms"] for trial in results[path]["trials"]] for path in paths])
 
 
 def rounds_and_errors(document):
@@ -126,20 +128,12 @@ def failovers(document):
     rows, trials = [], document["flags"]["trials"]
     for fault, how in FAULTS.items():
         results = [document["failover"][fault][path] for path in FAILOVER_COLUMNS]
-        gaps = [result["summary_ms"]["unavailable"] for result in results]
         waits = [result["summary_ms"]["longest_wait"]["max"] for result in results]
         errors = [sum(result["errors"].values()) for result in results]
-        texts = [f"{gap['p50']:,.0f} / {gap['max']:,.0f}" for gap in gaps]
         rows += [
-            [
-                f"leader {how}: ms without a write, median / worst",
-                *marked([round(gap["p50"]) for gap in gaps], texts),
-            ],
-            [
-                f"leader {how}: longest wait of a call, in s",
-                *compared([ms / 1000 for ms in waits], 1),
-            ],
-            [f"leader {how}: failed writes in all trials", *compared(errors)],
+            [f"leader {how}: ms without a write", *outages(document, fault, FAILOVER_COLUMNS)],
+            [f"leader {how}: longest wait of a call, in s", *(f"{ms / 1000:.1f}" for ms in waits)],
+            [f"leader {how}: failed writes in all trials", *(f"{count:,}" for count in errors)],
         ]
     return table([f"in {trials} trials", *FAILOVER_COLUMNS.values()], rows)
 
@@ -162,69 +156,45 @@ def microseconds(run):
     return seconds_per_1000 and 1000 * seconds_per_1000
 
 
-def summary(document):
-    """Return the main figures, through a proxy."""
-    idle = [100 * document["idle_cpu_share"][path] for path in ("etcd", "proxy")]
+def resources(document):
+    idle = [f"{document['idle_cpu_share'][path]:.0%}" for path in ("etcd", "proxy")]
     rows = [
-        ["puts per second, 64 clients", *medians(document, BUSY_PUTS, rate_of)],
-        ["linearizable gets per second, 64 clients", *medians(document, BUSY_GETS, rate_of)],
-        ["lists of ten keys per second, 64 clients", *medians(document, BUSY_LISTS, rate_of)],
-        ["free locks taken and released per second, 1 client", *medians(document, LOCKS, rate_of)],
-        ["ms for a put at 200 per second, median", *medians(document, STEADY_PUTS, p50_of)],
-        ["ms for a put at 200 per second, p99", *medians(document, STEADY_PUTS, p99_of)],
-        ["MiB allocated by all servers, at 200 puts per second", *medians(document, STEADY_PUTS, mebibytes)],
-        ["MiB allocated by all servers, while 64 clients put", *medians(document, BUSY_PUTS, mebibytes)],
-        ["share of a core that all servers use when idle", *compared(idle, unit="%")],
+        ["MiB allocated at 200 puts per second", *medians(document, STEADY_PUTS, mebibytes)],
+        ["MiB allocated while 64 clients put", *medians(document, BUSY_PUTS, mebibytes)],
+        ["share of a core when idle, measured once", *idle],
     ]
-    return table(["", "etcd", "raftd, through a proxy"], rows)
+    return table(["all servers together", "etcd", "raftd, with a proxy"], rows)
 
 
-def headline(production, plaintext):
+def headline(production, million, plaintext, equal_timeouts):
     """Return the README's table."""
-
-    def outages(fault):
-        results = plaintext["failover"][fault]
-        return compared([results[path]["summary_ms"]["unavailable"]["p50"] for path in COMPARED])
-
     rows = [
-        ["puts per second, 64 clients", *medians(production, BUSY_PUTS, rate_of)],
-        ["linearizable gets per second, 64 clients", *medians(production, BUSY_GETS, rate_of)],
-        ["ms without a write when the leader crashes", *outages("kill")],
-        ["ms without a write when its machine vanishes", *outages("pause")],
-        ["ms for a put at a light load", *medians(production, STEADY_PUTS, p50_of)],
-        ["locks per second, 1 client", *medians(production, LOCKS, rate_of)],
-        ["MiB allocated by all servers at a light load", *medians(production, STEADY_PUTS, mebibytes)],
+        ["puts/s, 64 clients", *medians(production, BUSY_PUTS, rate_of)],
+        ["the same, on a million random keys", *medians(million, BUSY_PUTS, rate_of)],
+        ["linearizable gets/s, 64 clients", *medians(production, BUSY_GETS, rate_of)],
+        ["ms per put, light load", *medians(production, STEADY_PUTS, p50_of)],
+        ["locks/s, 1 client", *medians(production, LOCKS, rate_of)],
+        ["MiB allocated, light load", *medians(production, STEADY_PUTS, mebibytes)],
+        ["ms without writes after the leader crashes", *outages(plaintext, "kill")],
+        ["the same, with equal election timeouts", *outages(equal_timeouts, "kill")],
+        ["ms without writes after its machine vanishes", *outages(plaintext, "pause")],
+        ["the same, with equal election timeouts", *outages(equal_timeouts, "pause")],
     ]
-    return table([f"bold: better by over {LEVEL:.0%}", "etcd", "raftd"], rows)
-
-
-def plain_python(compiled, plain):
-    """Return the table of both builds, each beside the etcd of its own run."""
-    rows = [
-        [f"{title}: {build}", *medians(document, task, figure, with_ratios=True)]
-        for title, task, figure in (
-            ("puts per second, 64 clients", BUSY_PUTS, rate_of),
-            ("linearizable gets per second, 64 clients", BUSY_GETS, rate_of),
-            ("ms for a put at 200 per second, median", STEADY_PUTS, p50_of),
-        )
-        for build, document in (("compiled", compiled), ("plain Python", plain))
-    ]
-    header = ["", "etcd, in the same run", "raftd, through a proxy"]
-    return f"{table(header, rows)}\n\n{rounds_and_errors(plain)}"
+    return table(["", "etcd", "raftd"], rows)
 
 
 BLOCKS = {
-    (README, "headline"): (headline, "production", "plaintext"),
-    (PAGE, "summary"): (summary, "production"),
+    (README, "headline"): (headline, "production", "million", "plaintext", "equal-timeouts"),
+    (PAGE, "resources"): (resources, "production"),
     (PAGE, "machine"): (machine, "production"),
     (PAGE, "production"): (production_tables, "production"),
     (PAGE, "million"): (production_tables, "million"),
-    (PAGE, "plain"): (plain_python, "production", "uncompiled"),
     (PAGE, "rates"): (rates, "plaintext"),
     (PAGE, "busiest"): (busiest, "plaintext"),
     (PAGE, "failovers"): (failovers, "plaintext"),
-    (PAGE, "distances"): (distances, "zones", "regions"),
-    (PAGE, "distant failovers"): (failovers, "regions"),
+    (PAGE, "equal timeouts"): (failovers, "equal-timeouts"),
+    (FURTHER, "distances"): (distances, "zones", "regions"),
+    (FURTHER, "distant failovers"): (failovers, "regions"),
 }
 """For each page and block: the function that writes it, and the Makefile's comparisons that it needs."""
 

@@ -14,7 +14,7 @@ import pytest
 from bench.compare import FAILOVER_PATHS, FAULTS, QUICK, compare
 from bench.main import main
 from bench.trials.comparison import PRODUCTION, order, tasks, titles
-from tests.manual.figures import BLOCKS, PAGE, README, ROOT, compared, fill_pages
+from tests.manual.figures import BLOCKS, FURTHER, PAGE, README, ROOT, compared, fill_pages
 
 BLOCK = r"(?s)<!-- figures: (.+?) -->(.*?)<!-- end -->"
 ETCDLOAD = SimpleNamespace(knows_operations=True)
@@ -42,7 +42,11 @@ def made_up_results(flags):
         for number, task, path in order(flags["rounds"], chosen)
     ]
     outage = {"summary_ms": {name: {"p50": 70, "max": 90} for name in ("unavailable", "longest_wait")}}
-    outage |= {"errors": {"a timeout": 4}, "rate": 200.0}
+    outage |= {
+        "errors": {"a timeout": 4},
+        "rate": 200.0,
+        "trials": [{"unavailable_ms": ms} for ms in (90, 60, 70)],
+    }
     has_trials = flags["trials"] and not flags["production"]
     return {
         "flags": flags,
@@ -64,16 +68,16 @@ def documents():
 
 @pytest.fixture
 def copy(tmp_path):
-    (tmp_path / PAGE).parent.mkdir(parents=True)
-    for page in (README, PAGE):
+    for page in (README, PAGE, FURTHER):
+        (tmp_path / page).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / page, tmp_path / page)
     return tmp_path
 
 
 def blocks_in(root):
     return {
-        (page, name): content.replace("**", "")
-        for page in (README, PAGE)
+        (page, name): content
+        for page in (README, PAGE, FURTHER)
         for name, content in re.findall(BLOCK, (root / page).read_text())
     }
 
@@ -83,27 +87,27 @@ def test_one_run_rewrites_every_block(documents, copy):
     before, after = blocks_in(ROOT), blocks_in(copy)
     assert after.keys() == BLOCKS.keys()
     assert not [block for block in after if after[block] == before[block]]
-    assert "| lists of ten keys per second, 64 clients | 1,000 | 2,000 |" in after[PAGE, "summary"]
-    assert "| locks per second, 1 client | 1,000 | 2,000 |" in after[README, "headline"]
-    assert "| ms for a put at a light load | 2.0 | 3.0 |" in after[README, "headline"]
+    assert "equal election timeouts | 70 (60–90) | 70 (60–90) |" in after[README, "headline"]
+    assert "| locks/s, 1 client | 1,000 | 2,000 |" in after[README, "headline"]
+    assert "| ms per put, light load | 2.0 | 3.0 |" in after[README, "headline"]
     assert "| leader silent: failed writes in all trials | 4 | 4 | 4 |" in after[PAGE, "failovers"]
 
 
 def test_a_ratio_stands_beside_its_figures(documents, copy):
     fill_pages(copy, documents)
     tables = blocks_in(copy)[PAGE, "production"]
-    assert "| put, 64 clients | 1,000 | 500 (0.50×) | 2,000 (2.00×) |" in tables
-    assert "| put of 20 kB, 32 clients, 300 per second, p99 | 2.0 | 1.0 (0.50×) | 3.0 (1.50×) |" in tables
-    assert "| put, 1 client, 2 ms apart | 2.0 | 3.0 |" in blocks_in(copy)[PAGE, "distances"]
+    assert "| put, 64 clients | 1,000 | 500, 0.50× | 2,000, 2.00× |" in tables
+    assert "| put of 20 kB, 32 clients, 300 per second, p99 | 2.0 | 1.0, 0.50× | 3.0, 1.50× |" in tables
+    assert "| put, 1 client, 2 ms apart | 2.0 | 3.0 |" in blocks_in(copy)[FURTHER, "distances"]
 
 
-def test_three_percent_are_level():
-    assert compared([612, 594]) == ["612", "594"]
-    assert compared([612, 590]) == ["612", "**590**"]
+def test_overlapping_ranges_get_no_ratio():
+    cells = compared([[8, 10, 14], [14, 20, 22], [15, 20, 22], [4, 5, 7]], with_ratios=True)
+    assert cells == ["10 (8–14)", "20 (14–22)", "20 (15–22), 2.00×", "5 (4–7), 0.50×"]
 
 
 def test_a_ratio_follows_from_the_printed_numbers():
-    assert compared([0.34, 0.56], 1, with_ratios=True)[1] == "0.6 (2.00×)"
+    assert compared([[0.34], [0.56]], 1, with_ratios=True)[1] == "0.6, 2.00×"
 
 
 def test_a_failed_comparison_leaves_only_its_own_blocks(documents, copy):

@@ -321,7 +321,8 @@ def test_only_its_own_package_reaches_into_the_raft_of_a_node() -> None:
 
 
 def test_the_methods_that_the_page_names_exist() -> None:
-    named = set(re.findall(r"`([A-Z]\w+)\.(\w+)`", (ROOT / "docs/design/architecture.md").read_text()))
+    pages = (ROOT / "docs/design/architecture.md").read_text() + (ROOT / "raftd/README.md").read_text()
+    named = set(re.findall(r"`([A-Z]\w+)\.(\w+)`", pages))
     classes = [node for _, path in python_modules() for node in nodes(path) if isinstance(node, ast.ClassDef)]
     defined = {
         (node.name, part.attr if isinstance(part, ast.Attribute) else part.name)

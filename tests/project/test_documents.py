@@ -13,7 +13,7 @@ PROGRAMS = ("proto", "clientctl", "proxyd", "raftd", "bench")
 SOURCES = (*PROGRAMS, "deploy", "tests")
 TEXT_SUFFIXES = (".py", ".sh", ".toml", ".yaml", ".yml", ".conf", ".service", ".txt")
 PAGES = sorted(
-    [ROOT / "README.md", ROOT / "CHANGELOG.md"]
+    [ROOT / f"{name}.md" for name in ("README", "CHANGELOG", "CONTRIBUTING", "SECURITY")]
     + [path for part in ("docs", *SOURCES) for path in (ROOT / part).rglob("*.md")]
 )
 

@@ -15,6 +15,8 @@ Invariants:
   that are at different steps give the same replies and hashes.
 - `State.deletions` lists the unfinished tombstones, oldest first, and they finish in that order.
 - Ranges with long keys, which have a path in the key trie, are deleted eagerly.
+
+Other operations slow down meanwhile, and a compaction that comes first ends the watches on those keys.
 """
 
 from bisect import bisect_left

@@ -23,6 +23,8 @@ Invariants:
   lookup therefore follows at most that many pointers.
 - Reads below `State.compacted_revision` are refused; `raftd.kv.mvcc.compaction` removes their rows later.
 - A live key with a lease has a row in `lease_keys` (`raftd.kv.schema.lease_rows`).
+
+A sparse `history` saves a put one page, and a read of an old revision follows up to eight pointers.
 """
 
 import math

@@ -1,4 +1,4 @@
-"""The overload layer of a client port (docs/design/serving.md).
+"""The overload layer of a client port (raftd/README.md).
 
 gRPC and HTTP calls arrive at `ClientAccount.admit`, and the batches of session streams at
 `raftd.shared.admission.batches`. Both become tickets for `FairAdmission.admit`.

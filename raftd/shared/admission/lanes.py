@@ -6,6 +6,8 @@ short. A lane therefore admits only a `Window` of work.
 A *busy* client has many calls in flight, and they pass through the lanes. A *modest* one has few, which
 bypass them. The server is *contended* while it has a modest client. Only then do the windows of small
 requests adapt to the latency, because nobody else would gain from that.
+
+A busy client loses some throughput meanwhile.
 """
 
 import heapq

@@ -2,6 +2,8 @@
 
 Changes are sent immediately. Between changes, heartbeats show that the server is alive and carry its applied
 index. They would be a third of an idle cluster's work, so a node that applies nothing sends a proxy fewer.
+
+The proxy then notices up to 0.4 s later that the node has fallen silent, or has an alarm.
 """
 
 from abc import ABC, abstractmethod

@@ -1,4 +1,8 @@
-"""The server's side of an HTTP/2 connection: receives requests, and sends replies and statuses."""
+"""The server's side of an HTTP/2 connection: receives requests, and sends replies and statuses.
+
+Go's bandwidth pings are answered late while replies are small, or its client would ping after every reply.
+Its windows thus grow later on a long link.
+"""
 
 from typing import Any, Final
 

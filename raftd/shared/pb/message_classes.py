@@ -3,6 +3,8 @@
 Generated code normally registers messages in one process-wide pool, where each name may exist only once. But
 every etcd client library defines `etcdserverpb.PutRequest`, and a program may use several. `make proto`
 therefore generates code that calls this module instead.
+
+Another client's message must be serialized to become ours. No server imports `proto`.
 """
 
 from typing import Any

@@ -1,4 +1,9 @@
-"""Decides how long operations are held so that they can share a message."""
+"""Decides how long operations are held so that they can share a message.
+
+Each log entry has a fixed cost on every node. A lone call leaves at once. Under load, a call waits 1 ms or a
+quarter of the cluster's service time, and up to 20 ms during a burst. The network's time does not count, so a
+slow link has several batches in flight.
+"""
 
 import math
 from collections.abc import Callable

@@ -2,6 +2,9 @@
 
 A process that was paused, as in a frozen virtual machine, has not been listening, and its peers' answers wait
 in the kernel. So the pause must not count as their silence. A timer detects it by firing late.
+
+An overloaded server therefore takes longer to notice a dead peer. Callers' deadlines and a lock holder's
+estimate of its lease use the real clock, because others keep running.
 """
 
 import math

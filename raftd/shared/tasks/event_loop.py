@@ -4,6 +4,8 @@ without a turn of Trio's scheduler.
 One call wakes client, leader and follower up to seven times in all. Resuming a task each time makes a
 blocking get or put 10 to 20 % slower. The daemons and `TrioThread` run this way; a program that calls
 `trio.run` itself does not.
+
+This reads three private attributes of Trio, so it is used only with `TESTED_TRIO_VERSIONS`.
 """
 
 import math

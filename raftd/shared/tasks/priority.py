@@ -2,6 +2,8 @@
 
 The GIL has no priorities. A thread that computes takes turns with the event loop, which has to win the GIL
 back after each of its system calls, so a request takes several times as long meanwhile.
+
+A flush therefore takes its next step when the event loop sleeps, and may end up to half a second later.
 """
 
 import threading

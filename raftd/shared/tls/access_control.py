@@ -3,6 +3,10 @@
 The caller is identified by the connection's certificate, never by metadata or an address. Only a proxy may
 name a client on whose behalf it calls, and that client is checked as well. Every refusal is logged with its
 reason. If the listener's own certificate has no identity, clients need none either, as with etcd.
+
+A server certificate that accidentally lacks an identity thus admits all clients of its authority, and the log
+says so. Revocation is checked here and not in the handshake, so that the client learns the reason, and an
+overdue list locks nobody out. Clients do not notice a revoked server.
 """
 
 from collections.abc import Iterable, Sequence

@@ -2,6 +2,8 @@
 
 `ssl.SSLSocket` would make two system calls for each record that it reads, one for each that it writes, and a
 failing one to learn that nothing more has arrived. Here one system call carries any number of records.
+
+That costs two more copies of the data, and up to 44 kB for each connection.
 """
 
 import ssl

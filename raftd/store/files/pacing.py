@@ -3,6 +3,8 @@
 A commit hands all its pages to the disk at once, and a sync of the log then waits in the same queue. A commit
 cannot be paused, but it can begin early, with little to write: after one *step* of bytes. Only a flood of
 small rows may accumulate further, because they share pages, and each flush would write those again.
+
+Steps are drawn at random, so that the members take turns.
 """
 
 import random

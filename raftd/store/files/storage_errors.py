@@ -4,6 +4,9 @@ A write that finds no space leaves only bytes that nothing refers to: LMDB's pag
 a journal record that was never acknowledged. A failed sync may leave the page cache showing what the disk
 lacks. LMDB reports both alike, so the files are asked which it was (`Environment.check_durable`). The free
 space is no evidence: whoever filled the disk may have freed it again, and a full disk may fail too.
+
+A real EIO of a page write is therefore reported as a full disk. Storage that runs out of space only in a sync
+or an overwrite, such as a thin volume, NFS or a copy-on-write file system, may fence the member.
 """
 
 import errno

@@ -9,6 +9,8 @@ replayed.
 Each record starts on a new block, so no write touches acknowledged data. The journal ends at the first
 position without a valid record of its generation: a record torn by a power loss was never acknowledged. But
 if a later record exists, the invalid one was once complete, and is reported as corrupt.
+
+A damaged last record cannot be told from one that a power loss has torn.
 """
 
 import errno

@@ -10,6 +10,9 @@ Buffered rows are flushed like all others: they are durable, and every reader se
 (`raftd.store.tables.buffered_rows`). Only the table checksums and blocks leave them out.
 
 Earlier releases refuse tables whose buffer has rows. So it is emptied for a snapshot, and when a node stops.
+
+The price is about 12 MB for each such table, five flushes per second while any rows are left, and a merge of
+all before a stop or a follower's snapshot.
 """
 
 import math

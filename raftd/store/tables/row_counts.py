@@ -3,6 +3,8 @@
 The blocks live in a separate table that maps first key -> row count. They change only when rows are created
 or deleted, and are flushed together with the rows. The flush thread owns `Blocks`; readers use the blocks in
 their own LMDB snapshot.
+
+Every range reply needs such a count. A range with many keys above 470 bytes is walked instead.
 """
 
 from bisect import bisect_left, bisect_right, insort

@@ -1,4 +1,8 @@
-"""The load balancer in front of a port, and the clients that have come through it."""
+"""The load balancer in front of a port, and the clients that have come through it.
+
+A connection's source decides whether it has a PROXY header: NGINX connects from 127.0.79.0/24 when it sends
+one. So a proxyd serves both configurations during an upgrade, and never takes a client's header for NGINX's.
+"""
 
 import trio
 

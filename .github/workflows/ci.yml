@@ -1,0 +1,36 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  ci:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    # The tests need Debian 12's packages, and root for namespaces, mounts and containers with systemd.
+    container:
+      image: debian:12
+      options: --privileged --init --shm-size 4g --volume /tmp
+    steps:
+      - name: Install what .ci/run starts from
+        run: |
+          apt-get update -qq
+          apt-get install -qq --yes --no-install-recommends build-essential bzip2 ca-certificates curl git procps python3
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Install micromamba, which supplies the newest Python
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: .ci/run
