@@ -64,7 +64,8 @@ async def ask_members(
                     )
                     return reply
             except Status as failed:
-                if failed.reason is Reason.MEMBER_REMOVED:
+                # With another code, the leader has refused the member that forwarded this request.
+                if failed.reason is Reason.MEMBER_REMOVED and failed.code == errors.NOT_FOUND:
                     raise Removed(failed.text) from None
                 if failed.reason is Reason.DATA_OF_OTHER_LINEAGE:
                     raise StoreRefused(failed.text) from None
