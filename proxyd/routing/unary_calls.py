@@ -10,7 +10,7 @@ from google.protobuf.message import Message
 
 from clientctl.errors import never_sent
 from proxyd.cluster.leader_table import LeaderTable, NodeView
-from proxyd.cluster.node_link import HasLinks, NodeLink
+from proxyd.cluster.node_link import MOVED, HasLinks, NodeLink
 from proxyd.cluster.node_selection import NodeSelector
 from proxyd.routing.deadlines import check_leader_wanted, timeout_error, waiting_deadline
 from proxyd.routing.failover import pause, with_failover
@@ -59,10 +59,12 @@ class Nodes:
         deadline = waiting_deadline(self._table, deadline)
 
         async def attempt(view: NodeView) -> bytes:
-            reply: bytes = await self._endpoints.links[view.address].unary(
-                method, request, deadline, metadata
-            )
-            return reply
+            link = self._endpoints.links[view.address]
+            # A lost node's connection drains for the sake of writes. This call is better repeated elsewhere.
+            with self._table.as_long_as(lambda: view.live or not self._table.live_nodes()):
+                reply: bytes = await link.unary(method, request, deadline, metadata)
+                return reply
+            raise MOVED.status()
 
         with trio.move_on_at(deadline):
             return await with_failover(

@@ -218,3 +218,16 @@ async def test_the_leader_speaks_for_the_cluster(
     await trio.sleep(0.5)
     setting.cluster.elect(2, term=2, told=(2, 3))
     assert await asked.wait() == b"2:x"
+
+
+@pytest.mark.parametrize("method", ["Status", "MemberList", "LeaseLeases"])
+async def test_a_question_does_not_wait_for_a_frozen_leaders_connection_to_end(
+    autojump_clock: MockClock, setting: Setting, method: str
+) -> None:
+    frozen, successor = setting.cluster.nodes[1], setting.cluster.nodes[2]
+    frozen.deaf = frozen.muted = True
+    question = setting.start(setting.handler(method), b"", call(1.5))
+    await until(lambda: method in frozen.unary_calls)
+    setting.cluster.elect(2, term=2, told=(2, 3))
+    await question.wait()
+    assert method in successor.unary_calls
