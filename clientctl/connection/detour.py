@@ -1,13 +1,16 @@
 """Lets a client write through a follower while it cannot reach the leader, and takes it back when it can."""
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Final
 
 import trio
 
 from clientctl.connection.advertised import dial_expected
+from clientctl.connection.fork_detection import first_table
 from clientctl.connection.shared_link import SharedLink
 from raftd.shared.discovery.server_check import ExpectedServer
+from raftd.shared.errors import Status
 from raftd.shared.metadata import RELAY_COMMANDS
 from raftd.shared.pb.session_pb2 import NotLeader
 from raftd.shared.session.pipeline import Pipeline
@@ -27,8 +30,6 @@ class Detour:
         """A redirect to one of these addresses is not followed until a probe has succeeded."""
         self._redirect: NotLeader | None = None
         """The redirect that is not being followed."""
-        self._leader: ExpectedServer | None = None
-        """The leader of that redirect, if it has an address to probe."""
         self._has_begun = trio.Event()
 
     @property
@@ -47,32 +48,39 @@ class Detour:
         `leader` is None if the redirect has no address to dial."""
         if self._redirect == redirect:
             return False
-        self._redirect = self._leader = None
-        if leader is None:
-            self._redirect = redirect if redirect.client_urls else None
-        elif leader.address in self._failed:
-            self._redirect, self._leader = redirect, leader
+        is_out_of_reach = bool(redirect.client_urls) if leader is None else leader.address in self._failed
+        self._redirect = redirect if is_out_of_reach else None
+        if is_out_of_reach:
             self._has_begun.set()
-        return self._redirect is not None
+        return is_out_of_reach
 
     async def run(self) -> None:
         """Run until cancelled."""
         while True:
-            if self._leader is None:
+            if self._redirect is None:
                 self._has_begun = trio.Event()
                 await self._has_begun.wait()
             served = self._pipeline.replies_served
             await trio.sleep(RETURN_CHECK_S)
-            redirect, leader = self._redirect, self._leader
-            if redirect is None or leader is None or served == self._pipeline.replies_served:
-                continue
-            if not await probe_path(dial_expected(self._link.dial, leader), PROBE_S):
-                await self._end(redirect, leader)
+            if self._redirect is not None and served != self._pipeline.replies_served:
+                with suppress(Status):
+                    await self._try_returning()
 
-    async def _end(self, redirect: NotLeader, leader: ExpectedServer) -> None:
-        """Dial the leader. Behind a load balancer that may end at another member, and begin a new detour."""
+    async def _try_returning(self) -> None:
+        """Move to the current leader if a probe reaches it. A node that relays sends no redirects, so it must
+        be asked who that is. Raises Status."""
         link = await self._link.get()
-        if self._redirect is redirect:
-            self._redirect = self._leader = None
+        if (table := await first_table(link)) is None:
+            return
+        if table.member_id in (0, table.leader):
+            return  # a proxy or the leader; the latter would relay again if it lost the leadership
+        urls = [url for member in table.members if member.id == table.leader for url in member.client_urls]
+        redirect = NotLeader(leader=table.leader, client_urls=urls)
+        leader = self._link.leader_in(redirect, table.cluster_id)
+        if leader is None or await probe_path(dial_expected(self._link.dial, leader), PROBE_S):
+            return
+        if link is await self._link.get():
+            # Behind a load balancer the next connection may end at another member, and begin a new detour.
+            self._redirect = None
             self._failed.clear()
             self._link.not_leader(link, redirect, leader)

@@ -85,9 +85,8 @@ class HedgedReads:
             # A node may deny a certificate that a proxy accepts, in the same words as it denies a key.
             is_refusal = isinstance(error, Status) and error.code in REFUSALS - {PERMISSION_DENIED}
             if is_refusal and self._pipeline.oldest_read() == (number, read):
-                self._move_to(
-                    address, moved_bytes
-                )  # the read is repeated there, after a check of the lineage
+                # The read is repeated there, after a check of the lineage.
+                self._move_to(address, moved_bytes)
         else:
             # A proxy does not know what this client has seen.
             header = reply.header

@@ -49,12 +49,15 @@ class PipelineDriver:
         self._replies_before = 0
         """The pipeline's `replies_served` when the current stream was opened."""
 
+    @property
+    def _has_served(self) -> bool:
+        return self._pipeline.replies_served > self._replies_before
+
     def timeout_cause(self) -> Status:
         """Return why an operation has timed out."""
         if self.leader_check.is_leaderless:
             return errors.NO_LEADER.status()
-        has_served = self._pipeline.replies_served > self._replies_before
-        if self._pipeline.is_connected and (has_served or not self.link.has_met_no_leader):
+        if self._pipeline.is_connected and (self._has_served or not self.link.has_met_no_leader):
             text = self._pipeline.unavailable_reason or f"no answer from {self.link.address}"
             return Status(errors.UNAVAILABLE, text)
         return self.link.last_error or Status(errors.UNAVAILABLE, f"no connection to {self.link.address} yet")
@@ -103,7 +106,7 @@ class PipelineDriver:
 
     async def on_attempt_ended(self, result: DriveResult) -> bool:
         assert self._current is not None, "the shared link never fails to return one"
-        if result.served:
+        if self._has_served:  # `result` does not tell that of a stream that the client has left
             self.link.served()
         if result.not_leader is None:
             self._report(self._current, result)
