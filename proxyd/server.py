@@ -33,10 +33,10 @@ from raftd.shared.transport.server.balancer import Balancer
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.usage.registry import Clients
 
-SHUTDOWN_STREAMS_S: Final = 1.5
+SHUTDOWN_STREAMS_S: Final = 1.2
 """Time for the pending operations of relayed streams."""
 SHUTDOWN_DRAIN_S: Final = 2.5
-"""Time for unary calls after that. With `HANDOVER_S`, the sum must stay below the daemon's 5 s."""
+"""Time for unary calls after that. With `SHUTDOWN_STEP_S`, the sum must stay below the daemon's 5 s."""
 
 
 async def run(

@@ -1,13 +1,15 @@
 """A port behind a load balancer: whose PROXY header it believes, and how it closes."""
 
+import math
 import socket
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 
 import pytest
 import trio
 import trio.testing
 
+from raftd.shared.http2.frames import PREFACE
 from raftd.shared.settings.networks import parse_networks
 from raftd.shared.tls.access_control import Guard
 from raftd.shared.tls.refusal_log import RefusalLog
@@ -18,6 +20,7 @@ from tests.support.waiting import BOUND_S
 
 LINE = b"PROXY TCP4 10.1.2.3 10.0.0.1 4000 5379\r\n"
 REQUEST = b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n"
+EMPTY_SETTINGS = b"\0\0\0\4\0\0\0\0\0"
 PORTS = (4000).to_bytes(2) + (5379).to_bytes(2)
 IPV4 = socket.inet_aton("10.1.2.3") + bytes(4) + PORTS
 IPV6 = socket.inet_pton(socket.AF_INET6, "fd00::7") + bytes(16) + PORTS
@@ -122,3 +125,20 @@ async def test_a_stopping_port_serves_those_whom_the_balancer_has_sent(monkeypat
             await trio.testing.wait_all_tasks_blocked()
             while (await ask()).headers.get("connection") != "close":
                 pass
+
+
+async def test_the_handover_does_not_prolong_the_shutdown(mock_clock):
+    """A daemon that exceeds its time exits with an error. These clients wait out every step."""
+
+    async def shutdown_s(balancers, header):
+        async with AsyncExitStack() as clients:
+            async with port(balancers) as (address, _):
+                for request in (b"GET / HTTP/1.1\r\nhost: x\r\n\r\n", PREFACE + EMPTY_SETTINGS):
+                    stream = await clients.enter_async_context(await http.open_stream(address, None))
+                    await stream.send_all(header + request)
+                    await stream.receive_some()
+                began_at, mock_clock.autojump_threshold = trio.current_time(), 0
+            mock_clock.autojump_threshold = math.inf
+            return trio.current_time() - began_at
+
+    assert await shutdown_s("127.0.0.1", LINE) == pytest.approx(await shutdown_s("", b""))

@@ -113,22 +113,9 @@ async def serve(
             streams_max=streams_max,
         )
         port.calls.why_closed = why_closed or port.calls.why_closed
-        server = GrpcServer(port, serves_http2, balancer)
-        last_accepts = HANDOVER_ACCEPTS_MAX if balancer is not None and balancer.networks else 0
-        async with trio.open_nursery() as port.tasks:
-            try:
-                async with trio.open_nursery() as accepting:
-                    for listener in listeners:
-                        accepting.start_soon(
-                            serve_connections, listener, server.welcome, port.tasks, last_accepts
-                        )
-                    start_supervised(
-                        accepting, server.ping_silent_clients, server.close_before_expiry, port.calls.expel
-                    )
-                    task_status.started(ports)
-            finally:
-                with trio.CancelScope(shield=True):
-                    await server.stop(grace_s)
+        await GrpcServer(port, serves_http2, balancer).run(
+            listeners, grace_s, lambda: task_status.started(ports)
+        )
     finally:
         for listener in listeners:
             listener.close()
@@ -152,6 +139,27 @@ class GrpcServer:
         self._silent: set[Timeout] = set()
         """One scope for each connection that has not sent anything yet. Browsers open such connections in
         advance."""
+
+    async def run(
+        self, listeners: Sequence[Listener], grace_s: float, on_started: Callable[[], None]
+    ) -> None:
+        """Accept connections until cancelled, and then `stop`."""
+        port = self._port
+        last_accepts = HANDOVER_ACCEPTS_MAX if self._balancer.networks else 0
+        async with trio.open_nursery() as port.tasks:
+            try:
+                async with trio.open_nursery() as accepting:
+                    for listener in listeners:
+                        accepting.start_soon(
+                            serve_connections, listener, self.welcome, port.tasks, last_accepts
+                        )
+                    start_supervised(
+                        accepting, self.ping_silent_clients, self.close_before_expiry, port.calls.expel
+                    )
+                    on_started()
+            finally:
+                with trio.CancelScope(shield=True):
+                    await self.stop(grace_s)
 
     async def welcome(self, accepted: trio.SocketStream) -> None:
         """Serve a new connection."""
@@ -245,37 +253,17 @@ class GrpcServer:
                 self._port.on_refused(_UNEXPECTED_HEADER, peer)
                 raise ConnectionResetError
             if data[:1] == PREFACE[:1] and not is_http1(data):
-                if not self._serves_http2:
-                    refusal = self._port.calls.refusal()
-                    wrapped.send(answer_in_text(refusal.text, encode_reason(refusal)))
-                    raise ConnectionResetError
-                if reason := self._port.why_not(certificate):
-                    self._port.on_handshake_failed(reason, peer)  # its calls fail with the same reason
+                self._check_http2(wrapped, peer, certificate)
                 connection = served = ServedConnection(self._port, wrapped, peer, certificate, self._forget)
-                self.connections.add(served)
-                if is_balanced:
-                    self._balancer.on_opened(served)
-                self._port.traffic.on_opened(served)
-                while not served.is_greeted and not wrapped.is_closed:
-                    served.on_data(data)
-                    data = b"" if served.is_greeted else await wrapped.receive()
-                if not wrapped.is_closed:
-                    wrapped.read_by(served.on_data)
+                await self._start_http2(served, wrapped, data, is_balanced)
                 return  # the poller serves the connection from here on
             if is_http1(data) and self._port.application is not None:
                 opening.stop()
                 scope, identity = self._port.scope_of(peer, certificate), self._port.identity_in(certificate)
-                connection = Http1Connection(
+                connection = web_connection = Http1Connection(
                     wrapped, self._port.application, scope, self._port.admission, peer, identity
                 )
-                self._web_connections[connection] = certificate
-                if is_balanced:
-                    self._balancer.on_opened(connection)
-                try:
-                    await connection.run(data)
-                finally:
-                    del self._web_connections[connection]
-                    self._balancer.on_closed(connection)
+                await self._serve_http1(web_connection, certificate, data, is_balanced)
             elif data.startswith(TLS_RECORD):
                 wrapped.send(answer_in_text("this port is plaintext: use http://"))
                 self._port.on_refused("speaks TLS, and this port is plaintext", peer)
@@ -288,6 +276,42 @@ class GrpcServer:
                 connection.close()
             raise
         wrapped.close()
+
+    def _check_http2(self, wrapped: Socket, peer: str, certificate: bytes) -> None:
+        """Turn the client away with an OSError if this port serves no HTTP/2. Log a faulty certificate."""
+        if not self._serves_http2:
+            refusal = self._port.calls.refusal()
+            wrapped.send(answer_in_text(refusal.text, encode_reason(refusal)))
+            raise ConnectionResetError
+        if reason := self._port.why_not(certificate):
+            self._port.on_handshake_failed(reason, peer)  # its calls fail with the same reason
+
+    async def _start_http2(
+        self, served: ServedConnection, wrapped: Socket, data: bytes, is_balanced: bool
+    ) -> None:
+        """Read the client's greeting, which begins with `data`, and pass the connection to the poller."""
+        self.connections.add(served)
+        if is_balanced:
+            self._balancer.on_opened(served)
+        self._port.traffic.on_opened(served)
+        while not served.is_greeted and not wrapped.is_closed:
+            served.on_data(data)
+            data = b"" if served.is_greeted else await wrapped.receive()
+        if not wrapped.is_closed:
+            wrapped.read_by(served.on_data)
+
+    async def _serve_http1(
+        self, connection: Http1Connection, certificate: bytes, data: bytes, is_balanced: bool
+    ) -> None:
+        """Serve the requests, of which the first begins with `data`, until the connection ends."""
+        self._web_connections[connection] = certificate
+        if is_balanced:
+            self._balancer.on_opened(connection)
+        try:
+            await connection.run(data)
+        finally:
+            del self._web_connections[connection]
+            self._balancer.on_closed(connection)
 
     def _forget(self, connection: ServedConnection) -> None:
         self.connections.discard(connection)
@@ -329,6 +353,7 @@ class GrpcServer:
     async def stop(self, grace_s: float) -> None:
         """Shut down gracefully. Unary calls that arrive before clients have noticed are still served, because
         not every client fails over when it is refused."""
+        grace_ends_at = trio.current_time() + grace_s
         if self._balancer.networks:
             await self._hand_over()
         self._port.refuses_streams = True
@@ -341,7 +366,7 @@ class GrpcServer:
             web_connection.stop()
         connections: list[ServedConnection | Http1Connection]
         connections = [*self.connections, *self._web_connections]
-        with trio.move_on_after(grace_s):
+        with trio.move_on_at(grace_ends_at):
             for connection in connections:
                 await connection.has_ended.wait()
         self._port.refuses_all = True
