@@ -84,3 +84,14 @@ async def test_a_node_that_has_just_started_does_not_deny_an_alarm(tmp_path, mon
         assert await error_of(leader.put(b"key", b"value")) == errors.NO_SPACE
         assert len((await leader.call(MAINTENANCE["Alarm"], rpc_pb2.AlarmRequest())).alarms) == 1
         assert await leader.get(b"key") is None
+
+
+async def test_a_voter_that_never_reports_its_alarms_only_delays_writes(tmp_path, monkeypatch):
+    async def never_report(self, leader, term):
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(alarms.Alarms, "_report", never_report)
+    async with serving(tmp_path, 2) as members:
+        leader = await members.leader()
+        await leader.put(b"key", b"value")
+        assert not (await leader.call(MAINTENANCE["Alarm"], rpc_pb2.AlarmRequest())).alarms
