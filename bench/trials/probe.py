@@ -19,7 +19,7 @@ from bench.config import (
 )
 from bench.generator.connections import OperationFailed, Writer
 from bench.generator.recorder import WRITE, Recorder
-from raftd.shared.reasons import NOT_CONNECTED_REASONS
+from raftd.shared.reasons import NOT_SENT_REASONS
 
 
 class RoundRobin:
@@ -37,7 +37,7 @@ class RoundRobin:
             try:
                 return await connection.put(key, value)
             except OperationFailed as failure:
-                if failure.reason not in NOT_CONNECTED_REASONS:
+                if failure.reason not in NOT_SENT_REASONS:
                     raise
         return await last.put(key, value)
 

@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple, Protocol
 
 from raftd.shared.outcomes import Outcome
-from raftd.shared.reasons import NOT_CONNECTED_REASONS, Reason
+from raftd.shared.reasons import NOT_SENT_REASONS, Reason
 
 OK: Final = 0
 CANCELLED: Final = 1
@@ -388,4 +388,4 @@ def never_sent(status: Status) -> bool:
     marks its own errors with an outcome.
     """
     unavailable = status.code == UNAVAILABLE and status.known_outcome == Outcome.NOT_DONE
-    return unavailable and status.reason in NOT_CONNECTED_REASONS
+    return unavailable and status.reason in NOT_SENT_REASONS

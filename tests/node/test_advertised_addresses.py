@@ -1,5 +1,6 @@
 """Members advertise an address that leads elsewhere: to another cluster, to one member, or to a balancer."""
 
+import socket
 from contextlib import asynccontextmanager, suppress
 from itertools import chain, cycle, repeat
 from types import SimpleNamespace
@@ -7,13 +8,16 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.client import Client
 from clientctl.connection import link as links
 from clientctl.connection.advertised import advertised, dial_endpoint
 from clientctl.main import run
+from clientctl.tools.members.survey import Survey
 from raftd.shared.discovery.server_check import WrongCluster
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
+from raftd.shared.pb.table_pb2 import ServerReport, TableMember, TableUpdate
 from raftd.testing import Cluster
 from tests.support.methods import KV
 from tests.support.nodes.serving import proxy_of, serving
@@ -159,3 +163,24 @@ async def test_a_proxy_writes_through_the_follower_at_the_leaders_address(tmp_pa
         ):
             await client.put("key", "value")
             assert await client.get_value("key") == b"value"
+
+
+def test_doctor_blames_a_proxy_whose_nodes_have_become_another_cluster():
+    url = "http://127.0.0.1:1"
+    table = TableUpdate(cluster_id=1, members=[TableMember(id=2, name="n1", client_urls=[url])])
+    (found,) = diagnose(Survey(proxies={"p:1": ServerReport(table=table)}, foreign_urls={url})).problems
+    assert (found.subject, "restart 'proxyd*'" in str(found)) == ("proxy p:1", True)
+
+
+async def test_a_write_passes_over_an_endpoint_whose_name_is_unknown(stranger, monkeypatch):
+    resolve = trio.socket.getaddrinfo
+
+    async def without_localhost(host, *arguments, **options):
+        if host == "localhost":
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return await resolve(host, *arguments, **options)
+
+    monkeypatch.setattr(trio.socket, "getaddrinfo", without_localhost)
+    async with Client(["localhost:1", stranger], timeout=BOUND_S) as client:
+        await client.call_once(KV["Put"], rpc_pb2.PutRequest(key=b"key", value=b"value"))
+        assert await client.get_value("key") == b"value"

@@ -165,7 +165,9 @@ def _mixed_clusters(survey: Survey) -> Iterator[Problem]:
             own = (member.name for member in table.members if member.id == table.member_id)
             names[table.cluster_id].append(next(own, name))
     of_nodes = {report.table.cluster_id for report in survey.nodes.values()} - {0}
-    if len(names) > 1 and len(of_nodes) == 1:
+    # Nodes of another cluster are not asked for reports, unless they are among the endpoints.
+    are_nodes_foreign = bool(survey.foreign_urls) and not survey.nodes
+    if are_nodes_foreign or (len(names) > 1 and len(of_nodes) == 1):
         remedy = (
             "if the nodes have the right data, run ",
             DELIVER,
