@@ -64,4 +64,6 @@ def _play_here(script: Script, folder: Path, with_log: bool) -> Report:
     story.count("histories")
     story.count("simulated seconds", round(world.now))
     story.report.digest = cluster.network.digest
+    # Servers log their directories, and this one has a random name.
+    story.report.lines = [line.replace(str(folder), ".") for line in story.report.lines]
     return story.report
