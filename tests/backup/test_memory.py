@@ -1,6 +1,7 @@
 """The memory for handling a whole database does not grow with it."""
 
 import subprocess
+import sys
 import tracemalloc
 
 import pytest
@@ -45,6 +46,24 @@ def test_the_keys_of_a_snapshot_are_not_kept_in_memory(tmp_path, monkeypatch, wo
     monkeypatch.setattr(snapshot_reader, "BATCH_ROWS", 20)
     save(tmp_path / "snapshot", 2000)
     assert peak_bytes(work, tmp_path / "snapshot") < 2000 * 400 / 2
+
+
+def test_a_python_without_sqlite_gets_the_same_results(tmp_path, monkeypatch):
+    def results():
+        with SnapshotFile(path) as file:
+            return file.hash_kv(30), list(snapshot_reader.restored_rows(path, b"digest"))
+
+    save(path := tmp_path / "snapshot", 50)
+    expected = results()
+    monkeypatch.setitem(sys.modules, "sqlite3", None)
+    assert results() == expected
+
+
+@pytest.mark.slow
+def test_the_programs_load_without_sqlite():
+    modules = "raftd.lifecycle.startup, proxyd.server, clientctl.tools.backup.uploader"
+    program = f"import sys; sys.modules['sqlite3'] = None; import {modules}"
+    subprocess.run([sys.executable, "-c", program], check=True)
 
 
 def test_a_restore_commits_as_it_goes(tmp_path, monkeypatch):
