@@ -96,9 +96,10 @@ class Compactor:
             await has_ended.wait()
         if not self._node.applier.is_in_memory:
             # Each version may cost a read from the disk, for which all later entries wait. They get half of
-            # the time.
-            await has_ended.wait()
-            await trio.sleep(min(trio.current_time() - began, COLD_PAUSE_S_MAX))
+            # the time. They do not wait for the rest of a step's latency, so that does not count.
+            with trio.move_on_at(began + 2 * self._node.applier.compaction_step_s):
+                await has_ended.wait()
+                await trio.sleep(COLD_PAUSE_S_MAX)
         await trio.sleep(COMPACTION_PAUSE_S)
 
     async def _propose_step(self, slots: trio.Semaphore, has_ended: trio.Event) -> None:

@@ -94,6 +94,8 @@ class Applier:
         """Called after each entry, on the thread that has applied it. They must not write."""
         self.last_index = store.state.applied_index
         """The last committed entry that has been added."""
+        self.compaction_step_s = 0.0
+        """How long a worker has taken for the last step of a compaction."""
         self._entries: deque[Entry] = deque()
         """The committed entries that are not applied yet. Raft's limits bound them."""
         self._results: deque[tuple[Entry, Applied]] = deque()
@@ -330,7 +332,10 @@ class Applier:
         with self._store.scattered_reads():
             for _ in range(count):
                 if not self._state.is_stalled:
+                    entry, began = self._entries[0], time.monotonic()
                     self._results.append(self._apply_next(self._apply))
+                    if cost_of(entry).compaction_steps:
+                        self.compaction_step_s = time.monotonic() - began
                 if time.monotonic() >= deadline:
                     break
 

@@ -197,6 +197,36 @@ async def test_a_database_that_is_read_from_the_disk_is_not_touched_by_the_loop(
         assert RangeResponse.FromString(await read(node, SMALL_READS["get"])).count == 1
 
 
+@pytest.mark.parametrize(("loan_s", "entries_per_loan"), [(0.0, [1, 1, 1]), (math.inf, [3])])
+@pytest.mark.interpreted
+async def test_a_worker_returns_the_state_when_its_time_is_up(
+    tmp_path, monkeypatch, loan_s, entries_per_loan
+):
+    def counted(self, count, apply=applier.Applier._apply_on_worker):
+        apply(self, count)
+        loans.append(len(self._results))
+
+    monkeypatch.setattr(page_cache, "major_faults", count(step=1000).__next__)
+    monkeypatch.setattr(page_cache, "COLD_S_MAX", math.inf)
+    monkeypatch.setattr(applier, "LOAN_S", loan_s)
+    async with running_nodes(tmp_path, 1, threads=True) as nodes:
+        node, loans = await nodes.leader(), []
+        await fill(node, 2)
+        await until(lambda: node.tables.applied_index == node.raft.commit_index)
+        monkeypatch.setattr(applier.Applier, "_apply_on_worker", counted)
+        async with trio.open_nursery() as calls:
+            with monkeypatch.context() as patch:
+                patch.setattr(type(node.applier._state), "is_stalled", True)
+                patch.setattr(applier.Applier, "is_stalled", False)
+                for number in range(3):
+                    calls.start_soon(call, node, PutRequest(key=b"k"))
+                    await until(lambda number=number: len(node.applier._entries) > number)
+        await until(lambda: sum(loans) == 3)
+        assert (loans, node.applier.compaction_step_s) == (entries_per_loan, 0)
+        await call(node, CompactionRequest(revision=3))
+        await until(lambda: node.applier.compaction_step_s > 0)
+
+
 async def test_full_memtables_hold_back_entries_but_not_reads(tmp_path, autojump_clock, monkeypatch):
     monkeypatch.setattr("raftd.store.store.MAX_UNFLUSHED_BYTES", 1000)
     async with running_nodes(tmp_path, 1, writer=StuckFlushes) as nodes:

@@ -9,11 +9,13 @@ from raftd.duties import compactor
 from raftd.shared import errors
 
 
+@pytest.mark.parametrize("commit_s", [0.0, 0.7])
 @pytest.mark.parametrize(("is_in_memory", "busy_share"), [(True, 1.0), (False, 0.5)])
 async def test_steps_take_half_of_the_time_while_the_cache_is_cold(
-    autojump_clock, monkeypatch, is_in_memory, busy_share
+    autojump_clock, monkeypatch, is_in_memory, busy_share, commit_s
 ):
     async def execute(*_):
+        await trio.sleep(commit_s)
         async with applying:
             await trio.sleep(0.3)
         steps.append(0.3)
@@ -21,7 +23,8 @@ async def test_steps_take_half_of_the_time_while_the_cache_is_cold(
 
     applying, steps = trio.Lock(), []
     node = Mock(reserve=AsyncMock(), soft_state_changed=trio.Event(), applier=Mock(is_in_memory=is_in_memory))
+    node.applier.compaction_step_s = 0.3
     monkeypatch.setattr(compactor, "execute", execute)
-    with trio.move_on_after(30):
+    with trio.move_on_after(30 + commit_s):
         await compactor.Compactor(node, None).run()
     assert sum(steps) / 30 == pytest.approx(busy_share, abs=0.02)
