@@ -3,8 +3,10 @@
 import errno
 import itertools
 import shutil
+import sys
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -19,7 +21,7 @@ from clientctl.tools.machines.system_python import restorer
 from clientctl.tools.machines.system_python.host import Refused, has_data, write_text
 from clientctl.tools.members.survey import Survey
 from raftd.shared.pb.kv_pb2 import Event
-from tests.clientctl.machines.observations import NODES, observed, plan
+from tests.clientctl.machines.observations import NODES, observed, plan, survey
 
 SNAPSHOT = observation.Snapshot("revision 7", 7, 1000, str)
 FILES = ("data.mdb", "log.mdb")
@@ -33,7 +35,7 @@ class Nodes:
     """Each file of a node says where its data is from. After `changes_left` changes, the next one crashes."""
 
     def __init__(self, root):
-        self.root, self.changes_left = root, -1
+        self.root, self.changes_left, self.members = root, -1, NODES
         self.reset()
 
     def reset(self):
@@ -62,7 +64,8 @@ class Nodes:
         return call
 
     def seen(self, dead=()):
-        seen = observed(volumes={name: restorer.volume(name) for name in NODES if name not in dead})
+        volumes = {name: restorer.volume(name) for name in NODES if name not in dead}
+        seen = observed(volumes=volumes, cluster=survey(self.members))
         seen.inspection.unreachable |= dict.fromkeys(dead, "timed out")
         for name in NODES:
             seen.claims[name]["has_data"] = has_data(self.root / "var/lib/raftd" / name)
@@ -186,6 +189,31 @@ def test_only_a_dead_minority_is_left_out(nodes):
     nodes.fill("/var/lib/raftd/n3", "joined later")
     nodes.restore("--undo")
     assert (nodes.data("n1", "n2"), nodes.seen().claims["n3"]["has_data"]) == ({"old"}, False)
+
+
+def test_an_undoing_keeps_the_data_of_a_node_that_has_stayed_out(nodes):
+    """With another disk lost, the earlier cluster has no quorum without it."""
+    shutil.rmtree(nodes.root / "var/lib/raftd/n2")
+    nodes.restore("", "first", dead=["n3"])
+    nodes.members = ["n1", "n2"]
+    assert "no quorum" not in str(nodes.restore("--undo").warnings)
+    assert nodes.data("n1", "n3") == {"old"}
+
+
+@pytest.mark.parametrize("fits", [True, False])
+def test_reading_the_backup_does_not_fill_the_disk(nodes, monkeypatch, fits):
+    monkeypatch.setattr(restorer, "at_hangup", lambda _: None)
+    monkeypatch.setattr(restorer, "progress", lambda _: None)
+    monkeypatch.setattr(
+        shutil, "disk_usage", lambda _: SimpleNamespace(free=(1 << 20) - restorer._size_of(nodes.root))
+    )
+    program = f"import signal, sys; open(sys.argv[1], 'wb').write(b'x' * {1000 if fits else 900_000})"
+    if fits:
+        assert restorer.extract([sys.executable, "-c", program], {})["status"] == 0
+    else:
+        with pytest.raises(Refused, match="/var/cache can spare"):
+            restorer.extract([sys.executable, "-c", f"{program}; signal.alarm(30); signal.pause()"], {})
+    assert restorer._extracted().exists() is fits
 
 
 def test_an_undoing_needs_earlier_data(nodes):

@@ -7,6 +7,7 @@ until all have it. So the old cluster and the restored one never run side by sid
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -106,6 +107,9 @@ class Restore(Delivery):
                 self._snapshot = observation.of_backup(
                     self._logins.to(reader), folder, self._source.flags, self._progress_of(reader)
                 )
+                if reader.name in self._seen.volumes:  # the snapshot may have taken some of a node's space
+                    volumes = {**self._seen.volumes, reader.name: self._call(restorer.volume, reader)}
+                    self._seen = replace(self._seen, volumes=volumes)
             except Refused as refused:
                 raise InvalidSetup(f"on {reader.name}, {refused}") from None
         planning.check_space(self._seen.volumes, self._record, self._snapshot)

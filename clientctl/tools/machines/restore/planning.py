@@ -102,15 +102,18 @@ def incoming_of(seen: Observation, record: Record, name: str) -> str:
     """Return a node's `Record.incoming`."""
     if record["command"] != UNDO:
         return staged_data(name, record["id"])
+    if begun := _record_on(seen, name, record["id"]):
+        return begun["incoming"]
     undone = [known for volume in seen.volumes.values() for known in _undone_by(record, volume)]
     has_ended = any(known["stage"] == DONE for known in undone)
     # A node that was left behind in the middle of that move may have got other data since.
     is_torn = has_ended and any(own["stage"] == EMPTYING for own in _undone_by(record, seen.volumes[name]))
     if (number := _first_move(seen.volumes[name], record)) and not is_torn:
         return earlier_data(name, number)
-    # Either the restore was cut off before this node, or the node has joined the restored cluster since. Then
-    # it is emptied, for nothing is staged.
-    return staged_data(name, record["id"]) if has_ended else ""
+    if not has_ended or _has_stayed_out(seen, record, name):
+        return ""
+    # It may have joined the restored cluster since. Nothing is staged, so this empties it.
+    return staged_data(name, record["id"])
 
 
 def check_space(volumes: Mapping[str, Volume], record: Record, snapshot: Snapshot) -> None:
@@ -207,6 +210,18 @@ def _first_move(volume: Volume, undoing: Record) -> int:
     return next((record["id"] for record in _undone_by(undoing, volume) if record["stage"] >= EMPTYING), 0)
 
 
+def _has_stayed_out(seen: Observation, undoing: Record, name: str) -> bool:
+    """True if the restore has left a node's data alone, and the restored leader knows no such member."""
+    leader = seen.cluster.leader
+    if leader is None or _first_move(seen.volumes[name], undoing) or not seen.claims[name]["has_data"]:
+        return False
+    return all(name not in (member.name, member.expected_name) for member in leader.table.members)
+
+
 def _with_earlier_data(seen: Observation, undoing: Record) -> list[str]:
-    volumes = seen.volumes
-    return [name for name in undoing["nodes"] if _first_move(volumes[name], undoing) in volumes[name]["kept"]]
+    return [
+        name
+        for name in undoing["nodes"]
+        if _first_move(seen.volumes[name], undoing) in seen.volumes[name]["kept"]
+        or _has_stayed_out(seen, undoing, name)
+    ]

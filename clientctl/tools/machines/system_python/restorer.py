@@ -13,6 +13,7 @@ import os
 import shutil
 import subprocess
 import zlib
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypedDict
@@ -24,6 +25,9 @@ from clientctl.tools.machines.system_python.systemd import Systemd
 STAGED, STOPPING, EMPTYING, FILLING, SWITCHED, DONE = range(6)
 """How far a node has come. Until one is past `STAGED`, the cluster is untouched."""
 CHUNK_BYTES: Final = 1 << 20
+SPARE_BYTES: Final = 768 << 20
+"""Reading the backup leaves this much space for the servers on its disk, or else half of what was free."""
+CHECK_S: Final = 0.1
 _RECORD: Final = "record.json"
 _SNAPSHOT: Final = "snapshot.db"
 
@@ -91,8 +95,22 @@ def extract(argv: list[str], variables: dict[str, str]) -> Exit:
     shutil.rmtree(scratch, ignore_errors=True)
     scratch.mkdir(mode=0o700, parents=True)
     at_hangup(lambda: shutil.rmtree(scratch, ignore_errors=True))
+    free_bytes = shutil.disk_usage(scratch).free
+    spare_bytes = min(SPARE_BYTES, free_bytes // 2)
+
+    def check_space() -> None:  # a backup is compressed, so the need is not known in advance
+        if shutil.disk_usage(scratch).free < spare_bytes:
+            raise Refused(
+                f"reading the backup needs more than the {(free_bytes - spare_bytes) >> 20} MiB that "
+                "/var/cache can spare; free twice the size of the database there, or name a snapshot file"
+            )
+
     progress("reading the backup")
-    return _run([*argv, str(_extracted())], {"TMPDIR": str(scratch), **variables})
+    try:
+        return _run([*argv, str(_extracted())], {"TMPDIR": str(scratch), **variables}, check_space)
+    except Refused:
+        shutil.rmtree(scratch)
+        raise
 
 
 def extracted_bytes() -> int:
@@ -247,8 +265,8 @@ def _size_of(directory: Path) -> int:
     return size_bytes
 
 
-def _run(argv: list[str], variables: dict[str, str]) -> Exit:
-    """Run a program until it ends, or the connection does."""
+def _run(argv: list[str], variables: dict[str, str], check: Callable[[], None] = lambda: None) -> Exit:
+    """Run a program until it ends, the connection does, or `check` raises."""
     with subprocess.Popen(
         argv,
         stdin=subprocess.DEVNULL,
@@ -261,5 +279,11 @@ def _run(argv: list[str], variables: dict[str, str]) -> Exit:
         at_hangup(process.kill)
         with suppress(OSError):  # if memory runs out, the kernel is to spare the servers beside it
             Path(f"/proc/{process.pid}/oom_score_adj").write_text("1000")
-        output, errors = process.communicate()
-    return Exit(status=process.returncode, output=output, errors=errors)
+        try:
+            while True:
+                with suppress(subprocess.TimeoutExpired):
+                    output, errors = process.communicate(timeout=CHECK_S)
+                    return Exit(status=process.returncode, output=output, errors=errors)
+                check()
+        finally:
+            process.kill()
