@@ -6,6 +6,7 @@ transferred and clients moved to the successor → no new calls → running call
 directory closed.
 """
 
+import sys
 import time
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -200,7 +201,7 @@ async def _merge_change_buffer(store: Store, daemon: Daemon) -> None:
     if not store.change_buffer.is_empty:
         log.warning(
             "the change buffer still has rows, so earlier releases cannot open this directory",
-            remedy="before a rollback, start and stop this release again",
+            remedy=f"before a rollback, run `{sys.executable} -m raftd.lifecycle.rollback {store.directory}`",
         )
 
 

@@ -18,6 +18,20 @@ pytestmark = ON_MACHINES
 MAKE, SETUP, *_ = INSTALL["Five machines"]
 DELIVER = "clientctl deliver"
 UP_TO_DATE = "".join(f"{name}: up to date\n" for name in FIVE)
+BUFFER_ROWS = """
+from pathlib import Path
+from raftd.kv import TABLES
+from raftd.store import Store
+from raftd.store.limits import BufferLimits
+
+with Store.open(Path("/var/lib/raftd/n3"), tables=TABLES) as store:
+    store.change_buffer.limits = BufferLimits(1, table_divisor=1, scattered_distance=0, merged_pages=0.0)
+    tables = store.begin_write()
+    tables.put_all("keys", dict(tables.scan("keys", b"")))
+    store.write(tables.freeze())
+    store.flush(store.state.applied_index)
+"""
+"""Leaves rows in the change buffer, as a crash does with a large database."""
 
 
 @pytest.fixture(scope="module")
@@ -95,7 +109,13 @@ def test_a_hung_proxyd_is_replaced(site):
 
 
 def test_the_rollback_fails_no_call(site):
-    assert "reloaded raftd-nginx" in site.laptop.shell(f"{DELIVER} --upgrade --software {HOME}/{LAST}")
+    site["n3"].write("/run/buffer_rows.py", BUFFER_ROWS)
+    site["n3"].shell(
+        "systemctl stop raftd@n3 && runuser -u raftd /opt/raftd/venv/bin/python /run/buffer_rows.py"
+    )
+    said = site.laptop.shell(f"{DELIVER} --upgrade --software {HOME}/{LAST}")
+    assert "reloaded raftd-nginx" in said
+    assert "prepared its data for the earlier release" in said
     check_that_it_has_settled(site)
 
 

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from raftd.store import AppliedState, CorruptRecord, StoreRefused, verify
+from raftd.store import AppliedState, CorruptRecord, DiskFull, StoreRefused, verify
 from raftd.store.bulk_load import merge_slice
 from raftd.store.files.directory import DATA_FILE
 from raftd.store.files.environment import CHANGE_BUFFER, META
@@ -15,6 +15,7 @@ from raftd.store.limits import BUFFER_LIMITS, MERGE_IDLE_S, MERGE_INTERVAL_S, RO
 from raftd.store.meta.persistent_state import STATE_KEY, read_state
 from tests.support.archives import unpack
 from tests.support.kv.directories import TABLES, TINY_BUFFER, commit, entry, open_member, raw
+from tests.support.volumes import FILE_SYSTEMS, mounted
 
 ROWS, PAGE_BYTES = 40_000, 4096
 
@@ -54,6 +55,28 @@ def test_a_flush_of_random_keys_changes_few_pages(large, value, offset):
     while not large.change_buffer.is_empty:
         merge_slice(large)
     assert len(buffered - before) < 250 < 600 < len(pages_of(large) - before)
+
+
+@pytest.mark.parametrize("file_system", FILE_SYSTEMS)
+def test_a_merge_that_finds_no_space_loses_nothing(tmp_path, file_system):
+    with mounted(tmp_path, file_system, 32) as volume:
+        (volume.path / "data-runtime").symlink_to(tmp_path)
+        with open_member(volume.path / "data") as store:
+            change(store, {key_at(2 * number): 0 for number in range(ROWS)})
+            scatter(store)
+        volume.leave("blocks")
+        with open_member(volume.path / "data") as store:
+            with pytest.raises(DiskFull):
+                merge_slice(store)
+            with store.read() as reader:
+                assert sum(value for _, value in reader.scan("keys", b"")) == 1000
+            volume.free()
+            store.undo_flush()
+            while not store.change_buffer.is_empty:
+                merge_slice(store)
+            with store.read() as reader:
+                assert sum(value for _, value in reader.scan("keys", b"")) == 1000
+            assert verify(store).problems == ()
 
 
 def test_adjacent_and_large_rows_are_written_in_place(large):

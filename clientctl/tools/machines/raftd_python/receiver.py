@@ -70,6 +70,8 @@ RESTART_ROUNDS_MAX: Final = 4
 """The proxyd behind NGINX restart in this many groups at most, so that it takes well under a minute."""
 _SERVICE_CHECK: Final = "clientctl.backup.service_check"
 """The path that earlier releases know too."""
+_UNKNOWN_TABLE: Final = "'change_buffer'"
+"""An earlier release names this table when it refuses data that has buffered rows."""
 
 
 class Request(StrEnum):
@@ -540,16 +542,30 @@ class Receiver:
         # A node that forms a cluster, and would have marked an empty directory, has been restored.
         return MEMBER if state == FORMING and _knows_new_cluster_file() else state
 
-    def _run_unit(self, verb: str, *units: str) -> None:
+    def _run_unit(self, verb: str, *units: str, may_merge: bool = True) -> None:
         if BACKUP_UNIT in units:
             self.prepare_backup()
         try:
             self._systemd.control(verb, *units)
         except Refused as refused:
             unit = min(units, key=self._systemd.is_running)
-            raise Refused(f"{unit} does not start: {self._systemd.last_words(unit) or refused}") from None
+            said = self._systemd.last_words(unit)
+            if may_merge and _UNKNOWN_TABLE in said and self._merge_change_buffer():
+                self._run_unit(verb, unit, may_merge=False)
+                return
+            raise Refused(f"{unit} does not start: {said or refused}") from None
         if self._systemd.is_present:
             self.changes += [f"{verb}ed {unit}" for unit in units]
+
+    def _merge_change_buffer(self) -> bool:
+        """After a rollback, have the newer release finish what its node has left undone. Return False if that
+        release is gone."""
+        for release in sorted(Path(f"{self._root}/opt/raftd/releases").glob("*"), key=os.path.getmtime)[::-1]:
+            if any(release.glob("lib/*/site-packages/raftd/lifecycle/rollback.py")):
+                run(str(release / "bin/python"), "-I", "-m", "raftd.lifecycle.rollback", str(self._data))
+                self.changes.append("prepared its data for the earlier release")
+                return True
+        return False
 
 
 def _knows_new_cluster_file() -> bool:
