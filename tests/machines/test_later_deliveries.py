@@ -1,6 +1,6 @@
 """What people do to a running cluster after its first day, until they take it down.
 
-A release without editions delivers it, and a client writes until the authorities are replaced.
+A release without editions delivers it, and a client writes until a new directory takes it over.
 """
 
 import re
@@ -13,7 +13,7 @@ from tests.machines.fleet import each
 from tests.machines.images import BEFORE_EDITIONS
 from tests.machines.load import Load
 from tests.machines.site import ADDRESSES, FIVE, HOME, INSTALL, Site
-from tests.manual.console import blocks, sections
+from tests.manual.console import DOCS, blocks, sections
 
 pytestmark = ON_MACHINES
 
@@ -193,6 +193,26 @@ def test_a_known_machine_is_recognized_at_a_new_address(site):
     assert (status, "starts another shell" in shown) == (3, True), shown
     site.give_public_addresses()
     site.trust_host_keys()
+
+
+def test_the_authorities_are_replaced_as_the_guide_says(site):
+    guide = (DOCS / "guides/security.md").read_text().partition("### Replace the authorities")[2]
+    function = re.search(r"(?ms)^    append\(\) \{.*?^    \}", guide)[0]
+    steps = re.findall(r"(?m)^\d\. Run `(.+?)`, and deliver from `(\w+)`", guide)
+    assert len(steps) == 3
+    site["app"].shell("cp -a /etc/raftd/tls /root/stolen")
+    site.laptop.shell(f"clientctl setup --renew-on '' && {DELIVER}")
+    site.laptop.shell("mkdir NEW && cp certs/cluster.toml NEW && clientctl setup --dir NEW")
+    for command, directory in steps:
+        line = f"{command} && {DELIVER} --dir {directory} && sleep 10"
+        site.laptop.shell(f"{function}\n{line.replace('OLD', 'certs')}")
+        site.load.check()
+    site.laptop.shell(f"rm -r certs && mv NEW certs && clientctl setup --renew-on p1 && {DELIVER}")
+    site.check_that_all_is_well()
+    site.load.check()
+    get = "clientctl --cert {0}/client.crt --key {0}/client.key get app/key"
+    site["app"].shell(get.format("/etc/raftd/tls"))
+    assert "certificate" in site["app"].attempt(get.format("/root/stolen")).stderr
 
 
 def test_a_new_directory_takes_over_on_request(site):
