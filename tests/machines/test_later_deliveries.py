@@ -59,7 +59,11 @@ def test_a_cluster_without_editions_is_adopted_without_a_question(site):
     site.laptop.shell(f"{old}; {WITHOUT_BACKUP} && {DELIVER} --enable-auth && ! test -e certs/edition.json")
     site.load.start()
     status, shown = site.in_terminal(DELIVER, {"Continue?": "n\n"})
-    assert (status, shown.count("up to date")) == (0, len(FIVE)), shown
+    # The renewal's machine gets what `setup --rebuild-from` needs, and nothing else changes.
+    renewal = "p1: renews the certificates daily, with the authorities' keys"
+    expected = UP_TO_DATE.replace("p1: up to date", renewal).splitlines()
+    assert (status, shown.splitlines()[-len(FIVE) :]) == (0, expected), shown
+    assert site.laptop.shell(DELIVER) == UP_TO_DATE
     assert "No backup is set up" in site.follow(USE)
 
 
