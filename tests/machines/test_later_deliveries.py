@@ -79,6 +79,7 @@ def test_an_upgrade_from_that_release(site):
 
 def test_the_plan_changes_nothing_and_is_what_runs(site):
     edit, preview, deliver = INSTALL["See the plan"]
+    site.laptop.shell(f"clientctl setup --backup /var/lib/raftd-backup && {DELIVER}")
     before = state(site)
     site.follow([edit, preview])
     assert state(site) == before
@@ -86,7 +87,6 @@ def test_the_plan_changes_nothing_and_is_what_runs(site):
 
 
 def test_a_second_setup_changes_nothing(site):
-    site.laptop.shell(f"clientctl setup --backup /var/lib/raftd-backup && {DELIVER}")
     said = refusal(site, f"mkdir -p ~/second && cd ~/second && {WITHOUT_BACKUP} && {DELIVER} --enable-auth")
     assert "has other authorities" in said
     assert "the backup is /var/lib/raftd-backup on p1 there, and absent here" in said
