@@ -79,15 +79,7 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
     )
     clients.user_of = authenticator.user_name
     pacing = SendPacing(limits.WATCH_SENDS_PER_TURN, trio.lowlevel.checkpoint)
-    watch = Watch(
-        node=node,
-        publisher=duties.publisher,
-        pacing=pacing,
-        headers=headers,
-        election_timeout_ms=configuration.election_timeout_ms,
-        is_restored=bool(core.lineage.ancestors or restored_from(core.store)),
-        progress_s=configuration.watch_progress_s,
-    )
+    watch = _watch(core, duties, pacing)
     members = Cluster(node, core.membership, core.links, duties.changes, core.writes, headers)
     backup_age = BackupAge()
     auth = Auth(node, authenticator, calls.unary, token_renewals, headers, backup_age)
@@ -154,6 +146,18 @@ def _calls(core: Core, duties: Duties) -> _Calls:
         written_revision=lambda: session_writes.revision,
     )
     return _Calls(streams, session_writes, gets, Unary(node, writes, session_writes, headers))
+
+
+def _watch(core: Core, duties: Duties, pacing: SendPacing) -> Watch:
+    return Watch(
+        node=core.node,
+        publisher=duties.publisher,
+        pacing=pacing,
+        headers=core.headers,
+        election_timeout_ms=core.configuration.election_timeout_ms,
+        is_restored=bool(core.lineage.ancestors or restored_from(core.store)),
+        progress_s=core.configuration.watch_progress_s,
+    )
 
 
 def _data_services(core: Core, duties: Duties, calls: _Calls, handover: Handover) -> list[Service]:
