@@ -70,14 +70,16 @@ def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
         return Diagnosis("The cluster's state is unknown.", -1, problems)
     if mixed := list(_mixed_clusters(survey)):
         return Diagnosis("The cluster's state is unknown.", -1, [*problems, *mixed])
-    newest = max(survey.nodes.values(), key=lambda it: it.table.members_index, default=ServerReport())
+    newest = max(survey.nodes.values(), key=lambda report: report.table.members_index, default=ServerReport())
     view = (survey.leader or newest).node
-    voters = [it.id for it in survey.members if it.id not in view.learners]
-    voting = [it for it in voters if _takes_part(survey, it)]
+    voters = [member.id for member in survey.members if member.id not in view.learners]
+    voting = [voter for voter in voters if _takes_part(survey, voter)]
     healthy = [
-        it for it in voting if (it, rpc_pb2.NOSPACE) not in _raised(survey) and not survey.ailment_of(it)
+        voter
+        for voter in voting
+        if (voter, rpc_pb2.NOSPACE) not in _raised(survey) and not survey.ailment_of(voter)
     ]
-    has_leader = survey.leader is not None or any(it.table.leader for it in survey.nodes.values())
+    has_leader = survey.leader is not None or any(report.table.leader for report in survey.nodes.values())
     tolerated = max(-1, len(voting) - (len(voters) // 2 + 1)) if has_leader else -1
     problems += _quorum(survey, voters, tolerated, has_leader=has_leader)
     for member in survey.members:
@@ -127,7 +129,7 @@ def _takes_part(survey: Survey, member_id: int) -> bool:
         return False
     if leader is not None and leader.HasField("node") and leader.table.member_id != member_id:
         return leader.node.entries_behind.get(member_id, LAGGING_ENTRIES) < LAGGING_ENTRIES
-    followed = {it.table.leader for it in survey.nodes.values()}
+    followed = {report.table.leader for report in survey.nodes.values()}
     return member_id in followed or (member_id in survey.nodes and bool(survey.nodes[member_id].table.leader))
 
 
@@ -184,7 +186,9 @@ def _mixed_clusters(survey: Survey) -> Iterator[Problem]:
 def _newest(survey: Survey) -> str:
     """Name the node with the most up-to-date log, by Raft's rule (§5.4.1). The applied index says nothing: it
     is that of the last flush at a node that has restarted."""
-    logs = {member: (it.node.last_term, it.node.last_index) for member, it in survey.nodes.items()}
+    logs = {
+        member: (report.node.last_term, report.node.last_index) for member, report in survey.nodes.items()
+    }
     if not logs or not all(index for _, index in logs.values()):
         return "the member with the newest data"
     return f"{survey.name_of(max(logs, key=logs.__getitem__))}, which has the newest log of those that answer"
@@ -267,9 +271,9 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
             name, f"is {behind} entries behind", "wait; if this lasts, check its disk, CPU and network"
         )
     elif cut := [
-        survey.name_of(it)
-        for it in report.node.disconnected
-        if _follows(survey, it) and not has_broken_path(survey, member.id, it)
+        survey.name_of(peer)
+        for peer in report.node.disconnected
+        if _follows(survey, peer) and not has_broken_path(survey, member.id, peer)
     ]:
         yield Problem(name, f"cannot reach {', '.join(cut)}", "check the network between their peer ports")
     if report is not None and report.node.unlisted:
@@ -308,7 +312,9 @@ def _is_dropped(survey: Survey, name: str) -> bool:
 
 
 def _failures_of(survey: Survey, name: str) -> list[KeyValueError]:
-    urls = {parse_endpoint(url) for it in survey.members if it.name == name for url in it.client_urls}
+    urls = {
+        parse_endpoint(url) for member in survey.members if member.name == name for url in member.client_urls
+    }
     return [failure for url, failure in survey.failures.items() if parse_endpoint(url) in urls]
 
 
@@ -325,13 +331,13 @@ def _outsiders(survey: Survey) -> Iterator[Problem]:
 
 def _contradictions(survey: Survey) -> Iterator[Problem]:
     remedy = 'stop the member that runs twice or from an older copy; see "served apart" in the runbook'
-    leaders = [it.table for member, it in survey.nodes.items() if it.table.leader == member]
+    leaders = [report.table for member, report in survey.nodes.items() if report.table.leader == member]
     # A deposed leader that does not know it yet has an earlier term, and other voters.
     has_only_voter = any(
-        len(it.members) - len(survey.nodes[it.member_id].node.learners) == 1 for it in leaders
+        len(table.members) - len(survey.nodes[table.member_id].node.learners) == 1 for table in leaders
     )
-    if len(leaders) > 1 and (has_only_voter or len({it.term for it in leaders}) < len(leaders)):
-        names = " and ".join(sorted(survey.name_of(it.member_id) for it in leaders))
+    if len(leaders) > 1 and (has_only_voter or len({table.term for table in leaders}) < len(leaders)):
+        names = " and ".join(sorted(survey.name_of(table.member_id) for table in leaders))
         yield Problem("cluster", f"is split: {names} each lead a part, so writes may be lost", remedy)
     for name, report in survey.servers():
         for evidence in report.node.contradictions:
@@ -339,8 +345,8 @@ def _contradictions(survey: Survey) -> Iterator[Problem]:
 
 
 def _declaration(survey: Survey, view: NodeReport) -> Iterator[Problem]:
-    members = [MemberState(it.id, it.name, tuple(it.peer_urls)) for it in survey.members]
-    present = {it.name_among(view.declared): it for it in members}
+    members = [MemberState(member.id, member.name, tuple(member.peer_urls)) for member in survey.members]
+    present = {member.name_among(view.declared): member for member in members}
     differences = [f"{name} is not declared" for name in sorted(present) if name not in view.declared]
     for name, url in sorted(view.declared.items()):
         if name not in present or not present[name].is_at(url):
@@ -365,7 +371,11 @@ def _follows(survey: Survey, member_id: int) -> bool:
 
 def _raised(survey: Survey) -> list[tuple[int, int]]:
     return sorted(
-        {(it.member_id, it.alarm) for node in survey.nodes.values() for it in node.table.alarms.raised}
+        {
+            (alarm.member_id, alarm.alarm)
+            for node in survey.nodes.values()
+            for alarm in node.table.alarms.raised
+        }
     )
 
 
@@ -440,10 +450,16 @@ def _certificates(name: str, report: ServerReport) -> Iterator[Problem]:
 def _revocation_lists(survey: Survey) -> Iterator[Problem]:
     """Yield the servers that have an older list of an authority than another server or the caller."""
     newest: dict[bytes, tuple[int, int]] = {}
-    for it in (*survey.own_lists, *(it for _, report in survey.servers() for it in report.revocation_lists)):
-        newest[it.issuer] = max(newest.get(it.issuer, (0, 0)), (it.issued_s, it.entries))
+    for other in (
+        *survey.own_lists,
+        *(version for _, report in survey.servers() for version in report.revocation_lists),
+    ):
+        newest[other.issuer] = max(newest.get(other.issuer, (0, 0)), (other.issued_s, other.entries))
     for name, report in survey.servers():
-        if any((it.issued_s, it.entries) < newest[it.issuer] for it in report.revocation_lists):
+        if any(
+            (version.issued_s, version.entries) < newest[version.issuer]
+            for version in report.revocation_lists
+        ):
             problem = "its revocation list is out of date, so it may accept revoked certificates"
             yield Problem(name, problem, ("run ", DELIVER, ", or copy the .crl files to it"))
 
@@ -463,10 +479,12 @@ def _releases(survey: Survey) -> Iterator[Problem]:
 
 
 def _backup(survey: Survey) -> Iterator[Problem]:
-    reports = [it for _, it in survey.servers() if it.HasField("backup_age_ms")]
+    reports = [report for _, report in survey.servers() if report.HasField("backup_age_ms")]
     # A server that the uploader has left, such as a former leader, has not heard of a loss since.
-    outdated_ms = min((it.backup_report_age_ms for it in reports), default=0) + BACKUP_REPORT_LASTS_S * 1000
-    ages_ms = [it.backup_age_ms for it in reports if it.backup_report_age_ms <= outdated_ms]
+    outdated_ms = (
+        min((report.backup_report_age_ms for report in reports), default=0) + BACKUP_REPORT_LASTS_S * 1000
+    )
+    ages_ms = [report.backup_age_ms for report in reports if report.backup_report_age_ms <= outdated_ms]
     if not ages_ms:
         yield Problem(
             "backup",

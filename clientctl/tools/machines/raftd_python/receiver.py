@@ -332,7 +332,7 @@ class Receiver:
         self.changes += [f"installed {kind}" for kind in dict.fromkeys(kinds)]
         if not updates:  # a delivery expects newer ones, because a machine may renew them
             self.changes += [
-                f"kept {files.path(it)}, which is newer" for it in (*files.shrinking, *files.newer)
+                f"kept {files.path(name)}, which is newer" for name in (*files.shrinking, *files.newer)
             ]
         self._check_keys()
 
