@@ -193,7 +193,7 @@ def test_no_new_finally_awaits():
     blocks are only ever entered by an exception."""
     waits = ast.Await | ast.AsyncWith | ast.AsyncFor
     found = functions_where(lambda node: isinstance(node, ast.Try) and has(node.finalbody, waits))
-    assert found == {"node.run", "grpc_server.serve"}
+    assert found == {"node.run", "grpc_server.run"}
 
 
 def named_tuples(thing):
