@@ -169,7 +169,7 @@ async def kill_the_leader(cluster: ClusterUnderTest, probe: Probe) -> float:
     say(f"{successor} leads now")
     say(
         "applied index  "
-        + "  ".join(f"{status} {statuses[status].raftAppliedIndex}" for status in sorted(statuses))
+        + "  ".join(f"{name} {statuses[name].raftAppliedIndex}" for name in sorted(statuses))
     )
     return gap_ms
 

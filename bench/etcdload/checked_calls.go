@@ -47,11 +47,11 @@ func (c *checkedCalls) get(ctx context.Context, client *clientv3.Client, key str
 	before := c.checker.floorOf(key)
 	reply, err := client.Get(ctx, key)
 	if err == nil {
-		seen := floor{store: reply.Header.Revision}
+		seen, write := floor{store: reply.Header.Revision}, foreign
 		if len(reply.Kvs) > 0 {
-			seen.key = reply.Kvs[0].ModRevision
+			seen.key, write = reply.Kvs[0].ModRevision, c.writeOf(reply.Kvs[0].Value)
 		}
-		c.checker.onRead(key, before, seen)
+		c.checker.onRead(key, before, seen, write)
 	}
 	return err
 }

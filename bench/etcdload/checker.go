@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"os"
 	"sync"
 )
 
@@ -34,7 +35,7 @@ const foreign = -1
 type checker struct {
 	sync.Mutex
 	verdict
-	// The highest revisions that any answer has shown.
+	// The highest revisions that any reply has shown.
 	revision     int64
 	modRevisions map[string]int64
 	// The last revision that the watch has received, and the last that it was denied.
@@ -54,6 +55,7 @@ func newChecker(revision int64) *checker {
 func (c *checker) fail(format string, arguments ...interface{}) {
 	if c.Wrong++; c.Wrong <= wrongAnswersKept {
 		c.Examples = append(c.Examples, fmt.Sprintf(format, arguments...))
+		fmt.Fprintln(os.Stderr, c.Examples[c.Wrong-1]) // the run may be killed before its verdict
 	}
 }
 
@@ -73,12 +75,16 @@ func (c *checker) raiseFloor(key string, seen floor) {
 	}
 }
 
-func (c *checker) onRead(key string, before, seen floor) {
+// onRead takes the answer to a get. write numbers the put whose value it has, or is foreign.
+func (c *checker) onRead(key string, before, seen floor, write int) {
 	c.Lock()
 	defer c.Unlock()
 	c.Reads++
 	if seen.store < before.store || seen.key < before.key {
 		c.fail("stale read: %s had the revisions %+v after %+v were acknowledged", key, seen, before)
+	}
+	if revision, isKnown := c.revisionOfWrite[write]; isKnown && revision != seen.key {
+		c.fail("wrong value: %s had that of revision %d at revision %d", key, revision, seen.key)
 	}
 	c.raiseFloor(key, seen)
 }

@@ -409,7 +409,7 @@ def rate_for(task: Task, round_number: int, runs: list[Run]) -> float | None:
 def _used(before: Usage, after: Usage, operations: int) -> Cost:
     cpu_s = after.cpu_s - before.cpu_s
     machine_s = after.machine_s - before.machine_s
-    each_s = [cpu_s - before.cpu_s_by_pid.get(pid, 0.0) for pid, cpu_s in after.cpu_s_by_pid.items()]
+    each_s = [total_s - before.cpu_s_by_pid.get(pid, 0.0) for pid, total_s in after.cpu_s_by_pid.items()]
     return {
         "cpu_s_per_1000": round(1000 * cpu_s / operations, 6) if operations else None,
         "busiest_cpu_s_per_1000": round(1000 * max(each_s) / operations, 6)

@@ -32,5 +32,8 @@ def notices(library: Distribution) -> str:
 
 
 if __name__ == "__main__":
-    libraries = sorted((it for it in distributions() if it.name != "raftd"), key=lambda it: it.name.lower())
+    libraries = sorted(
+        (library for library in distributions() if library.name != "raftd"),
+        key=lambda library: library.name.lower(),
+    )
     sys.stdout.buffer.write((HEAD + "".join(map(notices, libraries))).encode())

@@ -107,7 +107,7 @@ class Member:
         """
         assert self._daemon is not None
         serving = self._cluster.thread.start(self._daemon.is_serving.wait)
-        ends = {cluster._ended: cluster for cluster in (self, *others) if cluster._ended is not None}
+        ends = {server._ended: server for server in (self, *others) if server._ended is not None}
         awaited: list[Future[Any]] = [serving, *ends]
         deadline = time.monotonic() + START_S
         # Some builds of Python time their waits by the wall clock, which may jump.

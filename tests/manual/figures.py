@@ -44,12 +44,13 @@ def compared(samples, decimals=0, with_ratios=False):
     from the printed numbers, and is left out if its range overlaps etcd's."""
     spreads = [[round(pick(values), decimals) for pick in (median, min, max)] for values in samples]
     their_median, their_low, their_high = spreads[0]
+    has_ranges = min(map(len, samples)) > 1
     cells = []
     for middle, low, high in spreads:
         shown = f"{middle:,.{decimals}f}"
         if low != high:
             shown += f" ({low:,.{decimals}f}–{high:,.{decimals}f})"
-        if with_ratios and their_median and (low > their_high or high < their_low):
+        if with_ratios and has_ranges and their_median and (low > their_high or high < their_low):
             shown += f", {middle / their_median:.2f}×"
         cells.append(shown)
     return cells
@@ -170,15 +171,15 @@ def headline(production, million, plaintext, equal_timeouts):
     """Return the README's table."""
     rows = [
         ["puts/s, 64 clients", *medians(production, BUSY_PUTS, rate_of)],
-        ["the same, on a million random keys", *medians(million, BUSY_PUTS, rate_of)],
+        ["puts/s, a million random keys, 3,000 IOPS", *medians(million, BUSY_PUTS, rate_of)],
         ["linearizable gets/s, 64 clients", *medians(production, BUSY_GETS, rate_of)],
         ["ms per put, light load", *medians(production, STEADY_PUTS, p50_of)],
         ["locks/s, 1 client", *medians(production, LOCKS, rate_of)],
         ["MiB allocated, light load", *medians(production, STEADY_PUTS, mebibytes)],
         ["ms without writes after the leader crashes", *outages(plaintext, "kill")],
-        ["the same, with equal election timeouts", *outages(equal_timeouts, "kill")],
+        ["the same, with both election timeouts at 300 ms", *outages(equal_timeouts, "kill")],
         ["ms without writes after its machine vanishes", *outages(plaintext, "pause")],
-        ["the same, with equal election timeouts", *outages(equal_timeouts, "pause")],
+        ["the same, with both election timeouts at 300 ms", *outages(equal_timeouts, "pause")],
     ]
     return table(["", "etcd", "raftd"], rows)
 

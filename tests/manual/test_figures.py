@@ -87,7 +87,7 @@ def test_one_run_rewrites_every_block(documents, copy):
     before, after = blocks_in(ROOT), blocks_in(copy)
     assert after.keys() == BLOCKS.keys()
     assert not [block for block in after if after[block] == before[block]]
-    assert "equal election timeouts | 70 (60–90) | 70 (60–90) |" in after[README, "headline"]
+    assert "election timeouts at 300 ms | 70 (60–90) | 70 (60–90) |" in after[README, "headline"]
     assert "| locks/s, 1 client | 1,000 | 2,000 |" in after[README, "headline"]
     assert "| ms per put, light load | 2.0 | 3.0 |" in after[README, "headline"]
     assert "| leader silent: failed writes in all trials | 4 | 4 | 4 |" in after[PAGE, "failovers"]
@@ -107,7 +107,7 @@ def test_overlapping_ranges_get_no_ratio():
 
 
 def test_a_ratio_follows_from_the_printed_numbers():
-    assert compared([[0.34], [0.56]], 1, with_ratios=True)[1] == "0.6, 2.00×"
+    assert compared([[0.34] * 2, [0.56] * 2], 1, with_ratios=True)[1] == "0.6, 2.00×"
 
 
 def test_a_failed_comparison_leaves_only_its_own_blocks(documents, copy):

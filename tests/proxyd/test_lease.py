@@ -9,7 +9,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
-from raftd.shared.http2.flow_control import Stream
+from raftd.shared.http2.flow_control import Stream, detached_stream
 from raftd.shared.pb.rpc_pb2 import (
     LeaseGrantRequest,
     LeaseKeepAliveRequest,
@@ -41,7 +41,7 @@ class KeepAliveClient:
         self.unsent_bytes = 0
         self.call = AwaitedCall(*setting.proxy.anonymous.lease.service().methods["LeaseKeepAlive"], (), "")
         self.call.deadline = trio.current_time() + timeout_s
-        self.call.carry(self, Stream(0, 0))
+        self.call.carry(self, detached_stream())
         self.handler = setting.start(self.call.result)
 
     def send_messages(self, stream: Stream, messages: list[bytes]) -> None:

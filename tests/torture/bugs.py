@@ -90,9 +90,8 @@ def failure_with(edit: Edit, folder: Path) -> str | None:
     """Return how the check fails in a copy of the project that has the bug; None if it does not."""
     with copy_of_project(folder) as copy:
         done = run_with(copy, edit, "-m", *edit.tests.split())
-    finding = (
-        "stale read" if edit.tests.startswith(FULL_LOAD) else "(?!no verdict)"
-    )  # a long wait is no proof
+    # At full load, a long wait may fail a run without any bug.
+    finding = "stale read" if edit.tests.startswith(FULL_LOAD) else "(?!no verdict)"
     found = re.search(f"FAILED ({finding}.*)", done.stdout + done.stderr)
     return found[1] if found else None
 

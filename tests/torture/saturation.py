@@ -38,5 +38,7 @@ async def saturate(
         "({compacted} more were compacted first); {wrong} wrong".format_map(verdict)
     )
     report.say(report.remarks[-1])
+    if min(verdict["reads"], verdict["writes"], verdict["revisions"]) <= verdict["compacted"]:
+        report.problems.append(f"too little was {report.remarks[-1]}")
     report.problems[:0] = verdict["examples"] or ()  # graver than any wait
     return figures

@@ -54,9 +54,7 @@ def _doctor(settings: Settings, no_backup: bool, directory: Path | None) -> int:
     context = click.get_current_context()
     if directory is None and not names_cluster(context):
         # On Windows, any user may create a folder \etc.
-        trusted = [
-            Path(directory) for directory in DIRECTORIES if not (IS_WINDOWS and directory.startswith("/"))
-        ]
+        trusted = [Path(path) for path in DIRECTORIES if not (IS_WINDOWS and path.startswith("/"))]
         directory = next((path for path in trusted if os.access(path / _OPERATORS_SETTINGS, os.R_OK)), None)
     if directory is not None and not IS_WINDOWS and (directory / "cluster.toml").exists():
         found = _survey_over_ssh(directory)

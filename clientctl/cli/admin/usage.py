@@ -115,7 +115,7 @@ def _ranked(rows: Sequence[Any], sort: str | None) -> list[Any]:
     """Sort rows by one measure, or by how close they come to the highest in any, so that each measure's
     leader is near the top."""
     measured = [_measures(row) for row in rows]
-    highest = {name: max((folder[name] for folder in measured), default=0) or 1 for name in _MEASURES}
+    highest = {name: max((measures[name] for measures in measured), default=0) or 1 for name in _MEASURES}
 
     def rank(index: int) -> list[float]:
         shares = [measured[index][name] / highest[name] for name in ((sort,) if sort else _MEASURES)]

@@ -143,6 +143,6 @@ def timelines_of(entries: Iterable[Entry], marks: Collection[Mark] = ()) -> list
     for entry in entries:
         grouped[entry.timeline].append(entry)
     return [
-        Timeline(name, grouped[name], [mark for mark in marks if mark.timeline == name])
-        for name in sorted(grouped)
+        Timeline(identity, grouped[identity], [mark for mark in marks if mark.timeline == identity])
+        for identity in sorted(grouped)
     ]

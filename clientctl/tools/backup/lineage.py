@@ -143,7 +143,7 @@ def descends_from(repository: Repository, timeline: Timeline, snapshot: Path, re
         # If damage hides that revision, a later snapshot stands in.
         for last in [
             shared,
-            *(snapshot.revision for snapshot in timeline.snapshots if shared < snapshot.revision <= revision),
+            *(stored.revision for stored in timeline.snapshots if shared < stored.revision <= revision),
         ]:
             try:
                 return replayed(repository, timeline, Moment(last), partial(includes_ours, last))[0]

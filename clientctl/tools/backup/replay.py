@@ -232,7 +232,7 @@ def restore(repository: Repository, timeline: Timeline, moment: Moment, path: Pa
     with scratch_directory(path.parent) as directory:
         partial = Path(directory) / "restored"
         facts, bypassed = replayed(
-            repository, timeline, moment, lambda state: state.write(partial), partial.parent
+            repository, timeline, moment, lambda replay: replay.write(partial), partial.parent
         )
         partial.chmod(0o600)
         sync(partial)

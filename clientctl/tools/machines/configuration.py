@@ -50,7 +50,7 @@ def _node(description: Description, node: Machine) -> dict[str, str]:
         "advertise-client-urls": _url(node.hosts[0], CLIENT_PORT),
         "listen-peer-urls": _url(listening_host(node), PEER_PORT),
         "initial-advertise-peer-urls": peer_url(node),
-        "initial-cluster": ",".join(f"{node.name}={peer_url(node)}" for node in description.of(Role.NODE)),
+        "initial-cluster": ",".join(f"{peer.name}={peer_url(peer)}" for peer in description.of(Role.NODE)),
         "initial-cluster-token": description.cluster,
         "auto-compaction-retention": "24h",
         "listen-metrics-urls": "http://127.0.0.1:2381",

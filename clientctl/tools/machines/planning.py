@@ -287,7 +287,7 @@ class _Planner:
         return [
             name
             for name in self._seen.revoked_holders
-            if any(name in record.described for record in delivered)
+            if any(name in edition.described for edition in delivered)
         ]
 
     def _arrivals(self) -> Iterator[Step]:

@@ -26,7 +26,7 @@ class DaemonCertificates:
                 "plaintext is allowed: anybody on these networks can read the traffic, and pose as a member",
                 networks=",".join(self.plaintext_networks),
             )
-        self._in_use = {counter: count for counter, count in by_counter.items() if count is not None}
+        self._in_use = {counter: reloader for counter, reloader in by_counter.items() if reloader is not None}
         self.refusals = RefusalLog()
         for key in dict.fromkeys(certificates.key_file for certificates in self._in_use.values()):
             # A key that cannot be opened has come from systemd, which keeps its copy private.

@@ -158,7 +158,7 @@ class Recorder:
                 self._health.succeeded(activity)
                 if twins := twins_of(self.tip.timeline, marks) - self._start.twins:
                     return self._stop(Diverged(f"timeline {max(twins).number} may be of this cluster too"))
-                compared = [revision for revision in compared if revision in theirs]
+                compared = [entry for entry in compared if entry in theirs]
                 for entry in theirs:
                     if entry not in (*compared, self.own_check):
                         with suppress(Damaged, Overtaken, KeyValueError):
