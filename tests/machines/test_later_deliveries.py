@@ -214,9 +214,9 @@ def test_the_authorities_are_replaced_as_the_guide_says(site):
     site.laptop.shell(f"rm -r certs && mv NEW certs && clientctl setup --renew-on p1 && {DELIVER}")
     site.check_that_all_is_well()
     site.load.check()
-    get = "clientctl --cert {0}/client.crt --key {0}/client.key get app/key"
-    site["app"].shell(get.format("/etc/raftd/tls"))
-    assert "certificate" in site["app"].attempt(get.format("/root/stolen")).stderr
+    put = "clientctl --cert {0}/client.crt --key {0}/client.key put app/key value"
+    site["app"].shell(put.format("/etc/raftd/tls"))
+    assert "certificate" in site["app"].attempt(put.format("/root/stolen")).stderr
 
 
 def test_a_new_directory_takes_over_on_request(site):
