@@ -140,7 +140,7 @@ class Schedule:
         return self._clock.now(self._cluster_id)
 
     async def _read_or_reset(self) -> KeyValue:
-        """Return the schedule's key, once it holds a tick from which this worker can go on."""
+        """Return the schedule's key, once it holds a tick from which this worker can resume."""
         while True:
             reply = await self._client.get(self._key)
             last, cluster_id = reply.kvs[0] if reply.kvs else None, reply.header.cluster_id
