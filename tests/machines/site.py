@@ -32,6 +32,7 @@ NO_ROOT = (
     f'\\"{USER}\\" rather than the user \\"root\\".\';echo;exit 142"'
 )
 """What cloud-init puts before root's key."""
+PAUSED_RENEWAL = "/usr/lib/systemd/system/raftd-renewal.timer.d/paused.conf"
 SMALL = """
 sed -E 's/^(MemTotal|MemAvailable):.*/\\1: 460000 kB/' /proc/meminfo >/run/meminfo
 mount --bind /run/meminfo /proc/meminfo
@@ -121,6 +122,12 @@ class Site:
                 machine.shell(SMALL)
 
         each(launch, names)
+
+    def pause_daily_renewal(self):
+        """Keep p1's timer from firing. Ten minutes after the boot, or at midnight, it would change the
+        certificates during some test, or fail at a machine that the test has taken away."""
+        self["p1"].write(PAUSED_RENEWAL, "[Timer]\nOnBootSec=\nOnCalendar=2100-01-01\n")
+        self["p1"].shell("systemctl daemon-reload")
 
     def set_firewall(self, name, rules=OPEN_PORTS):
         self._load_rules(name, GROUP.format(laptop=LAPTOP, rules=rules))

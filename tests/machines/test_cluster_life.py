@@ -18,7 +18,7 @@ from tests.machines import ON_MACHINES
 from tests.machines.fleet import each
 from tests.machines.images import LAST
 from tests.machines.load import Load, restored_revision
-from tests.machines.site import FIVE, INSTALL, Site
+from tests.machines.site import FIVE, INSTALL, PAUSED_RENEWAL, Site
 from tests.manual.console import sections
 from tests.support.waiting import block_until
 
@@ -39,6 +39,7 @@ class Life(Site):
         super().__init__(fleet, images)
         self.last_release = self.check_out_release(LAST)
         self.launch(FIVE)
+        self.pause_daily_renewal()
         self.trust_host_keys()
         self.prober = self["n1"]
         """It reaches all ports."""
@@ -269,9 +270,11 @@ def test_the_timer_renews(site):
     before, invocations = certificates(), site.invocations()
     assert len(before) == 3 * len(invocations) + 1
     os.utime(p1.path("/var/lib/systemd/timers/stamp-raftd-renewal.timer"), (time.time() - 2 * DAY_S,) * 2)
+    p1.path(PAUSED_RENEWAL).unlink()
     p1.boot()
     block_until(lambda: p1.shown("raftd-renewal", "ExecMainExitTimestampMonotonic") != "0")
     assert p1.shown("raftd-renewal", "Result") == "success"
+    site.pause_daily_renewal()
     assert not [path for path, text in certificates().items() if text == before[path]]
     for name in invocations:
         site.machines[name].wait_for(f"journalctl --boot -u {site.unit(name)}", "certificates reloaded")

@@ -43,6 +43,7 @@ Host bastion
 def site(fleet, images):
     made = Site(fleet, images, suite="trixie")
     made.launch(FIVE, open_ports="")
+    made.pause_daily_renewal()
     made.follow([MAKE, SETUP])
     return made
 

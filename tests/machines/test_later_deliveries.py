@@ -29,6 +29,7 @@ INSTANCES = ("proxyd@5401", "proxyd@5402")
 def site(fleet, images, tmp_path_factory):
     made = Site(fleet, images)
     made.launch(FIVE)
+    made.pause_daily_renewal()
     made.trust_host_keys()
     made.load = Load(made["app"], tmp_path_factory.mktemp("site"), "app/load/")
     yield made
