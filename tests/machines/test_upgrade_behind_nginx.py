@@ -38,6 +38,7 @@ with Store.open(Path("/var/lib/raftd/n3"), tables=TABLES) as store:
 def site(fleet, images, tmp_path_factory):
     made = Site(fleet, images)
     made.launch(FIVE)
+    made.pause_daily_renewal()
     made.trust_host_keys()
     made.follow([MAKE])
     old = f"export PYTHONPATH={made.check_out_release(LAST)}"
@@ -120,7 +121,12 @@ def test_the_rollback_fails_no_call(site):
 
 
 def test_a_stray_proxyd_of_that_release_is_noticed_and_stopped(site):
-    site["p1"].attempt("systemctl start proxyd")
+    p1 = site["p1"]
+    # One that cannot write the audit log ends for good, and is no danger to NGINX's port.
+    p1.attempt("systemctl start proxyd")
+    assert (p1.shown("proxyd", "ActiveState"), p1.shown("proxyd", "ExecMainStatus")) == ("failed", "2")
+    p1.write("/etc/systemd/system/proxyd.service.d/audit.conf", "[Service]\nLogsDirectory=raftd/proxyd\n")
+    p1.attempt("systemctl daemon-reload && systemctl start proxyd")
     site.laptop.wait_for("clientctl doctor", "p1: a lone proxyd keeps restarting")
     assert "p1: stopped proxyd\n" in site.laptop.shell(DELIVER)
     check_that_it_has_settled(site)
