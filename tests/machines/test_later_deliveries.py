@@ -185,10 +185,15 @@ def test_nginx_is_turned_off_and_on_beside_another_site(site):
     site.load.check()
 
 
+def change_public_addresses(site, offset):
+    site.give_public_addresses(offset)
+    flags = " ".join(f"--ssh {name}=203.0.113.{ADDRESSES[name] + offset}" for name in FIVE)
+    site.laptop.shell(f"clientctl setup {flags}")
+
+
 def test_a_known_machine_is_recognized_at_a_new_address(site):
-    site.give_public_addresses(offset=30)
-    flags = " ".join(f"--ssh {name}=203.0.113.{ADDRESSES[name] + 30}" for name in FIVE)
-    site.laptop.shell(f"rm ~/.ssh/known_hosts && clientctl setup {flags}")
+    site.laptop.shell("rm ~/.ssh/known_hosts")
+    change_public_addresses(site, offset=30)
     assert site.laptop.shell(DELIVER) == UP_TO_DATE
     said = site.laptop.attempt(f"cp ~/cluster.pem.pub certs/app/known-host-keys; {DELIVER}").stdout
     assert re.findall(r"(\w+): FAILED: Host key verification failed", said) == ["app"], said
@@ -196,7 +201,8 @@ def test_a_known_machine_is_recognized_at_a_new_address(site):
     status, shown = site.in_terminal(f"{DELIVER} --dry-run", {"continue connecting": "yes\n"})
     site["app"].shell(f"sed -i 1d {HOME}/.bashrc")
     assert (status, "starts another shell" in shown) == (3, True), shown
-    site.give_public_addresses()
+    site.laptop.shell("rm certs/app/known-host-keys")
+    change_public_addresses(site, offset=0)
     site.trust_host_keys()
 
 
