@@ -7,7 +7,11 @@ dot, and a wildcard directly below a name of one label, such as `*.db`.
 import ipaddress
 import ssl
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, Final
+
+_HOSTNAME_MISMATCH: Final = 62
+_IP_ADDRESS_MISMATCH: Final = 64
+"""OpenSSL's X509_V_ERR codes."""
 
 
 def indicated_name(host: str) -> str:
@@ -22,9 +26,12 @@ def check_server_name(session: ssl.SSLObject | ssl.SSLSocket, host: str) -> None
             return
     except ValueError:
         pass  # a name that cannot be decoded matches nothing
-    kind = "Hostname" if _address(host) is None else "IP address"
+    is_name = _address(host) is None
+    kind, code = ("Hostname", _HOSTNAME_MISMATCH) if is_name else ("IP address", _IP_ADDRESS_MISMATCH)
     error = ssl.SSLCertVerificationError(1, f"{kind} mismatch, certificate is not valid for {host!r}.")
-    error.verify_message = str(error.strerror)
+    # The class has no defaults for these: `ssl` sets them on each error that it raises.
+    error.library, error.reason = "SSL", "CERTIFICATE_VERIFY_FAILED"
+    error.verify_code, error.verify_message = code, str(error.strerror)
     raise error
 
 
