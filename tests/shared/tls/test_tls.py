@@ -30,6 +30,7 @@ from raftd.shared.pb import (
     table_pb2,
     usage_pb2,
 )
+from raftd.shared.reasons import Reason
 from raftd.shared.tls import access_control as guard
 from raftd.shared.tls import steady_clock
 from raftd.shared.tls.access_control import Guard
@@ -235,6 +236,19 @@ async def test_a_client_names_what_is_wrong_with_the_server(listener: Listener, 
             expected = f"failed to connect to all addresses: TLS handshake failed: {reason}( \\(.*\\))?"
             assert re.fullmatch(expected, refusal.text)
             assert refusal.known_outcome == Outcome.NOT_DONE
+
+
+@pytest.mark.parametrize(("host", "kind"), [("127.0.0.1", "IP address"), ("localhost", "Hostname")])
+async def test_a_certificate_for_another_host_fails_the_handshake(listener: Listener, host, kind) -> None:
+    identity = Identity(CLUSTER, Role.NODE, "n1")
+    own = Issued(*listener.servers.issue(identity, ["other.test"], (SERVING,), period()))
+    write_files(listener.files.key.parent, own, authority_pem(listener.callers))
+    await listener.certificates.reload()
+    async with listener.running():
+        listener.address = listener.address.replace("127.0.0.1", host)
+        refusal = await refusal_of(listener, issue(listener.callers))
+    assert refusal.text.endswith(f"{kind} mismatch, certificate is not valid for '{host}'.")
+    assert (refusal.reason, refusal.known_outcome) == (Reason.HANDSHAKE_FAILED, Outcome.NOT_DONE)
 
 
 async def test_new_certificates_serve_new_connections_and_old_ones_continue(
