@@ -33,6 +33,7 @@ async def test_no_request_blocks_a_node_or_a_proxy(tmp_path):
 
         async with cluster.dial(addresses[-1]) as channel:
             await fill(channel, KEYS)
+            await check("transactions of new keys")
             for name, read in READS.items():
                 await read(channel)
                 await check(name)

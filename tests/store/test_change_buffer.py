@@ -1,9 +1,10 @@
 """Scattered changes cost few pages, and nobody can tell whether a row is buffered."""
 
-from contextlib import closing
+from contextlib import closing, nullcontext
 from dataclasses import replace
 from pathlib import Path
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
@@ -13,6 +14,8 @@ from raftd.store.files.directory import DATA_FILE
 from raftd.store.files.environment import CHANGE_BUFFER, META
 from raftd.store.limits import BUFFER_LIMITS, MERGE_IDLE_S, MERGE_INTERVAL_S, ROWS_PER_CALL
 from raftd.store.meta.persistent_state import STATE_KEY, read_state
+from raftd.store.tables.change_buffer import ChangeBuffer
+from raftd.store.tables.immutable_memtable import ImmutableMemtable
 from tests.support.archives import unpack
 from tests.support.kv.directories import TABLES, TINY_BUFFER, commit, entry, open_member, raw
 from tests.support.volumes import FILE_SYSTEMS, mounted
@@ -84,6 +87,33 @@ def test_adjacent_and_large_rows_are_written_in_place(large):
     for value in (bytes(3000), None):
         scatter(large, value)
         assert large.change_buffer.is_empty
+
+
+@pytest.mark.parametrize(
+    ("value", "offset"),
+    [(1, 0), (1, 1), (1, 2 * ROWS), (None, 0)],
+    ids=["update", "create", "append", "delete"],
+)
+def test_a_large_flush_takes_few_samples(large, value, offset):
+    """A long series of them would keep the GIL from the event loop."""
+    rows, written = {key_at(2 * number + offset): value for number in range(ROWS)}, {}
+    buffer = ChangeBuffer(large.data, lambda table, rest, pause: written.update(rest.changed))
+    transaction = large.data.write_transaction()
+    cursor = Mock(wraps=transaction.cursor(large.data.handles["keys"]))
+    large.data._writing = Mock(wraps=transaction, cursor=lambda handle: nullcontext(cursor))
+    buffer.write("keys", ImmutableMemtable({}, rows, {}), lambda: None)
+    assert written == rows
+    assert 0 < cursor.set_range.call_count <= 64
+
+
+def test_a_large_flush_buffers_only_its_scattered_part(large):
+    scattered, appended = range(0, 2 * ROWS, 20), range(2 * ROWS, 2 * ROWS + 10_000)
+    change(large, {key_at(number): 1 for number in (*scattered, *appended)})
+    buffered = [int(key) for key, _ in large.data.buffered["keys"].between(b"", None)]
+    assert len(buffered) > len(scattered) / 2
+    assert max(buffered) < appended[len(appended) // 50]
+    with large.read() as reader:
+        assert sum(value for _, value in reader.scan("keys", b"")) == len(scattered) + len(appended)
 
 
 def test_the_buffer_and_its_records_are_bounded(large):

@@ -36,6 +36,9 @@ WriteInPlace = Callable[[str, ImmutableMemtable, Pause], None]
 """Writes changes to a table's own pages."""
 _NUMBER_BYTES: Final = 8
 _SAMPLED_KEYS: Final = 8
+_SAMPLES_MAX: Final = 64
+"""For one set of rows. Each LMDB call releases the GIL too briefly for the event loop to take it, yet
+restarts the interval after which the loop would demand it. So samples in close succession starve the loop."""
 
 
 class _TableBuffer:
@@ -142,12 +145,14 @@ class ChangeBuffer:
         rest.large = memtable.large
         with self._environment.write_transaction().cursor(self._environment.handles[table]) as cursor:
             for rows, in_place in ((memtable.inserted, rest.inserted), (memtable.changed, rest.changed)):
-                for chunk in in_batches(in_order(rows.items()), ROWS_PER_CALL):
-                    pause()
-                    if buffer.rows.count < capacity and self._are_scattered(cursor, chunk):
-                        in_place.update(_buffer_small_rows(buffer, cursor, chunk, memtable))
-                    else:
-                        in_place.update(chunk)
+                for run in _runs_to_sample(rows):
+                    should_buffer = buffer.rows.count < capacity and self._are_scattered(cursor, run)
+                    for chunk in in_batches(run, ROWS_PER_CALL):
+                        pause()
+                        if should_buffer and buffer.rows.count < capacity:
+                            in_place.update(_buffer_small_rows(buffer, cursor, chunk, memtable))
+                        else:
+                            in_place.update(chunk)
         if buffer.rows.count:
             # An older change in the buffer would hide the new row.
             for keys in in_batches(chain(rest.inserted, rest.changed), ROWS_PER_CALL):
@@ -208,6 +213,11 @@ class ChangeBuffer:
 
     def _copies(self) -> Mapping[str, BufferedRows]:
         return {table: buffer.rows.copy() for table, buffer in self._tables.items()}
+
+
+def _runs_to_sample(rows: Mapping[bytes, Any]) -> Iterator[list[tuple[bytes, Any]]]:
+    """Sort the rows, and split them into runs that are each judged by one sample."""
+    return in_batches(in_order(rows.items()), max(ROWS_PER_CALL, math.ceil(len(rows) / _SAMPLES_MAX)))
 
 
 def _buffer_small_rows(
