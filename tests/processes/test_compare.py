@@ -38,8 +38,11 @@ def test_both_clusters_serve_a_restricted_user_over_mutual_tls(tmp_path):
     flags = ("--production", "--sync-delay", "2", "--rounds", "1", "--json", str(results))
     flags += ("--task", "put, 200 per", "--task", "busy")
     command = programs.command("bench", "compare", "--peer-load", f"{sys.executable} {load}", *flags)
+    # Beside the busy loops, checking the password may take longer than etcdctl's two seconds.
+    timeouts = dict.fromkeys(("ETCDCTL_DIAL_TIMEOUT", "ETCDCTL_COMMAND_TIMEOUT"), f"{BOUND_S}s")
+    environment = patient_environment() | timeouts
     done = subprocess.run(
-        command, capture_output=True, text=True, check=False, timeout=BOUND_S, env=patient_environment()
+        command, capture_output=True, text=True, check=False, timeout=BOUND_S, env=environment
     )
     assert done.returncode == 0, done.stderr
     runs = json.loads(results.read_text())["runs"]
