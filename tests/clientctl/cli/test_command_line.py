@@ -517,7 +517,8 @@ def test_help_needs_neither_trio_nor_grpc() -> None:
         "import sys; from clientctl.main import run\n"
         "run(['put', '--help']); print(*sys.modules, file=sys.stderr)"
     )
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
     loaded = set(done.stderr.split())
     assert "Set KEY to VALUE" in done.stdout
     assert not loaded & {"trio", "grpc", "asyncio", "google.protobuf", "structlog", "rich", "uvloop"}
@@ -529,7 +530,8 @@ def test_a_whole_put_loads_nothing_that_is_not_needed() -> None:
         "run(['--endpoints=127.0.0.1:1', '--dial-timeout=1ms', 'put', 'k', 'v'])\n"
         "print(*sys.modules, file=sys.stderr)"
     )
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
     loaded = set(done.stderr.split())
     assert "trio" in loaded
     assert not loaded & {
