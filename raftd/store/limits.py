@@ -107,6 +107,9 @@ class BufferLimits:
     """The pages that a flush merges into while the buffer is nearly empty: what gp3 writes in 20 ms."""
     speedup_max: int = 16
     """That number doubles whenever the buffer's room halves, up to this factor."""
+    changes_per_row_max: int = 10
+    """The buffer's records are rewritten if they hold more changes for each buffered row. With random keys,
+    the sweeps alone keep that number at about 8."""
 
 
 BUFFER_LIMITS: Final = BufferLimits()

@@ -125,6 +125,52 @@ def test_the_buffer_and_its_records_are_bounded(large):
         assert large.row_count(CHANGE_BUFFER) < 100
 
 
+LOADS = {
+    "ascending": lambda step: range(300 * step, 300 * (step + 1), 5),
+    "ascending-and-last": lambda step: [*range(300 * step, 300 * (step + 1), 5), ROWS - 1],
+    "descending": lambda step: range(ROWS - 300 * (step + 1), ROWS - 300 * step, 5),
+    "random": lambda step: Random(step).sample(range(ROWS), 60),
+    "repeated": lambda step: range(0, ROWS, 200),
+}
+
+
+def recorded_changes(store):
+    with store.read() as reader:
+        return sum(len(changes) for _, changes in reader.scan(CHANGE_BUFFER, b""))
+
+
+@pytest.mark.parametrize("key_bytes", [100, pytest.param(500, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("load", LOADS)
+def test_the_records_stay_bounded_under_a_load_without_pauses(tmp_path, load, key_bytes):
+    keys = [b"%0*d" % (key_bytes, number) for number in range(ROWS)]
+    model, most_rows = dict.fromkeys(keys, 0), 0
+    with open_member(tmp_path / "data") as store:
+        change(store, model)
+        store.change_buffer.limits = replace(BUFFER_LIMITS, rows_max=320, merged_pages=16.0)
+        for step in range(100):
+            rows = {keys[number]: step for number in LOADS[load](step)}
+            change(store, rows)
+            model |= rows
+            most_rows = max(most_rows, store.data.buffered["keys"].count)
+            assert recorded_changes(store) <= 12 * most_rows
+            # What a start would rebuild from the records.
+            rebuilt = ChangeBuffer(store.data, None).load(store.data.write_transaction())["keys"]
+            assert list(rebuilt.between(b"", None)) == list(store.data.buffered["keys"].between(b"", None))
+    with open_member(tmp_path / "data") as store, store.read() as reader:
+        assert dict(reader.scan("keys", b"")) == model
+
+
+def test_records_that_an_earlier_release_has_piled_up_are_deleted(tmp_path):
+    unpack(Path(__file__).parents[1] / "releases/815443fa-change-buffer.tar.xz", tmp_path)
+    with open_member(tmp_path / "data") as store:
+        store.change_buffer.limits = replace(BUFFER_LIMITS, table_rows_min=0, merged_pages=1.0)
+        assert recorded_changes(store) > 1000
+        change(store, {key_at(0): 1})
+        assert 0 < recorded_changes(store) < 100
+    with open_member(tmp_path / "data") as store, store.read() as reader:
+        assert dict(reader.scan("keys", b"")) == {key_at(n): int(n % 5 == 0) for n in range(4000)}
+
+
 def test_earlier_releases_refuse_the_tables_only_while_rows_are_buffered(large):
     def open_as_before():
         with large.read() as reader:

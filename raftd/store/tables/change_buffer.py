@@ -54,6 +54,9 @@ class _TableBuffer:
         self._records: list[bytes] = []
         self._older_records = 0
         """How many of them were written before the sweep began, and so are obsolete when it ends."""
+        self._recorded_changes = 0
+        self._older_changes = 0
+        """How many changes are in all records, and in the older ones."""
         self._has_sweep_ended = False
         self._next_number = 0
 
@@ -66,7 +69,8 @@ class _TableBuffer:
         for row_key, change in changes:
             self.rows.set(row_key, change)
         self._records.append(key)
-        self._older_records += 1
+        self._recorded_changes += len(changes)
+        self._mark_records_as_older()
         self._next_number = int.from_bytes(key[-_NUMBER_BYTES:]) + 1
 
     def next_slice(self, count: int) -> list[bytes]:
@@ -76,10 +80,16 @@ class _TableBuffer:
         self._position = b"" if self._has_sweep_ended else keys.pop()
         return keys
 
-    def take_records(self) -> ImmutableMemtable:
+    def take_records(self, changes_per_row_max: int) -> ImmutableMemtable:
         """Return the changes of `CHANGE_BUFFER` that bring it up to date."""
         if not self.rows.count:
             return ImmutableMemtable({}, dict.fromkeys(self._records), {})
+        is_rewrite = self._recorded_changes > changes_per_row_max * self.rows.count
+        if is_rewrite:
+            # A sweep that follows ascending keys never ends, and so makes no record obsolete.
+            self._unrecorded = dict(self.rows.between(b"", None))
+            self._mark_records_as_older()
+        self._recorded_changes += len(self._unrecorded)
         new: dict[bytes, Any] = {}
         for changes in in_batches(self._unrecorded.items(), ROWS_PER_CALL):
             new[self.table.encode() + self._next_number.to_bytes(_NUMBER_BYTES)] = changes
@@ -87,11 +97,17 @@ class _TableBuffer:
         self._unrecorded = {}
         self._records.extend(new)
         obsolete: list[bytes] = []
-        if self._has_sweep_ended:
+        if self._has_sweep_ended or is_rewrite:
             obsolete = self._records[: self._older_records]
             del self._records[: self._older_records]
-            self._older_records = len(self._records)
+            self._recorded_changes -= self._older_changes
+            self._older_records = self._older_changes = 0
+        if self._has_sweep_ended:
+            self._mark_records_as_older()
         return ImmutableMemtable(new, dict.fromkeys(obsolete), {})
+
+    def _mark_records_as_older(self) -> None:
+        self._older_records, self._older_changes = len(self._records), self._recorded_changes
 
 
 class ChangeBuffer:
@@ -169,7 +185,7 @@ class ChangeBuffer:
             count = math.ceil(buffer.rows.count * share / max(room, 1 / self.limits.speedup_max))
             for keys in in_batches(buffer.next_slice(count), ROWS_PER_CALL):
                 self._merge(buffer, keys, pause)
-            self._write_in_place(CHANGE_BUFFER, buffer.take_records(), pause)
+            self._write_in_place(CHANGE_BUFFER, buffer.take_records(self.limits.changes_per_row_max), pause)
             if not buffer.rows.count:
                 del self._tables[table]
         return self._copies()
