@@ -43,7 +43,7 @@ class Person:
         if leader.address.partition("://")[2].startswith(config.LOOPBACK):
             how = "its process"
         elif leader.is_raftd:
-            how += f" (there: sudo systemctl kill --signal=KILL raftd@{leader.name})"
+            how += f" (there: sudo systemctl kill --kill-who=main --signal=KILL raftd@{leader.name})"
         text = f"The leader is {leader.name}, at {leader.address}. Now stop {how}."
         click.echo(text, err=True)
 

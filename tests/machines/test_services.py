@@ -159,7 +159,7 @@ def test_renewed_certificates(machine: Machine) -> None:
 
 
 def test_a_node_that_was_killed_comes_back_and_one_whose_disk_failed_does_not(machine: Machine) -> None:
-    machine.run("systemctl", "kill", "--signal=SIGKILL", "raftd@n3")
+    machine.run("systemctl", "kill", "--kill-who=main", "--signal=SIGKILL", "raftd@n3")
     block_until(lambda: machine.shown("raftd@n3", "NRestarts") == "1")
     until_led(machine)
     # The service sees the kernel's boot ID in its own /proc, not the one that nspawn mounts over it.

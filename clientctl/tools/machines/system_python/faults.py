@@ -14,8 +14,11 @@ from clientctl.tools.machines.system_python.host import Refused, run
 HEAL_AFTER_S: Final = 20
 """Longer than a trial, and shorter than the unit's watchdog, which would kill a frozen node."""
 _TIMER: Final = "raftd-bench-heal"
+_KILL: Final = ("kill", "--kill-who=main")
+"""Ubuntu 24.04's systemd can report a failure after it has killed all processes of a unit. The option's newer
+spelling, --kill-whom, needs systemd 252."""
 _HEAL: Final = "systemctl kill --signal=CONT {unit}; systemctl start {unit}"
-_FAULTS: Final = {"kill": ("kill", "--signal=KILL"), "term": ("stop",), "pause": ("kill", "--signal=STOP")}
+_FAULTS: Final = {"kill": (*_KILL, "--signal=KILL"), "term": ("stop",), "pause": ("kill", "--signal=STOP")}
 
 
 def harm(unit: str, fault: str) -> None:
