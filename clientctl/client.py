@@ -173,11 +173,11 @@ class Client(Administration, Keys, AsyncOnly):
         self._pipeline = Pipeline(pipeline_limits)
         self._session = Session(self._pipeline, session_limits)
         self._seen = Seen()
-        self._session_link = SharedLink(addresses, self._dial, self._limits, self._dial_timeout)
+        self._session_link = SharedLink(addresses, self._dial, self._limits, self._dial_timeout, self.race)
         self._driver = PipelineDriver(self._session_link, self._pipeline, self._session, self._seen)
         # Watches have their own connection, so that a failed call does not interrupt them.
-        self._watch_link = SharedLink(addresses, self._dial, self._limits, self._dial_timeout)
-        self._side_link = SharedLink(addresses, self._dial, self._limits, self._dial_timeout)
+        self._watch_link = SharedLink(addresses, self._dial, self._limits, self._dial_timeout, self.race)
+        self._side_link = SharedLink(addresses, self._dial, self._limits, self._dial_timeout, self.race)
         self._watches = WatchStreams(self._watch_link, watch_limits or WatchLimits(), self._seen)
         self._keeper = LeaseKeeper(self._side_link, self._lease_limits)
         self._operations = Operations(
@@ -762,7 +762,10 @@ class Client(Administration, Keys, AsyncOnly):
 
     def _deadline(self, timeout: Duration | None) -> float:
         self._lifetime.check()
-        return trio.current_time() + timeout_of(timeout, self._timeout)
+        deadline = trio.current_time() + timeout_of(timeout, self._timeout)
+        if timeout is not None:
+            self.race.deadline = deadline
+        return deadline
 
     async def _write(self, kind: Kind, request: Message, reply: _Reply, timeout: Duration | None) -> _Reply:
         deadline = self._deadline(timeout)

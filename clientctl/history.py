@@ -194,7 +194,8 @@ class Replay:
 async def _reports_progress_early(client: Client, timeout: float) -> bool:
     """True if the server may send a progress notification before the events that it covers."""
     try:
-        version = (await client.status(client.endpoints[0], timeout=timeout)).version
+        endpoint, *_ = await client.race.live_first(client.endpoints)
+        version = (await client.status(endpoint, timeout=timeout)).version
     except NotDone:
         return True  # the version is unknown
     numbers = tuple(int(number) for number in re.findall(r"\d+", version)[:3])

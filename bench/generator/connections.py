@@ -17,6 +17,7 @@ from bench.generator.keys import key_at
 from bench.generator.workload import Workload
 from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.client import Client
+from clientctl.connection.endpoint_race import EndpointRace
 from clientctl.connection.link import KV, Dial, Link
 from clientctl.errors import KeyValueError, NotDone
 from clientctl.requests import put_request, range_request
@@ -195,12 +196,16 @@ def _dial_of(workload: Workload) -> Callable[[str], AbstractAsyncContextManager[
     return workload.credentials.dialling(cast(Dial, partial(dial_grpcio, workload.tls)))  # it has no streams
 
 
+def _race_of(workload: Workload) -> EndpointRace:
+    return EndpointRace(workload.endpoints, workload.credentials.dialling())
+
+
 @asynccontextmanager
 async def open_connections(workload: Workload) -> AsyncIterator[list[Connection]]:
     """Open the workload's connections, spread across its endpoints."""
     async with AsyncExitStack() as stack:
         opened: list[Connection] = []
-        dial = _dial_of(workload)
+        dial, race = _dial_of(workload), _race_of(workload)
         for endpoints in rotated_endpoints(workload):
             if workload.protocol == "session":
                 client = await stack.enter_async_context(
@@ -209,7 +214,8 @@ async def open_connections(workload: Workload) -> AsyncIterator[list[Connection]
                 opened.append(SessionConnection(client, workload))
             else:
                 channels = [
-                    await stack.enter_async_context(dial(parse_endpoint(endpoint))) for endpoint in endpoints
+                    await stack.enter_async_context(dial(parse_endpoint(endpoint)))
+                    for endpoint in await race.live_first(endpoints)
                 ]
                 opened.append(EtcdConnection(channels, workload))
         yield opened
@@ -252,6 +258,7 @@ async def _probe(endpoint: str, workload: Workload) -> _Probe:
     with trio.move_on_after(PROBE_TIMEOUT_S):
         try:
             async with workload.credentials.dialling()(parse_endpoint(endpoint)) as channel:
+                _race_of(workload).enter(channel)
                 return await ask(endpoint, channel, request)
         except StreamEnded:
             return _Probe(f"{endpoint} ended the session stream without an answer")

@@ -22,6 +22,7 @@ from bench.config import (
 from bench.generator.credentials import Credentials
 from bench.generator.recorder import EVENT, READ, WRITE, Recorder, Recording
 from clientctl.arguments.endpoints import parse_endpoint
+from clientctl.connection.endpoint_race import EndpointRace
 from clientctl.connection.link import KV, Link
 from clientctl.requests import compare, put_request, range_request, txn_request
 from raftd.shared.errors import CODE_NAMES, Status
@@ -109,9 +110,13 @@ class Simulation:
     async def connected(self) -> AsyncIterator[None]:
         """Keep the simulation's connections open for the block."""
         dial = self._credentials.dialling()
+        race = EndpointRace(self._endpoints, dial)
+        live = [
+            endpoint for endpoint in self._endpoints if not await race.is_down(endpoint)
+        ] or self._endpoints
         async with AsyncExitStack() as stack:
             for number in range(KUBERNETES_CONNECTIONS):
-                address = parse_endpoint(self._endpoints[number % len(self._endpoints)])
+                address = parse_endpoint(live[number % len(live)])
                 self._links.append(await stack.enter_async_context(dial(address)))
             yield
 

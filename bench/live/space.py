@@ -32,9 +32,11 @@ def check_space(needed: int, allowed: int, remedy: str) -> None:
 
 async def _headroom_bytes(client: Client) -> int:
     """Return how much the data of the fullest member can grow."""
-    nodes = (await survey(client)).nodes.values()
+    nodes = (await survey(client, is_patient=False)).nodes.values()
     found = [report.node.headroom_bytes for report in nodes if report.HasField("node")]
     for endpoint in () if found else client.endpoints:  # an etcd, or an earlier release
+        if await client.race.is_down(endpoint):
+            continue
         with suppress(KeyValueError):
             status = await client.status(endpoint)
             found.append((status.dbSizeQuota or config.ETCD_QUOTA_BYTES) - status.dbSize)

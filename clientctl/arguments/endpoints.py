@@ -109,6 +109,11 @@ class EndpointSelector:
         """True if all other endpoints have failed since a call was last served."""
         return self._failures >= len(self._addresses) - 1
 
+    @property
+    def failed_rounds(self) -> int:
+        """How often all endpoints have failed since a call was last served."""
+        return self._failures // len(self._addresses)
+
     def on_served(self) -> None:
         """Reset the backoff, because the current connection has served a call."""
         self._failures = self._hints = 0

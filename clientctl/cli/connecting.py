@@ -82,7 +82,7 @@ class CommandClient(Client):
         return advertised([member_urls[0] for member_urls in urls if member_urls], cluster_id)
 
     async def _fall_back_to_any_table(self, error: KeyValueError) -> TableUpdate:
-        for endpoint in self.endpoints:
+        for endpoint in await self.race.live_first(self.endpoints):
             with suppress(KeyValueError):
                 return await self._fall_back_to_table(error, endpoint, CATCH_UP_REQUEST_S)
         raise error

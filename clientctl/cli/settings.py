@@ -51,6 +51,11 @@ class Settings(NamedTuple):
         return ETCDCTL_ERROR if self.as_etcdctl else NOT_DONE
 
     @property
+    def has_certificates(self) -> bool:
+        """Like `bool(tls)`, without its slow imports."""
+        return bool(self.cacert or self.cert or self.key)
+
+    @property
     def tls(self) -> "Tls":
         """The certificate paths; falsy if none are given."""
         from clientctl.tls import Tls

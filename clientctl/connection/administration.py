@@ -19,6 +19,7 @@ from clientctl.arguments.output_file import OutputFile
 from clientctl.config import LEADER_SEARCH_S, ROUND_PAUSE_S, TIMEOUT_S
 from clientctl.connection import link as links
 from clientctl.connection.advertised import ForeignServer, dial_endpoint
+from clientctl.connection.endpoint_race import EndpointRace
 from clientctl.connection.fork_detection import first_table
 from clientctl.connection.leader_check import find_leader, leader_known_at, needs_leader, with_leader_check
 from clientctl.connection.unary import call_on, was_turned_away
@@ -104,6 +105,7 @@ class Administration:
         self._dial = dial or links.dialling(tls, networks)
         if user is not None:
             self._dial = user.dialling(self._dial)
+        self.race = EndpointRace(self.endpoints, self._dial, self._timeout)
 
     async def status(self, endpoint: str, *, timeout: Duration | None = None) -> StatusResponse:
         """Return the status of the server at `endpoint`: version, size, leader, term, indexes."""
@@ -155,7 +157,11 @@ class Administration:
         while True:
             try:
                 page = await self._try_endpoints(
-                    endpoints, partial(call_on, _USAGE["Sizes"], request), timeout, _is_unavailable
+                    endpoints,
+                    partial(call_on, _USAGE["Sizes"], request),
+                    timeout,
+                    _is_unavailable,
+                    is_probed=True,
                 )
             except Status as status:
                 raise not_done_error(status) from None
@@ -175,7 +181,7 @@ class Administration:
     async def member_names(self, endpoint: str | None = None) -> dict[int, str]:
         """Return the members' names by id, as far as a server knows them; empty if none answers, and for
         etcd. Needs neither a quorum nor authentication."""
-        for candidate in self.endpoints if endpoint is None else (endpoint,):
+        for candidate in await self.race.live_first(self.endpoints) if endpoint is None else (endpoint,):
             with suppress(KeyValueError):
                 table = await self.leader_table(candidate)
                 return {} if table is None else {member.id: member.name for member in table.members}
@@ -388,7 +394,7 @@ class Administration:
         candidates = await self._led_endpoint_first() if endpoint is None else (endpoint,)
         await _in_thread(file.open)
         try:
-            unapplied = await self._try_endpoints(candidates, receive, None, is_retryable)
+            unapplied = await self._try_endpoints(candidates, receive, None, is_retryable, is_probed=True)
             await _in_thread(file.finish)
             return unapplied
         except Status as status:
@@ -401,10 +407,11 @@ class Administration:
         """Return the endpoints for a call that a member without a leader would answer from old data."""
         if len(self.endpoints) == 1:
             return self.endpoints
-        first, *others = map(parse_endpoint, self.endpoints)
+        endpoints = await self.race.live_first(self.endpoints)
+        first, *others = map(parse_endpoint, endpoints)
         if await find_leader(self._dial, [first]) or not (better := await find_leader(self._dial, others)):
-            return self.endpoints
-        return (*better.client_urls, *self.endpoints)
+            return endpoints
+        return (*better.client_urls, *endpoints)
 
     async def _call_any(
         self, endpoints: Sequence[str], method: MethodDescriptor, request: Any, timeout: Duration | None
@@ -422,9 +429,11 @@ class Administration:
         operate: Callable[[links.Link, float], Awaitable[_Value]],
         timeout: Duration | None,
         is_retryable: Callable[[Status], bool],
+        *,
+        is_probed: bool = False,
     ) -> _Value:
         """Call `operate` with a connection and the remaining seconds, cycling through the endpoints until one
-        succeeds or time runs out.
+        succeeds or time runs out. If the first one `is_probed`, it gives way to no nearer one.
 
         Raises the first `Status` that is not retryable, or else the last one. A lack of a leader is
         preferred, because it explains more than an endpoint that is down or had no time left.
@@ -432,10 +441,13 @@ class Administration:
         started = trio.current_time()
         deadline = started + timeout_of(timeout, self._timeout)
         leaderless: Status | None = None
+        failed_rounds = 0
         while True:
             for endpoint in endpoints:
                 try:
                     async with dial_endpoint(self._dial, endpoint) as link:
+                        if len(endpoints) > 1 and not (is_probed and endpoint == endpoints[0]):
+                            self.race.enter(link, failed_rounds)
                         return await operate(link, max(0.0, deadline - trio.current_time()))
                 except Status as status:
                     if isinstance(status, WrongCluster) or not is_retryable(status):
@@ -446,6 +458,7 @@ class Administration:
             ends_at = deadline if leaderless else min(deadline, started + self._dial_timeout)
             if trio.current_time() + ROUND_PAUSE_S >= ends_at:
                 raise leaderless or failure
+            failed_rounds += 1
             await trio.sleep(ROUND_PAUSE_S)
 
     async def _call(

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 
 from clientctl.arguments.endpoints import parse_endpoint
-from clientctl.connection.link import Dial, Link, WrappedLink
+from clientctl.connection.link import Dial, Link, unwrapped
 from clientctl.errors import NotDone
 from raftd.shared.discovery.server_check import ExpectedServer
 from raftd.shared.transport.client.channel import Channel
@@ -47,9 +47,7 @@ async def dial_expected(dial: Dial, expected: ExpectedServer) -> AsyncIterator[L
     """Open a link that sends nothing to any other server. It raises `WrongServer` instead, on entry or from
     its calls."""
     async with dial(expected.address) as link:
-        bare = link
-        while isinstance(bare, WrappedLink):  # the check must reveal no password and no token
-            bare = bare.wrapped
+        bare = unwrapped(link)
         if isinstance(bare, Channel):
             await bare.check_connections(expected.check)
         else:  # the program's own kind of link, which is one connection

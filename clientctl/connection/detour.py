@@ -83,4 +83,4 @@ class Detour:
             # Behind a load balancer the next connection may end at another member, and begin a new detour.
             self._redirect = None
             self._failed.clear()
-            self._link.not_leader(link, redirect, leader)
+            self._link.not_leader(link, redirect, leader, is_probed=True)

@@ -78,7 +78,7 @@ class LeaderCheck:
             # Leaving without a better server would restart serializable reads, which this one can answer.
             others = [address for address in self._link.addresses if address != self._link.address]
             if better := await find_leader(self._link.dial, others):
-                self._link.not_leader(link, better)
+                self._link.not_leader(link, better, is_probed=True)
             # The answer counts until the next one is overdue.
             self._leaderless_until = -math.inf if better else trio.current_time() + 2 * LEADER_CHECK_S
 

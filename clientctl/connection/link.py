@@ -45,6 +45,13 @@ class WrappedLink:
         self.wrapped = wrapped
 
 
+def unwrapped(link: Link) -> Link:
+    """Return the link without its additions, so that its calls reveal no password and no token."""
+    while isinstance(link, WrappedLink):
+        link = link.wrapped
+    return link
+
+
 Dial = Callable[[str], AbstractAsyncContextManager[Link]]
 """Opens a connection to an address (`host:port`)."""
 

@@ -15,6 +15,7 @@ import trio
 from clientctl.arguments.endpoints import EndpointSelector
 from clientctl.config import ClientLimits
 from clientctl.connection.advertised import dial_expected
+from clientctl.connection.endpoint_race import EndpointRace
 from clientctl.connection.link import Dial, Link
 from clientctl.errors import names_no_leader, never_sent
 from raftd.shared import errors
@@ -34,7 +35,12 @@ class SharedLink:
     `failed` or `not_leader`, `get` returns a new one, with backoff once all endpoints have failed."""
 
     def __init__(
-        self, addresses: Sequence[str], dial: Dial, limits: ClientLimits, dial_timeout_s: float = math.inf
+        self,
+        addresses: Sequence[str],
+        dial: Dial,
+        limits: ClientLimits,
+        dial_timeout_s: float = math.inf,
+        race: EndpointRace | None = None,
     ) -> None:
         self.addresses = addresses
         self.has_several_addresses = len(addresses) > 1
@@ -45,6 +51,9 @@ class SharedLink:
         """Called with the address of a failure that no caller sees, because no link came of it."""
         self._selector = EndpointSelector(addresses, limits, lambda: random.uniform(0.5, 1.0))
         self._dial_timeout_s = dial_timeout_s
+        self._race = race or EndpointRace(addresses, dial)
+        # True if the next address to dial has just answered on another connection.
+        self._is_probed = False
         self._wanted = trio.Event()
         self._link: Link | None = None
         self.writes = RunningCalls()
@@ -101,8 +110,11 @@ class SharedLink:
     async def _connect(self, is_over: trio.Event) -> None:
         """Provide one connection. Set `is_over` when it has failed or been replaced, and let it drain."""
         expected = self._expected
+        is_probed, self._is_probed = self._is_probed, False
         try:
             async with dial_expected(self.dial, expected) if expected else self.dial(self.address) as link:
+                if not is_probed:
+                    self._race.enter(link, self._selector.failed_rounds)
                 writes = self.writes = RunningCalls()
                 self._set(link)
                 while self._link is link:
@@ -149,21 +161,23 @@ class SharedLink:
             self._record_failure(error)
             self._set(None)
 
-    def not_leader(self, link: Link, reply: NotLeader, leader: ExpectedServer | None = None) -> None:
+    def not_leader(
+        self, link: Link, reply: NotLeader, leader: ExpectedServer | None = None, *, is_probed: bool = False
+    ) -> None:
         """Leave `link`, and dial the server that `reply` names next. That is either `leader`, or one of the
-        endpoints."""
+        endpoints. A server that `is_probed` has just answered, so it gives way to no nearer one."""
         if self._link is link:
             self.reached()
             self._last_error = Status(errors.UNAVAILABLE, f"{self.address} is not the leader")
             self._leaderless = None if reply.leader else self.address
-            self._hint, self._expected = reply, leader
+            self._hint, self._expected, self._is_probed = reply, leader, is_probed
             self._set(None)
 
     def move_to(self, address: str) -> None:
         """Leave the connection for one to an endpoint that answers sooner."""
         if self._link is not None and address != self.address:
             self.served()
-            self._hint, self._expected = NotLeader(client_urls=[address]), None
+            self._hint, self._expected, self._is_probed = NotLeader(client_urls=[address]), None, True
             self._set(None)
 
     def served(self) -> None:

@@ -229,7 +229,7 @@ def connect_only_to(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
         raise ConnectionRefusedError
 
     monkeypatch.setattr(link, "dial", network.dial)
-    monkeypatch.setattr(blocking.socket, "create_connection", refuse)
+    monkeypatch.setattr(blocking, "dial", refuse)
 
 
 class _Link:

@@ -1,13 +1,19 @@
-"""A call to one endpoint waits for a silent server for as long as its timeouts say."""
+"""A call to one endpoint waits for a silent server for as long as its timeouts say. With several
+endpoints, it waits only for a head start."""
 
 import math
 import socket
+from types import SimpleNamespace
 
 import pytest
 import trio
 
+from clientctl.arguments.default_timeouts import HEAD_START_S
 from clientctl.client import Client
 from clientctl.errors import NotDone
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.transport.client.channel import Server
 
 
 @pytest.mark.parametrize(
@@ -21,3 +27,74 @@ async def test_status_honours_its_timeout(autojump_clock, timeout, dial_timeout,
             with pytest.raises(NotDone):
                 await client.status(endpoint, timeout=timeout)
             assert trio.current_time() - began == pytest.approx(waited, abs=0.3)
+
+
+ENDPOINTS = [f"127.0.0.1:{number}" for number in (1, 2, 3)]
+
+
+@pytest.fixture
+def network(autojump_clock, monkeypatch):
+    """Servers without sockets. Connecting takes three of a server's `round_trips_s`. `called` has the
+    position of each call's server."""
+    autojump_clock.autojump_threshold = 0
+    state = SimpleNamespace(round_trips_s=(), leaderless=(), called=[])
+
+    async def open_connection(server, hosts, on_progress):
+        position = ENDPOINTS.index(server.address)
+        for _ in range(3):
+            await trio.sleep(state.round_trips_s[position])
+            on_progress()
+
+        async def unary(*_):
+            if position in state.leaderless:
+                raise errors.NO_LEADER.not_done()
+            state.called.append(position)
+            return b""
+
+        async def stream(*_):
+            raise Status(errors.UNIMPLEMENTED, "as in etcd")
+
+        return SimpleNamespace(takes_calls=True, unary=unary, stream=stream, close=lambda *_: None)
+
+    monkeypatch.setattr(Server, "_open", open_connection)
+    return state
+
+
+OPERATIONS = pytest.mark.parametrize(
+    "operate",
+    [
+        lambda client, **options: client.put("k", "v", **options),
+        lambda client, **options: client.leases(**options),
+        lambda client, **options: client.member_remove(1, **options),
+    ],
+    ids=["session", "side", "administration"],
+)
+
+
+@OPERATIONS
+@pytest.mark.parametrize("timeout", [0.25, 1, 5])
+@pytest.mark.parametrize("is_default", [False, True])
+async def test_silent_endpoints_cost_a_part_of_the_timeout_once(network, operate, timeout, is_default):
+    network.round_trips_s = math.inf, math.inf, 0.001
+    async with Client(ENDPOINTS, timeout=timeout if is_default else 5) as client:
+        with trio.fail_after(2 * HEAD_START_S):
+            await operate(client, timeout=None if is_default else timeout)
+        with trio.fail_after(HEAD_START_S):
+            await client.member_list()
+    assert network.called == [2, 2]
+
+
+@OPERATIONS
+async def test_a_distant_first_endpoint_is_preferred(network, operate):
+    network.round_trips_s = 0.2, 0.001, 0.001
+    async with Client(ENDPOINTS) as client:
+        await operate(client)
+    assert network.called == [0]
+
+
+@OPERATIONS
+async def test_near_endpoints_without_a_leader_do_not_shut_out_a_very_distant_one(network, operate):
+    network.round_trips_s, network.leaderless = (0.4, 0.001, 0.001), (1, 2)
+    async with Client(ENDPOINTS) as client:
+        await operate(client)
+    assert network.called == [0]

@@ -185,6 +185,7 @@ async def replaced(client: "Client", lost: "Member") -> "MemberAddResponse":
     removed = await client.member_remove(lost.ID)
     request = MemberAddRequest(peerURLs=lost.peerURLs, name=lost.name)
     endpoints = _other_endpoints(client.endpoints, lost, removed.members, removed.header.cluster_id)
+    endpoints = await client.race.live_first(endpoints)
     for endpoint in endpoints:
         try:
             reply: MemberAddResponse = await client.call_once(

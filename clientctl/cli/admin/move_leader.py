@@ -60,7 +60,7 @@ async def _leader(client: "Client", listed: "MemberListResponse") -> tuple[int, 
 
     failure: KeyValueError = NotDone(*errors.NO_LEADER)
     urls = {member.ID: member.clientURLs[:1] for member in listed.members}
-    for endpoint in client.endpoints:
+    for endpoint in await client.race.live_first(client.endpoints):
         try:
             status = await client.status(endpoint)
             if status.leader and status.leader == status.header.member_id:

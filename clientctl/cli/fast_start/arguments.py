@@ -8,7 +8,9 @@ from clientctl.cli.settings import Settings, settings_from
 
 _USED: Final = ("endpoints", "write_out", "timeout", "dial_timeout", "config_file", "cacert", "cert", "key")
 _VARIABLES: Final = {
-    variable: flag for flag in (*_USED, "user", "password") for variable in reversed(variables_of(flag))
+    variable: flag
+    for flag in (*_USED, "user", "password", "plaintext_networks")
+    for variable in reversed(variables_of(flag))
 }
 """Maps environment variables to flags. For the same flag, a later entry takes precedence."""
 _PREFIXES: Final = ("CLIENTCTL_", "ETCDCTL_", "_CLIENTCTL_", "_ETCDCTL_")
@@ -72,4 +74,6 @@ def _from_variables(variables: Mapping[str, str]) -> dict[str, Any]:
         given.remove("ETCDCTL_API")
     if not given <= _VARIABLES.keys():
         raise ValueError("unusual variables")
-    return {flag: FLAGS[flag].parse(variables[name]) for name, flag in _VARIABLES.items() if name in given}
+    return {
+        flag: FLAGS[flag].parse(variables[name]) for name, flag in _VARIABLES.items() if variables.get(name)
+    }

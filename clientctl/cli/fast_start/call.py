@@ -1,19 +1,17 @@
 """Makes gRPC calls over one blocking socket."""
 
-import socket
 import time
 from collections import deque
 from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
-from clientctl.arguments.endpoints import host_of, parse_endpoint, scheme_of
+from clientctl.cli.fast_start.dialling import dial
 from clientctl.cli.fast_start.limits import FAST_START_CALL_S, FAST_START_REPLY_BYTES_MAX
 from clientctl.cli.fast_start.unanswered import Unanswered
 from raftd.shared.encoding.protobuf_wire import encoded, fields_of
 from raftd.shared.http2.client import ClientConnection, Ended
 from raftd.shared.http2.events import Received
 from raftd.shared.http2.grpc import request_block
-from raftd.shared.settings.loopback import is_loopback
 
 if TYPE_CHECKING:
     from clientctl.cli.settings import Settings
@@ -22,22 +20,18 @@ _READ_BYTES: Final = 256 * 1024
 
 
 class BlockingConnection:
-    """A connection that carries one call after another, as the settings' user. Methods raise OSError,
-    including on timeout.
+    """A connection to the first of `endpoints` that answers. It carries one call after another, as the
+    settings' user. Methods raise OSError, including on timeout.
 
     The constructor also raises ValueError for settings that the full client must handle, or refuse.
     """
 
-    def __init__(self, settings: "Settings", endpoint: str) -> None:
-        host, self._address = host_of(endpoint), parse_endpoint(endpoint)
+    def __init__(self, settings: "Settings", *endpoints: str) -> None:
         name, _, password = settings.user.partition(":")
         password = password or settings.password
-        has_tls = bool(settings.cacert or settings.cert or settings.key)
-        self._scheme = "https" if has_tls else "http"
-        is_unusual = "://" in self._address or settings.debug or settings.insecure_skip_tls_verify
-        is_allowed = has_tls or (settings.insecure_transport and is_loopback(host))
-        if is_unusual or not is_allowed or scheme_of(endpoint) not in ("", self._scheme):
-            raise ValueError("the fast start is for TLS, or plaintext on this machine")
+        self._scheme = "https" if settings.has_certificates else "http"
+        if settings.debug or settings.insecure_skip_tls_verify:
+            raise ValueError("the full client handles these flags")
         if name and not password:
             raise ValueError("the full client asks for the password")
         self._step_s = min(FAST_START_CALL_S, settings.dial_timeout)
@@ -49,7 +43,7 @@ class BlockingConnection:
         self._http2 = ClientConnection(FAST_START_REPLY_BYTES_MAX)
         self._messages: deque[bytes] = deque()
         self._metadata: list[tuple[str, str]] = []
-        self._socket = self._connect(settings, host)
+        self._address, self._socket = dial(settings, endpoints, self._http2.data_to_send(), self._step_s)
         try:
             if name:
                 self._sign_in(name, password)
@@ -60,12 +54,13 @@ class BlockingConnection:
     def close(self) -> None:
         self._socket.close()
 
-    def begin(self, path: str) -> None:
+    def begin(self, path: str, *metadata: tuple[str, str]) -> None:
         """Begin a call. An earlier one must have ended."""
         self.code = None
-        self._stream = self._http2.open(request_block(path, self._address, self._scheme, self._metadata))
+        block = request_block(path, self._address, self._scheme, [*self._metadata, *metadata])
+        self._stream = self._http2.open(block)
 
-    def allow(self, seconds: float = FAST_START_CALL_S) -> None:
+    def allow(self, seconds: float = float("inf")) -> None:
         """Set the deadline of the next round trip."""
         self.until = min(time.monotonic() + min(seconds, self._step_s), self._latest)
 
@@ -98,16 +93,6 @@ class BlockingConnection:
         reply = self.receive()
         return reply if self.receive() is None and self.code == 0 else None
 
-    def _connect(self, settings: "Settings", host: str) -> socket.socket:
-        if self._scheme == "https":
-            from clientctl.cli.fast_start import tls
-
-            context = tls.context_of(settings)
-        self.allow()
-        connected = socket.create_connection((host, int(self._address.rpartition(":")[2])), self._left_s())
-        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        return tls.handshake(context, connected, host) if self._scheme == "https" else connected
-
     def _sign_in(self, name: str, password: str) -> None:
         request = encoded([(1, name.encode()), (2, password.encode())])
         token = dict(fields_of(self.unary("/etcdserverpb.Auth/Authenticate", request) or b"")).get(2)
@@ -127,15 +112,16 @@ class BlockingConnection:
 
 
 def connect_to_first(settings: "Settings") -> BlockingConnection:
-    """Connect to the first endpoint. Raises `Unanswered` if it is silent, or else OSError or ValueError."""
+    """Connect to the first endpoint that answers. Raises `Unanswered` after a timeout, or else OSError or
+    ValueError."""
     try:
-        return BlockingConnection(settings, settings.endpoints[0])
+        return BlockingConnection(settings, *settings.endpoints)
     except TimeoutError:
         raise Unanswered from None
 
 
 def call(settings: "Settings", path: str, request: bytes) -> bytes | None:
-    """Call a unary method on the first endpoint, and return the serialized reply.
+    """Call a unary method on the first endpoint that answers, and return the serialized reply.
 
     Returns None on any error or anything unusual. The caller then falls back to the full client, which can
     fail over and report errors properly. Raises `Unanswered`.

@@ -3,8 +3,10 @@
 That also parses the certificates, but only to explain what OpenSSL or the server would refuse anyway.
 """
 
+import selectors
 import socket
 import ssl
+from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -33,12 +35,19 @@ def context_of(settings: "Settings") -> ssl.SSLContext:
     return client_context(credentials)
 
 
-def handshake(context: ssl.SSLContext, connected: socket.socket, host: str) -> ssl.SSLSocket:
-    """Raises OSError, after closing the socket, unless the server is `host`."""
-    secured = context.wrap_socket(connected, server_hostname=indicated_name(host))
-    try:
-        check_server_name(secured, host)
-    except ssl.SSLError:
-        secured.close()
-        raise
-    return secured
+def wrapped(context: ssl.SSLContext, connected: socket.socket, host: str) -> ssl.SSLSocket:
+    """Return the socket that replaces `connected`, and is ready for `handshake`."""
+    return context.wrap_socket(connected, server_hostname=indicated_name(host), do_handshake_on_connect=False)
+
+
+def handshake(secured: ssl.SSLSocket, host: str) -> Iterator[tuple[socket.socket, int]]:
+    """Shake hands, and yield each event to wait for. Raises OSError unless the server is `host`."""
+    while True:
+        try:
+            secured.do_handshake()
+            break
+        except ssl.SSLWantReadError:
+            yield secured, selectors.EVENT_READ
+        except ssl.SSLWantWriteError:
+            yield secured, selectors.EVENT_WRITE
+    check_server_name(secured, host)

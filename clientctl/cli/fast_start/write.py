@@ -19,6 +19,7 @@ from clientctl.cli.fast_start.unanswered import Unanswered
 from clientctl.cli.output.streams import DONE, Interrupted, write
 from raftd.shared.encoding.protobuf_wire import encoded, fields_of
 from raftd.shared.limits import REQUEST_BYTES_MAX
+from raftd.shared.metadata import RELAY_COMMANDS
 from raftd.shared.outcomes import Outcome
 from raftd.shared.session.kinds import Kind
 
@@ -79,7 +80,8 @@ def execute(settings: "Settings", kind: Kind, request: bytes) -> bytes | None:
     with suppress(OSError, ValueError):
         try:
             with closing(connect_to_first(settings)) as stream:
-                stream.begin("/raftd.session.Session/Stream")
+                # For one write, a hop through a follower costs less than a connection to the leader.
+                stream.begin("/raftd.session.Session/Stream", (RELAY_COMMANDS, "true"))
                 stream.allow()
                 registered = _result(stream, 0, _FIRST, Kind.REGISTER, b"")
                 if registered is None:

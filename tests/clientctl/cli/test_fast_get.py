@@ -152,18 +152,23 @@ def test_unusual_arguments_are_left_to_click(
 def test_without_certificates_only_loopback_is_called(monkeypatch: pytest.MonkeyPatch) -> None:
     connected = []
 
-    def connect(address: object, timeout: float) -> None:
-        connected.append(address)
+    def attempt(family, target, *_):
+        connected.append(target[0])
         raise ConnectionRefusedError
+        yield
 
-    monkeypatch.setattr(blocking.socket, "create_connection", connect)
+    monkeypatch.setattr("clientctl.cli.fast_start.dialling._attempt", attempt)
     for endpoint in ("192.0.2.1:1", "127.example:1", "https://127.0.0.1:1"):
         assert blocking.call(Settings(endpoints=(endpoint,)), "/", b"") is None
     assert blocking.call(Settings(cert="client.crt"), "/", b"") is None
     assert not connected
     for endpoint in ("127.0.0.1:1", "http://localhost:1", "[::1]:1"):
         blocking.call(Settings(endpoints=(endpoint,)), "/", b"")
-    assert connected == [("127.0.0.1", 1), ("localhost", 1), ("::1", 1)]
+        assert connected.pop() in ("127.0.0.1", "::1")
+        connected.clear()
+    for endpoint in ("192.0.2.1:1", "198.51.100.1:1"):
+        blocking.call(Settings(endpoints=(endpoint,), plaintext_networks="192.0.2.0/24"), "/", b"")
+    assert connected == ["192.0.2.1"]
 
 
 PAIRS = [

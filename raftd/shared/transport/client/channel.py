@@ -5,7 +5,7 @@ import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 import trio
 from google.protobuf.descriptor import MethodDescriptor
@@ -17,7 +17,7 @@ from raftd.shared.reasons import HANDSHAKE_REASONS, Reason
 from raftd.shared.settings.networks import OUTSIDE_TEXT, Networks, allows
 from raftd.shared.settings.unix_urls import server_name, socket_path
 from raftd.shared.systems import refuse_on_windows, socket_error_text
-from raftd.shared.tasks.awake_clock import Timeout, awake_time
+from raftd.shared.tasks.awake_clock import Timeout, awake_time, sleep_awake
 from raftd.shared.tasks.containment import spawn_detached
 from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.credentials import TlsCredentials
@@ -41,6 +41,26 @@ ConnectionCheck = Callable[["Channel"], Awaitable[None]]
 _CLOSED: Final = "the channel was closed"
 
 
+class Fallback(NamedTuple):
+    """Other servers that the caller could use. Once a connection attempt has met silence for `head_start_s`,
+    `answers` is called, and the attempt fails if that returns True first."""
+
+    head_start_s: Callable[[], float]
+    answers: Callable[[], Awaitable[bool]]
+
+
+class _Progress:
+    """When a connection attempt last had a sign of life, and what to report if it gets no further."""
+
+    def __init__(self) -> None:
+        self.heard_at = awake_time()
+        self.reason, self.problem = Reason.CONNECTION_DROPPED, "no answer, not even a refusal"
+
+    def on_heard(self) -> None:
+        self.heard_at = awake_time()
+        self.reason, self.problem = Reason.CONNECTION_FAILED, "no answer"
+
+
 class Server:
     """A server's address, and the current connection to it."""
 
@@ -49,6 +69,7 @@ class Server:
         self.channels = 0
         self.checks: dict[Channel, ConnectionCheck] = {}
         """Each new connection must pass these, for as long as the channels that added them are open."""
+        self.fallback: Fallback | None = None
         self._credentials = credentials
         self._options = options
         self._connection: DialedConnection | None = None
@@ -95,7 +116,7 @@ class Server:
     async def _attempt(self) -> DialedConnection:
         """Connect, recording any failure. Raises Status."""
         try:
-            connection = await self._connect()
+            connection = await self._connect_or_give_way()
         except Status as failure:
             self._failures += 1
             self._last_failure = failure
@@ -105,10 +126,33 @@ class Server:
             raise Status(UNAVAILABLE, _CLOSED, Outcome.NOT_DONE)
         return connection
 
-    async def _connect(self) -> DialedConnection:
+    async def _connect_or_give_way(self) -> DialedConnection:
+        """Connect, unless the server is silent and the fallback answers first. Raises Status."""
+        progress, fallback = _Progress(), self.fallback
+        if fallback is None:
+            return await self._connect(progress)
+        head_start_s, watching = fallback.head_start_s(), trio.CancelScope()
+
+        async def watch() -> None:
+            with watching:
+                heard_at = -math.inf
+                while heard_at != progress.heard_at:
+                    heard_at = progress.heard_at
+                    await sleep_awake(heard_at + head_start_s - awake_time())
+                if await fallback.answers():
+                    attempt.cancel()
+
+        with trio.CancelScope() as attempt:
+            # A nursery would wrap the caller's exceptions in a group.
+            spawn_detached(watch, "connection")
+            try:
+                return await self._connect(progress)
+            finally:
+                watching.cancel()
+        raise not_connected(self.address, progress.reason, progress.problem)
+
+    async def _connect(self, progress: _Progress) -> DialedConnection:
         """Raises Status."""
-        reason, problem = Reason.CONNECTION_DROPPED, "no answer, not even a refusal"
-        details: dict[str, str] = {}
         is_resolved_here = not socket_path(self.address) and self._options.tunnel is None
         hosts = await resolve(self.address, self._options.logs_slow_dns) if is_resolved_here else []
         if hosts and self._credentials is None:
@@ -117,20 +161,17 @@ class Server:
         with Timeout(CONNECT_S) as waiting:
 
             def on_progress() -> None:
-                nonlocal reason, problem
-                reason, problem = Reason.CONNECTION_FAILED, "no answer"
+                progress.on_heard()
                 waiting.restart(min(CONNECT_S, latest - awake_time()))
 
             try:
                 return await self._open(hosts, on_progress)
             except ssl.SSLError as error:
-                reason, problem = reason_of(error), f"TLS handshake failed: {explained(error)}"
-                details = details_of(error)
+                problem = f"TLS handshake failed: {explained(error)}"
+                raise not_connected(self.address, reason_of(error), problem, details_of(error)) from None
             except OSError as error:
-                reason, problem = _socket_failure(error)
-        failure = not_connected(self.address, reason, problem)
-        failure.details = {**failure.details, **details}
-        raise failure
+                raise not_connected(self.address, *_socket_failure(error)) from None
+        raise not_connected(self.address, progress.reason, progress.problem)
 
     async def _open(self, hosts: list[str], on_progress: Callable[[], None]) -> DialedConnection:
         """Connect and wait for the server's settings, since the kernel accepts connections even for a hung
@@ -286,6 +327,13 @@ class Channel:
         """Have each new connection pass `check` before it carries a call; if it does not, the call fails with
         the check's error. A connection that is already open is checked now, which raises that error."""
         await self._server.add_check(self, check)
+
+    def give_way_to(self, fallback: Fallback) -> None:
+        """Stop dialling a silent server as soon as `fallback` answers. Calls then fail as never sent.
+
+        :meta private:
+        """
+        self._server.fallback = fallback
 
     def bound_to(self, connection: DialedConnection, on_call: Callable[[], None]) -> "Channel":
         """Return a channel like this one, whose calls all use `connection`.

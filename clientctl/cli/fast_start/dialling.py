@@ -1,0 +1,116 @@
+"""Connects to the first endpoint that answers, and dials the next one beside any that is silent (RFC 8305).
+
+Each attempt is a generator, which yields whenever it has to wait for its socket.
+"""
+
+import os
+import selectors
+import socket
+import time
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import ExitStack, suppress
+from typing import TYPE_CHECKING
+
+from clientctl.arguments.default_timeouts import HEAD_START_MIN_S, HEAD_START_S, HEAD_START_SHARE
+from clientctl.arguments.endpoints import host_of, parse_endpoint, scheme_of
+from raftd.shared.settings.loopback import is_loopback
+from raftd.shared.settings.networks import allows, may_dial, parse_networks
+
+if TYPE_CHECKING:
+    import ssl
+
+    from clientctl.cli.settings import Settings
+
+_Attempt = Generator[tuple[socket.socket, int], None, socket.socket]
+
+
+def dial(
+    settings: "Settings", endpoints: Sequence[str], preface: bytes, silence_s: float
+) -> tuple[str, socket.socket]:
+    """Return the address of a live server, and a socket on which it has been sent only `preface`.
+
+    Raises TimeoutError after `silence_s` without a sign of life from any, OSError if all have failed, and
+    ValueError for settings that the full client must handle, or refuse.
+    """
+    attempts = _attempts(settings, endpoints, preface)
+    head_start_s = min(HEAD_START_S, HEAD_START_SHARE * settings.timeout, silence_s / 2)
+    latest = time.monotonic() + settings.timeout
+    with ExitStack() as losers, selectors.DefaultSelector() as waiting:
+        while time.monotonic() < latest:
+            due = _ready(waiting, head_start_s)
+            if not due and waiting.get_map():
+                head_start_s = HEAD_START_MIN_S
+            if not due and (another := next(attempts, None)):
+                losers.callback(another[1].close)
+                due = [another]
+            if not (due := due or _ready(waiting, min(silence_s, latest - time.monotonic()))):
+                break
+            for address, attempt in due:
+                try:
+                    with suppress(OSError):  # the full client explains it, if no other endpoint answers
+                        waiting.register(*next(attempt), (address, attempt))
+                except StopIteration as connected:
+                    return address, connected.value
+        raise TimeoutError if waiting.get_map() else ConnectionError
+
+
+def _ready(waiting: selectors.BaseSelector, timeout_s: float) -> list[tuple[str, _Attempt]]:
+    """Wait for attempts that can go on, and take them out of `waiting`."""
+    events = waiting.select(timeout_s) if waiting.get_map() else []
+    return [waiting.unregister(key.fileobj).data for key, _ in events]
+
+
+def _attempts(
+    settings: "Settings", endpoints: Sequence[str], preface: bytes
+) -> Iterator[tuple[str, _Attempt]]:
+    """Yield an attempt for each IP address of each endpoint. A name is resolved only when its turn comes."""
+    networks, context = parse_networks(settings.plaintext_networks), None
+    if settings.has_certificates:
+        from clientctl.cli.fast_start import tls
+
+        context = tls.context_of(settings)
+    for endpoint in endpoints:
+        host, address = host_of(endpoint), parse_endpoint(endpoint)
+        is_allowed = context or (
+            settings.insecure_transport and (is_loopback(host) or may_dial(networks, host))
+        )
+        if (
+            not is_allowed
+            or "://" in address
+            or scheme_of(endpoint) not in ("", "https" if context else "http")
+        ):
+            raise ValueError("the fast start is for TCP, with TLS or where plaintext is allowed")
+        with suppress(socket.gaierror):
+            port = int(address.rpartition(":")[2])
+            # As text, the name would load the IDNA codec.
+            name = host.encode() if host.isascii() else host
+            for family, _, _, _, target in socket.getaddrinfo(name, port, type=socket.SOCK_STREAM):
+                if context or allows(networks, str(target[0])):
+                    yield address, _attempt(family, target, context, host, preface)
+
+
+def _attempt(
+    family: int, target: tuple[object, ...], context: "ssl.SSLContext | None", host: str, preface: bytes
+) -> _Attempt:
+    """Connect, and wait until the server has spoken: the kernel accepts connections even for a hung one."""
+    connection = socket.socket(family)
+    try:
+        connection.setblocking(False)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        with suppress(BlockingIOError):
+            connection.connect(target)
+        yield connection, selectors.EVENT_WRITE
+        if code := connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+            raise OSError(code, os.strerror(code))
+        if context:
+            from clientctl.cli.fast_start import tls
+
+            connection = tls.wrapped(context, connection, host)
+            yield from tls.handshake(connection, host)
+        connection.sendall(preface)
+        if not context:
+            yield connection, selectors.EVENT_READ
+        return connection
+    except BaseException:
+        connection.close()
+        raise

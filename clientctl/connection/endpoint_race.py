@@ -1,0 +1,106 @@
+"""Dials the other endpoints beside one that is silent, like a stopped machine, as RFC 8305 does.
+
+Only connections race, never calls. The loser fails before it has carried any, just as if it had been refused,
+so callers go on to their next endpoint by their usual rules.
+"""
+
+import math
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import trio
+
+from clientctl.arguments.default_timeouts import HEAD_START_MIN_S, HEAD_START_S, HEAD_START_SHARE
+from clientctl.arguments.endpoints import parse_endpoint
+from clientctl.connection.link import Dial, Link, unwrapped
+from raftd.shared.errors import Status
+from raftd.shared.transport.client.channel import Channel, Fallback
+
+SILENCE_REMEMBERED_S: Final = 10.0
+"""A loser gets only the shortest head start for this long, so that a client's connections wait only once."""
+DOUBLINGS_MAX: Final = 6
+"""After this many, even the shortest head start outlasts a connection attempt."""
+
+
+class EndpointRace:
+    """Shared by all connections of one client. `timeout_s` is the default timeout of its calls."""
+
+    def __init__(self, endpoints: Sequence[str], dial: Dial, timeout_s: float = math.inf) -> None:
+        self.deadline = math.inf
+        """The deadline of the latest call that has a timeout of its own, on Trio's clock."""
+        self._endpoints = endpoints
+        self._dial = dial
+        self._timeout_s = timeout_s
+        self._silent_until: dict[str, float] = {}
+
+    def enter(self, link: Link, failed_rounds: int = 0) -> None:
+        """Let `link` give way to the other endpoints whenever it connects. Its head start grows with each
+        round in which no endpoint has served, because the only one that can may be far away."""
+        channel = unwrapped(link)
+        if isinstance(channel, Channel) and (others := self._others(channel.address)):
+            head_start_s = partial(self._head_start_s, channel.address, failed_rounds)
+            channel.give_way_to(Fallback(head_start_s, partial(self._overtake, channel.address, others)))
+
+    async def is_down(self, endpoint: str) -> bool:
+        """True if no connection to `endpoint` can be made, or it is silent while another one answers."""
+        with suppress(Status, ValueError):
+            async with self._dial(parse_endpoint(endpoint)) as link:
+                self.enter(link)
+                await _connect(link)
+                return False
+        return True
+
+    async def live_first(self, endpoints: Sequence[str]) -> Sequence[str]:
+        """Return `endpoints`, rotated to begin with the first that is not down."""
+        for position, endpoint in enumerate(endpoints if len(endpoints) > 1 else ()):
+            if not await self.is_down(endpoint):
+                return (*endpoints[position:], *endpoints[:position])
+        return endpoints
+
+    def _others(self, address: str) -> list[str]:
+        """Return the other addresses, in the order in which callers go on to them."""
+        addresses = list(dict.fromkeys(map(parse_endpoint, self._endpoints)))
+        if address not in addresses:
+            return addresses
+        position = addresses.index(address)
+        return addresses[position + 1 :] + addresses[:position]
+
+    def _head_start_s(self, address: str, failed_rounds: int) -> float:
+        now, seconds = trio.current_time(), HEAD_START_MIN_S
+        if failed_rounds or now >= self._silent_until.get(address, now):
+            deadline = min(
+                trio.current_effective_deadline(), self.deadline if self.deadline > now else math.inf
+            )
+            seconds = max(seconds, min(HEAD_START_S, HEAD_START_SHARE * min(self._timeout_s, deadline - now)))
+        return seconds * (1 << min(max(0, failed_rounds - 1), DOUBLINGS_MAX))
+
+    async def _overtake(self, address: str, others: Sequence[str]) -> bool:
+        """Return True as soon as one of `others` has answered, and False once all have failed."""
+
+        async def dial(position: int) -> None:
+            await trio.sleep(position * HEAD_START_MIN_S)
+            with suppress(Status):
+                async with self._dial(others[position]) as link:
+                    await _connect(link)
+                    self._remember(others[position], [address, *others[:position]])
+                    dialling.cancel_scope.cancel()
+
+        async with trio.open_nursery() as dialling:
+            for position in range(len(others)):
+                dialling.start_soon(dial, position)
+        return dialling.cancel_scope.cancel_called
+
+    def _remember(self, winner: str, losers: Sequence[str]) -> None:
+        """A loss with the shortest head start proves little, so it does not prolong the memory."""
+        now = trio.current_time()
+        known = {address: until for address, until in self._silent_until.items() if until > now}
+        self._silent_until = dict.fromkeys(losers, now + SILENCE_REMEMBERED_S) | known
+        self._silent_until.pop(winner, None)
+
+
+async def _connect(link: Link) -> None:
+    """Raises Status. A program's own kind of link is connected once it has been dialled."""
+    if isinstance(channel := unwrapped(link), Channel):
+        await channel.connect()
