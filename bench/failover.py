@@ -4,7 +4,7 @@ duplicated."""
 import sys
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import AsyncExitStack, closing, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -14,6 +14,7 @@ import click
 import trio
 
 from bench import config
+from bench.clusters import etcd
 from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, adopted, booted
 from bench.clusters.disk_latency import DiskRefused, measure
 from bench.clusters.layout import open_layout, plan
@@ -40,7 +41,7 @@ from bench.live.options import (
 from bench.live.over_ssh import Order, run_over_ssh
 from bench.live.workspace import announced, in_workspace, placed
 from bench.model.common import Heading
-from bench.model.failover import FailoverDocument, FailoverFlags
+from bench.model.failover import FailoverDocument, FailoverFlags, PeerFailovers
 from bench.results.document import heading, write_document
 from bench.results.plots import plot_failover
 from bench.results.publish import output_options, publish
@@ -67,8 +68,11 @@ _OF_OWN_CLUSTER = (
     "seed",
     "tls",
     "round_trip_ms",
+    "peer",
 )
 _TRIALS = 30
+_EQUAL_TIMEOUTS = ("--election-timeout=300", "--heartbeat-interval=50")
+"""Gives etcd raftd's defaults."""
 
 
 class _Options(LiveOptions):
@@ -85,6 +89,7 @@ class _Options(LiveOptions):
     seed: int
     tls: bool
     round_trip_ms: float | None
+    peer: str | None
 
 
 class _Outcome(NamedTuple):
@@ -147,6 +152,11 @@ class _Outcome(NamedTuple):
 @click.option("--seed", type=int, default=1, show_default=True, help="Seed for the timing of the faults.")
 @click.option("--tls", is_flag=True, help="Use TLS in its own cluster; always on for a partition.")
 @ROUND_TRIP_OPTION
+@click.option(
+    "--peer",
+    type=click.Choice(["etcd"]),
+    help="After each trial, fail the leader of the newest etcd on the PATH too, at raftd's default timeouts.",
+)
 @combined(*SERVERS, PREFIX_OPTION)
 @output_options
 def failover(
@@ -188,14 +198,19 @@ def _mode(flags: _Options) -> Callable[[_Options], _Outcome]:
 
 
 def _outcome(
-    head: Heading[FailoverFlags], done: Mapping[str, Sequence[Trial]], failure: str | None
+    head: Heading[FailoverFlags],
+    done: Mapping[str, Sequence[Trial]],
+    failure: str | None,
+    peer: PeerFailovers | None = None,
 ) -> _Outcome:
     """Summarize the finished trials of each planned fault. Raises ClickException if there is none."""
     if not (every_trial := [trial for trials in done.values() for trial in trials]):
         raise click.ClickException(failure or "interrupted before the first trial finished")
     faults = {fault: failover_figures(done[fault]) for fault in (*FAULTS, OBSERVED) if done.get(fault)}
     interrupted = len(every_trial) < head["flags"]["trials"] * len(done)
-    return _Outcome({**head, **totals(every_trial), "faults": faults, "interrupted": interrupted}, failure)
+    return _Outcome(
+        {**head, **totals(every_trial), "faults": faults, "etcd": peer, "interrupted": interrupted}, failure
+    )
 
 
 def _recorded(flags: _Options, fault: str, trials: int) -> FailoverFlags:
@@ -267,17 +282,21 @@ def _observed(flags: _Options) -> _Outcome:
 def _local(flags: _Options) -> _Outcome:
     """Fail the leader of a cluster on this machine: a new one, or that of --cluster."""
     refuse("needs --dir", "yes")
+    if flags["peer"]:
+        refuse("does not go with --peer", "cluster_directory", "nodes", "round_trip_ms")
     wanted = SYNONYMS.get(flags["wanted"], flags["wanted"])
-    faults = _faults(wanted, flags["cluster_directory"], flags["round_trip_ms"])
+    faults = _faults(wanted, flags)
     if flags["cluster_directory"] is None:
         click.echo("Starting a cluster of its own; to measure a running one, give --observe.", err=True)
     done: dict[str, list[Trial]] = {fault: [] for fault in faults}
+    of_peer: dict[str, list[Trial]] = {}
     disk, failure = None, None
     base = flags["cluster_directory"] or flags["directory"] or Path(tempfile.gettempdir())
     try:
         disk = measure(base)
         for fault in faults:
             with _prepared(fault, base, flags) as fault_plan:
+                of_peer[fault] = fault_plan.peer_trials
                 if trio.run(_run, fault_plan, done[fault], flags):
                     break
     except* (ClusterFailed, DiskRefused) as failures:
@@ -290,13 +309,16 @@ def _local(flags: _Options) -> _Outcome:
         "seed": flags["seed"],
         "round_trip_ms": flags["round_trip_ms"],
     }
-    return _outcome(heading("failover", recorded, disk), done, failure)
+    figures = {fault: failover_figures(trials) for fault, trials in of_peer.items() if trials}
+    peer = PeerFailovers(version=etcd.version(etcd.find()), faults=figures) if figures else None
+    return _outcome(heading("failover", recorded, disk), done, failure, peer)
 
 
-def _faults(wanted: str, cluster_directory: Path | None, round_trip_ms: float | None) -> list[FaultName]:
+def _faults(wanted: str, flags: _Options) -> list[FaultName]:
     """Return the faults to run; for `all`, those that are possible on this machine. The partition comes
     first, because it moves this process to another network namespace, and existing threads would stay
     behind."""
+    cluster_directory, round_trip_ms = flags["cluster_directory"], flags["round_trip_ms"]
     if cluster_directory is not None and round_trip_ms:
         raise click.UsageError("with --cluster, give --round-trip to raftd-bench cluster instead")
     obstacle = ""
@@ -304,6 +326,8 @@ def _faults(wanted: str, cluster_directory: Path | None, round_trip_ms: float | 
         obstacle = "only works on a cluster of its own, without --cluster"
     elif round_trip_ms:
         obstacle = "does not work with --round-trip"
+    elif flags["peer"]:
+        obstacle = "does not work with --peer"
     if wanted == "partition" and obstacle:
         raise click.UsageError(f"--fault partition {obstacle}")
     if wanted != ALL:
@@ -328,6 +352,9 @@ class FaultPlan:
     running: ClusterUnderTest | None = None
     planned: ClusterRecord | None = None
     prefixes: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    peer: ClusterRecord | None = None
+    """An etcd to be started, which gets the same fault."""
+    peer_trials: list[Trial] = field(default_factory=list)
 
 
 @contextmanager
@@ -351,7 +378,9 @@ def _prepared(fault: FaultName, base: Path, flags: _Options) -> Iterator[FaultPl
                 layout = open_layout(
                     made, nodes, proxies, guard, tls=flags["tls"], round_trip_ms=flags["round_trip_ms"]
                 )
-                yield FaultPlan(fault, simple[fault](), planned=plan(made, layout))
+                planned, tls_of = plan(made, layout), made if flags["tls"] else None
+                peer = etcd.plan(etcd.find(), made, _EQUAL_TIMEOUTS, guard, tls_of) if flags["peer"] else None
+                yield FaultPlan(fault, simple[fault](), planned=planned, peer=peer)
 
 
 async def _run(fault_plan: FaultPlan, trials: list[Trial], flags: _Options) -> bool:
@@ -376,18 +405,29 @@ async def _trials(
     flags: _Options,
     stop: trio.Event,
 ) -> None:
-    async with failover_run(
-        cluster,
-        fault_plan.fault,
-        protocol=flags["protocol"],
+    run_on = partial(
+        failover_run,
+        fault=fault_plan.fault,
         rate=flags["rate"],
         timeout_s=flags["timeout_s"],
         seed=flags["seed"],
-        with_logs=True,
-    ) as run:
+    )
+    async with AsyncExitStack() as stack:
+        run = await stack.enter_async_context(run_on(cluster, protocol=flags["protocol"], with_logs=True))
+        peer_run = None
+        if fault_plan.peer is not None:
+            peer = await stack.enter_async_context(booted(fault_plan.peer))
+            peer_run = await stack.enter_async_context(
+                run_on(peer, protocol="etcd", with_logs=False, at_nodes=True)
+            )
         count = flags["trials"] or _TRIALS
         for index in range(1, count + 1):
             if stop.is_set():
                 return
             trials.append(await run.trial(index))
             report_trial(fault_plan.name, trials[-1], count)
+            if peer_run is not None:
+                # The restart of one cluster's node must not fall into the other cluster's trial.
+                await cluster.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)
+                fault_plan.peer_trials.append(await peer_run.trial(index))
+                await peer_run.cluster.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)

@@ -62,5 +62,11 @@ class FailoverFlags(TypedDict):
     round_trip_ms: NotRequired[float | None]
 
 
+class PeerFailovers(TypedDict):
+    version: str
+    faults: dict[str, FaultFigures]
+
+
 class FailoverDocument(Document[FailoverFlags], Totals):
     faults: dict[str, FaultFigures]
+    etcd: NotRequired[PeerFailovers | None]

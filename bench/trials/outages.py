@@ -96,8 +96,13 @@ def spread_text(its: Spread) -> str:
 
 
 def tables(document: FailoverDocument, draw: Draw) -> list[tuple[str, str]]:
-    """Return the heading and the table, which has a column for each fault."""
-    flags, faults = document["flags"], document["faults"]
+    """Return the heading and the table, which has a column for each fault, and beside it one for etcd if
+    that was measured."""
+    flags, faults = document["flags"], {}
+    for fault, figures in document["faults"].items():
+        faults[spoken(fault)] = figures
+        if (etcd := document.get("etcd")) and fault in etcd["faults"]:
+            faults[f"{spoken(fault)}, etcd {etcd['version']}"] = etcd["faults"][fault]
     rows = [
         [title, *(_cell(its["summary_ms"][name], len(its["trials"])) for its in faults.values())]
         for name, title in TITLES.items()
@@ -109,10 +114,12 @@ def tables(document: FailoverDocument, draw: Draw) -> list[tuple[str, str]]:
         f"Failures of the leader, {flags['rate']:g} writes/s by {flags['protocol']} protocol: "
         f"ms since the {'last write before the fault' if 'endpoints' in flags else 'fault'}, p50 / p95 / max"
     )
-    return [(title, draw(["", *map(spoken, faults)], rows))]
+    return [(title, draw(["", *faults], rows))]
 
 
 def _cell(its: Spread, trials: int) -> str:
+    if not its["seen"]:
+        return ""
     text = spread_text(its)
     return text if its["seen"] == trials else f"{text} ({its['seen']:g} of {trials})"
 

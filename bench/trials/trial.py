@@ -178,7 +178,7 @@ class _FirstCommit:
         try:
             async with dial(node) as channel:
                 async with channel.stream(LEADER_TABLE["Watch"], WatchTableRequest()) as updates:
-                    while True:
+                    while self.at is None:
                         for update in await updates.receive_all():
                             if update.term > self._old_term and update.leader == update.member_id:
                                 await self._read(channel)

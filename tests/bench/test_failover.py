@@ -77,3 +77,16 @@ async def test_a_cluster_forms_and_fails_over_across_long_links(tmp_path):
     document = json.loads(path.read_text())
     assert (document["problems"], document["errors"]) == ([], {})
     assert document["latency_ms"]["p50"] >= 150
+
+
+@pytest.mark.needs("etcd")
+async def test_etcd_gets_the_same_fault_and_a_column_of_its_own(tmp_path):
+    path = tmp_path / "failover.json"
+    status, output, complaint = await bench(
+        *("failover", "--peer", "etcd", "--tls", "--trials", "1", "--data-dir", str(tmp_path)),
+        *("--json", str(path)),
+    )
+    assert status == 0, complaint
+    etcd = json.loads(path.read_text())["etcd"]
+    assert etcd["faults"]["kill"]["trials"][0]["leader"].startswith("e")
+    assert f"kill, etcd {etcd['version']}" in output
