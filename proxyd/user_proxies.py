@@ -19,7 +19,7 @@ import trio
 
 from proxyd import config
 from proxyd.proxy import Proxy
-from proxyd.routing.deadlines import check_leader_wanted
+from proxyd.routing.deadlines import timeout_error
 from proxyd.routing.first_news import until_users_known
 from proxyd.user_proxy import UserProxy
 from raftd.shared import errors
@@ -27,7 +27,7 @@ from raftd.shared.admission.admission import identify_again
 from raftd.shared.admission.shares import has_share
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import TOKEN_METADATA, named_in, token_in
-from raftd.shared.frontend.handover import Handover
+from raftd.shared.frontend.leader_gate import LeaderGate
 from raftd.shared.frontend.watch_rules import METHOD as WATCH_METHOD
 from raftd.shared.frontend.watch_rules import refuse_watches
 from raftd.shared.http2.chunks import Serialized
@@ -103,7 +103,7 @@ class UserProxies:
         self._nursery: trio.Nursery | None = None
         self._runs = trio.Event()
         self._had_users = False
-        self._handover = Handover(self._table)
+        self._gate = LeaderGate(self._table, partial(timeout_error, self._table))
 
     def services(self) -> list[Service]:
         """Return the services, with handlers that dispatch by user."""
@@ -111,14 +111,14 @@ class UserProxies:
         return [
             service
             if service.name in _PUBLIC_SERVICES
-            else service.wrapped(self._per_user).wrapped(self._handover.bridged)
+            else service.wrapped(self._per_user).wrapped(self._gate.guarded)
             for service in services
         ]
 
     async def run(self) -> None:
         """Run the users' proxies until cancelled."""
         async with trio.open_nursery() as self._nursery:
-            start_supervised(self._nursery, self._handover.run)
+            start_supervised(self._nursery, self._gate.run)
             self._had_users = self._table.has_users
             self._runs.set()
             await supervise(self._follow_authentication)
@@ -173,7 +173,6 @@ class UserProxies:
     async def _identify(self, call: Call) -> _User:
         try:
             if not self._table.knows_users:
-                check_leader_wanted(self._table, call)
                 await until_users_known(self._table, call.deadline)
             user = self._known_user(call) or await self._checked_user(call)
         except Status as refused:

@@ -6,9 +6,6 @@ import trio
 
 from proxyd.cluster.leader_table import LeaderTable
 from raftd.shared import errors, limits
-from raftd.shared.frontend import backend
-from raftd.shared.transport.call import Call
-from raftd.shared.transport.stream import ServedStream
 
 
 def waiting_deadline(table: LeaderTable, deadline: float, now: float | None = None) -> float:
@@ -32,11 +29,4 @@ def timeout_error(table: LeaderTable) -> errors.Error:
     if table.no_endpoint:
         text = f"proxyd: no endpoint is a node of a cluster ({table.no_endpoint})"
         return errors.Error(errors.FAILED_PRECONDITION, text)
-    return errors.NO_LEADER if table.leader is None else errors.TIMEOUT
-
-
-def check_leader_wanted(table: LeaderTable, call: Call | ServedStream) -> None:
-    """Raise instead of waiting for a leader, if the client asked for that with the metadata `hasleader:
-    true`."""
-    if table.leader is None and not table.no_endpoint:  # otherwise the client gets that more specific error
-        backend.check_leader_wanted(table, call.metadata)
+    return errors.TIMEOUT if table.has_leader else errors.NO_LEADER

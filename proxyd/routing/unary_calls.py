@@ -12,7 +12,7 @@ from clientctl.errors import never_sent
 from proxyd.cluster.leader_table import LeaderTable, NodeView
 from proxyd.cluster.node_link import MOVED, HasLinks, NodeLink
 from proxyd.cluster.node_selection import NodeSelector
-from proxyd.routing.deadlines import check_leader_wanted, timeout_error, waiting_deadline
+from proxyd.routing.deadlines import timeout_error, waiting_deadline
 from proxyd.routing.failover import pause, with_failover
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -43,7 +43,6 @@ class Nodes:
         self, method: MethodDescriptor, request: bytes, call: Call, order: _Order | None = None
     ) -> bytes:
         """Make a call that any node can answer, preferring healthy ones."""
-        check_leader_wanted(self._table, call)
         return await self.ask_as(method, request, self.on_behalf_of(call), call.deadline, order)
 
     async def ask_as(
@@ -77,7 +76,6 @@ class Nodes:
     ) -> bytes:
         """Make a call to the leader that only the caller's deadline limits. With `again` it is retried at the
         next leader; otherwise a lost connection is reported to the caller."""
-        check_leader_wanted(self._table, call)
         while True:
             link = await self.leader_link(call)
             try:

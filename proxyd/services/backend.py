@@ -9,7 +9,7 @@ from typing import Final
 
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.connection_state import ConnectionStates
-from proxyd.routing.deadlines import check_leader_wanted, timeout_error, waiting_deadline
+from proxyd.routing.deadlines import timeout_error, waiting_deadline
 from proxyd.routing.keepalives import KeepAlives
 from proxyd.routing.large_ranges import LargeRanges
 from proxyd.routing.reads import Reads
@@ -56,7 +56,6 @@ class ClusterBackend(Backend):
         self._write_durations = write_durations
 
     def write(self, kind: Kind, request: bytes, call: Call) -> None:
-        check_leader_wanted(self._table, call)
         if kind in _WRITES_KEYS:
             self._write_durations.on_arrived(call)
             if len(request) > REQUEST_BYTES_MAX:
@@ -73,12 +72,10 @@ class ClusterBackend(Backend):
             self._table.on_compacted(rpc_pb2.CompactionRequest.FromString(request).revision)
 
     def get(self, request: bytes, key: bytes, serializable: bool, call: Call) -> None:
-        check_leader_wanted(self._table, call)
         self._read_durations.on_arrived(call)
         self._start_read(request, call, False, serializable)
 
     def read(self, request: bytes, parsed: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, call: Call) -> None:
-        check_leader_wanted(self._table, call)
         self._read_durations.on_arrived(call)
         txn, serializable = isinstance(parsed, rpc_pb2.TxnRequest), is_serializable(parsed)
         if is_slow_to_check(request) and (isinstance(parsed, rpc_pb2.TxnRequest) or parsed.range_end):
@@ -96,7 +93,6 @@ class ClusterBackend(Backend):
             self.linearizable_reads.add(request, call, txn)
 
     def renew(self, leases: list[int], call: Call, done: OnRenewed) -> None:
-        check_leader_wanted(self._table, call)
         self._keep_alives.renew(leases, call, done)
 
     def waiting_deadline(self, deadline: float) -> float:

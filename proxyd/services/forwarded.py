@@ -12,7 +12,6 @@ from google.protobuf.descriptor import MethodDescriptor
 
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import HasLinks
-from proxyd.routing.deadlines import check_leader_wanted
 from proxyd.routing.failover import pause
 from proxyd.routing.unary_calls import Nodes
 from raftd.shared import errors
@@ -104,7 +103,6 @@ class Forwarded:
         return await self._nodes.ask_as(method, request, {CALLER_METADATA: call.peer}, call.deadline)
 
     async def _auth_status(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
-        check_leader_wanted(self._table, call)
         report = {key: value for key, value in call.metadata.items() if key == BACKUP_AGE_METADATA}
         metadata = {**(self._nodes.on_behalf_of(call) or {}), **report}
         reply = await self._nodes.ask_as(method, request, metadata or None, call.deadline)

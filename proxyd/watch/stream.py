@@ -11,7 +11,6 @@ import trio
 
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
-from proxyd.routing.deadlines import check_leader_wanted
 from proxyd.watch.catch_up import catch_up
 from proxyd.watch.events import encoded_header, events_responses
 from proxyd.watch.feed import ClientWatch, Feed, KeyRange
@@ -63,7 +62,6 @@ class WatchStream(WatchFrontend):
 
     async def serve(self) -> None:
         """Serve until the client disconnects. Raises Status."""
-        check_leader_wanted(self._table, self._stream)
         self._shared.streams[self] = None
         try:
             await self._serve(self._outbox, self._watches)

@@ -26,7 +26,6 @@ from raftd.shared.budgets import SMALL_BYTES
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import CALLER_METADATA
 from raftd.shared.frontend.backend import Backend, OnRenewed
-from raftd.shared.frontend.handover import Handover
 from raftd.shared.frontend.parsing import is_slow_to_check, parse
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import ATTEMPT_S, COMMANDS_AT_ONCE, KIB
@@ -54,7 +53,6 @@ class NodeBackend(Backend):
         renewals: KeepAliveForwarder,
         ttl_queries: KeepAliveForwarder,
         headers: Headers,
-        handover: Handover,
     ) -> None:
         self._node = node
         self._session_writes = session_writes
@@ -65,14 +63,11 @@ class NodeBackend(Backend):
         self._ttl_queries = ttl_queries
         self._state_machine = node.state_machine
         self._headers = headers
-        self._handover = handover
 
     def write(self, kind: Kind, request: bytes, call: Call) -> None:
-        self._unary.check_leader_wanted(call)
         self._session_writes.write(kind, request, call)
 
     def get(self, request: bytes, key: bytes, serializable: bool, call: Call) -> None:
-        self._unary.check_leader_wanted(call)
         check_plain_get(key)
         if not serializable:
             self._gets.add(key, call, False)
@@ -82,7 +77,6 @@ class NodeBackend(Backend):
             self._gets.add_serializable(key, call)
 
     def read(self, request: bytes, parsed: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, call: Call) -> None:
-        self._unary.check_leader_wanted(call)
         if is_slow_to_check(request):
             validate = partial(trio.to_thread.run_sync, self._read_of, parsed, call)
             call.spawn(validate, partial(self._unary.start_read, call))
@@ -139,8 +133,6 @@ class NodeBackend(Backend):
         return await self._time_to_live(parse(rpc_pb2.LeaseTimeToLiveRequest, request), call)
 
     async def _time_to_live(self, request: rpc_pb2.LeaseTimeToLiveRequest, call: Call) -> bytes:
-        await self._handover.await_successor(call)
-        self._unary.check_leader_wanted(call)
         read = Read(
             lambda transaction, _: self._state_machine.lease_time_to_live(
                 transaction, request, call.user
@@ -164,8 +156,6 @@ class NodeBackend(Backend):
         return reply + rpc_pb2.LeaseTimeToLiveResponse(TTL=left_s).SerializeToString()
 
     async def leases(self, request: bytes, call: Call) -> bytes:
-        await self._handover.await_successor(call)
-        self._unary.check_leader_wanted(call)
         read = Read(
             lambda transaction, _: self._state_machine.lease_leases(
                 transaction, call.user

@@ -15,7 +15,6 @@ from raftd.services.response_header import Headers
 from raftd.services.session_writes import SessionWrites
 from raftd.services.writes import Writes
 from raftd.shared.admission.admission import ticket_of
-from raftd.shared.frontend.backend import check_leader_wanted
 from raftd.shared.http2.chunks import Serialized, beginning
 from raftd.shared.session.fast_codec import revision_of
 from raftd.shared.session.messages import Kind
@@ -114,8 +113,3 @@ class Unary:
         """True if a user may read all keys of a range, as far as this node knows."""
         policy = self._node.policy
         return not policy.enabled or policy.permits(user, Access.READ, key, range_end)
-
-    def check_leader_wanted(self, call: Call) -> None:
-        """Fail instead of waiting for a leader, if the client has sent the metadata `hasleader: true`."""
-        if not self._node.has_leader:
-            check_leader_wanted(self._node, call.metadata)

@@ -15,7 +15,6 @@ from raftd.services.response_header import Headers
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
 from raftd.shared.etcd.key_ranges import NO_END
-from raftd.shared.frontend.backend import check_leader_wanted
 from raftd.shared.frontend.send_pacing import SendPacing
 from raftd.shared.frontend.watch import WatchFrontend
 from raftd.shared.frontend.watch_rules import PERMISSION_DENIED_REASON, event_options
@@ -134,7 +133,6 @@ class WatchStream(WatchFrontend):
 
     async def serve(self) -> None:
         """Serve until the client disconnects. Raises Status."""
-        check_leader_wanted(self._service.node, self._stream.metadata)
         try:
             await self._serve(self._outbox, self._outbox.watchers)
         finally:

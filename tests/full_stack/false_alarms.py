@@ -13,6 +13,7 @@ from clientctl.connection.pipeline_driver import PipelineDriver
 from proxyd.cluster.leader_watch import LeaderWatch, Lost
 from raftd.duties.health import check
 from raftd.node.health import Health
+from raftd.services.auth.authentication import Authenticator
 from raftd.shared import errors
 from raftd.shared.session.hedging import Hedging
 from tests.full_stack.cluster import Cluster
@@ -84,6 +85,24 @@ class FalseAlarms(ExitStack):
 
         self._wrap(check, "judge", judge)
 
+    def lost_leader(self) -> None:
+        """A node loses its leader in the very turn in which a call has passed the gate."""
+        next_at = 0.0
+
+        def enter(real, authenticator: Authenticator, *arguments) -> None:
+            nonlocal next_at
+            real(authenticator, *arguments)
+            node = authenticator._node
+            if node.has_leader and self._world.now >= next_at and self._is_due("a node loses its leader"):
+                if node.is_leader:
+                    next_at = self._world.now + self._random.uniform(*VERDICT_S)
+                    node.transfer_leadership()
+                else:
+                    node.raft._become_pre_candidate()
+                node._turn_now()
+
+        self._wrap(Authenticator, "_enter", enter)
+
     def members_behind(self) -> None:
         self._story.tell("false alarm: all members are behind")
         self._wrap(Health, "note_behind", lambda real, health, _: real(health, True))
@@ -96,6 +115,7 @@ SUSPICIONS = {
         FalseAlarms.silent_endpoint,
         FalseAlarms.silent_node,
         FalseAlarms.overdue_member,
+        FalseAlarms.lost_leader,
         FalseAlarms.members_behind,
     )
 }

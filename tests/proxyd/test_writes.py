@@ -251,13 +251,6 @@ async def test_an_unanswered_write_is_unknown_at_its_deadline(
     assert len(setting.cluster.executed) == 2
 
 
-async def test_hasleader_refuses_instead_of_waiting(autojump_clock: MockClock, bare: Setting) -> None:
-    with pytest.raises(Status) as raised:
-        await bare.put(b"k", metadata={"hasleader": "true"})
-    assert (raised.value.code, raised.value.text) == errors.NO_LEADER
-    assert raised.value.known_outcome == Outcome.NOT_DONE
-
-
 async def test_errors_of_raftd_pass_unchanged(autojump_clock: MockClock, setting: Setting) -> None:
     code, text = errors.KEY_NOT_PROVIDED
 

@@ -35,9 +35,9 @@ from raftd.services.unary_gets import UnaryGets
 from raftd.services.watch import Watch
 from raftd.shared import limits
 from raftd.shared.frontend.backup_age import BackupAge
-from raftd.shared.frontend.handover import Handover
 from raftd.shared.frontend.health import Health
 from raftd.shared.frontend.kv import KV
+from raftd.shared.frontend.leader_gate import LeaderGate
 from raftd.shared.frontend.lease import Lease
 from raftd.shared.frontend.reflection import with_reflection
 from raftd.shared.frontend.send_pacing import SendPacing
@@ -83,15 +83,15 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
     members = Cluster(node, core.membership, core.links, duties.changes, core.writes, headers)
     backup_age = BackupAge()
     auth = Auth(node, authenticator, calls.unary, token_renewals, headers, backup_age)
-    handover = Handover(node)
+    gate = LeaderGate(node)
     unguarded = [
-        *_data_services(core, duties, calls, handover),
+        *_data_services(core, duties, calls),
         watch.service(),
         members.service(),
         *_operator_services(core, duties, calls.unary, security, backup_age),
         auth.service(),
     ]
-    guarded = [service.wrapped(handover.bridged).wrapped(authenticator.guarded) for service in unguarded]
+    guarded = [service.wrapped(gate.guarded).wrapped(authenticator.guarded) for service in unguarded]
     health = Health(node, guarded, lambda: node.is_leaving or node.is_standing_aside)
     forwarder = ReadForwarder(node, core.links, duties.publisher)
     return Services(
@@ -117,7 +117,7 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
             calls.gets.run,
             token_renewals.run,
             forwarder.run,
-            handover.run,
+            gate.run,
         ],
     )
 
@@ -160,7 +160,7 @@ def _watch(core: Core, duties: Duties, pacing: SendPacing) -> Watch:
     )
 
 
-def _data_services(core: Core, duties: Duties, calls: _Calls, handover: Handover) -> list[Service]:
+def _data_services(core: Core, duties: Duties, calls: _Calls) -> list[Service]:
     backend = NodeBackend(
         node=core.node,
         unary=calls.unary,
@@ -169,7 +169,6 @@ def _data_services(core: Core, duties: Duties, calls: _Calls, handover: Handover
         gets=calls.gets,
         renewals=duties.renewals,
         ttl_queries=duties.ttl_queries,
-        handover=handover,
         headers=core.headers,
     )
     queues = KeyQueues(calls.unary, core.state_machine, duties.publisher)

@@ -32,8 +32,7 @@ class Backend(ABC):
     """Executes calls: `raftd.services.backend.NodeBackend`, or `proxyd.services.backend.ClusterBackend`.
 
     Requests and replies are serialized unless typed otherwise. All methods may raise Status. Those that
-    take a request and are not coroutines finish their call, usually later. They begin with
-    `check_leader_wanted`.
+    take a request and are not coroutines finish their call, usually later.
     """
 
     @abstractmethod
@@ -74,12 +73,6 @@ class Backend(ABC):
 def wants_leader(metadata: Mapping[str, str]) -> bool:
     """True if the client prefers an error to waiting for a leader (etcd's `WithRequireLeader`)."""
     return metadata.get("hasleader") == "true"
-
-
-def check_leader_wanted(leadership: Leadership, metadata: Mapping[str, str]) -> None:
-    """Raise Status if no leader is known and the client does not want to wait for one."""
-    if not leadership.has_leader and wants_leader(metadata):
-        raise errors.NO_LEADER.not_done()
 
 
 async def fail_without_leader(leadership: Leadership, election_timeout_s: float) -> None:

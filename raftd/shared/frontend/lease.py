@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from functools import partial
 
-from raftd.shared.frontend.backend import Backend, Leadership, check_leader_wanted, wants_leader
+from raftd.shared.frontend.backend import Backend, Leadership, wants_leader
 from raftd.shared.frontend.keepalive_stream import KeepAliveStream
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.messages import Kind
@@ -38,7 +38,6 @@ class Lease:
         )
 
     def keep_alive(self, _: None, call: Call) -> None:
-        check_leader_wanted(self._leadership, call.metadata)
         stream = KeepAliveStream(self._backend, call)
         if wants_leader(call.metadata):
             call.spawn(partial(stream.end_without_leader, self._leadership, self._election_timeout_s()))
