@@ -25,8 +25,9 @@ class RaftConfig:
 
     heartbeat_ticks: int = 10
     election_timeout_ticks: int = 60
-    """Each wait is randomized in [T, 2T). T is also the time after which a leader without a majority steps
-    down (CheckQuorum), a sync is overdue, and a leadership transfer is aborted."""
+    """T: the followers of a silent leader campaign in turns from T on; any other wait is random in [T, 2T).
+    T is also the time after which a leader without a majority steps down (CheckQuorum), a sync is overdue,
+    and a leadership transfer is aborted."""
     hung_sync_timeouts: int = 4
     """A sync counts as hung after this many election timeouts. A leader then steps down, if a majority has
     got ahead of it. Until then it has that majority commit its entries, so waiting costs clients nothing."""

@@ -5,8 +5,8 @@ A leader never changes the role itself: `tick` returns the reason to step down, 
 A leader with a hung disk has the others commit its entries, and steps down after four election timeouts.
 Disks that are all at their limit stall in turns, so it gets 4 or 5 s while the majority is slow too.
 
-An idle leader halves its heartbeat rate, because heartbeats are most of an idle node's cost. After a stall,
-followers then suspect it one interval sooner.
+An idle leader halves its heartbeat rate, because heartbeats are most of an idle node's cost. Its followers
+allow for the longer pauses.
 """
 
 from collections.abc import Iterable

@@ -372,7 +372,13 @@ class Raft:
 
     # Time
 
+    def advance_clock(self, ticks: int) -> None:
+        """Let time pass without checking the timers, so that the messages which have arrived meanwhile count
+        as current. Call `tick` after stepping them."""
+        self._replica.now += ticks
+
     def tick(self, ticks: int = 1) -> None:
+        """Let time pass, and act on the timers that have expired."""
         assert ticks >= 0, f"{ticks} ticks"
         self._is_flushed = False
         self._replica.now += ticks
@@ -559,8 +565,7 @@ class Raft:
     # Elections (§5.2, §5.4.1; thesis §9.6).
 
     def _on_pre_vote(self, sender: int, message: RequestVote) -> None:
-        """Reply whether this node would grant the vote. This is no promise, and does not reset the election
-        timer."""
+        """Reply whether this node would grant the vote. This is no promise."""
         granted = self._would_vote(sender, message)
         match self._role:
             case PreCandidate() as rival if granted and rival.is_equal(message):
@@ -572,6 +577,11 @@ class Raft:
                     rival.ask(sender)  # the first request came too early, or was lost
             case PreCandidate() as rival if rival.is_ahead_of(message):
                 rival.ask(sender)
+            case Follower() as follower if granted:
+                follower.on_pre_vote_granted()
+            case Follower() as follower if not self._has_good_log(sender, message):
+                follower.on_candidate_behind()
+                self._seek_election_when_due(follower)
         term = message.term if granted else self._replica.term
         self._replica.send(sender, RequestVoteReply(term, granted, True))
 

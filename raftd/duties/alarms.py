@@ -115,6 +115,11 @@ class Alarms:
             is_learning = not self.are_known and self._node.has_leader
             with trio.move_on_after(RETRY_S if is_learning else self.own.check_after_s(space)):
                 await changed.wait()
+                if self.are_known and not self._has_any():
+                    await trio.sleep(RETRY_S)  # a new leader's first writes are more urgent than no news
+
+    def _has_any(self) -> bool:
+        return bool(self.raised() or self.corrupt() or self.own.is_reclaiming or self._node.health.ailment)
 
     @property
     def are_known(self) -> bool:

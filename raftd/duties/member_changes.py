@@ -89,6 +89,8 @@ class MemberChanges:
         while True:
             with trio.move_on_after(INTERVAL_S if self._node.is_leader else math.inf):
                 await self._node.soft_state_changed.wait()
+            if not self._node.is_leader:
+                continue
             if self._with_format() == self._membership.cluster or self._links.too_old_for_changes():
                 continue
             deadline = trio.current_time() + REQUEST_TIMEOUT_S

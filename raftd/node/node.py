@@ -8,6 +8,7 @@ no lock is needed. A latency-critical event triggers a turn at once, on the task
 `raftd.core.ready` specifies which messages must wait for a write.
 """
 
+import math
 import random
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -55,6 +56,9 @@ from raftd.store import Logged, NeedsWorker, Recovered, Store, Trimmed, WriteJob
 log = get_logger()
 
 REPLICAS_POLL_S: Final = 0.002
+QUIET_ELECTION_S: Final = 0.025
+"""The loss of a leader is announced this much later, unless its successor is announced first. The tasks and
+proxies that an announcement wakes would compete with the election for the processor."""
 OnApplied = Callable[[Entry, Applied], None]
 
 
@@ -80,7 +84,8 @@ class Node:
     """
 
     soft_state_changed: trio.Event
-    """Set, and replaced, whenever role, term, leader, health or `is_leaving` changes."""
+    """Set, and replaced, whenever role, term, leader, health or `is_leaving` changes. For a change that
+    leaves no leader, see `QUIET_ELECTION_S`."""
     policy: Policy
     """Users, roles and permissions, as of the last applied entry."""
     applied: list[OnApplied]
@@ -101,6 +106,7 @@ class Node:
     the leases."""
     _nursery: trio.Nursery | None = None
     """None while the node is not running."""
+    _announce_at = math.inf
     _is_turning = False
     _is_turn_deferred = False
     _failure: Exception | None = None
@@ -393,7 +399,7 @@ class Node:
         self._cluster_clock.advance(by_ms)
         self.announce()  # wakes the tasks that wait for a cluster time
 
-    # What Raft knows. `soft_state` is its role, term and leader as they were last announced.
+    # What Raft knows. `soft_state` is its role, term and leader as of the last turn.
 
     @property
     def term(self) -> int:
@@ -460,6 +466,8 @@ class Node:
                 self._nursery.start_soon(self.applier.run)
                 while True:
                     await self._clock.sleep()
+                    if trio.current_time() >= self._announce_at:
+                        self.announce()
                     self.applier.begin_slice()
                     self.applier.page_cache.warm_up_or_warn(self._nursery)
                     self.reads.begin_slice()
@@ -503,7 +511,7 @@ class Node:
         except Exception as error:
             self._failure = error
         self._is_turning = False
-        due_at = min(self.reads.next_due_at(), self.applier.next_due_at())
+        due_at = min(self.reads.next_due_at(), self.applier.next_due_at(), self._announce_at)
         self._clock.on_turn_ended(self.raft.ticks_until_due(), due_at)
         if self._failure is not None:
             self._clock.wake()
@@ -513,7 +521,7 @@ class Node:
 
         1. Completions from other threads come first, so that the rest of the turn works with what is durable
            and applied by now.
-        2. Messages come before ticks. A heartbeat that has already arrived must reset the election timer
+        2. Messages come before timers. A heartbeat that has already arrived must reset the election timer
            before that timer is checked.
         3. Proposals and read rounds follow, when the node's role is up to date, and before Raft's output is
            taken, so that they leave in this turn.
@@ -526,13 +534,7 @@ class Node:
         writer = self._writer
         self._take_reports()
         self.applier.report_results()
-        arrived, self._arrived = self._arrived, []
-        for step in arrived:
-            step()
-        self._contradictions.heed()
-        if ticks := self._clock.passed_ticks():
-            self._transfers.sample(ticks)
-            self.raft.tick(ticks)
+        self._step_raft()
         if self.proposals.waiting and not (self.has_wrong_data and self.raft.role is Role.LEADER):
             logs_write_sets = self._links.payload_format >= WRITE_SETS_FORMAT
             self.proposals.propose(self.raft, self.cluster_time_ms(), logs_write_sets=logs_write_sets)
@@ -550,6 +552,22 @@ class Node:
         self.raft.set_awaited(self._is_more_awaited() or bool(self.proposals))
         if writer.has_awaited_reports:
             self._clock.wake()
+
+    def _step_raft(self) -> None:
+        """Give Raft the inputs that have arrived, and the time that has passed."""
+        ticks = self._clock.passed_ticks()
+        # A leader's inputs may have waited since its last turn (`Raft.can_defer`). Any other node's are new:
+        # dated back, a heartbeat would shorten the election timeout, and a PreVote would seem premature.
+        ticks_after = ticks if self.is_leader else 0
+        if ticks > ticks_after:
+            self.raft.advance_clock(ticks)
+        arrived, self._arrived = self._arrived, []
+        for step in arrived:
+            step()
+        self._contradictions.heed()
+        if ticks:
+            self._transfers.sample(ticks_after)
+            self.raft.tick(ticks_after)
 
     def _apply_and_read(self) -> None:
         applied_index = self.tables.applied_index
@@ -682,7 +700,10 @@ class Node:
                 self._cluster_clock.on_elected()
         self.quorum.note(has_leader=self.has_leader)
         self.leader_changes += soft_state.leader not in (None, previous.leader)
-        self.announce()
+        if self.has_leader:
+            self.announce()
+        else:
+            self._announce_at = min(self._announce_at, trio.current_time() + QUIET_ELECTION_S)
         has_resigned = previous.role is Role.LEADER and soft_state.role is not Role.LEADER
         self._log.info(
             log_events.ROLE_CHANGED if soft_state.role is not previous.role else log_events.LEADER_CHANGED,
@@ -695,6 +716,7 @@ class Node:
 
     def announce(self) -> None:
         """Notify everything that follows this node's state, such as the leader table, of a change."""
+        self._announce_at = math.inf
         changed, self.soft_state_changed = self.soft_state_changed, trio.Event()
         changed.set()
         self._log_waiters.unpark_all()

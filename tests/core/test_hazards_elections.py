@@ -166,7 +166,7 @@ def test_an_old_leader_reached_by_one_node_does_not_stop_the_others() -> None:
     cluster.cut = {(a, b) for a in (1,) for b in (3, 4, 5)} | {(b, 1) for b in (3, 4, 5)}
     leader = cluster.elect_any_but(1)
     cluster.tick(120)
-    assert cluster.role(1) is Role.FOLLOWER
+    assert cluster.role(1) in (Role.FOLLOWER, Role.PRE_CANDIDATE)
     cluster.put(cluster.leader(), b"a")
     cluster.stabilize()
     assert leader in (2, 3, 4, 5)

@@ -227,3 +227,17 @@ async def test_a_lone_survivor_serves_serializable_reads(tmp_path: Path) -> None
             if node is not survivor:
                 nodes.network.isolate(node.raft.node_id)
         assert await read(survivor, b"k", linearizable=False) == b"v"
+
+
+async def test_an_idle_follower_waits_a_whole_timeout_for_the_next_heartbeat(tmp_path, autojump_clock):
+    """It sleeps between heartbeats, and must not date one back to the start of that sleep."""
+    async with running_nodes(tmp_path) as nodes:
+        leader = await nodes.leader()
+        followers = [node for node in nodes.all if node is not leader]
+        config = leader.raft._replica.config
+        timeout_s = config.election_timeout_ticks * config.tick_ms / 1000
+        await trio.sleep(5 * timeout_s)
+        leader._links.send = lambda envelopes: None
+        isolated_at = trio.current_time()
+        await until(lambda: any(node.is_leader for node in followers))
+        assert timeout_s <= trio.current_time() - isolated_at < 1.5 * timeout_s

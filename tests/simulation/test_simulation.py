@@ -78,7 +78,7 @@ def test_a_history_with_snapshots_replays_as_a_script() -> None:
 
 def test_a_history_with_changes_of_the_members_replays_as_a_script() -> None:
     focus = {"change_gap": 500, "newcomers": 5, "faults": ("crash one", "depose leader")}
-    simulation = run_seed(74, 600, node_count=3, focus=focus, whole_journal=True)
+    simulation = run_seed(1, 600, node_count=3, focus=focus, whole_journal=True)
     for mark in ("member added", "member promoted", "member removed", "change cut by another leader"):
         assert simulation.marks[mark], f"choose another seed: no {mark}"
     replay = Script()
