@@ -12,6 +12,7 @@ import shutil
 PACKAGES = {
     "blkid": "util-linux",
     "chromium": "chromium",
+    "clientv3": "golang-etcd-server-dev",
     "curl": "curl",
     "debootstrap": "debootstrap",
     "dh": "debhelper python3-venv",
@@ -37,6 +38,8 @@ PACKAGES = {
 }
 """Debian packages by program."""
 
+GO_CLIENT = "/usr/share/gocode/src/go.etcd.io/etcd/clientv3"
+
 MODULES = {"boto3", "cfnlint", "flask", "moto"}
 """Python modules that `make venv EXTRAS=dev,aws` installs."""
 
@@ -61,10 +64,13 @@ def reason_to_skip(name: str) -> str | None:
     elif name == "minio":
         found = bool(os.environ.get("S3_SERVER"))
         command = "tests/backup/install_s3.sh DIR; export S3_SERVER=DIR/minio"
+    elif name == "node-etcd3":
+        found = os.path.isdir(f"{os.environ.get('NODE_PATH')}/etcd3")
+        command = "npm install --prefix DIR etcd3; export NODE_PATH=DIR/node_modules"
     elif name in MODULES:
         found, command = importlib.util.find_spec(name) is not None, "make venv EXTRAS=dev,aws"
     else:
-        found = shutil.which(name, path=PATH) is not None
+        found = os.path.isdir(GO_CLIENT) if name == "clientv3" else bool(shutil.which(name, path=PATH))
         command = f"sudo apt-get install --no-install-recommends {PACKAGES[name]}"
     return None if found else f"{name} is missing; this installs it: {command}"
 

@@ -89,6 +89,7 @@ PROMISES = {
     ),
     "stock clients work": (
         "processes/stock_clients/test_etcdctl.py",
+        "processes/stock_clients/test_failovers.py",
         "processes/stock_clients/test_gateway.py",
         "processes/stock_clients/test_python_",
     ),
