@@ -115,7 +115,8 @@ async def removed_afterwards(workload: Workload) -> AsyncIterator[None]:
         try:
             await client.delete(workload.key_prefix, prefix=True)
         except InvalidRequest as error:
-            refusal = NoServer(f"cannot write below {workload.prefix}: {error}; give another --prefix")
+            kind = Denied if error.code == errors.PERMISSION_DENIED else NoServer
+            refusal = kind(f"cannot write below {workload.prefix}: {error}; give another --prefix")
             raise await _explained(refusal, workload) from None
         except KeyValueError as error:
             raise NoServer(f"the cluster takes no writes: {error}") from None

@@ -22,7 +22,7 @@ from bench.trials.trial import Trial
 from clientctl.arguments import flags_and_toml
 from clientctl.client import Client
 from clientctl.connection.link import KV
-from raftd.shared.pb import rpc_pb2
+from raftd.shared.pb import auth_pb2, rpc_pb2
 from tests.bench.commands import bench, refused
 from tests.node.lifecycle.recoveries import crash, start
 from tests.support.nodes.serving import serving
@@ -77,6 +77,10 @@ async def test_a_run_with_a_prefix_leaves_nothing_behind(tmp_path, command):
         status, _, complaint = await bench(*arguments, "--prefix", "b/")
         assert (status, "give a --prefix that this user may write" in complaint) == (1, True)
         assert "The user ann may read and write the keys with the prefix 'a/'" in complaint
+        readable = auth_pb2.Permission(permType="READ", key=b"r/", range_end=b"r0")
+        await call("root", auth_pb2.AuthRoleGrantPermissionRequest(name="a", perm=readable))
+        status, _, complaint = await bench(*arguments, "--prefix", "r/")
+        assert (status, "and read the keys with the prefix 'r/'" in complaint) == (1, True), complaint
         status, _, complaint = await bench(*arguments, "--prefix", "a/")
         assert (status, f"Loading {channel.address}" in complaint) == (0, True), complaint
         status, _, complaint = await bench(*arguments)
