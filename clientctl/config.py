@@ -266,6 +266,9 @@ CATCH_UP_RETRY_S: Final = 0.1
 ROUND_PAUSE_S: Final = 0.1
 """The pause before an administrative call is retried after all endpoints have failed."""
 
+MEMBER_DIALS_MAX: Final = 50
+"""How often a member's address is dialled while it leads to other members, as a load balancer's does."""
+
 HISTORY_TIMEOUT_S: Final = 3.0
 """How long a client that reconnects waits for a proxy to find its cluster, before it fails over."""
 

@@ -14,7 +14,7 @@ from clientctl.cli.settings import Settings
 from clientctl.client import Client
 from clientctl.config import CATCH_UP_REQUEST_S
 from clientctl.connection import link as links
-from clientctl.connection.advertised import advertised
+from clientctl.connection.advertised import of_each_member
 from clientctl.errors import KeyValueError
 from clientctl.tls import Tls, certificate_flaws, check_transport, networks_of
 from raftd.shared import errors
@@ -75,11 +75,13 @@ class CommandClient(Client):
         """Return one client URL for each member that has any. Works without authentication too."""
         try:
             listed = await self.member_list(consistency="serializable")
-            cluster_id, urls = listed.header.cluster_id, [member.clientURLs for member in listed.members]
+            cluster_id = listed.header.cluster_id
+            urls = [(member.ID, member.clientURLs[:1]) for member in listed.members]
         except KeyValueError as error:
             table = await self._fall_back_to_any_table(error)
-            cluster_id, urls = table.cluster_id, [member.client_urls for member in table.members]
-        return advertised([member_urls[0] for member_urls in urls if member_urls], cluster_id)
+            cluster_id = table.cluster_id
+            urls = [(member.id, member.client_urls[:1]) for member in table.members]
+        return of_each_member(urls, cluster_id)
 
     async def _fall_back_to_any_table(self, error: KeyValueError) -> TableUpdate:
         for endpoint in await self.race.live_first(self.endpoints):

@@ -16,7 +16,7 @@ from clientctl.arguments.durations import Duration, seconds_of, timeout_of
 from clientctl.arguments.endpoints import listed, parse_endpoint
 from clientctl.arguments.key_ranges import to_bytes
 from clientctl.arguments.output_file import OutputFile
-from clientctl.config import LEADER_SEARCH_S, ROUND_PAUSE_S, TIMEOUT_S
+from clientctl.config import LEADER_SEARCH_S, MEMBER_DIALS_MAX, ROUND_PAUSE_S, TIMEOUT_S
 from clientctl.connection import link as links
 from clientctl.connection.advertised import ForeignServer, dial_endpoint
 from clientctl.connection.endpoint_race import EndpointRace
@@ -34,7 +34,7 @@ from clientctl.errors import (
 from clientctl.requests import Consistency
 from clientctl.tls import Tls, check_transport, networks_of
 from raftd.shared import errors
-from raftd.shared.discovery.server_check import WrongCluster
+from raftd.shared.discovery.server_check import WrongCluster, WrongServer
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import BACKUP_AGE_METADATA
 from raftd.shared.lineage import Lineage
@@ -202,14 +202,15 @@ class Administration:
 
     async def leader_table(self, endpoint: str, *, timeout: Duration | None = None) -> TableUpdate | None:
         """Return a server's view of the cluster, or None for etcd. Needs no authentication."""
+
+        async def read(link: links.Link) -> TableUpdate:
+            async with link.stream(links.LEADER_TABLE["Watch"], WatchTableRequest()) as stream:
+                first: TableUpdate = (await stream.receive_all())[0]
+                return first
+
         try:
             with trio.move_on_after(timeout_of(timeout, self._timeout)):
-                async with (
-                    dial_endpoint(self._dial, endpoint) as link,
-                    link.stream(links.LEADER_TABLE["Watch"], WatchTableRequest()) as stream,
-                ):
-                    first: TableUpdate = (await stream.receive_all())[0]
-                    return first
+                return await self._operate_at(endpoint, read)
         except Status as status:
             if status.code == errors.UNIMPLEMENTED:
                 return None
@@ -471,8 +472,10 @@ class Administration:
         while True:
             began = trio.current_time()
             try:
-                async with dial_endpoint(self._dial, endpoint) as link:
-                    return await _checked_call(method, request, link, deadline - began)
+                return await self._operate_at(
+                    endpoint,
+                    lambda link: _checked_call(method, request, link, deadline - trio.current_time()),
+                )
             except Status as status:
                 # Connecting gives up on a silent server early, for callers that have others to turn to.
                 if never_sent(status) and began + CONNECT_S <= trio.current_time() < dialling_ends_at:
@@ -480,6 +483,18 @@ class Administration:
                     continue
                 cause = silence if silence and status.code == errors.DEADLINE_EXCEEDED else status
                 raise not_done_error(cause) from None
+
+    async def _operate_at(self, endpoint: str, operate: Callable[[links.Link], Awaitable[_Value]]) -> _Value:
+        """Call `operate` with a new connection, and with another if that ends at the wrong member."""
+        dials = 0
+        while True:
+            try:
+                async with dial_endpoint(self._dial, endpoint) as link:
+                    return await operate(link)
+            except WrongServer as wrong:
+                dials += 1
+                if isinstance(wrong, WrongCluster) or dials == MEMBER_DIALS_MAX:
+                    raise
 
 
 async def _checked_call(

@@ -15,30 +15,43 @@ class AdvertisedUrl(str):
     """A member's client URL, with the ids of the server to which it must lead. `Administration` takes it
     wherever it takes an endpoint."""
 
-    __slots__ = ("cluster_id", "member_id")
+    __slots__ = ("cluster_id", "is_member_itself", "member_id")
     cluster_id: int
     member_id: int
+    is_member_itself: bool
 
 
 class ForeignServer(NotDone):
     """An advertised URL leads to another cluster."""
 
 
-def advertised(urls: Iterable[str], cluster_id: int, member_id: int = 0) -> list[str]:
+def advertised(
+    urls: Iterable[str], cluster_id: int, member_id: int = 0, *, is_member_itself: bool = False
+) -> list[str]:
     """Return endpoints for the URLs that a cluster has named. Without `member_id` they may lead to any of its
-    members, as a load balancer does."""
+    members, as a load balancer does. With `is_member_itself`, not even a proxy will do."""
     endpoints: list[str] = []
     for url in map(AdvertisedUrl, urls):
-        url.cluster_id, url.member_id = cluster_id, member_id
+        url.cluster_id, url.member_id, url.is_member_itself = cluster_id, member_id, is_member_itself
         endpoints.append(url)
     return endpoints
+
+
+def of_each_member(urls_by_id: Iterable[tuple[int, Iterable[str]]], cluster_id: int) -> list[str]:
+    """Return endpoints that must each lead to their own member. Several may have the same text."""
+    return [
+        url
+        for member_id, urls in urls_by_id
+        for url in advertised(urls, cluster_id, member_id, is_member_itself=True)
+    ]
 
 
 def dial_endpoint(dial: Dial, endpoint: str) -> AbstractAsyncContextManager[Link]:
     """Dial a given or an advertised endpoint. Raises ValueError if it is malformed."""
     address = parse_endpoint(endpoint)
     if isinstance(endpoint, AdvertisedUrl):
-        return dial_expected(dial, ExpectedServer(address, endpoint.cluster_id, endpoint.member_id))
+        expected = ExpectedServer(address, endpoint.cluster_id, endpoint.member_id, endpoint.is_member_itself)
+        return dial_expected(dial, expected)
     return dial(address)
 
 

@@ -33,10 +33,10 @@ ENDPOINTS = [f"127.0.0.1:{number}" for number in (1, 2, 3)]
 
 
 @pytest.fixture
-def network(autojump_clock, monkeypatch):
+def network(mock_clock, monkeypatch):
     """Servers without sockets. Connecting takes three of a server's `round_trips_s`. `called` has the
     position of each call's server."""
-    autojump_clock.autojump_threshold = 0
+    mock_clock.autojump_threshold = 0
     state = SimpleNamespace(round_trips_s=(), leaderless=(), called=[])
 
     async def open_connection(server, hosts, on_progress):

@@ -1,5 +1,6 @@
 """Members advertise an address that leads elsewhere: to another cluster, to one member, or to a balancer."""
 
+import random
 import socket
 from contextlib import asynccontextmanager, suppress
 from itertools import chain, cycle, repeat
@@ -21,7 +22,7 @@ from raftd.shared.pb.table_pb2 import ServerReport, TableMember, TableUpdate
 from raftd.testing import Cluster
 from tests.support.methods import KV
 from tests.support.nodes.serving import proxy_of, serving
-from tests.support.waiting import BOUND_S
+from tests.support.waiting import BOUND_S, until
 
 
 class Forwarder:
@@ -135,8 +136,38 @@ async def test_commands_leave_another_cluster_alone(tmp_path, stranger, capsys):
         assert (await clientctl(follower, "move-leader n1"))[0] == 3
         assert (await clientctl(f"{follower},{leader}", "move-leader n1"))[0] == 0
         assert forwarder.has_only_asked_for_ids(stranger)
-        forwarder.targets = repeat(follower)
-        assert (await clientctl(follower, "endpoint status --cluster"))[0] == 0
+
+
+@pytest.mark.sample(first=1)
+@pytest.mark.parametrize(
+    "command", ["endpoint health", "endpoint caught-up", "endpoint status", "endpoint hashkv", "defrag"]
+)
+async def test_cluster_commands_reach_each_member_itself(tmp_path, capsys, command):
+    async with misadvertised(tmp_path) as (forwarder, members):
+
+        async def clientctl(*targets, timeout_s=BOUND_S):
+            forwarder.targets = map(random.Random(1).choice, repeat(targets))
+            arguments = [f"--endpoints={members[0]}", f"--timeout={timeout_s}", *command.split(), "--cluster"]
+            capsys.readouterr()  # the nodes' log
+            return await trio.to_thread.run_sync(run, arguments), *capsys.readouterr()
+
+        await until(lambda: all_have_urls(members[0]))
+        status, output, _ = await clientctl(*members)
+        assert (status, sum(forwarder.address in line for line in output.splitlines())) == (0, 3)
+        if "caught-up" in command:  # it keeps trying
+            assert (await clientctl(*members[:2], timeout_s=2))[0] == 3
+            return
+        status, _, complaint = await clientctl(*members[:2])
+        assert (status, complaint.count("from here it leads to member")) == (3, 1)
+        async with proxy_of(SimpleNamespace(all=[SimpleNamespace(address=it) for it in members])) as proxy:
+            await Client([proxy], timeout=BOUND_S).health(proxy)
+            status, _, complaint = await clientctl(proxy)
+        assert (status, complaint.count("from here it leads to a proxy")) == (3, 3)
+
+
+async def all_have_urls(endpoint):
+    listed = await Client([endpoint], timeout=BOUND_S).member_list()
+    return all(member.clientURLs for member in listed.members)
 
 
 @pytest.mark.parametrize("later", ["stranger", "followers"])

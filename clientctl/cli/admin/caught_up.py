@@ -1,6 +1,6 @@
 """The `endpoint caught-up` command, for waiting between the steps of a rolling restart."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 import click
@@ -13,6 +13,9 @@ from clientctl.config import CATCH_UP_REQUEST_S, CATCH_UP_RETRY_S
 if TYPE_CHECKING:
     from clientctl.cli.connecting import CommandClient
     from raftd.shared.pb.rpc_pb2 import StatusResponse
+
+_Answers = Sequence[tuple[str, "StatusResponse | str"]]
+"""Endpoints with their status or error message. Members behind one balancer have equal endpoints."""
 
 
 def add_commands(endpoint: click.Group) -> None:
@@ -57,14 +60,14 @@ class _Progress:
 
     def __init__(self) -> None:
         self.target: int | None = None
-        self._answers: Mapping[str, StatusResponse | str] = {}
+        self._answers: _Answers = ()
 
-    def update(self, answers: "Mapping[str, StatusResponse | str]") -> None:
+    def update(self, answers: _Answers) -> None:
         self._answers = answers
         if self.target is None:
             leading = [
                 answer.raftIndex
-                for answer in answers.values()
+                for _, answer in answers
                 if not isinstance(answer, str) and answer.leader == answer.header.member_id
             ]
             self.target = max(leading, default=None)
@@ -76,7 +79,7 @@ class _Progress:
     def lines(self) -> Sequence[str]:
         return [
             f"{endpoint} has caught up: applied {answer.raftAppliedIndex}, wanted {self.target}"
-            for endpoint, answer in self._answers.items()
+            for endpoint, answer in self._answers
             if not isinstance(answer, str)
             and self.target is not None
             and answer.raftAppliedIndex >= self.target
@@ -84,7 +87,7 @@ class _Progress:
 
     def problems(self) -> Sequence[str]:
         found = [] if self.target is not None else ["no leader is among the servers asked"]
-        for endpoint, answer in self._answers.items():
+        for endpoint, answer in self._answers:
             if isinstance(answer, str):
                 found.append(f"{endpoint} does not answer: {answer}")
             elif self.target is not None and answer.raftAppliedIndex < self.target:
@@ -92,21 +95,21 @@ class _Progress:
         return found
 
 
-async def _poll(client: "CommandClient", endpoints: Sequence[str]) -> "Mapping[str, StatusResponse | str]":
+async def _poll(client: "CommandClient", endpoints: Sequence[str]) -> _Answers:
     """Return each server's status, or its error message."""
     import trio
 
     from clientctl.errors import KeyValueError
 
-    answers: dict[str, StatusResponse | str] = {}
+    answers: dict[int, StatusResponse | str] = {}
 
-    async def one(endpoint: str) -> None:
+    async def one(position: int, endpoint: str) -> None:
         try:
-            answers[endpoint] = await client.progress(endpoint, CATCH_UP_REQUEST_S)
+            answers[position] = await client.progress(endpoint, CATCH_UP_REQUEST_S)
         except KeyValueError as error:
-            answers[endpoint] = str(error)
+            answers[position] = str(error)
 
     async with trio.open_nursery() as nursery:
-        for endpoint in endpoints:
-            nursery.start_soon(one, endpoint)
-    return {endpoint: answers[endpoint] for endpoint in endpoints}
+        for position, endpoint in enumerate(endpoints):
+            nursery.start_soon(one, position, endpoint)
+    return [(endpoint, answers[position]) for position, endpoint in enumerate(endpoints)]

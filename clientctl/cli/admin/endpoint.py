@@ -234,14 +234,15 @@ def _version(settings: Settings) -> int:
 
 async def servers(client: "Client", settings: Settings, *, cluster: bool) -> Sequence[str]:
     """Return the endpoints that the user gave, or with `cluster` those of all members."""
-    from clientctl.connection.advertised import advertised
+    from clientctl.connection.advertised import of_each_member
 
     if not cluster:
         return settings.endpoints
     # Checking each member's state must work without a quorum.
     listed = await client.member_list(consistency="serializable")
-    urls = [url for member in listed.members for url in member.clientURLs]
-    return advertised(urls, listed.header.cluster_id)
+    return of_each_member(
+        [(member.ID, member.clientURLs) for member in listed.members], listed.header.cluster_id
+    )
 
 
 def _query_each(

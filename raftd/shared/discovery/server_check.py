@@ -28,11 +28,12 @@ class WrongCluster(WrongServer):
 
 class ExpectedServer(NamedTuple):
     """The server to which an address is meant to lead. Without `member_id`, any of the cluster will do. A
-    proxy stands in for every member."""
+    proxy stands in for every member, unless `is_member_itself`."""
 
     address: str
     cluster_id: int
     member_id: int = 0
+    is_member_itself: bool = False
 
     async def check(self, channel: Any) -> None:
         """Ask the server for its ids, which needs neither a user nor a quorum. Raises WrongServer or, if it
@@ -49,6 +50,10 @@ class ExpectedServer(NamedTuple):
             raise self._failure(
                 WrongCluster,
                 f"from here it leads to cluster {found.cluster_id:x}, not to {self.cluster_id:x}",
+            )
+        if self.member_id and self.is_member_itself and not found.member_id:
+            raise self._failure(
+                WrongServer, f"from here it leads to a proxy, not to member {self.member_id:x}"
             )
         if self.member_id and found.member_id not in (0, self.member_id):
             raise self._failure(
