@@ -19,6 +19,7 @@ from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import peer_pb2, rpc_pb2
 from raftd.shared.tasks.events import any_of
+from raftd.shared.tls.options import is_secure
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 from raftd.store import ClusterIdentity, Member, MemberRole
@@ -117,6 +118,7 @@ class Cluster:
             return await self._declare(request.declaration, call)
         if not request.peerURLs:
             raise errors.MEMBER_BAD_URLS.not_done()
+        _check_same_transport(self._membership.cluster, request)
         await self._change(_Change(action=_Change.UPDATE, id=request.ID, peer_urls=request.peerURLs), call)
         return rpc_pb2.MemberUpdateResponse(header=self._headers.header(), members=self._members())
 
@@ -214,6 +216,19 @@ class Cluster:
 
 
 _NOT_DONE = peer_pb2.MemberChangeReply(not_leader=True)
+
+
+def _check_same_transport(cluster: ClusterIdentity, update: rpc_pb2.MemberUpdateRequest) -> None:
+    """Refuse to move one member to TLS, or from it: a node uses one transport for all its peers."""
+    others = {
+        is_secure(url) for member in cluster.members if member.id != update.ID for url in member.peer_urls
+    }
+    if others and cluster.member(update.ID) and others.isdisjoint(map(is_secure, update.peerURLs)):
+        text = (
+            "raftd: members with and without TLS cannot reach each other; instead of updating them, "
+            "stop all members, change the peer URLs in their settings, and start them again"
+        )
+        raise Status(errors.INVALID_ARGUMENT, text, Outcome.NOT_DONE)
 
 
 def _declaration_of(cluster: ClusterIdentity) -> rpc_pb2.MemberDeclaration:
