@@ -167,6 +167,9 @@ async def test_clients_move_to_a_new_sibling_without_an_error(tmp_path, director
         ("grpc-go/1.59.0", 1),
         ("grpc-python/1.62.0 grpc-c/39.0.0 (linux)", 1),
         ("grpc-python-grpclib/0.4.7", 0),
+        ("tonic/0.12.3", 0),
+        ("grpc-java-netty/1.60.0", 0),
+        ("", 0),
     ],
 )
 async def test_a_client_moves_only_if_it_is_older_and_would_not_notice(tmp_path, monkeypatch, agent, moves):

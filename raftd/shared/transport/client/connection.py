@@ -25,6 +25,7 @@ from raftd.shared.http2.frames import ErrorCode
 from raftd.shared.http2.grpc import Metadata, request_block, timeout_header
 from raftd.shared.http2.header_blocks import encoded
 from raftd.shared.limits import CACHE_ENTRIES
+from raftd.shared.metadata import USER_AGENT
 from raftd.shared.outcomes import Outcome
 from raftd.shared.reason_codec import REASON_TRAILER, received_status
 from raftd.shared.reasons import Reason
@@ -217,7 +218,8 @@ class DialedConnection:
         if block is None:
             if len(self._blocks) >= CACHE_ENTRIES:
                 self._blocks.clear()
-            block = request_block(path, self._authority, self._scheme, metadata)
+            headers = {"user-agent": USER_AGENT, **dict(metadata)}
+            block = request_block(path, self._authority, self._scheme, headers.items())
             self._blocks[path, metadata] = block
         return block
 

@@ -17,6 +17,7 @@ from raftd.shared.http2.frames import STREAM_MAX, ErrorCode
 from raftd.shared.http2.grpc import Request
 from raftd.shared.http2.server import Requested, ServerConnection
 from raftd.shared.limits import CHECK_S, INTERVAL_S
+from raftd.shared.metadata import USER_AGENT
 from raftd.shared.outcomes import Outcome
 from raftd.shared.reason_codec import REASON_TRAILER, encode_reason
 from raftd.shared.reasons import NOT_SENT_REASONS, Reason
@@ -38,8 +39,9 @@ STATUS_TEXT_BYTES: Final = 4096
 SILENT_WITH_CALLS_S: Final = 2 * 3600.0
 """How long a client with open streams may leave a ping unanswered, as in etcd. TCP's keepalives detect a dead
 machine much sooner, unless it is behind a load balancer."""
-_GRACEFUL_AGENTS: Final = re.compile(r"\b(grpc-(c|go|java|node|dotnet)|tonic)\b|^$")
-"""The user agents that finish their calls after a GOAWAY; ours is empty. grpclib, for one, fails them."""
+_GRACEFUL_AGENTS: Final = re.compile(rf"\bgrpc-(c|go)/|^{USER_AGENT}$")
+"""The user agents that `tests/proxyd/test_moved_clients.py` shows to fail no call after a GOAWAY. grpclib and
+tonic do fail one."""
 
 
 class ServedCall(Call):
@@ -269,7 +271,7 @@ class ServedConnection:
             return
         route = port.routes.get(request.path)
         if route is None:
-            text, details = f"Method not found: {request.path}", {"method": request.path}
+            text, details = port.not_found_text(request.path), {"method": request.path}
             self._end(stream, Status(UNIMPLEMENTED, text, reason=Reason.METHOD_NOT_FOUND, details=details))
             return
         route.calls.started += 1

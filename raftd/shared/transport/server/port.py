@@ -51,6 +51,12 @@ class Port:
         self.refuses_streams = self.refuses_all = False
         self.application = application
 
+    def not_found_text(self, path: str) -> str:
+        """Return the error for an unknown method. etcd's users expect its API at the peer port too."""
+        is_astray = path.startswith("/etcdserverpb.") and "/raftd.peer.Peer/Control" in self.routes
+        advice = "; this is a member's peer port, so use its client port" if is_astray else ""
+        return f"Method not found: {path}{advice}"
+
     def identity_in(self, certificate: bytes) -> Identity | None:
         return None if self.guard is None else self.guard.identity_in(certificate)
 
