@@ -29,7 +29,7 @@ PACKAGES := proto raftd proxyd clientctl bench
 # Allow bytecode caching: otherwise each process would recompile all modules.
 export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: help programs venv demo check test test-all installed oldest test-pods campaign torture service lint docs reference figures missing-figures wheel release proto requirements clean
+.PHONY: help programs venv demo check test test-all installed oldest test-pods campaign torture service lint docs reference figures missing-figures command-figures wheel release proto requirements clean
 
 help:
 	@echo 'Try and install:'
@@ -249,7 +249,12 @@ missing-figures: $(READY) build/etcdload
 	@$(COMPILED_BIN)/raftd --version | grep -qF '(compiled)' || \
 	  { echo 'make figures: raftd is not compiled; this needs a C compiler, and no INSTALL=--pure' >&2; exit 1; }
 	-@$(MAKE) --no-print-directory --jobs 1 --keep-going $(COMPARISONS:%=build/figures/%.json)
+	-@$(BIN)/python -m tests.manual.command_times $(COMPILED_BIN)/clientctl
 	@$(BIN)/python -m tests.manual.figures build/figures
+
+# Only the times of whole commands, beside the etcdctl on the PATH, without compiling.
+command-figures: $(READY)
+	@$(BIN)/python -m tests.manual.command_times $(BIN)/clientctl
 
 # A comparison that fails still writes its partial results.
 build/figures/%.json:

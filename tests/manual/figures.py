@@ -37,6 +37,8 @@ LOCKS = "take and release a free lock, 1 client"
 FAILOVER_COLUMNS = {"etcd": "etcd", "stock-nodes": "raftd, at all nodes", "stock": "raftd, through a proxy"}
 FAILOVER_LABELS = {"proxy": "raftd, Python library", **dict(reversed(FAILOVER_COLUMNS.items()))}
 LINE_WIDTH = 130
+COMMANDS = "commands"
+"""The block that `command_times.py` writes."""
 
 
 def compared(samples, decimals=0, with_ratios=False):

@@ -14,7 +14,7 @@ import pytest
 from bench.compare import FAILOVER_PATHS, FAULTS, QUICK, compare
 from bench.main import main
 from bench.trials.comparison import PRODUCTION, order, tasks, titles
-from tests.manual.figures import BLOCKS, FURTHER, PAGE, README, ROOT, compared, fill_pages
+from tests.manual.figures import BLOCKS, COMMANDS, FURTHER, PAGE, README, ROOT, compared, fill_pages
 
 BLOCK = r"(?s)<!-- figures: (.+?) -->(.*?)<!-- end -->"
 ETCDLOAD = SimpleNamespace(knows_operations=True)
@@ -79,6 +79,7 @@ def blocks_in(root):
         (page, name): content
         for page in (README, PAGE, FURTHER)
         for name, content in re.findall(BLOCK, (root / page).read_text())
+        if name != COMMANDS
     }
 
 

@@ -2,7 +2,6 @@
 
 import os
 import ssl
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import lru_cache
@@ -64,6 +63,8 @@ def _as_file(content: bytes) -> Iterator[str]:
             file.write(content)
             yield f"/proc/self/fd/{file.fileno()}"
     else:
+        import tempfile  # slow to import, for a command that runs in a loop
+
         # Not a NamedTemporaryFile, which Windows would not let the library open.
         with tempfile.TemporaryDirectory() as directory:
             path = Path(directory, "certificate.pem")

@@ -1,12 +1,11 @@
 """The credentials of one side of a TLS connection."""
 
-from dataclasses import dataclass
+from typing import NamedTuple
 
 from raftd.shared.tls.protocols import DEFAULT_PROTOCOLS, Protocols
 
 
-@dataclass(frozen=True, slots=True)
-class TlsCredentials:
+class TlsCredentials(NamedTuple):
     """In PEM: a certificate `chain`, its `key`, and the `authorities` (CAs) that verify the other side.
 
     Without `chain` and `key`, a client presents no certificate. Without `authorities`, a client uses the

@@ -188,7 +188,7 @@ def load_caller(authorities: Path | None, certificate: Path | None, key: Path | 
         _check_match(certificate, key, own, key_pem)
         _check_time(certificate, own, datetime.now(UTC))
         _check_usage(certificate, own, Usage.CALLING)
-        credentials = replace(credentials, chain=chain, key=key_pem)
+        credentials = credentials._replace(chain=chain, key=key_pem)
     with _tried(certificate, authorities, credentials):
         client_context(credentials)
     return credentials

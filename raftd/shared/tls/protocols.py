@@ -7,8 +7,7 @@ logged, and errs on the strict side: at worst, only TLS 1.3 is left.
 import re
 import ssl
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, NamedTuple
 
 TLS_1_2: Final = ssl.TLSVersion.TLSv1_2
 TLS_1_3: Final = ssl.TLSVersion.TLSv1_3
@@ -23,8 +22,7 @@ _SUITES_OF_1_3: Final = ("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TL
 _ONLY_1_3: Final = "so only TLS 1.3 is allowed"
 
 
-@dataclass(frozen=True, slots=True)
-class Protocols:
+class Protocols(NamedTuple):
     """`ciphers` are OpenSSL's names of the suites for TLS 1.2; empty for Python's defaults."""
 
     oldest: ssl.TLSVersion = TLS_1_2
@@ -34,7 +32,7 @@ class Protocols:
     def usable_with(self, *, is_rsa_key: bool) -> "Protocols":
         """Return these protocols, or TLS 1.3 alone if no allowed suite fits the server's key."""
         fits = not self.ciphers or any(("ECDSA" in cipher) != is_rsa_key for cipher in self.ciphers)
-        return self if fits else replace(self, oldest=TLS_1_3, newest=TLS_1_3)
+        return self if fits else self._replace(oldest=TLS_1_3, newest=TLS_1_3)
 
 
 DEFAULT_PROTOCOLS: Final = Protocols()

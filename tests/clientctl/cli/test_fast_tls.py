@@ -22,7 +22,8 @@ from clientctl.cli.fast_start import limits
 limits.FAST_START_CALL_S = {BOUND_S}
 from clientctl.main import run
 status = run(["--timeout={BOUND_S}", "--dial-timeout={BOUND_S}", *sys.argv[1:]])
-print(status, *sorted({{"click", "trio", "cryptography", "google.protobuf"}} & sys.modules.keys()))
+slow = {{"click", "trio", "cryptography", "google.protobuf", "dataclasses"}}
+print(status, *sorted(slow & sys.modules.keys()))
 """
 
 
