@@ -13,6 +13,7 @@ from clientctl.arguments.flags_and_toml import (
     DEFAULT_ENDPOINTS,
     FLAGS,
     is_text,
+    name_and_password,
     parse_endpoints,
     parse_plaintext_networks,
     parse_user,
@@ -109,9 +110,9 @@ def find_cluster(options: ServerOptions) -> tuple[tuple[str, ...], Credentials]:
         dialling(tls)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
-    user, separator, password = settings.get("user", "").partition(":")
-    password = password or settings.get("password", "")
-    if separator and not password:  # identified by the certificate
+    user, known = name_and_password(settings.get("user", ""), settings.get("password", ""))
+    password = known or ""
+    if known == "":  # identified by the certificate
         user = ""
     if user and not password:
         if not sys.stdin.isatty():

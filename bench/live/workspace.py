@@ -101,7 +101,9 @@ def how_to_delete(workload: Workload) -> str:
 
 def _settings_of(workload: Workload) -> Settings:
     networks = workload.credentials.plaintext_networks
-    settings = Settings(workload.endpoints, user=workload.user, plaintext_networks=networks)
+    settings = Settings(
+        workload.endpoints, user=workload.user, password=workload.password, plaintext_networks=networks
+    )
     if tls := workload.tls:
         settings = settings._replace(cacert=tls.cacert, cert=tls.cert, key=tls.key)
     return settings

@@ -12,6 +12,7 @@ from clientctl.arguments.flags_and_toml import (
     FLAGS,
     installed_settings,
     merged,
+    name_and_password,
     read_config_file,
     variables_of,
     with_files,
@@ -45,9 +46,9 @@ def arguments_of(
     tls = Tls(*(values.get(name, "") for name in ("cacert", "cert", "key")))
     if not (values.get("insecure_transport", True) or tls):
         raise ValueError("insecure-transport is false, but no certificates are set: set cacert")
-    name, separator, own_password = values.get("user", "").partition(":")
-    password = password or own_password or values.get("password", "")
-    if name and not (password or separator):
+    name, configured = name_and_password(values.get("user", ""), values.get("password", ""))
+    password = password or configured or ""
+    if name and not password and configured is None:
         raise ValueError(f"user {name!r} needs a password: set CLIENTCTL_PASSWORD, or give password=")
     return Arguments(
         endpoints=values.get("endpoints", DEFAULT_ENDPOINTS),

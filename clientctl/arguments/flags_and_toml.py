@@ -20,13 +20,35 @@ WriteOut = Literal["simple", "json", "fields", "protobuf", "table"]
 _FORMATS = ("simple", "json", "fields", "protobuf", "table")
 
 
+def name_and_password(user: str, password: str) -> tuple[str, str | None]:
+    """Interpret --user and --password. As in etcdctl, a name may have colons if the password is separate.
+
+    The password is None if it must be asked for, and empty for `NAME:`, who is identified by certificate.
+    """
+    name, separator, attached = user.partition(":")
+    if password:
+        return name if attached in ("", password) else user, password
+    return name, attached if separator else None
+
+
 def merged(lower: Mapping[str, Any], higher: Mapping[str, Any]) -> dict[str, Any]:
-    """Merge flag values from two sources; `higher` takes precedence. A password belongs to the user named in
-    the same source, so it is dropped if `higher` names a different user."""
-    names = [values.get("user", "").partition(":")[0] for values in (lower, higher)]
-    if all(names) and names[0] != names[1]:
-        lower = {name: value for name, value in lower.items() if name != "password"}
-    return {**lower, **higher}
+    """Merge flag values from two sources; `higher` takes precedence. A password is dropped if the other
+    source has a user to whom it does not belong."""
+    values = {**lower, **higher}
+    if values.get("user") and values.get("password") and ("user" in higher) != ("password" in higher):
+        owner = lower.get("user", "") if "password" in lower else ""
+        if not _belongs_to(values["user"], values["password"], owner):
+            del values["password"]
+    return values
+
+
+def _belongs_to(user: str, password: str, owner: str) -> bool:
+    """`owner` is the user that was named together with a password, if any."""
+    if owner:
+        return name_and_password(owner, password)[0] == name_and_password(user, password)[0]
+    # To etcdctl, its variables and its flags are one source.
+    is_one_source = user == os.environ.get("ETCDCTL_USER") or password == os.environ.get("ETCDCTL_PASSWORD")
+    return is_one_source or not user.partition(":")[2]
 
 
 def with_files(given: Mapping[str, Any]) -> dict[str, Any]:

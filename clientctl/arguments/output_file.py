@@ -15,6 +15,7 @@ from os import PathLike
 from pathlib import Path
 from typing import Final, Self
 
+from clientctl.arguments.spool import Spool
 from raftd.shared.systems import IS_WINDOWS
 
 _STANDARD_OUTPUT: Final = 1
@@ -65,6 +66,7 @@ class OutputFile:
         """The temporary file next to the target, until it is complete."""
         self._target = self._path
         self._has_written = self._is_writing = False
+        self._spool = Spool()
 
     def __enter__(self) -> Self:
         self.open()
@@ -106,19 +108,20 @@ class OutputFile:
             os.lseek(self._descriptor, 0, os.SEEK_SET)
 
     def write(self, content: bytes) -> None:
-        """Write all of `content`."""
-        left = memoryview(content)
+        """Write all of `content`, or queue it for a slow reader."""
         self._has_written = self._is_writing = True
         try:
-            while left:
-                left = left[os.write(self._descriptor, left) :]
+            self._spool.write(self._descriptor, content)
         finally:
             self._is_writing = False
 
     def finish(self) -> None:
         """Sync a regular file and move it into place, or close any other output."""
         if self._temporary is None:
-            self._close()
+            try:
+                self._spool.drain()
+            finally:
+                self._close()
             return
         try:
             os.fsync(self._descriptor)
@@ -148,8 +151,8 @@ class OutputFile:
     def _close(self) -> None:
         # An abandoned thread may still be writing, so the descriptor must not be reused for another file.
         if self._descriptor >= 0 and not self._is_writing:
-            os.close(self._descriptor)
-            self._descriptor = -1
+            descriptor, self._descriptor = self._descriptor, -1
+            self._spool.close(descriptor)
 
 
 def _is_regular(path: Path) -> bool:

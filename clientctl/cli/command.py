@@ -8,13 +8,13 @@ import os
 import stat
 import sys
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
 from clientctl.cli.fast_start.unanswered import Unanswered
 from clientctl.cli.global_flags import global_options, settings_of
-from clientctl.cli.output.streams import DONE, Interrupted
+from clientctl.cli.output.streams import DONE, Interrupted, spooled
 from clientctl.cli.parsing import Command, CommandGroup
 from clientctl.cli.settings import Settings
 from raftd.shared.systems import IS_WINDOWS, refuse_on_windows
@@ -75,6 +75,7 @@ def subgroup(name: str, about: str) -> click.Group:
     return global_options()(CommandGroup(name, help=about, epilog=epilog, no_args_is_help=False))
 
 
+@spooled()
 def with_client(
     settings: Settings,
     operate: "Callable[[CommandClient], Awaitable[_Value]]",
@@ -232,13 +233,3 @@ def _is_interrupt(error: BaseException) -> bool:
     if isinstance(error, BaseExceptionGroup):
         return error.subgroup(KeyboardInterrupt) is not None
     return isinstance(error, KeyboardInterrupt)
-
-
-def read_input(read: Callable[[BinaryIO], bytes]) -> bytes:
-    """Read from standard input. Raises click's UsageError if that fails."""
-    if sys.stdin is None:
-        raise click.UsageError("standard input is closed")
-    try:
-        return read(sys.stdin.buffer)
-    except OSError as error:
-        raise click.UsageError(f"standard input: {error.strerror}") from None

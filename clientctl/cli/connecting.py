@@ -1,6 +1,5 @@
 """Builds a command's client from the global flags, including its certificates and user."""
 
-import sys
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import cache
 from typing import TYPE_CHECKING
@@ -10,6 +9,7 @@ import click
 from clientctl.arguments.endpoints import scheme_of
 from clientctl.arguments.flags_and_toml import FLAGS
 from clientctl.cli.output.streams import say
+from clientctl.cli.passwords import password_of
 from clientctl.cli.settings import Settings
 from clientctl.client import Client
 from clientctl.config import CATCH_UP_REQUEST_S
@@ -132,20 +132,11 @@ def _dial_with_system_cas(address: str) -> AbstractAsyncContextManager[links.Lin
 
 
 def _user(settings: Settings) -> "User | None":
-    """Return the user, or None for a user without a password, who is identified by certificate.
-
-    Prompts for the password on a terminal if it is not given. Raises ValueError.
-    """
+    """Return the user, or None for a user without a password, who is identified by certificate."""
     from clientctl.user import User
 
-    name, separator, password = settings.user.partition(":")
-    if separator and (password or not settings.password):
-        return User(name, password) if password else None
-    if settings.password:
-        return User(name, settings.password)
-    if sys.stdin is None or not sys.stdin.isatty():
-        raise ValueError("--user needs a password: give --user NAME:PASSWORD, or --password")
-    return User(name, str(click.prompt(f"Password of {name}", hide_input=True, err=True)))
+    password = password_of(settings)
+    return User(settings.user_name, password) if password else None
 
 
 def _show(settings: Settings) -> None:

@@ -1,10 +1,12 @@
-"""Reads standard input line by line, for transactions and interactive watches."""
+"""Reads standard input line by line, for transactions, passwords and interactive watches."""
 
 import io
+import sys
+from collections.abc import Callable
+from typing import BinaryIO
 
 import click
 
-from clientctl.cli.command import read_input
 from raftd.shared.encoding.text_files import encoding_of
 
 
@@ -16,7 +18,8 @@ class InputLines:
     read all at once, because it cannot be split on newline bytes.
     """
 
-    def __init__(self, line_bytes_max: int) -> None:
+    def __init__(self, line_bytes_max: int, *, reads_ahead: bool = True) -> None:
+        self._reads_ahead = reads_ahead
         self._line_bytes_max = line_bytes_max
         self._is_first = True
         self._decoded: io.StringIO | None = None
@@ -37,7 +40,14 @@ class InputLines:
 
     def _read_bytes(self, *, whole: bool) -> bytes:
         limit = self._line_bytes_max
-        data = read_input(lambda stream: stream.read(limit + 1) if whole else stream.readline(limit + 1))
+
+        def read(stream: BinaryIO) -> bytes:
+            if whole:
+                return stream.read(limit + 1)
+            source: BinaryIO = stream if self._reads_ahead else getattr(stream, "raw", stream)
+            return source.readline(limit + 1)
+
+        data = read_input(read)
         if len(data) > limit:
             raise click.UsageError(f"{'the input' if whole else 'a line'} has more than {limit} bytes")
         return data
@@ -49,3 +59,13 @@ class InputLines:
         except UnicodeDecodeError:
             name = encoding[:6].upper()
             raise click.UsageError(f"the input is damaged {name} text; save it as UTF-8") from None
+
+
+def read_input(read: Callable[[BinaryIO], bytes]) -> bytes:
+    """Read from standard input. Raises click's UsageError if that fails."""
+    if sys.stdin is None:
+        raise click.UsageError("standard input is closed")
+    try:
+        return read(sys.stdin.buffer)
+    except OSError as error:
+        raise click.UsageError(f"standard input: {error.strerror}") from None

@@ -21,7 +21,7 @@ _VERBS: Final = {Permission.READWRITE: "read and write", Permission.READ: "read"
 async def explain_denial(error: Exception, client: Client, settings: Settings) -> None:
     """Attach the caller's permissions to `error` as a note, if the server reveals them within the timeout."""
     with trio.move_on_after(settings.timeout), suppress(KeyValueError, OSError, ValueError):
-        name = await user_name(settings.user, settings.cert)
+        name = await user_name(settings.user_name, settings.cert)
         if (permissions := await permissions_of(client, name)) is None:
             return  # it has all permissions, so the cause is another
         error.add_note(

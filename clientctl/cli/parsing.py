@@ -5,6 +5,7 @@ import difflib
 import re
 import textwrap
 from collections.abc import Iterable, Sequence
+from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -138,8 +139,11 @@ class Command(click.Command):
         remaining = iter(arguments)
         for argument in remaining:
             name, equals, value = argument.partition("=")
-            if argument == "--":
+            # What follows a group's first word belongs to that command.
+            if argument == "--" or (isinstance(self, click.Group) and not argument.startswith("-")):
                 rest += [argument, *remaining]
+            elif self._takes_value(argument):
+                rest += [argument, *islice(remaining, 1)]
             elif equals and name in known and not context.resilient_parsing:
                 try:
                     switches[known[name]] = str(parse_boolean(value)).lower()
@@ -148,6 +152,13 @@ class Command(click.Command):
             else:
                 rest.append(argument)
         return rest, switches
+
+    def _takes_value(self, argument: str) -> bool:
+        """True for a flag whose value is the next argument, whatever that looks like."""
+        return any(
+            isinstance(parameter, click.Option) and not parameter.is_flag and argument in parameter.opts
+            for parameter in self.params
+        )
 
     def _visible_flags(self, context: click.Context) -> list[str]:
         """Return the long flags of this command, and the global ones."""

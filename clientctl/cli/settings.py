@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from clientctl.arguments.default_timeouts import DIAL_TIMEOUT_S, TIMEOUT_S
-from clientctl.arguments.flags_and_toml import DEFAULT_ENDPOINTS, WriteOut
+from clientctl.arguments.flags_and_toml import DEFAULT_ENDPOINTS, WriteOut, name_and_password
 from clientctl.cli.output.streams import DONE, ETCDCTL_ERROR, NEGATIVE, NOT_DONE
 
 if TYPE_CHECKING:
@@ -51,6 +51,10 @@ class Settings(NamedTuple):
         return ETCDCTL_ERROR if self.as_etcdctl else NOT_DONE
 
     @property
+    def user_name(self) -> str:
+        return name_and_password(self.user, self.password)[0]
+
+    @property
     def has_certificates(self) -> bool:
         """Like `bool(tls)`, without its slow imports."""
         return bool(self.cacert or self.cert or self.key)
@@ -66,7 +70,7 @@ class Settings(NamedTuple):
         """Return the flags that direct another command to this cluster. They omit the password."""
         values = {
             "--endpoints": ",".join(self.endpoints),
-            "--user": self.user.partition(":")[0],
+            "--user": self.user_name,
             "--plaintext-networks": self.plaintext_networks,
             "--cacert": self.cacert,
             "--cert": self.cert,

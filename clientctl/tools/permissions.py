@@ -8,10 +8,10 @@ from raftd.shared.pb.auth_pb2 import AuthRoleGetRequest, AuthUserGetRequest, Per
 
 
 async def user_name(user: str, certificate_file: str) -> str:
-    """Return the name under which servers know a caller with this --user and --cert. Raises OSError or
+    """Return the name under which servers know a caller with this user name and --cert. Raises OSError or
     ValueError."""
     if user or not certificate_file:
-        return user.partition(":")[0]
+        return user
     from raftd.shared.tls.loader import common_name_of, parse_certificate
 
     return common_name_of(parse_certificate(await trio.Path(certificate_file).read_bytes()))

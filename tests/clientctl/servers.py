@@ -264,7 +264,7 @@ class _Link:
                 node.streams.append(theirs)
                 self._nursery.start_soon(node.serve, theirs)
             elif node.sessions:
-                theirs.offer(TableUpdate(cluster_id=CLUSTER_ID, leader=1))
+                theirs.offer(TableUpdate(cluster_id=CLUSTER_ID, member_id=node.member_id, leader=1))
             else:
                 theirs.close(Status(errors.UNIMPLEMENTED, "unknown service raftd.session.Session"))
         except Status as status:

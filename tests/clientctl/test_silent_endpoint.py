@@ -33,10 +33,9 @@ ENDPOINTS = [f"127.0.0.1:{number}" for number in (1, 2, 3)]
 
 
 @pytest.fixture
-def network(mock_clock, monkeypatch):
+def network(monkeypatch):
     """Servers without sockets. Connecting takes three of a server's `round_trips_s`. `called` has the
     position of each call's server."""
-    mock_clock.autojump_threshold = 0
     state = SimpleNamespace(round_trips_s=(), leaderless=(), called=[])
 
     async def open_connection(server, hosts, on_progress):
@@ -74,7 +73,9 @@ OPERATIONS = pytest.mark.parametrize(
 @OPERATIONS
 @pytest.mark.parametrize("timeout", [0.25, 1, 5])
 @pytest.mark.parametrize("is_default", [False, True])
-async def test_silent_endpoints_cost_a_part_of_the_timeout_once(network, operate, timeout, is_default):
+async def test_silent_endpoints_cost_a_part_of_the_timeout_once(
+    autojump_clock, network, operate, timeout, is_default
+):
     network.round_trips_s = math.inf, math.inf, 0.001
     async with Client(ENDPOINTS, timeout=timeout if is_default else 5) as client:
         with trio.fail_after(2 * HEAD_START_S):
@@ -85,7 +86,7 @@ async def test_silent_endpoints_cost_a_part_of_the_timeout_once(network, operate
 
 
 @OPERATIONS
-async def test_a_distant_first_endpoint_is_preferred(network, operate):
+async def test_a_distant_first_endpoint_is_preferred(autojump_clock, network, operate):
     network.round_trips_s = 0.2, 0.001, 0.001
     async with Client(ENDPOINTS) as client:
         await operate(client)
@@ -93,7 +94,9 @@ async def test_a_distant_first_endpoint_is_preferred(network, operate):
 
 
 @OPERATIONS
-async def test_near_endpoints_without_a_leader_do_not_shut_out_a_very_distant_one(network, operate):
+async def test_near_endpoints_without_a_leader_do_not_shut_out_a_very_distant_one(
+    autojump_clock, network, operate
+):
     network.round_trips_s, network.leaderless = (0.4, 0.001, 0.001), (1, 2)
     async with Client(ENDPOINTS) as client:
         await operate(client)

@@ -103,6 +103,18 @@ async def test_the_library_writes_through_its_follower(tmp_path, stranger):
         assert b"direct" in forwarder.sent[leader]
 
 
+async def test_the_library_does_not_wait_for_a_silent_leader(tmp_path, monkeypatch):
+    for limit in ("CONNECT_S", "CONNECT_S_MAX"):
+        monkeypatch.setattr(f"raftd.shared.transport.client.channel.{limit}", 2 * BOUND_S)
+    async with misadvertised(tmp_path) as (forwarder, (_, follower, _)):
+        await until(lambda: all_have_urls(follower))
+        with socket.create_server(("127.0.0.1", 0)) as hung:
+            forwarder.targets = repeat(f"127.0.0.1:{hung.getsockname()[1]}")
+            async with Client([follower], timeout=BOUND_S) as client:
+                await client.put("key", "value")
+                assert (await client.get("key")).kvs[0].version == 1
+
+
 async def test_each_connection_is_checked(tmp_path, stranger):
     async with misadvertised(tmp_path) as (forwarder, (leader, _, _)):
         forwarder.targets = chain([leader], repeat(stranger))

@@ -239,7 +239,7 @@ async def _show_progress(measured: "Measured") -> None:
         while True:
             await trio.sleep(CHECK_PROGRESS_S)
             if is_terminal:
-                print(f"\r{len(measured.times_s)} writes", end="", file=sys.stderr, flush=True)
+                say(f"\r{len(measured.times_s)} writes", end="")
     finally:
         if is_terminal:
             say("")

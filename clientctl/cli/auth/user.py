@@ -1,21 +1,18 @@
 """The `user` commands, which manage users."""
 
-import sys
 from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.arguments.flags_and_toml import is_text
+from clientctl.cli import passwords
 from clientctl.cli.auth import user_permissions
 from clientctl.cli.auth.enable import call, change, one_per_line, show
 from clientctl.cli.auth.role import simple_role
 from clientctl.cli.command import subcommand, subgroup, with_client
-from clientctl.cli.input_lines import InputLines
 from clientctl.cli.options import combined, parse_text
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE, write
 from clientctl.cli.settings import Settings
-from clientctl.config import PASSWORD_BYTES_MAX
 
 if TYPE_CHECKING:
     from clientctl.client import Client
@@ -28,7 +25,7 @@ _INTERACTIVE = click.option(
     is_flag=True,
     flag_value=True,
     default=True,
-    help="Ask for the password on the terminal; =false: read it from standard input.",
+    help="Ask for the password twice; =false: read it once from standard input.",
 )
 
 
@@ -59,14 +56,14 @@ def add_commands(group: click.Group) -> None:
 def _add(
     settings: Settings, user: str, interactive: bool, new_user_password: str | None, no_password: bool
 ) -> int:
-    """Add a user."""
+    """Add a user. With --no-password or --new-user-password, the name may have colons."""
     refuse_formats(settings, "table")
     name, separator, password = user.partition(":")
+    if no_password or new_user_password:
+        name, password = user, "" if no_password else str(new_user_password)
     if not name:
         raise click.UsageError("empty user name is not allowed")
-    if new_user_password is not None:
-        name, password = user, new_user_password
-    elif not separator and not no_password:
+    if not (separator or no_password or new_user_password):
         password = _read_password(
             name, interactive=interactive, or_else=", or --no-password for a user with a certificate"
         )
@@ -124,24 +121,21 @@ def _revoke_role(settings: Settings, user: str, role: str) -> int:
 
 
 def _read_password(user: str, *, interactive: bool, or_else: str = "") -> str:
-    """Return the password that the user types, or the first word on standard input. Raises UsageError, which
-    also offers `or_else` if there is no terminal."""
+    """Return the password that the user gives twice, or the first word on standard input. Raises UsageError,
+    which also offers `or_else` if there is no input."""
     if not interactive:
         # Split as bytes, so that only ASCII whitespace separates words.
-        words = InputLines(PASSWORD_BYTES_MAX).read().encode("utf-8", "surrogateescape").split()
-        password = words[0].decode("utf-8", "surrogateescape") if words else ""
-    elif sys.stdin is None or not sys.stdin.isatty():
+        words = passwords.read_line().encode("utf-8", "surrogateescape").split()
+        if not words:
+            raise click.UsageError("empty password")
+        return passwords.checked(words[0].decode("utf-8", "surrogateescape"))
+    password = passwords.ask(f"Password of {user}")
+    again = password and passwords.ask(f"Type password of {user} again for confirmation")
+    if not again:
         raise click.UsageError(
-            f"there is no terminal to ask for the password: give --interactive=false{or_else}"
+            "there is no terminal to ask for the password: give it twice on standard input, "
+            f"or once with --interactive=false{or_else}"
         )
-    else:
-        password = str(click.prompt(f"Password of {user}", hide_input=True, err=True))
-        again = click.prompt(f"Type password of {user} again for confirmation", hide_input=True, err=True)
-        if password != again:
-            raise click.UsageError("given passwords are different")
-    if not password:
-        raise click.UsageError("empty password")
-    # UTF-16 without a byte-order mark can be valid UTF-8, but then contains control characters.
-    if not is_text(password) or min(password) < " ":
-        raise click.UsageError("the password is not UTF-8 text, or has control characters; save it as UTF-8")
-    return password
+    if password != again:
+        raise click.UsageError("given passwords are different")
+    return passwords.checked(password)

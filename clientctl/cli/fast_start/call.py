@@ -5,6 +5,7 @@ from collections import deque
 from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
+from clientctl.arguments.flags_and_toml import name_and_password
 from clientctl.cli.fast_start.dialling import dial
 from clientctl.cli.fast_start.limits import FAST_START_CALL_S, FAST_START_REPLY_BYTES_MAX
 from clientctl.cli.fast_start.unanswered import Unanswered
@@ -27,12 +28,11 @@ class BlockingConnection:
     """
 
     def __init__(self, settings: "Settings", *endpoints: str) -> None:
-        name, _, password = settings.user.partition(":")
-        password = password or settings.password
+        name, password = name_and_password(settings.user, settings.password)
         self._scheme = "https" if settings.has_certificates else "http"
         if settings.debug or settings.insecure_skip_tls_verify:
             raise ValueError("the full client handles these flags")
-        if name and not password:
+        if name and password is None:
             raise ValueError("the full client asks for the password")
         self._step_s = min(FAST_START_CALL_S, settings.dial_timeout)
         self._latest = time.monotonic() + settings.timeout
@@ -45,7 +45,7 @@ class BlockingConnection:
         self._metadata: list[tuple[str, str]] = []
         self._address, self._socket = dial(settings, endpoints, self._http2.data_to_send(), self._step_s)
         try:
-            if name:
+            if name and password:
                 self._sign_in(name, password)
         except BaseException:
             self.close()

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from clientctl.cli.command import execute_write, read_input, subcommand, with_client
+from clientctl.cli.command import execute_write, subcommand, with_client
+from clientctl.cli.input_lines import read_input
 from clientctl.cli.options import (
     FROM_KEY,
     INT64,
@@ -52,8 +53,11 @@ _CONSISTENCIES = {
 }
 
 
-def _choice(*names: str) -> "click.Choice[str]":
-    return click.Choice(names, case_sensitive=False)
+class _ChoiceOrEmpty(click.Choice):  # type: ignore[type-arg]  # not generic in older versions of click
+    """As in etcdctl, an empty value means the default."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        return param.default if param and value == "" else super().convert(value, param, ctx)
 
 
 _KEY = click.argument("key", callback=parse_bytes)
@@ -83,11 +87,21 @@ _GET = combined(
     click.option("--keys-only", is_flag=True, help="Show the keys without the values."),
     click.option("--count-only", is_flag=True, help="Show the number of keys."),
     click.option("--print-value-only", is_flag=True, help="Show the values without the keys."),
-    click.option("--sort-by", type=_choice(*_SORT_TARGETS), default="key", help="Field to sort by."),
-    click.option("--order", type=_choice(*_ORDERS), default=None, help="Direction to sort in."),
+    click.option(
+        "--sort-by",
+        type=_ChoiceOrEmpty(_SORT_TARGETS, case_sensitive=False),
+        default="key",
+        help="Field to sort by.",
+    ),
+    click.option(
+        "--order",
+        type=_ChoiceOrEmpty(_ORDERS, case_sensitive=False),
+        default=None,
+        help="Direction to sort in.",
+    ),
     click.option(
         "--consistency",
-        type=_choice(*_CONSISTENCIES),
+        type=click.Choice(tuple(_CONSISTENCIES), case_sensitive=False),
         default="l",
         help="Linearizable (l) or serializable (s) read.",
     ),

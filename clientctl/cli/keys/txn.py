@@ -14,6 +14,7 @@ from clientctl.cli.keys.kv import TXN_LINES
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE, is_read_by_person, say, write
 from clientctl.cli.parsing import InvalidInput
+from clientctl.cli.passwords import password_of
 from clientctl.cli.settings import Settings
 from clientctl.config import TXN_LINE_BYTES_MAX
 from raftd.shared.session.kinds import Kind
@@ -43,6 +44,7 @@ def _txn(settings: Settings, interactive: bool) -> int:
     from clientctl.requests import txn_request
 
     refuse_formats(settings, "table")
+    password_of(settings)  # on standard input, it comes first
     titles = ("compares:", "success requests (get, put, del):", "failure requests (get, put, del):")
     lines = InputLines(TXN_LINE_BYTES_MAX)
     sections: list[list[str]] = []

@@ -18,6 +18,7 @@ from clientctl.cli.output.streams import (
     ETCDCTL_INVALID_INPUT,
     NEGATIVE,
     NotShown,
+    drain,
     say,
     say_error,
     write,
@@ -192,6 +193,9 @@ def _simple(settings: Settings, response: "WatchResponse") -> bytes:
 
 async def _run(jobs: "Supervisor", command: Sequence[str], revision: int, event: "Event") -> bool:
     """Run the user's command for one event. If it fails, print an error and return False."""
+    import trio
+
+    await trio.to_thread.run_sync(drain, abandon_on_cancel=True)  # the command's output follows the event
     variables = {
         "ETCD_WATCH_REVISION": str(revision),
         "ETCD_WATCH_EVENT_TYPE": '"DELETE"' if event.type else '"PUT"',

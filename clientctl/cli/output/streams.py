@@ -3,9 +3,15 @@
 import errno
 import os
 import sys
-from typing import Final, Self
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Final, Self, TextIO
 
 from raftd.shared.systems import IS_WINDOWS
+
+if TYPE_CHECKING:
+    from clientctl.arguments.spool import Spool
 
 DONE: Final = 0
 NEGATIVE: Final = 1
@@ -27,6 +33,10 @@ ETCDCTL_BAD_ARGUMENTS: Final = 128
 COMMAND_NOT_RUN: Final = 127
 """The shell's exit status for a command that cannot be run."""
 
+INTERRUPTED_DRAIN_S: Final = 0.2
+"""How long an interrupted command waits for the reader of its last output."""
+
+_spool: Final["ContextVar[Spool | None]"] = ContextVar("spool", default=None)
 _RED_ERROR: Final = "\x1b[31mError:\x1b[0m"
 
 
@@ -61,12 +71,59 @@ def write_line(text: str) -> None:
 
 def write(data: bytes) -> None:
     """Write bytes to standard output. Raises `NotShown`."""
+    # It is None if standard output was closed before this program started.
+    if sys.stdout is None:
+        raise NotShown("standard output is closed")
+    with _reporting_failure():
+        if not _try_spool(sys.stdout, data):
+            sys.stdout.buffer.write(data)
+            sys.stdout.buffer.flush()
+
+
+@contextmanager
+def spooled() -> Iterator[None]:
+    """Let `write` and `say` queue their output for a slow reader, and wait for it only at the end of the
+    block. Raises `NotShown`."""
+    from clientctl.arguments.spool import Spool
+
+    token = _spool.set(spool := Spool())
     try:
-        # It is None if standard output was closed before this program started.
-        if sys.stdout is None:
-            raise NotShown("standard output is closed")
-        sys.stdout.buffer.write(data)
-        sys.stdout.buffer.flush()
+        yield
+    except BaseException as error:
+        with suppress(OSError):
+            spool.drain(INTERRUPTED_DRAIN_S if isinstance(error, Interrupted | KeyboardInterrupt) else None)
+        raise
+    else:
+        drain()
+    finally:
+        _spool.reset(token)
+
+
+def drain() -> None:
+    """Wait until the queued output has been written. Raises `NotShown`."""
+    if spool := _spool.get():
+        with _reporting_failure():
+            spool.drain()
+
+
+def _try_spool(stream: TextIO | None, data: bytes) -> bool:
+    """Return False if the caller must write to the stream itself. Raises OSError."""
+    if (spool := _spool.get()) is None or stream is None:
+        return False
+    if IS_WINDOWS and stream.isatty():  # only Python's own stream encodes text for the console
+        return False
+    try:
+        descriptor = stream.fileno()
+    except ValueError:  # a program has replaced the stream by one in memory
+        return False
+    spool.write(descriptor, data)
+    return True
+
+
+@contextmanager
+def _reporting_failure() -> Iterator[None]:
+    try:
+        yield
     except OSError as error:
         # Otherwise the interpreter would try to flush the rest on exit, and print a traceback.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
@@ -75,9 +132,13 @@ def write(data: bytes) -> None:
         raise NotShown("" if broken_pipe else f"standard output: {error.strerror}") from None
 
 
-def say(text: str) -> None:
+def say(text: str, end: str = "\n") -> None:
     """Write a message to standard error."""
-    print(text, file=sys.stderr)
+    encoding = getattr(sys.stderr, "encoding", None) or "utf-8"
+    with suppress(OSError):  # it may be standard output that has failed
+        if _try_spool(sys.stderr, (text + end).encode(encoding, "backslashreplace")):
+            return
+    print(text, end=end, file=sys.stderr, flush=True)
 
 
 def is_read_by_person(*, as_etcdctl: bool) -> bool:

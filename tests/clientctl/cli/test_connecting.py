@@ -8,6 +8,7 @@ import click
 import pytest
 from google.protobuf.descriptor import MethodDescriptor
 
+from clientctl.arguments.flags_and_toml import merged, name_and_password
 from clientctl.cli.connecting import CommandClient, _dial_with_system_cas, dialling
 from clientctl.cli.settings import Settings
 from clientctl.connection import link
@@ -118,3 +119,25 @@ async def test_a_server_without_authentication_wants_no_token(server: Server) ->
     async with CommandClient(HERE._replace(user="joe:other")) as client:
         await client.sign_in()
         await client.health("127.0.0.1:1")
+
+
+@pytest.mark.parametrize(
+    ("lower", "higher", "meant"),
+    [
+        ({}, {"user": "team:ann", "password": "p"}, ("team:ann", "p")),
+        ({}, {"user": "ann:p", "password": "p"}, ("ann", "p")),
+        ({}, {"user": "ann:", "password": "p"}, ("ann", "p")),
+        ({}, {"user": "ann:p:q"}, ("ann", "p:q")),
+        ({"password": "etcdctl's"}, {"user": "team:ann"}, ("team:ann", "etcdctl's")),
+        ({"password": "p"}, {"user": "root:q"}, ("root", "q")),
+        ({"user": "root:q"}, {"password": "p"}, ("root", "q")),
+        ({"user": "ann", "password": "p"}, {"user": "ann:q"}, ("ann", "q")),
+        ({"user": "team:ann", "password": "p"}, {"user": "team:ann"}, ("team:ann", "p")),
+        ({"user": "team:ann", "password": "p"}, {"password": "q"}, ("team:ann", "q")),
+        ({"user": "team:ann", "password": "p"}, {"user": "team"}, ("team", None)),
+    ],
+)
+def test_a_colon_belongs_to_the_name_if_the_password_comes_with_it(monkeypatch, lower, higher, meant):
+    monkeypatch.setenv("ETCDCTL_PASSWORD", "etcdctl's")
+    values = merged(lower, higher)
+    assert name_and_password(values["user"], values.get("password", "")) == meant

@@ -53,3 +53,10 @@ def test_a_refusal_names_the_cause(
     assert status != 0
     assert cause in clientctl.stderr
     assert not sent
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_without_a_terminal_it_is_read_twice(clientctl, sent, subcommand, encoding):
+    for text, status in (("a b\r\na b\r\n", 0), ("a\nb\n", 2), ("a\n", 2), ("", 2)):
+        assert clientctl("user", subcommand, "joe", stdin=text.encode(encoding))[0] == status
+    assert sent == ["a b"]

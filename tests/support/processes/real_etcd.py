@@ -78,6 +78,7 @@ def start_etcd(directory: Path, ports: Sequence[int] = ()) -> tuple[subprocess.P
     process = subprocess.Popen(
         [
             "etcd",
+            "--bcrypt-cost=4",
             f"--data-dir={directory / 'data'}",
             f"--listen-client-urls={client}",
             f"--advertise-client-urls={client}",

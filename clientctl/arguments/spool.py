@@ -1,0 +1,96 @@
+"""Holds output in memory while its reader is slow, so that the program can go on fetching and renewing."""
+
+import os
+import select
+import stat
+import threading
+from collections import deque
+from typing import Final
+
+from raftd.shared.systems import IS_WINDOWS
+
+SPOOL_BYTES_MAX: Final = 128 << 20
+"""Once this much output is unread, a write waits for the reader."""
+_ENTRY_BYTES: Final = 300
+"""The memory that a queued write takes besides its content."""
+
+
+class Spool:
+    """Writes to file descriptors, in the order of the calls. A thread writes what they do not take at once.
+    After a failure the rest is dropped, and `write` and `drain` raise its OSError."""
+
+    def __init__(self) -> None:
+        self._queue: deque[tuple[int, memoryview]] = deque()
+        """The thread runs while this has entries, and is writing the first."""
+        self._bytes = 0
+        self._changed = threading.Condition()
+        self._failure: OSError | None = None
+        self._to_close: list[int] = []
+
+    def write(self, descriptor: int, content: bytes) -> None:
+        """Write or queue `content`. The descriptor must stay open until the spool is empty."""
+        with self._changed:
+            self._changed.wait_for(lambda: self._bytes < SPOOL_BYTES_MAX)
+            self._check()
+            rest = memoryview(content)
+            if rest := rest if self._queue else _write_at_once(descriptor, rest):
+                self._queue.append((descriptor, rest))
+                self._bytes += len(rest) + _ENTRY_BYTES
+                if len(self._queue) == 1:
+                    threading.Thread(target=self._run, name="spool", daemon=True).start()
+
+    def drain(self, timeout_s: float | None = None) -> None:
+        """Wait until everything has been written, or the timeout has passed."""
+        with self._changed:
+            self._changed.wait_for(lambda: not self._queue, timeout_s)
+            self._check()
+
+    def close(self, descriptor: int) -> None:
+        """Close a descriptor as soon as the spool is empty, without waiting for that."""
+        with self._changed:
+            self._to_close.append(descriptor)
+            self._close_if_empty()
+
+    def _close_if_empty(self) -> None:
+        while self._to_close and not self._queue:
+            os.close(self._to_close.pop())
+
+    def _check(self) -> None:
+        if self._failure is not None:
+            raise self._failure
+
+    def _run(self) -> None:
+        has_more = True
+        while has_more:
+            try:
+                _write_all(*self._queue[0])
+            except OSError as error:
+                self._failure = error
+            with self._changed:
+                for _ in range(1 if self._failure is None else len(self._queue)):
+                    self._bytes -= len(self._queue.popleft()[1]) + _ENTRY_BYTES
+                has_more = bool(self._queue)
+                self._changed.notify_all()
+                self._close_if_empty()
+
+
+def _write_at_once(descriptor: int, content: memoryview) -> memoryview:
+    """Write as much as needs no reader, and return the rest. Raises OSError."""
+    if stat.S_ISREG(os.fstat(descriptor).st_mode):
+        _write_all(descriptor, content)
+        return content[:0]
+    # O_NONBLOCK would affect all programs that share the pipe. A writable terminal may take only one byte.
+    if not IS_WINDOWS and not os.isatty(descriptor):
+        writable = select.poll()
+        writable.register(descriptor, select.POLLOUT)
+        while content and writable.poll(0):
+            content = content[os.write(descriptor, content[: select.PIPE_BUF]) :]
+    return content
+
+
+def _write_all(descriptor: int, content: memoryview) -> None:
+    while content:
+        try:
+            content = content[os.write(descriptor, content) :]
+        except BlockingIOError:  # another program has made it non-blocking
+            select.select((), (descriptor,), ())
