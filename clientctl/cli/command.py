@@ -14,7 +14,7 @@ import click
 
 from clientctl.cli.fast_start.unanswered import Unanswered
 from clientctl.cli.global_flags import global_options, settings_of
-from clientctl.cli.output.streams import DONE, Interrupted, spooled
+from clientctl.cli.output.streams import DONE, Interrupted, drain, spooled
 from clientctl.cli.parsing import Command, CommandGroup
 from clientctl.cli.settings import Settings
 from raftd.shared.systems import IS_WINDOWS, refuse_on_windows
@@ -30,6 +30,7 @@ _Value = TypeVar("_Value")
 _Reply = TypeVar("_Reply", bound="Message")
 _Handler = Callable[..., int]
 
+_OUTPUT_CHECK_S: Final = 0.1
 _UNSET: Final = (0, "0", "")
 _NOT_ON_WINDOWS: Final = ("backup", "certs", "deliver", "restore", "setup", "snapshot restore", "teardown")
 """These commands and groups depend on the permissions, file locks or directory syncs of Unix."""
@@ -216,11 +217,14 @@ async def until_stdout_closes(operate: "Callable[[], Awaitable[int]]") -> int:
     Otherwise `watch k | head -1` would run until the next event, as it does on Windows, which cannot wait
     for a pipe to close.
     """
-    if IS_WINDOWS or sys.stdout is None or not stat.S_ISFIFO(os.fstat(sys.stdout.fileno()).st_mode):
+    if sys.stdout is None or not stat.S_ISFIFO(os.fstat(sys.stdout.fileno()).st_mode):
         return await operate()
     import trio
 
     async def wait_for_pipe_closed() -> None:
+        while IS_WINDOWS:  # where a thread writes, and only that notices
+            await trio.sleep(_OUTPUT_CHECK_S)
+            drain(0)
         # The write end of a pipe becomes readable when the read end is closed.
         await trio.lowlevel.wait_readable(sys.stdout.fileno())
 

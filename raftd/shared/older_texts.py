@@ -40,7 +40,7 @@ _PATTERNS: Final = {
         (Reason.DATA_OF_OTHER_LINEAGE, "the cluster has been forced, restored or founded again without .*"),
     ),
     errors.NOT_FOUND: ((Reason.MEMBER_REMOVED, _REMOVED),),
-    errors.UNIMPLEMENTED: ((Reason.METHOD_NOT_FOUND, "Method not found: (?P<method>.*)"),),
+    errors.UNIMPLEMENTED: ((Reason.METHOD_NOT_FOUND, "Method not found: (?P<method>[^;]*).*"),),
     errors.UNAUTHENTICATED: (
         (Reason.CERTIFICATE_REVOKED, "the certificate: it is revoked"),
         (Reason.CERTIFICATE_REFUSED, "the certificate: .*"),

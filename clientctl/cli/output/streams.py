@@ -99,11 +99,11 @@ def spooled() -> Iterator[None]:
         _spool.reset(token)
 
 
-def drain() -> None:
-    """Wait until the queued output has been written. Raises `NotShown`."""
+def drain(timeout_s: float | None = None) -> None:
+    """Wait until the queued output has been written, or the timeout has passed. Raises `NotShown`."""
     if spool := _spool.get():
         with _reporting_failure():
-            spool.drain()
+            spool.drain(timeout_s)
 
 
 def _try_spool(stream: TextIO | None, data: bytes) -> bool:
