@@ -147,6 +147,8 @@ def test_the_records_stay_bounded_under_a_load_without_pauses(tmp_path, load, ke
     with open_member(tmp_path / "data") as store:
         change(store, model)
         store.change_buffer.limits = replace(BUFFER_LIMITS, rows_max=320, merged_pages=16.0)
+        if load == "ascending":  # the sweeps alone suffice
+            store.change_buffer.limits = replace(store.change_buffer.limits, changes_per_row_max=ROWS)
         for step in range(100):
             rows = {keys[number]: step for number in LOADS[load](step)}
             change(store, rows)

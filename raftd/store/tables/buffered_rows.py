@@ -56,6 +56,9 @@ class BufferedRows:
     def get(self, key: bytes) -> bytes | None:
         return self._buckets[self._number_of(key)].get(key)
 
+    def last_key(self) -> bytes:
+        return max(self._buckets[-1], default=b"")
+
     def set(self, key: bytes, change: bytes | None) -> None:
         """Replace a key's change; None removes it."""
         number = self._number_of(key)

@@ -51,6 +51,8 @@ class _TableBuffer:
         self._unrecorded: dict[bytes, bytes | None] = {}
         self._position = b""
         """Where the sweep continues."""
+        self._end = b""
+        """Where it ends. That is fixed when it begins, or it would follow ascending keys forever."""
         self._records: list[bytes] = []
         self._older_records = 0
         """How many of them were written before the sweep began, and so are obsolete when it ends."""
@@ -75,7 +77,9 @@ class _TableBuffer:
 
     def next_slice(self, count: int) -> list[bytes]:
         """Advance the sweep by up to `count` keys, and return them. The caller must merge them."""
-        keys = [key for key, _ in islice(self.rows.between(self._position, None), count + 1)]
+        if not self._position:
+            self._end = self.rows.last_key() + b"\0"
+        keys = [key for key, _ in islice(self.rows.between(self._position, self._end), count + 1)]
         self._has_sweep_ended = len(keys) <= count
         self._position = b"" if self._has_sweep_ended else keys.pop()
         return keys
@@ -86,7 +90,7 @@ class _TableBuffer:
             return ImmutableMemtable({}, dict.fromkeys(self._records), {})
         is_rewrite = self._recorded_changes > changes_per_row_max * self.rows.count
         if is_rewrite:
-            # A sweep that follows ascending keys never ends, and so makes no record obsolete.
+            # Keys that keep arriving just ahead of the sweep can hold it up for any time.
             self._unrecorded = dict(self.rows.between(b"", None))
             self._mark_records_as_older()
         self._recorded_changes += len(self._unrecorded)
