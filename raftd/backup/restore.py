@@ -12,6 +12,7 @@ from raftd.backup.snapshot_reader import (
     bumped_digest,
     checked_digest,
     content_digest,
+    needed_bytes,
     restored_rows,
 )
 from raftd.kv.schema.metadata import STATE
@@ -110,7 +111,7 @@ def _fill(store: Store, path: Path, digest_of: Callable[[Path], bytes], bump_rev
                 f"data directory {store.directory} was restored from a snapshot other than {path}, or with "
                 "another --bump-revision: begin with an empty directory"
             )
-        if missing := missing_bytes(store, 2 * path.stat().st_size):
+        if missing := missing_bytes(store, needed_bytes(path)):
             needed = f"{(missing >> 20) + 1} MiB more of free disk space"
             raise DiskFull(f"{store.directory}: {path} needs {needed}")
         unmark_directory(store.files, NO_DATA_FILE)

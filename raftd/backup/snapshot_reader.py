@@ -7,7 +7,7 @@ members of a new cluster get the same rows from the same file, but for a propose
 
 import hashlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, Final, cast
 
@@ -40,7 +40,9 @@ from raftd.shared.encoding.msgpack_packer import pack, unpack
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.lineage import SNAPSHOT_KEY, ancestors_in
 from raftd.shared.pb import kv_pb2, rpc_pb2
+from raftd.shared.restore_space import restore_bytes
 from raftd.shared.scratch_map import ScratchMap, scratch_map
+from raftd.store.files.disk_usage import NO_SPACE, disk_full
 
 BATCH_ROWS: Final = 8192
 BATCH_BYTES: Final = 8 << 20
@@ -106,18 +108,33 @@ def bumped_digest(digest: bytes, bump_revision: int) -> bytes:
     return hashlib.sha256(digest + b"%d" % bump_revision).digest() if bump_revision else digest
 
 
+def needed_bytes(path: Path) -> int:
+    """Return the disk space that restoring a snapshot takes. Raises NotRestorable."""
+    with _opened(path) as file:
+        compacted = _compacted_revision(dict(file.rows(b"meta")))
+        return restore_bytes(file.rows(b"key"), compacted, sum(1 for _ in file.rows(b"lease")))
+
+
 def restored_rows(
     path: Path, digest: bytes, bump_revision: int = 0, scratch: Path | None = None
 ) -> Iterator[Rows]:
     """Yield all rows of the new store. With `bump_revision`, it starts that many revisions later and all
     history is compacted, as with etcd's `--bump-revision --mark-compacted`. The keys are sorted in temporary
-    files in `scratch`. Raises NotRestorable."""
+    files in `scratch`. Raises NotRestorable, or DiskFull for those."""
+    with _opened(path, scratch) as file, ExitStack() as stack:
+        restoration = _Restoration(file, bump_revision, lambda: stack.enter_context(scratch_map(scratch)))
+        yield from restoration.rows(digest)
+
+
+@contextmanager
+def _opened(path: Path, scratch: Path | None = None) -> Iterator[BoltFile]:
     try:
         size_bytes = path.stat().st_size
-        with BoltFile(path, size_bytes - size_bytes % PAGE_BYTES) as file, ExitStack() as stack:
-            restoration = _Restoration(file, bump_revision, lambda: stack.enter_context(scratch_map(scratch)))
-            yield from restoration.rows(digest)
+        with BoltFile(path, size_bytes - size_bytes % PAGE_BYTES) as file:
+            yield file
     except OSError as error:
+        if scratch and error.errno in NO_SPACE:
+            raise disk_full(scratch.resolve(), error) from None
         raise NotRestorable(f"cannot restore {path}: {error.strerror}") from None
     except (NotBolt, DecodeError) as error:
         raise NotRestorable(f"{path} is damaged: {error}") from None
@@ -144,10 +161,12 @@ class _Restoration:
         state = self._state
         state.lease_count = len(leases)
         state.revision = max(state.revision, self._saved_revision)
-        state.compacted_revision = state.revision if self._bump_revision else self._compacted_revision()
+        state.compacted_revision = state.revision if self._bump_revision else _compacted_revision(self._meta)
         yield from _batches(self._live_rows(leases), KEYS)
+        self._live.close()
         for table, keys in ((HISTORY, self._anchors), (LEASE_KEYS, self._attached)):
             yield from _batches(((key, ()) for key, _ in keys.items()), table)
+            keys.close()
         yield from _batches(self._links.rows.items(), KEYS, HISTORY, LINKS)
         policy = policy_in(self._file.rows)
         if policy != Policy():
@@ -205,7 +224,7 @@ class _Restoration:
         for latest, key_value in self._file.rows(b"key"):
             yield latest, key_value
         # If the last revisions were deletions, compaction has left no row of them.
-        self._saved_revision = max(1, int.from_bytes(latest[:8], "big"), self._compacted_revision())
+        self._saved_revision = max(1, int.from_bytes(latest[:8], "big"), _compacted_revision(self._meta))
         if self._bump_revision:
             main = self._saved_revision + self._bump_revision
             yield main.to_bytes(8, "big") + (latest[8:_REVISION_BYTES] or _NO_SUB), b""
@@ -219,10 +238,10 @@ class _Restoration:
             found[swapped.TTL] = (swapped.ID, _FIRST_GRANT + number)
         return found
 
-    def _compacted_revision(self) -> int:
-        meta = self._meta
-        found = [meta[name][:8] for name in _COMPACTION_KEYS if name in meta]
-        return max((int.from_bytes(revision, "big") for revision in found), default=-1)
+
+def _compacted_revision(meta: Mapping[bytes, bytes]) -> int:
+    found = [meta[name][:8] for name in _COMPACTION_KEYS if name in meta]
+    return max((int.from_bytes(revision, "big") for revision in found), default=-1)
 
 
 def _batches(rows: Iterable[tuple[bytes, Any]], *tables: str) -> Iterator[Rows]:

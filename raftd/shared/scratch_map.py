@@ -18,6 +18,7 @@ class ScratchMap:
     """Maps bytes to bytes. Create it with `scratch_map`. Methods block."""
 
     def __init__(self, database: "sqlite3.Connection") -> None:
+        self._database = database
         self._execute = database.execute
 
     def get(self, key: bytes) -> bytes | None:
@@ -33,6 +34,10 @@ class ScratchMap:
     def items(self) -> Iterator[tuple[bytes, bytes]]:
         """Yield the keys in order, with their values."""
         return self._execute("SELECT key, value FROM map ORDER BY key")
+
+    def close(self) -> None:
+        """Free the map's space before its block ends."""
+        self._database.close()
 
 
 class _MapInMemory(ScratchMap):
@@ -50,6 +55,9 @@ class _MapInMemory(ScratchMap):
 
     def items(self) -> Iterator[tuple[bytes, bytes]]:
         return iter(sorted(self._rows.items()))
+
+    def close(self) -> None:
+        self._rows.clear()
 
 
 @contextmanager
