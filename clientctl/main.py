@@ -22,6 +22,7 @@ from clientctl.cli.output.streams import (
     NOT_SHOWN,
     Interrupted,
     NotShown,
+    is_interrupt,
     say,
     say_error,
 )
@@ -48,14 +49,16 @@ def run(arguments: Sequence[str]) -> int:
         if text := str(interrupted):
             say(text)
         return INTERRUPTED
-    except KeyboardInterrupt:
-        say("interrupted")
-        return INTERRUPTED
     except NotShown as problem:
         if not problem.text:
             return DONE
         say_error(f"done, but the answer could not be shown: {problem.text}")
         return ETCDCTL_ERROR if as_etcdctl else NOT_SHOWN
+    except BaseException as error:
+        if not is_interrupt(error):
+            raise
+        say("interrupted")
+        return INTERRUPTED
 
 
 def _with_one_endpoints_flag(arguments: Sequence[str]) -> list[str]:

@@ -14,7 +14,7 @@ import click
 
 from clientctl.cli.fast_start.unanswered import Unanswered
 from clientctl.cli.global_flags import global_options, settings_of
-from clientctl.cli.output.streams import DONE, Interrupted, drain, spooled
+from clientctl.cli.output.streams import DONE, Interrupted, drain, is_interrupt, spooled
 from clientctl.cli.parsing import Command, CommandGroup
 from clientctl.cli.settings import Settings
 from raftd.shared.systems import IS_WINDOWS, refuse_on_windows
@@ -124,7 +124,7 @@ def with_client(
         # closes it.
         return trio.run(run, restrict_keyboard_interrupt_to_checkpoints=True)
     except BaseException as error:
-        if not _is_interrupt(error):
+        if not is_interrupt(error):
             raise
         if settings.as_etcdctl and not writes:
             raise Interrupted from None
@@ -230,10 +230,3 @@ async def until_stdout_closes(operate: "Callable[[], Awaitable[int]]") -> int:
 
     status = await race(wait_for_pipe_closed, operate)
     return DONE if status is None else status
-
-
-def _is_interrupt(error: BaseException) -> bool:
-    """True for KeyboardInterrupt, including inside an exception group from a Trio nursery."""
-    if isinstance(error, BaseExceptionGroup):
-        return error.subgroup(KeyboardInterrupt) is not None
-    return isinstance(error, KeyboardInterrupt)

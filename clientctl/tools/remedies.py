@@ -16,7 +16,7 @@ class Command:
     @property
     def uses_directory(self) -> bool:
         """True if it finds its cluster in the directory of `setup`, and not by a client's settings."""
-        return self.name in ("setup", "deliver", "restore")
+        return self.name in ("setup", "deliver", "restore", "snapshot save")
 
 
 SETUP: Final = Command("setup")

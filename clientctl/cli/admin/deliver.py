@@ -12,6 +12,7 @@ from clientctl.cli.auth.certs import run_in_directory
 from clientctl.cli.command import subcommand
 from clientctl.cli.output.streams import NOT_DONE, say, say_error
 from clientctl.cli.settings import Settings
+from clientctl.tools.remedies import Place
 
 if TYPE_CHECKING:
     from clientctl.tools.certificates.issuing import CertificateDirectory
@@ -32,6 +33,7 @@ def add_commands(group: click.Group) -> None:
     is_flag=True,
     help="Give each client machine a user for the keys below NAME/, and turn authentication on.",
 )
+@plans.without_auth_option
 @plans.software_option
 @click.option(
     "--upgrade",
@@ -61,6 +63,7 @@ def _deliver(
     yes: bool,
     take_over: bool,
     enable_auth: bool,
+    without_auth: bool,
     software: Path | None,
     upgrade: bool,
     pure: bool,
@@ -81,12 +84,15 @@ def _deliver(
     from clientctl.tools.machines.planning import Options
     from clientctl.tools.machines.ssh.logins import logins
 
+    plans.refuse_both(enable_auth=enable_auth, without_auth=without_auth)
     options = Options(
         Choice(software, upgrades=upgrade, is_pure=pure),
         founds_again=new_cluster,
         replaced=replace,
         enables_auth=enable_auth,
         takes_over=take_over,
+        accepts_open=without_auth,
+        place=Place(directory=given),
     )
     failed: list[str] = []
 

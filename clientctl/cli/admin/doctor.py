@@ -125,9 +125,11 @@ def _survey_directly(settings: Settings) -> "Survey":
     # Without the user: signing in needs a quorum, or a long wait.
     found = with_client(settings._replace(user="", password=""), survey_with_paths)
     if not IS_WINDOWS:
-        from clientctl.tools.machines.examination import examine_this_machine
+        from clientctl.tools.machines.examination import examine_protection, examine_this_machine
 
         found.machine_problems = list(examine_this_machine())
+        if not names_cluster(click.get_current_context()):
+            found.machine_problems += examine_protection(found)
     return found
 
 

@@ -28,6 +28,9 @@ directory_option: Final = click.option(
 )
 dry_run_option: Final = click.option("--dry-run", is_flag=True, help="Print the plan, and change nothing.")
 yes_option: Final = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+without_auth_option: Final = click.option(
+    "--without-auth", is_flag=True, help="Accept that authentication is off, although the cluster has had it."
+)
 software_option: Final = click.option(
     "--software",
     type=click.Path(exists=True, path_type=Path),
@@ -51,6 +54,11 @@ wait_option: Final = click.option(
 
 def find_directory(given: Path | None) -> Path:
     return given or Path(next(filter(os.path.isdir, DIRECTORIES), DIRECTORIES[0]))
+
+
+def refuse_both(*, enable_auth: bool, without_auth: bool) -> None:
+    if enable_auth and without_auth:
+        raise click.UsageError("give only one of --enable-auth and --without-auth")
 
 
 def folders_of(certificates: "CertificateDirectory") -> "MachineFolders":
@@ -85,6 +93,7 @@ def approve(plan: "Plan", *, dry_run: bool, asks: bool) -> bool:
     is_final = any(step.is_final for step in plan.steps)
     lines = [f"The plan{' (! is for good)' if is_final else ''}:"] if plan.steps else []
     lines += [f"{'! ' if step.is_final else ''}{step.name}: {step.text}" for step in plan.steps]
+    lines += [f"{note}." for note in plan.notes]
     lines += [f"Warning: {warning}." for warning in plan.warnings]
     lines += [] if dry_run else [f"Problem: {name}: {text}." for name, text in plan.problems]
     for line in lines:

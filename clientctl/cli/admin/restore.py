@@ -10,13 +10,14 @@ from clientctl.cli.admin import backup, plans
 from clientctl.cli.auth.certs import run_in_directory
 from clientctl.cli.command import subcommand
 from clientctl.cli.global_flags import names_cluster
-from clientctl.cli.output.streams import NOT_DONE, say_error
+from clientctl.cli.output.streams import NOT_DONE, Interrupted, is_interrupt, say_error
 from clientctl.cli.settings import Settings
 from clientctl.tools.backup.times import format_time, now_ms, parse_time
+from clientctl.tools.remedies import Place
 
 if TYPE_CHECKING:
     from clientctl.tools.certificates.issuing import CertificateDirectory
-    from clientctl.tools.machines.restore.application import Source
+    from clientctl.tools.machines.restore.application import Restore, Source
 
 
 def add_commands(group: click.Group) -> None:
@@ -24,11 +25,15 @@ def add_commands(group: click.Group) -> None:
     subcommand(group, "restore")(_restore)
 
 
-@click.argument("file", required=False, type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("file", required=False, type=click.Path(path_type=Path))
 @click.option("--to", metavar="TIME", help=backup.TO_HELP)
 @backup.REVISION
 @backup.TIMELINE
 @click.option("--undo", is_flag=True, help="Return to the data from before the last restore.")
+@click.option(
+    "--enable-auth", is_flag=True, help="Turn authentication on, even if the cluster has not had it."
+)
+@plans.without_auth_option
 @plans.directory_option
 @plans.dry_run_option
 @plans.yes_option
@@ -42,6 +47,8 @@ def _restore(
     rev: int | None,
     timeline: int | None,
     undo: bool,
+    enable_auth: bool,
+    without_auth: bool,
     given: Path | None,
     dry_run: bool,
     yes: bool,
@@ -53,6 +60,7 @@ def _restore(
 
     This shows its plan with the writes that will be lost, and asks. It sets up new machines, and leaves out a
     minority of dead nodes. It stops no node until all have the new data ready, and keeps their old data.
+    Authentication stays on, even with the snapshot of another cluster or of an etcd.
     Exits with 3 if a machine failed. If it is interrupted, run it again to resume.
     """
     from clientctl.tools.machines.installation import Choice
@@ -64,7 +72,14 @@ def _restore(
         raise click.UsageError(
             "this restores the cluster of a directory, whatever the endpoints are; give --dir"
         )
-    source, options = _source(file, to, rev, timeline, undo=undo), Options(Choice(software, is_pure=pure))
+    plans.refuse_both(enable_auth=enable_auth, without_auth=without_auth)
+    source = _source(file, to, rev, timeline, undo=undo)
+    options = Options(
+        Choice(software, is_pure=pure),
+        enables_auth=enable_auth,
+        accepts_open=without_auth,
+        place=Place(directory=given),
+    )
     failed: list[str] = []
 
     def restore(certificates: "CertificateDirectory") -> None:
@@ -72,7 +87,7 @@ def _restore(
         with logins(folders.description.ssh_key, plans.progress) as made:
             run = Restore(folders, made, wait, plans.progress, options, source)
             if plans.approve(run.plan, dry_run=dry_run, asks=not yes):
-                run.apply()
+                _apply(run)
         failed.extend(plans.report(run.outcomes, only_failures=dry_run or bool(run.plan.refusal)))
         if (names := ", ".join(failed)) and run.is_done:
             say_error(
@@ -85,12 +100,31 @@ def _restore(
     return NOT_DONE if failed else status
 
 
+def _apply(run: "Restore") -> None:
+    try:
+        run.apply()
+    except BaseException as error:
+        if not is_interrupt(error):
+            raise
+        raise Interrupted(f"interrupted: {run.interruption()}") from None
+
+
 def _source(
     file: Path | None, to: str | None, rev: int | None, timeline: int | None, *, undo: bool
 ) -> "Source":
     from clientctl.tools.machines.restore.application import Source
     from clientctl.tools.machines.restore.planning import UNDO
 
+    if file and file.is_dir():
+        raise click.UsageError(
+            f"{file} is a directory; if it has a backup, make a snapshot with `clientctl backup restore "
+            f"{shlex.quote(str(file))} FILE`, and name FILE instead"
+        )
+    if not (file is None or file.exists()):
+        raise click.UsageError(
+            f"{file} does not exist; leave it out for the cluster's backup, or make a snapshot of another "
+            "with `clientctl backup restore URL FILE`"
+        )
     if sum((file is not None, to is not None, rev is not None, undo)) > 1:
         raise click.UsageError("give only one of FILE, --to, --rev and --undo")
     if timeline and (file or undo):

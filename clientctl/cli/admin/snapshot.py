@@ -1,12 +1,17 @@
 """The backup commands: `snapshot save`, `status` and `restore`."""
 
+import os
 import sys
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 import click
 
+from clientctl.arguments.endpoints import parse_endpoint
+from clientctl.cli.admin import plans
 from clientctl.cli.command import subcommand, subgroup, with_client
+from clientctl.cli.global_flags import names_cluster
 from clientctl.cli.options import combined
 from clientctl.cli.output.formats import refuse_formats, write_rows
 from clientctl.cli.output.paths import OutputPath
@@ -14,7 +19,7 @@ from clientctl.cli.output.streams import DONE, ETCDCTL_INTERRUPTED, say, say_err
 from clientctl.cli.settings import Settings
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.settings.units import format_size
-from raftd.shared.systems import refuse_without_lmdb
+from raftd.shared.systems import IS_WINDOWS, refuse_on_windows, refuse_without_lmdb
 
 _DIGEST_BYTES = 32
 _PAGE_BYTES = 512
@@ -31,7 +36,15 @@ def add_commands(group: click.Group) -> None:
     snapshot = subgroup("snapshot", "Save, inspect and restore snapshots of the database.")
     group.add_command(snapshot)
     file = click.argument("file", type=OutputPath())
-    subcommand(snapshot, "save")(file(_save))
+    directory = click.option(
+        "--dir",
+        "given",
+        type=click.Path(file_okay=False, path_type=Path),
+        metavar="DIR",
+        help="Reach the cluster of this directory of `setup` over SSH.  Default: certs, if no endpoints are "
+        "set and no server runs here.",
+    )
+    subcommand(snapshot, "save")(file(directory(_save)))
     subcommand(snapshot, "status")(file(_status))
     flags = combined(
         click.option(
@@ -87,7 +100,7 @@ def _members(value: str) -> str:
         raise click.BadParameter(f"give {error}") from None
 
 
-def _save(settings: Settings, file: Path) -> int:
+def _save(settings: Settings, file: Path, given: Path | None) -> int:
     """Save a snapshot from the first reachable endpoint to FILE; - is standard output.
 
     Restore it with `raftd --restore FILE`, or for etcd with `etcdutl snapshot restore FILE`.
@@ -97,8 +110,12 @@ def _save(settings: Settings, file: Path) -> int:
     is_piped = names_standard_output(file)
     if is_piped and sys.stdout is not None and sys.stdout.isatty():
         raise click.UsageError("standard output is a terminal: redirect it, or name a file")
+    directory = given or _default_directory(settings)
     try:
-        unapplied = with_client(settings, lambda client: client.save_snapshot(file))
+        if directory:
+            unapplied = _save_over_ssh(directory, file)
+        else:
+            unapplied = with_client(settings, lambda client: client.save_snapshot(file))
     except OSError as error:
         say_error(f"cannot write {file}: {error.strerror}")
         return ETCDCTL_INTERRUPTED if settings.as_etcdctl else settings.not_done
@@ -109,6 +126,44 @@ def _save(settings: Settings, file: Path) -> int:
         )
     (say if is_piped else write_line)(f"Snapshot saved at {file}")
     return DONE
+
+
+def _default_directory(settings: Settings) -> Path | None:
+    """Return the directory of a delivered cluster, on a computer that knows no other."""
+    import socket
+
+    directory, context = plans.find_directory(None), click.get_current_context()
+    has_cluster = names_cluster(context) or settings.endpoints != Settings().endpoints
+    if has_cluster or settings.as_etcdctl or IS_WINDOWS or not os.path.exists(directory / "founded"):
+        return None
+    for endpoint in settings.endpoints:
+        host, _, port = parse_endpoint(endpoint).rpartition(":")
+        with suppress(OSError), socket.create_connection((host, int(port)), settings.dial_timeout):
+            say(f"saving from {endpoint}; for the delivered cluster, give --dir {directory}")
+            return None
+    return directory
+
+
+def _save_over_ssh(directory: Path, file: Path) -> int | None:
+    """Like `Client.save_snapshot`."""
+    refuse_on_windows("--dir", click.UsageError)
+    import trio
+
+    from clientctl.tools.certificates.authority import CertificatesRefused
+    from clientctl.tools.certificates.issuing import CertificateDirectory
+    from clientctl.tools.machines.operator_client import operator_client, refresh_operator
+    from clientctl.tools.machines.ssh.logins import logins
+
+    with ExitStack() as stack:
+        try:
+            folders = plans.folders_of(CertificateDirectory(directory))
+            refresh_operator(folders.certificates)
+            made = stack.enter_context(logins(folders.description.ssh_key, plans.progress))
+            made.open(folders.description.machines)
+            client = operator_client(folders, made, only_nodes=True)
+        except (CertificatesRefused, OSError, ValueError) as error:
+            raise click.UsageError(str(error)) from None
+        return trio.run(client.save_snapshot, file, restrict_keyboard_interrupt_to_checkpoints=True)
 
 
 def _restore(

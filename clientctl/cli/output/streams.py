@@ -40,6 +40,13 @@ _spool: Final["ContextVar[Spool | None]"] = ContextVar("spool", default=None)
 _RED_ERROR: Final = "\x1b[31mError:\x1b[0m"
 
 
+def is_interrupt(error: BaseException) -> bool:
+    """True for KeyboardInterrupt, including inside an exception group from a Trio nursery."""
+    if isinstance(error, BaseExceptionGroup):
+        return error.subgroup(KeyboardInterrupt) is not None
+    return isinstance(error, KeyboardInterrupt)
+
+
 class Interrupted(Exception):
     """The user pressed Ctrl-C. The text, if any, describes what is known about the outcome."""
 

@@ -18,6 +18,7 @@ from clientctl.tools.machines.configuration import peer_url
 from clientctl.tools.machines.description import Machine
 from clientctl.tools.machines.errors import InvalidSetup
 from clientctl.tools.machines.installation import STEP_TIMEOUT_S, Installation
+from clientctl.tools.machines.last_seen import LastSeen
 from clientctl.tools.machines.operator_client import operator_client
 from clientctl.tools.machines.outcomes import CLUSTER
 from clientctl.tools.machines.plan import Plan
@@ -82,7 +83,7 @@ class Delivery:
         progress("checking the machines")
         logins.open(machines)
         claims.lock(machines, logins, self._directory, wait_s, progress)
-        self._seen = observation.observe(folders, logins, options.software)
+        self._seen = replace(observation.observe(folders, logins, options.software), place=options.place)
         self._stale = {name: preview.stale for name, preview in self._seen.previews.items()}
         """Each machine's services with outdated settings, as of its last reply."""
         self.plan = self._make_plan()
@@ -108,6 +109,7 @@ class Delivery:
                 self.outcomes.drop(CLUSTER, self._logins.loss() or str(blocked))
                 if phase is Phase.INSTALL_SOFTWARE:
                     return
+        self._record_last_seen()
         self._conclude()
 
     def _make_plan(self) -> Plan:
@@ -154,11 +156,28 @@ class Delivery:
             raise InvalidSetup(f"{self._directory} has changed since the plan was made; deliver again")
         delivered = (editions.Edition.parse(claim["edition"]) for claim in self._seen.claims.values())
         editions.save(self._directory, self._seen.edition.following(delivered))
+        self._folders.note_last_seen(self._seen.last_seen)
         if self._seen.cluster.members:
             self._folders.note_founded()
         for name, facts in self._seen.inspection.facts.items():
             if name not in self.plan.excluded:
                 self._folders.remember_host_keys(name, facts["host_keys"])
+
+    def _record_last_seen(self) -> None:
+        """Tell the directory and the machines what the cluster is like now, if it serves."""
+        if CLUSTER in self.outcomes.dropped:
+            return
+        seen = LastSeen.of_survey(observation.survey_cluster(self._folders, self._logins))
+        if seen.requires_auth is None:
+            return
+        is_still_required = self._seen.last_seen.requires_auth and not self._options.accepts_open
+        if is_still_required or self.plan.names_in(Phase.ENABLE_AUTH):
+            seen = seen._replace(requires_auth=True)
+        self._folders.note_last_seen(seen)
+        self._each(
+            lambda machine: self._logins.to(machine).call(claim.record_last_seen, text=seen.as_json()),
+            self._description.machines,
+        )
 
     def _recover_revocations(self) -> None:
         for name, preview in self._seen.previews.items():
@@ -342,10 +361,15 @@ class Delivery:
         """Proxies lose the cluster when all nodes have moved, for example."""
         if not self._failed_nodes():
             trio.run(until_healthy, self._client(), self._wait_s)
-        for proxy in trio.run(verification.lost_proxies, self._client(), self._description.of(Role.PROXY)):
+        lost = trio.run(verification.lost_proxies, self._client(), self._description.of(Role.PROXY))
+        for proxy in lost:
             self._ask(Request.RECONNECT, [proxy])
             if not proxy.ssh:
                 self.outcomes.fail(proxy.name, "it does not find the cluster; restart proxyd there")
+        for proxy in trio.run(verification.lost_proxies, self._client(), self._remaining(lost), self._wait_s):
+            self.outcomes.fail(
+                proxy.name, "it does not find the cluster; check its way to the nodes' port 2379"
+            )
 
     def _enable_auth(self) -> None:
         names = [machine.name for machine in self._description.of(Role.CLIENT)]

@@ -18,6 +18,7 @@ from clientctl.tools.machines import claims
 from clientctl.tools.machines.checks import THIS_COMPUTER, Inspection, inspect, server_unit
 from clientctl.tools.machines.description import Description, DescriptionFile
 from clientctl.tools.machines.editions import BACKUP, Edition, explain_conflicts
+from clientctl.tools.machines.last_seen import LastSeen, is_open
 from clientctl.tools.machines.observation import Observation, read_volumes
 from clientctl.tools.machines.operator_client import operator_client, refresh_operator
 from clientctl.tools.machines.preparation import MachineFolders
@@ -25,7 +26,7 @@ from clientctl.tools.machines.raftd_python.folder import units_of
 from clientctl.tools.machines.raftd_python.nginx import COUNT_FILE
 from clientctl.tools.machines.ssh.logins import logins
 from clientctl.tools.machines.system_python import inspection, renewer
-from clientctl.tools.machines.system_python.claim import EDITION_FILE
+from clientctl.tools.machines.system_python.claim import EDITION_FILE, LAST_SEEN_PATH
 from clientctl.tools.machines.system_python.host import Refused, read_text
 from clientctl.tools.machines.system_python.inspection import RENEWAL_UNIT, Renewal, Unit
 from clientctl.tools.machines.system_python.systemd import NGINX_UNIT
@@ -53,6 +54,7 @@ def examine(
         volumes = read_volumes(description, made, inspected)
         found = trio.run(survey, operator_client(folders, made))
     problems = list(_of_machines(description, certificates, inspected))
+    problems += _of_protection(folders.last_seen(claimed.values()), found)
     if unfinished := Observation(description, Edition(), volumes=volumes).unfinished_restore:
         command = Command("restore", *shlex.split(unfinished["command"]))
         advice = ("unless it still runs, finish it with ", command, " before you act on any other line")
@@ -80,6 +82,13 @@ def examine_this_machine() -> Iterator[Problem]:
         yield from _of_renewal("this machine", inspection.renewal())
 
 
+def examine_protection(found: Survey) -> Iterator[Problem]:
+    """Yield a problem if the cluster that this machine was delivered for has lost its authentication."""
+    with suppress(OSError):
+        recorded = LastSeen.of_texts([read_text(Path(LAST_SEEN_PATH)) or ""])
+        yield from _of_protection(recorded, found)
+
+
 def is_set_up_without_backup(directory: Path | None) -> bool:
     """True if the description in this directory, or else the one that this machine runs, has no backup."""
     with suppress(OSError, CertificatesRefused):  # then it is unknown
@@ -88,6 +97,13 @@ def is_set_up_without_backup(directory: Path | None) -> bool:
         edition = Edition.parse(read_text(Path(EDITION_FILE)) or "")
         return bool(edition.id) and BACKUP not in edition.described
     return False
+
+
+def _of_protection(recorded: LastSeen, found: Survey) -> Iterator[Problem]:
+    if recorded.requires_auth and is_open(found):
+        problem = "has lost its authentication, so every certificate may read and write all keys"
+        enable, accept = (Command("deliver", flag) for flag in ("--enable-auth", "--without-auth"))
+        yield Problem("cluster", problem, ("run ", enable, ", or ", accept, " to accept that"))
 
 
 def _of_machines(

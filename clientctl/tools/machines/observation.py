@@ -11,8 +11,10 @@ from clientctl.tools.machines.checks import Inspection, inspect
 from clientctl.tools.machines.description import Description, Machine
 from clientctl.tools.machines.editions import Edition
 from clientctl.tools.machines.installation import Choice, Offer, offer_for
+from clientctl.tools.machines.last_seen import LastSeen
 from clientctl.tools.machines.operator_client import operator_client
 from clientctl.tools.machines.preparation import MachineFolders
+from clientctl.tools.machines.raftd_python.contents import DataContents
 from clientctl.tools.machines.raftd_python.folder import read_folder, stray_files
 from clientctl.tools.machines.raftd_python.receiver import Request
 from clientctl.tools.machines.ssh.logins import Logins
@@ -21,6 +23,7 @@ from clientctl.tools.machines.system_python.claim import Claim
 from clientctl.tools.machines.system_python.host import Refused
 from clientctl.tools.machines.system_python.renewer import digest_of
 from clientctl.tools.members.survey import Survey, survey
+from clientctl.tools.remedies import Command, Place
 from raftd.shared.tls.identity import Role
 
 
@@ -54,6 +57,19 @@ class Observation:
     cluster: Survey = field(default_factory=Survey)
     volumes: Mapping[str, restorer.Volume] = field(default_factory=dict)
     """Of the nodes."""
+    last_seen: LastSeen = field(default_factory=LastSeen)
+    """Including what the servers report now."""
+
+    # Only for a restore
+    users: Sequence[str] = ()
+    data: Mapping[str, DataContents] = field(default_factory=dict)
+    """What the nodes' present, staged and earlier data directories hold, by their paths."""
+
+    place: Place = field(default_factory=Place)
+
+    def mention(self, command: str, *arguments: str) -> str:
+        """Return a command for this cluster, in backquotes."""
+        return self.place.format((Command(command, *arguments),))
 
     @property
     def in_service(self) -> list[Machine]:
@@ -90,11 +106,7 @@ def observe(folders: MachineFolders, logins: Logins, choice: Choice) -> Observat
             previews[name] = remote.ask(logins.to(machine), Request.PREVIEW, identity, files)
 
     logins.each(preview, in_service.machines)
-    cluster = Survey()
-    if claimed or not unreachable:
-        # An invalid key of the operator's must not hold up revocations. A later phase reports it.
-        with suppress(ValueError):
-            cluster = trio.run(survey, operator_client(folders, logins))
+    cluster = survey_cluster(folders, logins) if claimed or not unreachable else Survey()
     return Observation(
         folders.description,
         folders.edition(),
@@ -114,7 +126,17 @@ def observe(folders: MachineFolders, logins: Logins, choice: Choice) -> Observat
         previews=previews,
         cluster=cluster,
         volumes=read_volumes(in_service, logins, found),
+        last_seen=LastSeen.combined(
+            [LastSeen.of_survey(cluster), folders.last_seen(claimed[name] for name in previews)]
+        ),
     )
+
+
+def survey_cluster(folders: MachineFolders, logins: Logins) -> Survey:
+    # An invalid key of the operator's must not hold up revocations. A later phase reports it.
+    with suppress(ValueError):
+        return trio.run(survey, operator_client(folders, logins))
+    return Survey()
 
 
 def read_volumes(description: Description, logins: Logins, found: Inspection) -> dict[str, restorer.Volume]:

@@ -1,6 +1,7 @@
 """Calls a cluster with the operator's key in its directory, through the machines' SSH connections."""
 
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 from clientctl.connection.administration import Administration
@@ -23,8 +24,11 @@ def refresh_operator(certificates: CertificateDirectory) -> None:
             certificates.extend(certificates.directory / OPERATOR, None)
 
 
-def operator_client(folders: MachineFolders, logins: Logins) -> Administration:
+def operator_client(folders: MachineFolders, logins: Logins, *, only_nodes: bool = False) -> Administration:
     """Raises ValueError for invalid files."""
-    settings = operator_settings(folders.in_service(), str(folders.certificates.directory / OPERATOR))
+    description = folders.in_service()
+    if only_nodes:
+        description = replace(description, machines=description.of(Role.NODE))
+    settings = operator_settings(description, str(folders.certificates.directory / OPERATOR))
     tls = Tls(settings["cacert"], settings["cert"], settings["key"])
     return Administration(settings["endpoints"].split(","), CALL_TIMEOUT_S, dial=logins.dialling(tls))

@@ -29,6 +29,8 @@ class Plan:
     """The machines that are left alone because of their problems. `CLUSTER` stands for the members."""
     refusal: str = ""
     warnings: Sequence[str] = ()
+    notes: Sequence[str] = ()
+    """What else changes, each in the form "Subject: change"."""
 
     def names_in(self, phase: Enum) -> list[str]:
         return list(dict.fromkeys(step.name for step in self.steps if step.phase is phase))

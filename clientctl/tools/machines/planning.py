@@ -1,14 +1,16 @@
 """The rules that turn an observation into the plan of a delivery. They do no I/O."""
 
+import shlex
 from collections.abc import Iterator, Sequence, Set
 from enum import IntEnum, auto
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from clientctl.tools.machines.checks import expected_units, server_unit, shared_destinations
 from clientctl.tools.machines.configuration import PROXY_PORT, peer_url
 from clientctl.tools.machines.description import Machine
 from clientctl.tools.machines.editions import Edition, explain_conflicts
 from clientctl.tools.machines.installation import Choice, lacks_software, obstacles
+from clientctl.tools.machines.last_seen import is_open
 from clientctl.tools.machines.observation import Observation
 from clientctl.tools.machines.outcomes import CLUSTER
 from clientctl.tools.machines.plan import Plan, Step
@@ -17,6 +19,7 @@ from clientctl.tools.machines.raftd_python.receiver import EMPTY, JOINING, MEMBE
 from clientctl.tools.machines.remote import Reply
 from clientctl.tools.machines.system_python.inspection import Facts
 from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT
+from clientctl.tools.remedies import Place
 from raftd.shared.tls.identity import Role
 
 
@@ -68,6 +71,13 @@ class Options(NamedTuple):
     takes_over: bool = False
     restores: bool = False
     """The caller adds steps that stop all nodes and give them data."""
+    accepts_open: bool = False
+    """The cluster may be without authentication although it has had it."""
+    place: Place = Place()
+    """Where the commands that messages suggest will be typed."""
+
+
+ENABLE_AUTH: Final = Step(Phase.ENABLE_AUTH, CLUSTER, "create the missing users, and turn authentication on")
 
 
 def plan_delivery(seen: Observation, options: Options) -> Plan:
@@ -127,11 +137,11 @@ class _Planner:
         restores = self._options.restores
         is_new = not (restores or self._cluster_exists())
         if not restores and (unfinished := seen.unfinished_restore):
-            command = f"clientctl restore {unfinished['command']}".strip()
-            self._exclude(CLUSTER, f"left alone, because a restore is unfinished; run `{command}` again")
+            command = seen.mention("restore", *shlex.split(unfinished["command"]))
+            self._exclude(CLUSTER, f"left alone, because a restore is unfinished; run {command} again")
         elif is_new and (obstacle := self._obstacle_to_founding()):
             self._exclude(CLUSTER, obstacle)
-        steps = [*self._of_cluster(conflict), *self._retirements()]
+        steps = [*self._of_cluster(conflict, is_new=is_new), *self._retirements()]
         for machine in (
             machine for machine in seen.in_service if machine.ssh and machine.name not in self._excluded
         ):
@@ -216,7 +226,7 @@ class _Planner:
         if (seen.is_founded or seen.cluster.members) and not self._options.founds_again:
             return (
                 "not started, because no listed node that answers has the cluster's data; correct the "
-                "addresses, run `clientctl restore`, or give --new-cluster to begin without data"
+                f"addresses, run {seen.mention('restore')}, or give --new-cluster to begin without data"
             )
         if waiting := [node.name for node in self._description.of(Role.NODE) if self._state(node) == JOINING]:
             return (
@@ -226,6 +236,9 @@ class _Planner:
         return missing_founders(seen, self._excluded)
 
     def _warnings(self) -> Iterator[str]:
+        is_unprotected = self._requires_auth() and is_open(self._seen.cluster)
+        if is_unprotected and not (self._options.enables_auth or self._options.restores):
+            yield "authentication has been turned off; give --enable-auth, or --without-auth to accept that"
         for path in self._seen.stray_files:
             yield f"{path} is not delivered, because no service reads a file of that name"
         for name, facts in self._with_nginx().items():
@@ -248,7 +261,7 @@ class _Planner:
 
     # Steps
 
-    def _of_cluster(self, conflict: str) -> Iterator[Step]:
+    def _of_cluster(self, conflict: str, *, is_new: bool) -> Iterator[Step]:
         if conflict:
             yield Step(Phase.TAKE_OVER, CLUSTER, f"take over, although {conflict}", is_final=True)
         if self._recovers:
@@ -258,8 +271,8 @@ class _Planner:
         nodes = ", ".join(node.name for node in self._description.of(Role.NODE))
         yield Step(Phase.CHANGE_MEMBERS, CLUSTER, f"declare the members {nodes}")
         yield Step(Phase.CHECK_SERVERS, CLUSTER, "check the nodes, and restart any proxy that has lost them")
-        if self._options.enables_auth:
-            yield Step(Phase.ENABLE_AUTH, CLUSTER, "create the missing users, and turn authentication on")
+        if self._options.enables_auth or (is_new and self._requires_auth()):
+            yield ENABLE_AUTH
 
     def _retirements(self) -> Iterator[Step]:
         in_use, members = {machine.hosts[0] for machine in self._description.machines}, self._members()
@@ -381,6 +394,9 @@ class _Planner:
             yield Step(phase, name, "renew all certificates now and daily, with the authorities' keys")
 
     # What was seen
+
+    def _requires_auth(self) -> bool:
+        return bool(self._seen.last_seen.requires_auth) and not self._options.accepts_open
 
     def _with_nginx(self) -> dict[str, Facts]:
         """Return the facts of the machines that are to run NGINX, by name."""

@@ -17,7 +17,7 @@ lists, until `delivery` has removed its member, because the cluster may need its
 
 import re
 import shutil
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -42,10 +42,13 @@ from clientctl.tools.machines.description import (
     host_keys_in,
 )
 from clientctl.tools.machines.errors import InvalidSetup
+from clientctl.tools.machines.last_seen import LAST_SEEN_FILE, LastSeen
 from clientctl.tools.machines.raftd_python.nginx import COUNT_FILE
 from clientctl.tools.machines.raftd_python.receiver import FOUNDED_FILE
 from clientctl.tools.machines.raftd_python.settings_files import BACKUP_FILE, backup_url, with_backup_url
 from clientctl.tools.machines.raftd_python.toml_text import as_toml, with_value
+from clientctl.tools.machines.system_python.claim import Claim
+from clientctl.tools.machines.system_python.host import read_text
 from raftd.shared.encoding.text_files import decode_text
 from raftd.shared.presence import is_present
 from raftd.shared.tls.identity import Role
@@ -97,8 +100,18 @@ class MachineFolders:
             if not is_present(path := self._directory / folder / FOUNDED_FILE):
                 write_output(path, b"", 0o644)
 
+    def last_seen(self, claims: Iterable[Claim]) -> LastSeen:
+        """Return what the directory and these machines have on record."""
+        own = read_text(self._directory / LAST_SEEN_FILE) or ""
+        return LastSeen.of_texts([own, *(claim["last_seen"] for claim in claims)])
+
+    def note_last_seen(self, seen: LastSeen) -> None:
+        if seen.requires_auth is not None and seen != self.last_seen(()):
+            write_output(self._directory / LAST_SEEN_FILE, seen.as_json().encode(), 0o644)
+
     def forget_founding(self) -> None:
         """Let the next delivery found a cluster."""
+        (self._directory / LAST_SEEN_FILE).unlink(missing_ok=True)
         for folder in ("", *(node.name for node in self.description.of(Role.NODE))):
             (self._directory / folder / FOUNDED_FILE).unlink(missing_ok=True)
 

@@ -13,6 +13,21 @@ from clientctl.tools.members.reconciliation import POLL_S, Blocked
 from clientctl.user import AUTH
 from raftd.shared import errors
 from raftd.shared.etcd.key_ranges import prefix_end
+from raftd.shared.pb.auth_pb2 import AuthUserListRequest, Permission
+
+
+def own_keys(name: str) -> Permission:
+    """Return what a client machine may do."""
+    prefix = f"{name}/".encode()
+    return Permission(permType=Permission.READWRITE, key=prefix, range_end=prefix_end(prefix))
+
+
+async def list_users(client: Administration) -> list[str]:
+    """Return no names if the cluster does not tell."""
+    try:
+        return list((await client.call_once(AUTH["UserList"], AuthUserListRequest())).users)
+    except KeyValueError:
+        return []
 
 
 async def enable_auth(client: Administration, names: Sequence[str], timeout_s: float) -> list[str]:
@@ -46,9 +61,7 @@ async def _complete(client: Administration, names: Sequence[str], changes: list[
             continue
         await call("RoleAdd", name=name)
         if name != OPERATOR:
-            prefix = f"{name}/".encode()
-            permission = {"permType": "READWRITE", "key": prefix, "range_end": prefix_end(prefix)}
-            await call("RoleGrantPermission", name=name, perm=permission)
+            await call("RoleGrantPermission", name=name, perm=own_keys(name))
         await call("UserAdd", name=name, options={"no_password": True})
         await call("UserGrantRole", user=name, role=name)
         changes.append(f"created the user {name}{'' if name == OPERATOR else f' for the keys below {name}/'}")

@@ -32,10 +32,12 @@ UPLOADER_RESTARTS_MAX: Final = 2
 """An uploader may fail once because it has started before the cluster."""
 
 
-async def lost_proxies(client: Administration, machines: Sequence[Machine]) -> list[Machine]:
+async def lost_proxies(
+    client: Administration, machines: Sequence[Machine], wait_s: float = PROXY_FOLLOWS_S
+) -> list[Machine]:
     """Return the proxies that answer, but follow no leader of the nodes' cluster."""
     proxies = {proxy_url(proxy): proxy for proxy in machines}
-    deadline = trio.current_time() + PROXY_FOLLOWS_S
+    deadline = trio.current_time() + wait_s
     while proxies:
         found = await survey(client)
         if (leader := found.leader) is None:

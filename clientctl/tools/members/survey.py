@@ -80,7 +80,13 @@ class Survey:
         tables = [
             report.table for report in (*self.nodes.values(), *self.proxies.values()) if report.table.members
         ]
-        return max(tables, key=lambda table: (table.members_index, table.term), default=TableUpdate())
+        # A proxy may still serve a cluster that the nodes have replaced, whose terms mean nothing here.
+        of_nodes = {report.table.cluster_id for report in self.nodes.values()}
+        return max(
+            tables,
+            key=lambda table: (table.cluster_id in of_nodes, table.members_index, table.term),
+            default=TableUpdate(),
+        )
 
     @property
     def leader(self) -> ServerReport | None:

@@ -1,7 +1,6 @@
 """The rules of `clientctl restore`, and its steps on nodes that are directories. No cluster runs."""
 
 import errno
-import itertools
 import shutil
 import sys
 from dataclasses import replace
@@ -18,103 +17,16 @@ from clientctl.tools.machines.planning import Phase
 from clientctl.tools.machines.raftd_python.settings_files import environment_of
 from clientctl.tools.machines.restore import observation, planning
 from clientctl.tools.machines.system_python import restorer
-from clientctl.tools.machines.system_python.host import Refused, has_data, write_text
+from clientctl.tools.machines.system_python.host import Refused
 from clientctl.tools.members.survey import Survey
 from raftd.shared.pb.kv_pb2 import Event
-from tests.clientctl.machines.observations import NODES, observed, plan, survey
-
-SNAPSHOT = observation.Snapshot("revision 7", 7, 1000, str)
-FILES = ("data.mdb", "log.mdb")
-
-
-class Crash(Exception):
-    pass
-
-
-class Nodes:
-    """Each file of a node says where its data is from. After `changes_left` changes, the next one crashes."""
-
-    def __init__(self, root):
-        self.root, self.changes_left, self.members = root, -1, NODES
-        self.reset()
-
-    def reset(self):
-        shutil.rmtree(self.root, ignore_errors=True)
-        for name in NODES:
-            self.fill(f"/var/lib/raftd/{name}", "old")
-
-    def fill(self, directory, text):
-        for file in FILES:
-            write_text(Path(f"{self.root}{directory}/{file}"), text)
-
-    def data(self, *names):
-        return {
-            (self.root / "var/lib/raftd" / name / file).read_text()
-            for name in names or NODES
-            for file in FILES
-        }
-
-    def crashing(self, function):
-        def call(*arguments):
-            self.changes_left -= 1
-            if self.changes_left == -1:
-                raise Crash
-            return function(*arguments)
-
-        return call
-
-    def seen(self, dead=()):
-        volumes = {name: restorer.volume(name) for name in NODES if name not in dead}
-        seen = observed(volumes=volumes, cluster=survey(self.members))
-        seen.inspection.unreachable |= dict.fromkeys(dead, "timed out")
-        for name in NODES:
-            seen.claims[name]["has_data"] = has_data(self.root / "var/lib/raftd" / name)
-        return seen
-
-    def restore(self, command, text="", dead=(), finishes=True):
-        seen = self.seen(dead)
-        delivery = plan(seen, restores=True)
-        record = planning.choose_record(seen, planning.choose_nodes(seen, delivery), command, "", 1)
-        made = planning.plan_restore(seen, delivery, record, SNAPSHOT)
-        own = {
-            name: record | {"incoming": planning.incoming_of(seen, record, name)} for name in record["nodes"]
-        }
-        for name in made.names_in(Phase.STAGE_DATA):
-            restorer.discard(name)
-            self.fill(own[name]["incoming"], text)
-            restorer._save(name, own[name], restorer.STAGED)
-        for name in filter(own.get, made.names_in(Phase.STOP_NODES)):
-            restorer.stop(name, own[name])
-        for name in made.names_in(Phase.SWITCH_DATA):
-            restorer.switch(name, record["id"])
-        for name in own if finishes else ():
-            restorer.finish(name, record["id"])
-        return made
-
-    def each_interruption(self, command, prepare=lambda: None):
-        """Yield after each point at which a command leaves a restore unfinished."""
-        for changes in itertools.count():
-            self.reset()
-            prepare()
-            self.changes_left = changes
-            try:
-                self.restore(command, "first")
-            except Crash:
-                if self.seen().unfinished_restore:
-                    yield
-            else:
-                assert changes > 20
-                return
+from tests.clientctl.machines.observations import NODES, observed, plan
+from tests.clientctl.machines.restoring import SNAPSHOT, Nodes, install
 
 
 @pytest.fixture
 def nodes(tmp_path, monkeypatch):
-    monkeypatch.setattr(restorer.os, "fsync", lambda _: None)
-    made = Nodes(tmp_path / "root")
-    monkeypatch.setattr(restorer, "root", lambda: str(made.root))
-    monkeypatch.setattr(restorer, "write_text", made.crashing(write_text))
-    monkeypatch.setattr(Path, "rename", made.crashing(Path.rename))
-    return made
+    return install(Nodes(tmp_path / "root"), monkeypatch)
 
 
 @pytest.mark.slow
@@ -205,7 +117,9 @@ def test_reading_the_backup_does_not_fill_the_disk(nodes, monkeypatch, fits):
     monkeypatch.setattr(restorer, "at_hangup", lambda _: None)
     monkeypatch.setattr(restorer, "progress", lambda _: None)
     monkeypatch.setattr(
-        shutil, "disk_usage", lambda _: SimpleNamespace(free=(1 << 20) - restorer._size_of(nodes.root))
+        shutil,
+        "disk_usage",
+        lambda _: SimpleNamespace(total=1 << 30, free=(1 << 20) - restorer._size_of(nodes.root)),
     )
     program = f"import signal, sys; open(sys.argv[1], 'wb').write(b'x' * {1000 if fits else 900_000})"
     if fits:
@@ -229,18 +143,18 @@ def test_the_plan_names_the_loss_and_needs_space(nodes):
     (loss,) = (step.text for step in nodes.restore("").steps if step.is_final)
     assert "revision 7; every later write is lost" in loss
     volumes = nodes.seen().volumes
-    volumes["n2"]["free_bytes"], volumes["n3"]["capacity_bytes"] = 2999, 1999
+    volumes["n2"]["free_bytes"], volumes["n3"]["capacity_bytes"] = 2999 + volumes["n2"]["spare_bytes"], 1999
     with pytest.raises(InvalidSetup, match=r"^n2 needs .* n3 needs .* in /var/lib/raftd/n3"):
-        planning.check_space(volumes, {"nodes": NODES}, SNAPSHOT)
+        planning.check_space(volumes, {"nodes": NODES}, SNAPSHOT._replace(restore_bytes=2000))
 
 
 def test_another_server_reads_only_a_bucket():
     seen = observed(cluster=Survey())
     del seen.claims["p1"]
     with pytest.raises(InvalidSetup, match="p1 has the backup"):
-        observation.reader_of_backup(seen)
+        observation.readers_of_backup(seen)
     in_bucket = replace(seen, description=replace(seen.description, backup="s3://bucket"))
-    assert observation.reader_of_backup(in_bucket).name == "n1"
+    assert [reader.name for reader in observation.readers_of_backup(in_bucket)] == NODES
 
 
 def test_the_backup_is_read_with_the_uploaders_variables():

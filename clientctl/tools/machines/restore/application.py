@@ -19,20 +19,22 @@ from clientctl.tools.machines.configuration import peer_url
 from clientctl.tools.machines.delivery import Delivery, Phases
 from clientctl.tools.machines.description import Machine
 from clientctl.tools.machines.errors import InvalidSetup
+from clientctl.tools.machines.observation import Observation
 from clientctl.tools.machines.outcomes import CLUSTER
 from clientctl.tools.machines.plan import Plan
-from clientctl.tools.machines.planning import Options, Phase
+from clientctl.tools.machines.planning import ENABLE_AUTH, Options, Phase
 from clientctl.tools.machines.preparation import MachineFolders
-from clientctl.tools.machines.restore import observation, planning
+from clientctl.tools.machines.raftd_python import contents
+from clientctl.tools.machines.restore import adoption, observation, planning
 from clientctl.tools.machines.ssh.logins import Logins
 from clientctl.tools.machines.system_python import removal, restorer
 from clientctl.tools.machines.system_python.host import Refused
+from clientctl.tools.machines.users import list_users
 from clientctl.tools.members.reconciliation import Blocked, until_healthy
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.settings.units import format_size
 
 PROGRESS_INTERVAL_S: Final = 5.0
-_UNFINISHED: Final = "the restore is unfinished; run the same command again, or `clientctl restore --undo`"
 
 
 class Source(NamedTuple):
@@ -58,6 +60,8 @@ class Restore(Delivery):
         source: Source,
     ) -> None:
         self.is_done = False
+        self._has_stopped_nodes = self._is_finishing = False
+        self._adoption: adoption.Adoption | None = None
         self._source = source
         self._snapshot = observation.of_file(source.file) if source.file else None
         super().__init__(folders, logins, wait_s, progress, options._replace(restores=True))
@@ -65,28 +69,64 @@ class Restore(Delivery):
     def apply(self) -> None:
         super().apply()
         # Last of all: from now on, the same command would restore again, and drop the writes since.
+        self._is_finishing = self.is_done
         for node in self._nodes() if self.is_done else ():
             with self.outcomes.catching(node.name):
                 self._call(restorer.finish, node, number=self._record["id"])
 
-    def _make_plan(self) -> Plan:
-        seen, delivery = self._seen, super()._make_plan()
-        if delivery.refusal:
-            return delivery
-        try:
-            nodes, digest = (
-                planning.choose_nodes(seen, delivery),
-                self._snapshot.digest if self._snapshot else "",
+    def interruption(self) -> str:
+        """Say where an interrupted `apply` has left the cluster."""
+        if self._is_finishing:
+            return (
+                f"the data is in place; run {self._seen.mention('deliver')}, which says if more is left to do"
             )
+        if self._has_stopped_nodes or self._seen.unfinished_restore:
+            return self._unfinished
+        return "no node was stopped, and the cluster has its data; run the same command again to restore"
+
+    @property
+    def _unfinished(self) -> str:
+        if self._source.command == planning.UNDO:
+            return "the undoing is unfinished; run the same command again"
+        undo = self._seen.mention("restore", planning.UNDO)
+        return f"the restore is unfinished; run the same command again, or {undo}"
+
+    def _make_plan(self) -> Plan:
+        if (delivery := super()._make_plan()).refusal:
+            return delivery
+        seen = self._seen = self._with_contents()
+        try:
+            nodes = planning.choose_nodes(seen, delivery)
+            digest = self._snapshot.digest if self._snapshot else ""
             self._record = planning.choose_record(seen, nodes, self._source.command, digest, int(time.time()))
             bare = delivery.names_in(Phase.INSTALL_SOFTWARE)
-            if planning.needs_snapshot(self._record) and (
-                self._snapshot or observation.reader_of_backup(seen).name not in bare
+            if not planning.needs_snapshot(self._record):
+                copies = planning.resulting_data(seen, self._record)
+                is_in_use = seen.cluster.leader is not None and planning.is_in_place(seen, self._record)
+                self._adoption = adoption.of_data(seen, self._options, copies, is_in_use=is_in_use)
+                if self._adoption.has_auth and ENABLE_AUTH not in delivery.steps:
+                    delivery = replace(delivery, steps=[*delivery.steps, ENABLE_AUTH])
+            elif self._snapshot or not any(
+                reader.name in bare for reader in observation.readers_of_backup(seen)
             ):
                 self._checked_snapshot()
         except InvalidSetup as obstacle:
             return Plan(problems=delivery.problems, refusal=f"nothing was changed: {obstacle}")
+        delivery = replace(delivery, notes=self._adoption.notes if self._adoption else ())
         return planning.plan_restore(seen, delivery, self._record, self._snapshot)
+
+    def _with_contents(self) -> Observation:
+        """Return the observation with what only a restore needs to know."""
+        seen, data, users = self._seen, {}, []
+        for found in self._logins.each(
+            lambda node: observation.of_node(self._logins.to(node), node.name, seen.volumes[node.name]),
+            [node for node in seen.in_service if node.name in seen.volumes],
+        ):
+            data.update(found)
+        if seen.cluster.leader:
+            with suppress(Blocked):
+                users = trio.run(list_users, self._client())
+        return adoption.with_evidence_of_auth(replace(seen, data=data, users=users))
 
     def _phases(self) -> Phases:
         return super()._phases() | {
@@ -96,25 +136,36 @@ class Restore(Delivery):
             Phase.AWAIT_CLUSTER: lambda _: self._await_cluster(),
         }
 
-    def _checked_snapshot(self) -> observation.Snapshot:
+    def _checked_snapshot(self) -> tuple[observation.Snapshot, adoption.Adoption]:
         """Return the snapshot, which is made at the first call. Raises InvalidSetup."""
-        if self._snapshot is None:
-            reader, folder = (
-                observation.reader_of_backup(self._seen),
-                self._directory / self._description.backup_on,
-            )
+        snapshot = self._snapshot = self._snapshot or self._read_backup()
+        planning.check_space(self._seen.volumes, self._record, snapshot)
+        self._record["title"] = snapshot.title
+        self._adoption = adoption.of_snapshot(self._seen, self._options, snapshot)
+        return snapshot, self._adoption
+
+    def _read_backup(self) -> observation.Snapshot:
+        """Raises InvalidSetup."""
+        folder, failures = self._directory / self._description.backup_on, dict[str, str]()
+        for reader in observation.readers_of_backup(self._seen):
             try:
-                self._snapshot = observation.of_backup(
+                snapshot = observation.of_backup(
                     self._logins.to(reader), folder, self._source.flags, self._progress_of(reader)
                 )
                 if reader.name in self._seen.volumes:  # the snapshot may have taken some of a node's space
                     volumes = {**self._seen.volumes, reader.name: self._call(restorer.volume, reader)}
                     self._seen = replace(self._seen, volumes=volumes)
+                return snapshot
             except Refused as refused:
-                raise InvalidSetup(f"on {reader.name}, {refused}") from None
-        planning.check_space(self._seen.volumes, self._record, self._snapshot)
-        self._record["title"] = self._snapshot.title
-        return self._snapshot
+                failures.setdefault(str(refused), reader.name)
+        said = "; ".join(f"on {name}, {failure}" for failure, name in failures.items())
+        if self._description.backup_on not in failures.values():
+            said += (
+                f"; if only {folder.name} had access, add credentials to {folder}/backup.env, "
+                f"or run `clientctl backup restore {self._description.backup} FILE` where you have access, "
+                f"and {self._seen.mention('restore', 'FILE')}"
+            )
+        raise InvalidSetup(said)
 
     # The phases. These methods may raise Blocked.
 
@@ -124,11 +175,18 @@ class Restore(Delivery):
         argv.append(f"--initial-cluster={members}")
 
         def stage(node: Machine) -> None:
+            if adopted.buckets:
+                path = restorer.received_snapshot(node.name, self._record["id"])
+                observation.call_installed(
+                    self._logins.to(node), contents.replace_buckets, path, adopted.buckets
+                )
             ended = self._call(restorer.stage, node, record=self._record_of(node), argv=argv)
             observation.check_exit(ended, "restoring the snapshot")
 
         try:
-            snapshot = self._checked_snapshot()
+            snapshot, adopted = self._checked_snapshot()
+            for note in () if self.plan.notes else adopted.notes:
+                self._progress(f"{note}.")
             for warning in (warning for warning in snapshot.warnings if warning not in self.plan.warnings):
                 self._progress(f"Warning: {warning}.")
             self._on_all(partial(self._call, restorer.discard), nodes)
@@ -159,9 +217,10 @@ class Restore(Delivery):
             elif self._seen.claims[node.name]["has_data"]:
                 self._logins.to(node).call(removal.stop, services=[f"raftd@{node.name}"])
 
+        self._has_stopped_nodes = True
         if nodes:
             self._progress("stopping the nodes")
-        self._on_all(stop, nodes, _UNFINISHED)
+        self._on_all(stop, nodes, self._unfinished)
 
     def _switch(self, nodes: Sequence[Machine]) -> None:
         def switch(node: Machine) -> None:
@@ -172,7 +231,7 @@ class Restore(Delivery):
                 )
 
         self._progress("replacing the nodes' data")
-        self._on_all(switch, nodes, _UNFINISHED)
+        self._on_all(switch, nodes, self._unfinished)
 
     def _start(self, machines: Sequence[Machine]) -> None:
         self._lineage_began_at = time.monotonic()
@@ -186,7 +245,7 @@ class Restore(Delivery):
         try:
             trio.run(until_healthy, self._client(), self._wait_s)
         except Blocked as blocked:
-            raise Blocked(f"{blocked}; {_UNFINISHED}") from None
+            raise Blocked(f"{blocked}; {self._unfinished}") from None
         self._note_done()
 
     def _note_done(self) -> None:

@@ -1,19 +1,25 @@
-"""Finds and checks the snapshot that is to be restored: a file here, or a moment of the backup."""
+"""Finds and checks what is to be restored: a file here, a moment of the backup, or data on the nodes."""
 
-import hashlib
+import json
 import re
 import shlex
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from datetime import datetime
 from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from types import MappingProxyType
+from typing import Any, Final, NamedTuple
 
-from clientctl.tools.backup.snapshot_file import VERSIONS, SnapshotFile, revision_of
+from google.protobuf.message import DecodeError
+
+from clientctl.tools.machines import remote
 from clientctl.tools.machines.description import Machine
 from clientctl.tools.machines.errors import InvalidSetup
 from clientctl.tools.machines.observation import Observation
+from clientctl.tools.machines.raftd_python import contents
 from clientctl.tools.machines.raftd_python.settings_files import BACKUP_FILE, environment_of
-from clientctl.tools.machines.ssh.connection import Connection
+from clientctl.tools.machines.ssh import session
+from clientctl.tools.machines.ssh.connection import Connection, loader_of
 from clientctl.tools.machines.system_python import claim, restorer
 from clientctl.tools.machines.system_python.host import Refused, read_text
 from raftd.shared.bolt.reader import NotBolt
@@ -23,6 +29,8 @@ from raftd.shared.tls.identity import Role
 CLIENTCTL: Final = "/opt/raftd/venv/bin/clientctl"
 DATABASE_TIMEOUT_S: Final = 12 * 60 * 60
 """For a step that handles the whole database."""
+_SHARED_MODULES: Final = ("bolt/layout", "bolt/reader", "bolt/writer", "restore_space")
+"""Those that `contents` imports."""
 
 
 class Snapshot(NamedTuple):
@@ -34,37 +42,73 @@ class Snapshot(NamedTuple):
     digest: str = ""
     """Only for a file of the operator's."""
     warnings: Sequence[str] = ()
+    restore_bytes: int = 0
+    """The space that a node needs to fill a data directory from it."""
+    buckets: Mapping[str, dict[str, str]] = MappingProxyType({})
+    """As in `SnapshotContents`."""
+    time_ms: int = 0
+    """Its moment. A file does not record that, so its time of modification stands in."""
+    is_newest: bool = False
+    """True for the last state in the backup."""
 
 
 def of_file(path: Path) -> Snapshot:
     """Raises InvalidSetup or OSError."""
-    size_bytes, digest = path.stat().st_size, hashlib.sha256()
-    with path.open("rb") as file:
-        content_bytes = size_bytes - digest.digest_size
-        for offset in range(0, content_bytes, restorer.CHUNK_BYTES):
-            digest.update(file.read(min(restorer.CHUNK_BYTES, content_bytes - offset)))
-        if file.read(digest.digest_size) != digest.digest():
-            raise InvalidSetup(
-                f"{path} is not a complete snapshot; give an uncompressed file of `snapshot save`"
-            )
     try:
-        with SnapshotFile(path) as snapshot:
-            revision = max((revision_of(key) for key, _ in snapshot.rows(VERSIONS)), default=1)
-    except NotBolt as error:
+        digest = contents.checked_digest(path)
+    except NotBolt:
+        raise InvalidSetup(
+            f"{path} is not a complete snapshot; give an uncompressed file of `snapshot save`"
+        ) from None
+    try:
+        found = contents.of_snapshot(str(path))
+    except (NotBolt, DecodeError) as error:
         raise InvalidSetup(f"{path} is not a snapshot: {error}") from None
-    title = f"revision {revision} of {path.name}"
-    return Snapshot(title, revision, size_bytes, partial(restorer.read_chunk, path), digest.hexdigest())
+    return Snapshot(
+        title=f"revision {found['revision']} of {path.name}",
+        size_bytes=path.stat().st_size,
+        read_chunk=partial(restorer.read_chunk, path),
+        digest=digest,
+        time_ms=int(path.stat().st_mtime * 1000),
+        **found,
+    )
 
 
-def reader_of_backup(seen: Observation) -> Machine:
-    """Return the machine that is to read the backup. Any server can read a bucket. Raises InvalidSetup."""
+def of_node(node: Connection, name: str, volume: restorer.Volume) -> dict[str, contents.DataContents]:
+    """Return a node's part of `Observation.data`; nothing if it has no raftd to read that with."""
+    paths = [restorer.present_data(name)]
+    for record in volume["records"]:
+        paths += [restorer.staged_data(name, record["id"]), restorer.earlier_data(name, record["id"])]
+    try:
+        return dict(call_installed(node, contents.of_directories, paths))
+    except Refused:
+        return {}
+
+
+def call_installed(machine: Connection, function: Callable[..., object], *arguments: object) -> Any:
+    """Call a function of `contents` in the Python of a machine's installed release. Raises Refused."""
+    program = loader_of(_SHARED_MODULES, "raftd.shared") + loader_of(["machines/raftd_python/contents"])
+    program += f"import json\nprint(json.dumps(module.{function.__name__}(*{arguments!a})))\n"
+    done = machine.call(
+        session.run_program, timeout_s=DATABASE_TIMEOUT_S, argv=[remote.PYTHON, "-I", "-"], text=program
+    )
+    try:
+        return json.loads(done["output"])
+    except ValueError:
+        said = ["it was killed", *done["errors"].strip().splitlines()][-1]
+        raise Refused(f"working on {arguments[0]} has failed: {said}") from None
+
+
+def readers_of_backup(seen: Observation) -> list[Machine]:
+    """Return the machines to try: the backup's own or, for a bucket, else all servers, of which some may lack
+    the credentials. Raises InvalidSetup."""
     url, owner = seen.description.backup, seen.description.backup_on
     if not url:
         raise InvalidSetup("this cluster has no backup; name a snapshot file")
-    servers = [machine for machine in seen.description.machines if machine.role is not Role.CLIENT]
-    for server in sorted(servers, key=lambda server: server.name != owner):
-        if server.name in seen.claims and (server.name == owner or url.startswith("s3://")):
-            return server
+    reached = [machine for machine in seen.description.machines if machine.name in seen.claims]
+    others = [machine for machine in reached if machine.role is not Role.CLIENT and url.startswith("s3://")]
+    if readers := [machine for machine in reached if machine.name == owner] or others:
+        return readers
     reason = seen.inspection.unreachable.get(owner, "it has no SSH")
     raise InvalidSetup(
         f"{owner} has the backup, but is not reached ({reason}); correct that, or name a snapshot file"
@@ -89,14 +133,16 @@ def of_backup(
         restorer.extract, timeout_s=DATABASE_TIMEOUT_S, progress=progress, argv=argv, variables=variables
     )
     check_exit(ended, f"reading the backup in {url}")
-    if not (found := re.search(r" has (revision (\d+) .*)", ended["output"])):
+    if not (found := re.search(r" has (revision \d+ .* as of (\S+))", ended["output"])):
         raise Refused("its `backup restore` names no revision; run `clientctl deliver --upgrade`")
     return Snapshot(
-        found[1],
-        int(found[2]),
-        reader.call(restorer.extracted_bytes),
-        lambda offset: str(reader.call(restorer.read_extracted, offset=offset)),
+        title=found[1],
+        size_bytes=reader.call(restorer.extracted_bytes),
+        read_chunk=lambda offset: str(reader.call(restorer.read_extracted, offset=offset)),
         warnings=ended["errors"].splitlines(),
+        time_ms=int(datetime.fromisoformat(found[2]).timestamp() * 1000),
+        is_newest=not flags,
+        **call_installed(reader, contents.of_snapshot, restorer.EXTRACTED),
     )
 
 

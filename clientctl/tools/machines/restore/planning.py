@@ -1,5 +1,6 @@
 """The rules that add a restore, or its undoing, to the plan of a delivery. They do no I/O."""
 
+from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Final
@@ -10,23 +11,24 @@ from clientctl.tools.machines.observation import Observation
 from clientctl.tools.machines.outcomes import CLUSTER
 from clientctl.tools.machines.plan import Plan, Step
 from clientctl.tools.machines.planning import Phase
+from clientctl.tools.machines.raftd_python.contents import DataContents
 from clientctl.tools.machines.restore.observation import Snapshot
 from clientctl.tools.machines.system_python.restorer import (
     DONE,
     EMPTYING,
+    FILLING,
     STAGED,
     SWITCHED,
     Record,
     Volume,
     earlier_data,
+    present_data,
     staged_data,
 )
 from raftd.shared.settings.units import format_size
 from raftd.shared.tls.identity import Role
 
 UNDO: Final = "--undo"
-DATA_FACTOR: Final = 2
-"""A node asks for this many times a snapshot's size to restore it."""
 
 
 def choose_nodes(seen: Observation, delivery: Plan) -> list[str]:
@@ -55,7 +57,9 @@ def choose_record(seen: Observation, nodes: list[str], command: str, digest: str
     last, unfinished = seen.last_restore, seen.unfinished_restore
     if unfinished and unfinished["command"] == UNDO:
         if command != UNDO:
-            raise InvalidSetup("a restore is half undone; first finish that with `clientctl restore --undo`")
+            raise InvalidSetup(
+                f"a restore is half undone; first finish that with {seen.mention('restore', UNDO)}"
+            )
         return {**unfinished, "nodes": nodes}
     if unfinished and (unfinished["digest"] or unfinished["command"]) == (digest or command):
         ready = [name for name in nodes if _can_resume(seen, name, unfinished["id"])]
@@ -71,7 +75,7 @@ def choose_record(seen: Observation, nodes: list[str], command: str, digest: str
             raise InvalidSetup(
                 "the last restore is undone already" if last else "there is no restore to undo"
             )
-        returns_to, title = last["returns_to"], f"the data from before the restore of {last['title']}"
+        returns_to, title = _undoing_of(seen, last)
     new = Record(
         id=number,
         command=command,
@@ -87,14 +91,52 @@ def choose_record(seen: Observation, nodes: list[str], command: str, digest: str
     return new
 
 
+def _undoing_of(seen: Observation, last: Record) -> tuple[int, str]:
+    """Return `Record.returns_to` and the title for undoing a restore. That also undoes the unfinished ones
+    before it, but none whose cluster may have taken writes."""
+    records = (record for volume in seen.volumes.values() for record in volume["records"])
+    superseded = {
+        record["id"]: record
+        for record in records
+        if last["returns_to"] <= record["id"] < last["id"] and record["stage"] > STAGED
+    }
+    first = last
+    for number in sorted(superseded, reverse=True):
+        if _may_have_served(seen, number, last["nodes"]):
+            break
+        first = superseded[number]
+    return first["id"], f"the data from before the restore of {first['title']}"
+
+
+def _may_have_served(seen: Observation, number: int, witnesses: list[str]) -> bool:
+    """False if these nodes show that no cluster was ever founded with the data of a restore."""
+    ids, is_unswitched = [], False
+    for name in seen.volumes.keys() & witnesses:
+        if (own := _record_on(seen, name, number)) and own["stage"] >= SWITCHED:
+            later = (record for record in seen.volumes[name]["records"] if record["id"] > number)
+            move = next((record for record in later if record["stage"] >= EMPTYING), None)
+            paths = [earlier_data(name, move["id"])] if move else []
+            paths += [present_data(name)] if not move or move["stage"] == EMPTYING else []
+            ids.append(_cluster_id_in(seen, paths))
+        elif own:
+            is_unswitched = True  # no node is started until all have switched
+    return any(ids) or (None in ids and not is_unswitched)
+
+
+def _cluster_id_in(seen: Observation, paths: list[str]) -> int | None:
+    """Return `DataContents.cluster_id` of the first of these directories that tells it."""
+    ids = (seen.data[path]["cluster_id"] for path in paths if path in seen.data)
+    return next((cluster_id for cluster_id in ids if cluster_id is not None), None)
+
+
 def _refuse_if_serving(seen: Observation, unfinished: Record, ready: list[str]) -> None:
     """Raise InvalidSetup if starting a restore over could drop writes that its cluster has acknowledged."""
     records = [_record_on(seen, name, unfinished["id"]) for name in ready]
-    if records and all(own and own["stage"] >= SWITCHED for own in records) and any(seen.cluster.servers()):
+    if records and all(own and own["stage"] >= SWITCHED for own in records) and seen.cluster.nodes:
         missing = ", ".join(name for name in unfinished["nodes"] if name not in ready)
         raise InvalidSetup(
             f"the restored cluster runs already, but without {missing}; bring that back, or else run "
-            "`clientctl snapshot save FILE` and `clientctl restore FILE`"
+            f"{seen.mention('snapshot save', 'FILE')} and {seen.mention('restore', 'FILE')}"
         )
 
 
@@ -116,19 +158,36 @@ def incoming_of(seen: Observation, record: Record, name: str) -> str:
     return staged_data(name, record["id"])
 
 
+def resulting_data(seen: Observation, record: Record) -> list[DataContents]:
+    """Return the known copies of the data that finishing or undoing a restore leaves the nodes with."""
+    paths = (path for name in record["nodes"] for path in _sources(seen, record, name))
+    return [seen.data[path] for path in paths if path in seen.data]
+
+
+def is_in_place(seen: Observation, record: Record) -> bool:
+    """True if no node's data is still to be replaced."""
+    return all(_has_switched(seen, name, record) for name in record["nodes"])
+
+
 def check_space(volumes: Mapping[str, Volume], record: Record, snapshot: Snapshot) -> None:
     """Raise InvalidSetup unless each node has space for the snapshot, the new data and the old."""
-    data_bytes, lacks = DATA_FACTOR * snapshot.size_bytes, []
+    data_bytes, lacks = snapshot.restore_bytes, []
     for name in record["nodes"]:
+        # Adopting a snapshot makes a copy of it.
+        needed_bytes = (
+            snapshot.size_bytes + max(data_bytes, snapshot.size_bytes) + volumes[name]["spare_bytes"]
+        )
         for place, missing_bytes in (
-            ("/var/lib/raftd", data_bytes + snapshot.size_bytes - volumes[name]["free_bytes"]),
+            ("/var/lib/raftd", needed_bytes - volumes[name]["free_bytes"]),
             (f"/var/lib/raftd/{name}", data_bytes - volumes[name]["capacity_bytes"]),
         ):
             if missing_bytes > 0:
                 lacks.append(f"{name} needs {format_size(missing_bytes)} more in {place}")
                 break
     if lacks:
-        raise InvalidSetup(f"{', and '.join(lacks)}; delete files, or enlarge the volume")
+        kept = [earlier_data(name, number) for name in record["nodes"] for number in volumes[name]["kept"]]
+        files = f"files, such as the replaced data in {kept[0]}" if kept else "files"
+        raise InvalidSetup(f"{', and '.join(lacks)}; delete {files}, or enlarge the volume")
 
 
 def plan_restore(seen: Observation, delivery: Plan, record: Record, snapshot: Snapshot | None) -> Plan:
@@ -138,18 +197,20 @@ def plan_restore(seen: Observation, delivery: Plan, record: Record, snapshot: Sn
     steps += _steps(seen, delivery, record, snapshot)
     if left_out:
         steps = [step for step in steps if step.phase is not Phase.CHANGE_MEMBERS]
-    remedy = (
-        "left out; when it is back or replaced, stop any node there, and run `clientctl deliver --replace {}`"
-    )
-    problems = [*delivery.problems, *((name, remedy.format(name)) for name in left_out)]
+    remedy = "left out; when it is back or replaced, stop any node there, and run "
+    problems = [
+        *delivery.problems,
+        *((name, remedy + seen.mention("deliver", "--replace", name)) for name in left_out),
+    ]
     warnings = [*delivery.warnings, *(snapshot.warnings if snapshot else ())]
     if needs_snapshot(record) and (unfinished := seen.unfinished_restore):
         warnings.append(f"this starts over, in place of the unfinished restore of {unfinished['title']}")
     if record["command"] == UNDO:
         warnings.append("the revision goes back, so restart any stock clients that watch directly at a node")
         having = _with_earlier_data(seen, record)
-        if not seen.unfinished_restore and len(having) <= len(seen.description.of(Role.NODE)) // 2:
-            warnings.append(f"the earlier data is only on {', '.join(having)}, so there will be no quorum")
+        if len(having) <= len(seen.description.of(Role.NODE)) // 2:
+            where = f"only on {', '.join(having)}" if having else "on none of these nodes"
+            warnings.append(f"the earlier data is {where}, so there will be no quorum")
     steps.sort(key=lambda step: step.phase.value)
     return replace(delivery, steps=steps, problems=problems, warnings=warnings)
 
@@ -161,8 +222,7 @@ def needs_snapshot(record: Record) -> bool:
 def _steps(seen: Observation, delivery: Plan, record: Record, snapshot: Snapshot | None) -> Iterator[Step]:
     yield Step(Phase.STOP_NODES, CLUSTER, _loss(seen, record, snapshot), is_final=True)
     for name in sorted(seen.volumes.keys() - delivery.excluded):
-        own = _record_on(seen, name, record["id"])
-        if own and own["stage"] >= SWITCHED:
+        if _has_switched(seen, name, record):
             continue
         yield Step(Phase.STOP_NODES, name, f"stop raftd@{name}")
         if name not in record["nodes"]:
@@ -180,10 +240,13 @@ def _steps(seen: Observation, delivery: Plan, record: Record, snapshot: Snapshot
 
 
 def _loss(seen: Observation, record: Record, snapshot: Snapshot | None) -> str:
+    if record["command"] == UNDO and is_in_place(seen, record):
+        return f"finish the return to {record['title']}"
     if record["command"] == UNDO:
         return f"return to {record['title']}; every write since that restore is lost"
     if not needs_snapshot(record):
-        return f"finish the restore of {record['title']}"
+        loss = "" if is_in_place(seen, record) else "; every later write is lost"
+        return f"finish the restore of {record['title']}{loss}"
     title = (
         snapshot.title if snapshot else "that moment of the backup, which can be read once raftd is installed"
     )
@@ -194,6 +257,11 @@ def _loss(seen: Observation, record: Record, snapshot: Snapshot | None) -> str:
 
 def _record_on(seen: Observation, name: str, number: int) -> Record | None:
     return next((record for record in seen.volumes[name]["records"] if record["id"] == number), None)
+
+
+def _has_switched(seen: Observation, name: str, record: Record) -> bool:
+    own = _record_on(seen, name, record["id"])
+    return own is not None and own["stage"] >= SWITCHED
 
 
 def _can_resume(seen: Observation, name: str, number: int) -> bool:
@@ -211,17 +279,47 @@ def _first_move(volume: Volume, undoing: Record) -> int:
 
 
 def _has_stayed_out(seen: Observation, undoing: Record, name: str) -> bool:
-    """True if the restore has left a node's data alone, and the restored leader knows no such member."""
-    leader = seen.cluster.leader
-    if leader is None or _first_move(seen.volumes[name], undoing) or not seen.claims[name]["has_data"]:
+    """True if the restore has left a node's data alone, and the node has not joined the restored cluster."""
+    if _first_move(seen.volumes[name], undoing) or not seen.claims[name]["has_data"]:
         return False
-    return all(name not in (member.name, member.expected_name) for member in leader.table.members)
+    kept = (earlier_data(other, _first_move(volume, undoing)) for other, volume in seen.volumes.items())
+    earlier_ids = {_cluster_id_in(seen, [path]) for path in kept} - {None}
+    if earlier_ids and (present_id := _cluster_id_in(seen, [present_data(name)])):
+        return present_id in earlier_ids
+    leader = seen.cluster.leader
+    return leader is not None and all(
+        name not in (member.name, member.expected_name) for member in leader.table.members
+    )
 
 
 def _with_earlier_data(seen: Observation, undoing: Record) -> list[str]:
-    return [
-        name
-        for name in undoing["nodes"]
-        if _first_move(seen.volumes[name], undoing) in seen.volumes[name]["kept"]
-        or _has_stayed_out(seen, undoing, name)
-    ]
+    """Return the most nodes that will have the data of one cluster."""
+    by_cluster: defaultdict[int, list[str]] = defaultdict(list)
+    unknown = []
+    for name in undoing["nodes"]:
+        filled = [earlier_data(name, number) for number in seen.volumes[name]["kept"]]
+        filled += [present_data(name)] if seen.claims[name]["has_data"] else []
+        paths = [path for path in _sources(seen, undoing, name) if path in filled]
+        copies, cluster_id = (
+            [seen.data[path] for path in paths if path in seen.data],
+            _cluster_id_in(seen, paths),
+        )
+        if paths and not copies:
+            unknown.append(name)
+        elif cluster_id is not None and any(copy["has_tables"] for copy in copies):
+            by_cluster[cluster_id].append(name)
+    return sorted([*unknown, *max(by_cluster.values(), key=len, default=[])])
+
+
+def _sources(seen: Observation, record: Record, name: str) -> list[str]:
+    """Return the directories with the data that a node will have. It is in two during an interrupted move."""
+    incoming, own = incoming_of(seen, record, name), _record_on(seen, name, record["id"])
+    if not incoming or _has_switched(seen, name, record):
+        return [present_data(name)]
+    is_moving_out = any(
+        other["stage"] == EMPTYING and incoming == earlier_data(name, other["id"])
+        for other in seen.volumes[name]["records"]
+    )
+    return (
+        [incoming, present_data(name)] if is_moving_out or (own and own["stage"] == FILLING) else [incoming]
+    )

@@ -60,12 +60,12 @@ for name, source in {modules!a}:
 _Message = dict[str, Any]
 
 
-def loader_of(paths: Iterable[str]) -> str:
-    """Return a program that loads these modules of `clientctl.tools`, whichever release a machine has. Its
+def loader_of(paths: Iterable[str], package: str = "clientctl.tools") -> str:
+    """Return a program that loads these modules of a package, whichever release a machine has. Its
     variable `module` is the last of them."""
-    tools = resources.files("clientctl.tools")
+    files = resources.files(package)
     modules = [
-        (f"clientctl.tools.{path.replace('/', '.')}", tools.joinpath(f"{path}.py").read_text("utf-8"))
+        (f"{package}.{path.replace('/', '.')}", files.joinpath(f"{path}.py").read_text("utf-8"))
         for path in paths
     ]
     return _LOADER.format(modules=modules)

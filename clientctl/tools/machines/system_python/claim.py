@@ -12,6 +12,7 @@ from clientctl.tools.machines.ssh.session import hang_up_after, hung_up, progres
 from clientctl.tools.machines.system_python.host import has_data, read_text, write_text
 
 EDITION_FILE: Final = "/etc/raftd/delivered/edition.json"
+LAST_SEEN_PATH: Final = "/etc/raftd/delivered/last-seen.json"
 LOCK_FILE: Final = "/run/raftd-delivery.lock"
 LOCK_POLL_S: Final = 0.2
 SILENCE_MAX_S: Final = 45.0
@@ -27,6 +28,8 @@ class Claim(TypedDict):
     authorities: str
     """All that it trusts, in PEM."""
     has_data: bool
+    last_seen: str
+    """The text at `LAST_SEEN_PATH`."""
 
 
 def read(name: str) -> Claim:
@@ -38,6 +41,7 @@ def read(name: str) -> Claim:
         edition=read_text(Path(root() + EDITION_FILE)) or "",
         authorities="".join(read_text(path) or "" for path in authorities),
         has_data=has_data(Path(f"{root()}/var/lib/raftd/{name}")),
+        last_seen=read_text(Path(root() + LAST_SEEN_PATH)) or "",
     )
 
 
@@ -50,6 +54,10 @@ def read_files(directory: str, patterns: list[str]) -> dict[str, str]:
 
 def record(edition: str) -> None:
     write_text(Path(root() + EDITION_FILE), edition)
+
+
+def record_last_seen(text: str) -> None:
+    write_text(Path(root() + LAST_SEEN_PATH), text)
 
 
 def lock(holder: str, wait_s: float, silence_s: float = SILENCE_MAX_S) -> str:

@@ -26,10 +26,15 @@ STAGED, STOPPING, EMPTYING, FILLING, SWITCHED, DONE = range(6)
 """How far a node has come. Until one is past `STAGED`, the cluster is untouched."""
 CHUNK_BYTES: Final = 1 << 20
 SPARE_BYTES: Final = 768 << 20
-"""Reading the backup leaves this much space for the servers on its disk, or else half of what was free."""
+"""Reading the backup leaves this much space for the servers on its disk, but at most an eighth of the disk,
+and half of what was free."""
+NODE_SPARE_BYTES: Final = 256 << 20
+SPARE_DIVISOR: Final = 8
+"""Both as in `raftd.config`."""
 CHECK_S: Final = 0.1
 _RECORD: Final = "record.json"
 _SNAPSHOT: Final = "snapshot.db"
+EXTRACTED: Final = f"/var/cache/raftd-restore/{_SNAPSHOT}"
 
 
 class Record(TypedDict):
@@ -43,7 +48,8 @@ class Record(TypedDict):
     """What is restored, in words."""
     nodes: list[str]
     returns_to: int
-    """Undoing it brings back the data from before this id: its own, or that of one it supersedes."""
+    """Its own id, or that of the first of the unfinished ones that it supersedes. An undoing brings back the
+    data from before this id."""
     stage: int
     incoming: str
     """The directory whose content becomes this node's data; empty if the node keeps what it has."""
@@ -58,6 +64,8 @@ class Volume(TypedDict):
     """Next to the data directory, and after the old data has been moved there."""
     capacity_bytes: int
     """What the data directory can take."""
+    spare_bytes: int
+    """What a node insists on leaving free when it fills a directory."""
 
 
 class Exit(TypedDict):
@@ -74,6 +82,14 @@ def earlier_data(name: str, number: int) -> str:
     return f"/var/lib/raftd/{name}.before-{number}"
 
 
+def present_data(name: str) -> str:
+    return f"/var/lib/raftd/{name}"
+
+
+def received_snapshot(name: str, number: int) -> str:
+    return f"/var/lib/raftd/{name}.restore-{number}/{_SNAPSHOT}"
+
+
 def volume(name: str) -> Volume:
     data, records = _data(name), _records(name)
     parent = next(path for path in data.parents if path.exists())
@@ -83,7 +99,14 @@ def volume(name: str) -> Volume:
         capacity_bytes = shutil.disk_usage(data).free + _size_of(data)
     ids = [record["id"] for record in records]
     kept = [number for number in ids if has_data(Path(root() + earlier_data(name, number)))]
-    return Volume(records=records, kept=kept, free_bytes=free_bytes, capacity_bytes=capacity_bytes)
+    spare_bytes = min(NODE_SPARE_BYTES, shutil.disk_usage(parent).total // SPARE_DIVISOR)
+    return Volume(
+        records=records,
+        kept=kept,
+        free_bytes=free_bytes,
+        capacity_bytes=capacity_bytes,
+        spare_bytes=spare_bytes,
+    )
 
 
 # The backup's machine
@@ -96,7 +119,7 @@ def extract(argv: list[str], variables: dict[str, str]) -> Exit:
     scratch.mkdir(mode=0o700, parents=True)
     at_hangup(lambda: shutil.rmtree(scratch, ignore_errors=True))
     free_bytes = shutil.disk_usage(scratch).free
-    spare_bytes = min(SPARE_BYTES, free_bytes // 2)
+    spare_bytes = min(SPARE_BYTES, shutil.disk_usage(scratch).total // SPARE_DIVISOR, free_bytes // 2)
 
     def check_space() -> None:  # a backup is compressed, so the need is not known in advance
         if shutil.disk_usage(scratch).free < spare_bytes:
@@ -189,7 +212,7 @@ def switch(name: str, number: int) -> None:
             with suppress(FileNotFoundError):
                 incoming.rmdir()
             if not root():
-                run("chown", "--recursive", "raftd:", *map(str, [data, *entries_of(data)]))
+                run("chown", "--recursive", "raftd:raftd", *map(str, [data, *entries_of(data)]))
             _save(name, record, SWITCHED)
 
 
@@ -201,11 +224,11 @@ def finish(name: str, number: int) -> None:
 
 
 def _data(name: str) -> Path:
-    return Path(f"{root()}/var/lib/raftd/{name}")
+    return Path(root() + present_data(name))
 
 
 def _extracted() -> Path:
-    return Path(f"{root()}/var/cache/raftd-restore/{_SNAPSHOT}")
+    return Path(root() + EXTRACTED)
 
 
 def _workspace(name: str, number: int) -> Path:

@@ -1,0 +1,56 @@
+"""What deliveries have seen of the cluster, kept in the directory and on each machine, so that it outlasts
+the loss of either, and of all data."""
+
+import json
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from clientctl.tools.members.survey import Survey
+
+LAST_SEEN_FILE: Final = "last-seen.json"
+
+
+class LastSeen(NamedTuple):
+    requires_auth: bool | None = None
+    """True from when authentication was on until the operator accepts that it is off; None if unknown."""
+    lineage: Sequence[int] = ()
+    """The cluster's id, and that of its oldest ancestor, which may be the same; empty if unknown."""
+
+    @classmethod
+    def of_texts(cls, texts: Iterable[str]) -> "LastSeen":
+        """Combine the copies of the file. An unreadable one counts for nothing, and is replaced."""
+        copies = []
+        for text in texts:
+            with suppress(ValueError, KeyError, TypeError):
+                fields = json.loads(text)
+                copies.append(cls(bool(fields["requires_auth"]), [int(id_, 16) for id_ in fields["lineage"]]))
+        return cls.combined(copies)
+
+    @classmethod
+    def of_survey(cls, found: Survey) -> "LastSeen":
+        """Without a leader, nodes may not know yet that authentication is on."""
+        reports = [*filter(None, [found.leader]), *(report for _, report in found.servers())]
+        tables = [report.table for report in reports if report.table.cluster_id]
+        if not tables:
+            return cls()
+        ids = [tables[0].cluster_id, *(fork.parent for fork in tables[0].history.ancestors)]
+        has_auth = any(table.policy for table in tables)
+        return cls(has_auth if has_auth or found.leader else None, [ids[0], ids[-1]])
+
+    @classmethod
+    def combined(cls, copies: Sequence["LastSeen"]) -> "LastSeen":
+        """Return the strictest requirement, and the first lineage."""
+        known = [copy.requires_auth for copy in copies if copy.requires_auth is not None]
+        return cls(max(known, default=None), next((copy.lineage for copy in copies if copy.lineage), ()))
+
+    def as_json(self) -> str:
+        return json.dumps(
+            {"requires_auth": self.requires_auth, "lineage": [f"{id_:x}" for id_ in self.lineage]}
+        )
+
+
+def is_open(found: Survey) -> bool:
+    """True if the cluster is known to serve without authentication."""
+    leader = found.leader
+    return leader is not None and not any(report.table.policy for report in found.nodes.values())

@@ -1,0 +1,191 @@
+"""The rules that make restored data fit the delivered cluster, and that say what changes with it: whose data
+it is, authentication, the users and the backup. They do no I/O."""
+
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
+from datetime import UTC, datetime
+from typing import Final, NamedTuple
+
+from clientctl.tools.certificates.issuing import OPERATOR
+from clientctl.tools.machines.errors import InvalidSetup
+from clientctl.tools.machines.last_seen import is_open
+from clientctl.tools.machines.observation import Observation
+from clientctl.tools.machines.planning import Options
+from clientctl.tools.machines.raftd_python.contents import DataContents, HexBuckets, from_hex, in_hex
+from clientctl.tools.machines.restore.observation import Snapshot
+from clientctl.tools.machines.system_python.restorer import earlier_data, present_data
+from clientctl.tools.machines.users import own_keys
+from raftd.shared.encoding.msgpack_packer import pack
+from raftd.shared.lineage import ANCESTORS_MAX, SNAPSHOT_KEY, Fork, ancestors_in
+from raftd.shared.pb.auth_pb2 import StoredRole, StoredUser, UserAddOptions
+from raftd.shared.tls.identity import Role
+
+NAMES_SHOWN_MAX: Final = 20
+_ENABLED, _REVISION = b"authEnabled", b"authRevision"
+
+
+class Adoption(NamedTuple):
+    notes: Sequence[str]
+    """For the plan."""
+    has_auth: bool
+    """Whether the cluster is to have authentication afterwards."""
+    buckets: HexBuckets
+    """What to replace in the snapshot before any node reads it."""
+
+
+def with_evidence_of_auth(seen: Observation) -> Observation:
+    """Earlier releases kept no record of authentication. The data of stopped nodes may show it, and so may
+    the data that an unfinished restore has replaced."""
+    paths = [present_data(name) for name in seen.volumes] if seen.last_seen.requires_auth is None else []
+    if unfinished := seen.unfinished_restore:
+        paths += [earlier_data(name, unfinished["id"]) for name in seen.volumes]
+    if any(seen.data[path]["has_auth"] for path in paths if path in seen.data):
+        return replace(seen, last_seen=seen.last_seen._replace(requires_auth=True))
+    return seen
+
+
+def of_snapshot(seen: Observation, options: Options, snapshot: Snapshot) -> Adoption:
+    """Raises InvalidSetup."""
+    meta, head, roles, users = (
+        from_hex(snapshot.buckets.get(name, {})) for name in ("meta", "auth", "authRoles", "authUsers")
+    )
+    forks = ancestors_in(meta.get(SNAPSHOT_KEY, b""), snapshot.revision)
+    lineage, ids = seen.last_seen.lineage, [fork.parent for fork in forks]
+    is_file, is_kin = bool(snapshot.digest), not set(lineage).isdisjoint(ids)
+    had_auth = head.get(_ENABLED) == b"\1"
+    if not (had_auth or snapshot.is_newest):
+        _refuse_if_undecided(seen, options)
+    has_auth, buckets = had_auth or _must_protect(seen, options), HexBuckets()
+    is_foreign = is_file and not is_kin and bool(lineage or not ids)
+    granted = _add_users(_delivered_users(seen), users, roles, is_foreign=is_foreign) if has_auth else []
+    if granted or has_auth != had_auth:
+        revision = int.from_bytes(head.get(_REVISION, b"\1")) + 1
+        head |= {_ENABLED: b"\1", _REVISION: revision.to_bytes(8)}
+        buckets |= {"auth": in_hex(head.items()), "authRoles": in_hex(roles.items())}
+        buckets["authUsers"] = in_hex(users.items())
+    if is_file and lineage and not is_kin:
+        # Ancestors that share no revision: the proxies and the uploader follow, and no client resumes.
+        adopted = [Fork(parent, 0) for parent in dict.fromkeys(lineage)]
+        meta[SNAPSHOT_KEY] = pack([list(fork) for fork in (*forks[: ANCESTORS_MAX - len(adopted)], *adopted)])
+        buckets["meta"] = in_hex(meta.items())
+    moment = f"{'in a file that was last written at' if is_file else 'as of'} {_moment(snapshot.time_ms)}"
+    notes = [
+        f"Data: {_owner(ids, lineage)}, {moment}",
+        _auth_note(seen, had_auth=had_auth, has_auth=has_auth),
+        _users_note(seen, [name.decode(errors="replace") for name in users], granted),
+        *_backup_notes(seen, "continues in a new timeline"),
+    ]
+    return Adoption(notes, has_auth, buckets)
+
+
+def of_data(
+    seen: Observation, options: Options, copies: Sequence[DataContents], *, is_in_use: bool
+) -> Adoption:
+    """For data that the nodes have already, when a restore is finished or undone. `is_in_use` is true if the
+    running cluster has it. Raises InvalidSetup."""
+    newest = max(copies, key=lambda copy: (copy["auth_revision"], copy["written_ms"]), default=None)
+    had_auth = not is_open(seen.cluster) if is_in_use else bool(newest and newest["has_auth"])
+    has_auth = had_auth or _must_protect(seen, options)
+    if has_auth and not (had_auth or is_in_use):
+        raise InvalidSetup(
+            "the cluster would be open, because that data is not known to have authentication; give "
+            f"--without-auth to accept that, and then run {seen.mention('deliver', '--enable-auth')}"
+        )
+    notes = [_auth_note(seen, had_auth=had_auth, has_auth=has_auth)]
+    if newest and not is_in_use:
+        if newest["cluster_id"]:
+            notes.insert(
+                0, f"Data: that of cluster {newest['cluster_id']:x}, as of {_moment(newest['written_ms'])}"
+            )
+        missing = [name for name in _delivered_users(seen) if has_auth and name not in newest["users"]]
+        notes.append(_users_note(seen, [*newest["users"], *missing], missing))
+    return Adoption([*notes, *_backup_notes(seen, "continues with that data")], has_auth, {})
+
+
+def _must_protect(seen: Observation, options: Options) -> bool:
+    return options.enables_auth or (bool(seen.last_seen.requires_auth) and not options.accepts_open)
+
+
+def _refuse_if_undecided(seen: Observation, options: Options) -> None:
+    is_unknown = seen.is_founded and seen.last_seen.requires_auth is None
+    if is_unknown and not (options.enables_auth or options.accepts_open):
+        raise InvalidSetup(
+            "the snapshot has no authentication, and nothing tells whether this cluster had it; give "
+            "--enable-auth or --without-auth"
+        )
+
+
+def _delivered_users(seen: Observation) -> list[str]:
+    return [OPERATOR, *(machine.name for machine in seen.description.of(Role.CLIENT))]
+
+
+def _add_users(
+    names: Sequence[str], users: dict[bytes, bytes], roles: dict[bytes, bytes], *, is_foreign: bool
+) -> list[str]:
+    """Do to a snapshot's rows what `deliver --enable-auth` does, and return the names that it concerns. A
+    user who has roles keeps just those, unless they were meant for a namesake in another cluster."""
+    granted = []
+    for name in names:
+        user = StoredUser(name=name.encode(), options=UserAddOptions(no_password=True))
+        if user.name in users:
+            user = StoredUser.FromString(users[user.name])
+        if user.roles and not is_foreign and name != OPERATOR:
+            continue
+        role = StoredRole(name=user.name, keyPermission=[] if name == OPERATOR else [own_keys(name)])
+        # A role of that name with other permissions is somebody else's.
+        while name != OPERATOR and role.name in roles and StoredRole.FromString(roles[role.name]) != role:
+            role.name += b"-machine"
+        if role.name.decode() not in user.roles:
+            roles.setdefault(role.name, role.SerializeToString())
+            user.roles.append(role.name.decode())
+            users[user.name] = user.SerializeToString()
+            granted.append(name)
+    return granted
+
+
+def _owner(ids: Sequence[int], lineage: Sequence[int]) -> str:
+    if not ids:
+        return "that of an etcd, or of ANOTHER cluster that the snapshot does not name"
+    if not lineage:
+        return f"that of cluster {ids[0]:x}"
+    if ids[0] == lineage[0]:
+        return f"this cluster's ({ids[0]:x})"
+    if set(lineage).isdisjoint(ids):
+        return f"that of ANOTHER cluster ({ids[0]:x}; this one is {lineage[0]:x})"
+    return f"that of another lineage of this cluster ({ids[0]:x}; the present one is {lineage[0]:x})"
+
+
+def _moment(time_ms: int) -> str:
+    universal = datetime.fromtimestamp(time_ms // 1000, UTC)
+    local = universal.astimezone()
+    return f"{universal:%F %T} UTC" + (f" ({local:%F %T %Z} here)" if local.utcoffset() else "")
+
+
+def _auth_note(seen: Observation, *, had_auth: bool, has_auth: bool) -> str:
+    was_on = seen.last_seen.requires_auth and not is_open(seen.cluster)
+    if not has_auth:
+        change = "GOES OFF" if was_on else "will be off"
+        return f"Authentication: {change}, so every certificate may read and write all keys"
+    change = "stays on" if was_on else "will be on"
+    return f"Authentication: {change}{'' if had_auth else ', although it was off in that data'}"
+
+
+def _users_note(seen: Observation, users: Collection[str], granted: Collection[str]) -> str:
+    parts = []
+    if restored := set(users) - set(granted):
+        parts.append(f"{_listed(restored)} with the passwords and roles in that data")
+    if granted:
+        parts.append(f"{_listed(granted)} with the rights that `deliver --enable-auth` gives")
+    if lost := set(seen.users) - set(users):
+        parts.append(f"{_listed(lost)} will no longer exist")
+    return f"Users: {'; '.join(parts) or 'none'}"
+
+
+def _backup_notes(seen: Observation, change: str) -> Iterator[str]:
+    if url := seen.description.backup:
+        yield f"Backup: {change}, beside the earlier moments in {url}"
+
+
+def _listed(names: Collection[str]) -> str:
+    more = len(names) - NAMES_SHOWN_MAX
+    return ", ".join(sorted(names)[:NAMES_SHOWN_MAX]) + (f" and {more} more" if more > 0 else "")
