@@ -250,12 +250,15 @@ class Administration:
         assert isinstance(reply, HashKVResponse)
         return reply
 
-    async def report_backup_age(self, endpoint: str, age_ms: int) -> None:
+    async def report_backup_age(
+        self, endpoint: str, age_ms: int, *, oldest_ms: int = 0, missing_bytes: int = 0
+    ) -> None:
         """Tell the server at `endpoint` how far the backup is behind, for `clientctl doctor` and a proxy's
-        status page. Needs an administrator's rights."""
+        status page, with the time of its oldest moment and the space that its volume lacks. Needs an
+        administrator's rights."""
         from raftd.shared.pb import auth_pb2
 
-        report = usage_pb2.BackupAgeReport(age_ms=age_ms)
+        report = usage_pb2.BackupAgeReport(age_ms=age_ms, oldest_ms=oldest_ms, missing_bytes=missing_bytes)
         try:
             async with dial_endpoint(self._dial, endpoint) as link:
                 try:

@@ -74,16 +74,16 @@ class Volume:
 
 
 @contextmanager
-def mounted(parent: Path, kind: str, size_mib: int) -> Iterator[Volume]:
+def mounted(parent: Path, kind: str, size_mib: int, inodes: int = INODES) -> Iterator[Volume]:
     """A new tmpfs, ext4, btrfs or xfs below `parent`."""
     path, image = parent / kind, parent / f"{kind}.image"
     path.mkdir()
     if kind == "tmpfs":
-        _run("mount", "-t", "tmpfs", "-o", f"size={size_mib}m,nr_inodes={INODES}", "raftd-test", path)
+        _run("mount", "-t", "tmpfs", "-o", f"size={size_mib}m,nr_inodes={inodes}", "raftd-test", path)
     else:
         with image.open("wb") as file:
             file.truncate(size_mib << 20)
-        options = ("-m", 0, "-b", BLOCK_BYTES, "-N", INODES, "-E", "nodiscard") if kind == "ext4" else ()
+        options = ("-m", 0, "-b", BLOCK_BYTES, "-N", inodes, "-E", "nodiscard") if kind == "ext4" else ()
         _run(f"mkfs.{kind}", "-q", *options, image)
         _run("mount", "-o", "loop", image, path)
     try:

@@ -36,7 +36,7 @@ class Part(NamedTuple):
 
 
 CONTAINERS = PODS, IMAGE = "kubernetes/pods/", "deploy/test_image.py"
-RECOVERIES = ("machines/test_runbook.py", "machines/test_ec2.py")
+RECOVERIES = ("machines/test_runbook.py", "machines/test_restore.py", "machines/test_ec2.py")
 UPGRADES = (
     "machines/test_cluster_life.py",
     "machines/test_later_deliveries.py",

@@ -279,9 +279,15 @@ def _restore(
     if not file.parent.is_dir():
         raise click.UsageError(f"{file.parent} is not a directory: create it, or name another file")
     with opened(url, s3_endpoint) as repository:
-        timelines = repository.timelines()
-        chosen = choose_timeline(timelines, timeline, rev, to)
-        restored = _write_moment(repository, chosen, rev, to, file)
+        for attempts_left in reversed(range(config.RESTORE_ATTEMPTS)):
+            timelines = repository.timelines()
+            chosen = choose_timeline(timelines, timeline, rev, to)
+            try:
+                restored = _write_moment(repository, chosen, rev, to, file)
+                break
+            except BackupError:
+                if not attempts_left or set(chosen.entries) <= set(repository.entries(chosen.id.folder)):
+                    raise
     for other in outlived(timelines, chosen) if timeline is None else ():
         say(
             f"timeline {other.id.number} went on after timeline {chosen.id.number} began, until "

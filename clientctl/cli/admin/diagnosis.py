@@ -8,6 +8,7 @@ from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.cli.admin.broken_paths import ailment_in, broken_paths, has_broken_path
 from clientctl.cli.output.failures import describe
 from clientctl.errors import KeyValueError
+from clientctl.tools.backup.times import format_time
 from clientctl.tools.members.steps import MemberState
 from clientctl.tools.members.survey import LAGGING_ENTRIES, Survey
 from clientctl.tools.members.survey import Problem as Problem
@@ -107,7 +108,17 @@ def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
         else "has no quorum"
     )
     summary = f"{len(healthy)} of {len(voters)} voters are healthy: the cluster {state}."
-    return Diagnosis(summary + _plaintext(survey), tolerated, problems)
+    return Diagnosis(summary + _reach(survey) + _plaintext(survey), tolerated, problems)
+
+
+def _latest_backup_report(survey: Survey) -> ServerReport:
+    reports = (report for _, report in survey.servers() if report.backup_oldest_ms)
+    return min(reports, key=lambda report: report.backup_report_age_ms, default=ServerReport())
+
+
+def _reach(survey: Survey) -> str:
+    oldest_ms = _latest_backup_report(survey).backup_oldest_ms
+    return f" The backup reaches back to {format_time(oldest_ms)}." if oldest_ms else ""
 
 
 def _plaintext(survey: Survey) -> str:
@@ -496,3 +507,7 @@ def _backup(survey: Survey) -> Iterator[Problem]:
         yield Problem("backup", "is lost or damaged, and not replaced yet", _READ_UPLOADERS_LOG)
     elif min(ages_ms) > BACKUP_AGE_MAX_MS:
         yield Problem("backup", f"is {min(ages_ms) // 60_000} minutes old", _READ_UPLOADERS_LOG)
+    if missing_bytes := _latest_backup_report(survey).backup_missing_bytes:
+        problem = f"its volume lacks {missing_bytes // MIB + 1} MiB to leave room for a restore"
+        remedy = 'enlarge it, or delete other files there; see "Size the volume" in the backup guide'
+        yield Problem("backup", problem, remedy)

@@ -46,10 +46,28 @@ CLOCK_SKEW_S: Final = 60.0
 
 SNAPSHOT_AFTER_BYTES: Final = 256 << 20
 """This many bytes of changes, or the size of the last snapshot if that is more, cause a new snapshot."""
+EARLY_SNAPSHOT_BYTES_MIN: Final = 1 << 20
+"""Takes the place of that number while the backup's volume is short of space."""
 SNAPSHOT_REST_FACTOR: Final = 4
 """After a snapshot, none is taken for this many times as long as it took."""
 HASH_TIMEOUT_S: Final = 600.0
 SNAPSHOT_TIMEOUT_S: Final = 3600.0
+
+RESERVE_BYTES_MAX: Final = 1 << 30
+RESERVE_DIVISOR: Final = 8
+"""A backup in a directory leaves this much, or this part of a smaller volume, for other programs."""
+FLOOR_BYTES_MAX: Final = 16 << 20
+FLOOR_DIVISOR: Final = 128
+"""Even when it has nothing to give up, it stores nothing in this last part of the volume."""
+REPLAY_COPIES: Final = 3
+"""A verification and a restore each have a temporary copy of the database. One more is for its growth."""
+SNAPSHOT_COPIES: Final = 2
+"""Storing a snapshot takes up to this many times its size."""
+BLOCK_BYTES: Final = 4096
+LISTED_PER_AUDIT: Final = 10_000
+"""The volume is measured after one more audit interval for each so many objects."""
+RESTORE_ATTEMPTS: Final = 3
+"""A restore starts over if the uploader has deleted objects meanwhile."""
 
 PAUSE_MIN_S: Final = 0.1
 PAUSE_MAX_S: Final = 5.0

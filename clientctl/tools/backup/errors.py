@@ -1,5 +1,7 @@
 """The errors of backups. Each text is one line for the operator."""
 
+import errno
+
 
 class BackupError(Exception):
     """The operation cannot be done with this backup."""
@@ -7,6 +9,10 @@ class BackupError(Exception):
 
 class StorageError(BackupError):
     """The directory or bucket has failed. A retry may succeed."""
+
+
+class VolumeFull(StorageError):
+    """The directory's volume has no space for an object."""
 
 
 class Damaged(BackupError):
@@ -43,3 +49,8 @@ class Mismatch(BackupError):
 
 class OtherCluster(BackupError):
     """The URL holds the backup of an unrelated cluster."""
+
+
+def is_lack_of_space(error: BaseException) -> bool:
+    """True if an object or a temporary file did not fit."""
+    return isinstance(error, VolumeFull) or (isinstance(error, OSError) and error.errno == errno.ENOSPC)

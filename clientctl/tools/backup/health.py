@@ -1,12 +1,14 @@
 """The uploader's successes and failures: its log lines, its metrics, and the pauses between retries."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 import trio
 from prometheus_client import Metric
 
+from clientctl.tools.backup.catalog import Timeline
 from clientctl.tools.backup.config import PAUSE_MAX_S, PAUSE_MIN_S
 from clientctl.tools.backup.errors import StorageError
+from clientctl.tools.backup.objects import TimelineId
 from raftd.shared.process.metrics import counter, gauge
 
 
@@ -20,11 +22,24 @@ class Health:
         self.verified_ms = 0
         self.is_lost = False
         """True from the discovery that the backup cannot be restored until it can be again."""
+        self.missing_bytes = 0
+        """What the backup's volume lacks to leave room for a restore."""
+        self._oldest_ms: dict[TimelineId, int] = {}
         self.failures = 0
         self.storage_failures = 0
         self.changed = trio.Event()
         """Set and replaced by `notify`."""
         self._pauses_s: dict[str, float] = {}
+
+    @property
+    def oldest_ms(self) -> int:
+        """The oldest moment that can be restored; 0 if none is known."""
+        return min(self._oldest_ms.values(), default=0)
+
+    def listed(self, timelines: Iterable[Timeline], *, is_complete: bool) -> None:
+        """Record what the storage has. Unless that `is_complete`, other timelines are as before."""
+        found = {timeline.id: timeline.snapshots[0].end_ms for timeline in timelines if timeline.snapshots}
+        self._oldest_ms = found if is_complete else self._oldest_ms | found
 
     def notify(self) -> None:
         self.changed.set()
@@ -60,6 +75,10 @@ class Health:
         yield gauge("raftd_backup_complete_timestamp_seconds", about, self.complete_ms / 1000)
         about = "When a replay of the backup last had the cluster's HashKV, in seconds since 1970."
         yield gauge("raftd_backup_verified_timestamp_seconds", about, self.verified_ms / 1000)
+        about = "The oldest moment that can be restored, in seconds since 1970."
+        yield gauge("raftd_backup_oldest_timestamp_seconds", about, self.oldest_ms / 1000)
+        about = "The free space that the backup's volume lacks to leave room for a restore."
+        yield gauge("raftd_backup_missing_bytes", about, self.missing_bytes)
         yield gauge("raftd_backup_revision", "The newest revision in the backup.", self.revision)
         about = "Failed attempts to reach the cluster, to store or to verify."
         yield counter("raftd_backup_failures_total", about, self.failures)

@@ -21,7 +21,7 @@ from clientctl.tools.backup.moments import Moment
 from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT, Entry, Row, Segment
 from clientctl.tools.backup.repository import Repository
 from clientctl.tools.backup.scratch import scratch_directory
-from clientctl.tools.backup.snapshot_file import SnapshotFile, is_tombstone, revision_of, rows_of
+from clientctl.tools.backup.snapshot_file import SnapshotFile, is_tombstone, revision_of, rows_of, shortened
 from clientctl.tools.backup.storage.directory import sync
 from raftd.shared.bolt.reader import NotBolt
 from raftd.shared.lineage import SNAPSHOT_KEY, Lineage
@@ -70,10 +70,10 @@ class Replay:
         """The TTLs that were recorded around the row that `versions` has last yielded."""
 
     def versions(self) -> Iterator[Row]:
-        """Yield all versions up to the moment, in order."""
+        """Yield all versions up to the moment, in order. This or `write` can be called once."""
         row, size_bytes = None, 0
         try:
-            for count, row in enumerate(self._file.rows(snapshot_file.VERSIONS)):
+            for count, row in enumerate(self._file.take_versions()):
                 size_bytes += len(row[1])
                 if not count % _ROWS_PER_PROGRESS:
                     self._repository.progress("Reading the snapshot", size_bytes, self._file.size_bytes)
@@ -122,10 +122,12 @@ class Replay:
             for row in self.versions():
                 pair = KeyValue.FromString(row[1])
                 if pair.lease and not is_tombstone(row[0]):
-                    attached.put(pair.key, _LEASE_AND_TTL.pack(pair.lease, self._ttls.get(pair.lease, 0)))
+                    attached.put(
+                        shortened(pair.key), _LEASE_AND_TTL.pack(pair.lease, self._ttls.get(pair.lease, 0))
+                    )
                     has_leases = True
                 elif has_leases:
-                    attached.delete(pair.key)
+                    attached.delete(shortened(pair.key))
                 yield row
 
         def leases() -> Iterator[Row]:

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import IO, TypeVar
+from typing import IO, Final, TypeVar
 
 import msgspec
 
@@ -20,6 +20,7 @@ from clientctl.tools.backup.errors import Damaged, StorageError
 from clientctl.tools.backup.objects import DIGEST_DIGITS, MARKS, Check, Entry, Mark, Segment
 from clientctl.tools.backup.storage import Storage
 
+_GZIP_WINDOW_BITS: Final = 16 + zlib.MAX_WBITS
 _Record = TypeVar("_Record", Segment, Check)
 
 Progress = Callable[[str, int, int], None]
@@ -53,13 +54,18 @@ class Repository:
         packed = gzip.compress(msgspec.msgpack.encode(record), COMPRESSION_LEVEL, mtime=0)
         return self._put(entry, io.BytesIO(packed))
 
-    def put_file(self, entry: Entry, path: Path) -> Entry:
-        """Like `put_record`, for a file of any size."""
-        with path.open("rb") as source, tempfile.TemporaryFile(dir=path.parent) as packed:
-            with gzip.GzipFile("", "wb", COMPRESSION_LEVEL, packed, mtime=0) as packing:
+    def put_file(self, entry: Entry, path: Path, *, deletes: bool = False) -> Entry:
+        """Like `put_record`, for a file of any size. With `deletes`, the file goes once it is compressed."""
+        with tempfile.TemporaryFile(dir=path.parent) as packed:
+            with (
+                path.open("rb") as source,
+                gzip.GzipFile("", "wb", COMPRESSION_LEVEL, packed, mtime=0) as packing,
+            ):
                 while chunk := source.read(CHUNK_BYTES):
                     packing.write(chunk)
                     self.progress("Compressing the snapshot", source.tell(), path.stat().st_size)
+            if deletes:
+                path.unlink()
             return self._put(entry, packed)
 
     def get_record(self, entry: Entry, kind: type[_Record]) -> _Record:
@@ -71,21 +77,25 @@ class Repository:
             raise Damaged(entry.name, f"is not in a format that this release reads ({error})") from None
 
     def get_file(self, entry: Entry, path: Path) -> None:
-        with tempfile.TemporaryFile(dir=path.parent) as packed, path.open("wb") as file:
+        """Unpack an object as it arrives, so that it needs no second file."""
+        unpacking, received_bytes = zlib.decompressobj(_GZIP_WINDOW_BITS), 0
 
-            def receive(chunk: bytes) -> None:
-                packed.write(chunk)
-                self.progress("Fetching the snapshot", packed.tell(), entry.size_bytes)
+        def receive(chunk: bytes) -> None:
+            nonlocal received_bytes
+            received_bytes += len(chunk)
+            while not unpacking.eof and (unpacked := unpacking.decompress(chunk, CHUNK_BYTES)):
+                file.write(unpacked)
+                chunk = unpacking.unconsumed_tail
+                self.progress("Fetching the snapshot", received_bytes, entry.size_bytes)
 
-            self.check(entry, receive)
-            packed.seek(0)
-            try:
-                with gzip.GzipFile(fileobj=packed, mode="rb") as unpacking:
-                    while chunk := unpacking.read(CHUNK_BYTES):
-                        file.write(chunk)
-                        self.progress("Unpacking the snapshot", packed.tell(), entry.size_bytes)
-            except (gzip.BadGzipFile, EOFError, zlib.error) as error:
-                raise Damaged(entry.name, f"is damaged: {error}") from None
+        try:
+            with path.open("wb") as file:
+                self.check(entry, receive)
+        except zlib.error as error:
+            self.check(entry)  # a wrong checksum says more
+            raise Damaged(entry.name, f"is damaged: {error}") from None
+        if not unpacking.eof:
+            raise Damaged(entry.name, "is damaged: it is cut off")
 
     def check(self, entry: Entry, receive: Callable[[bytes], object] = len) -> None:
         """Pass an object's chunks to `receive`, and then compare its checksum with its name."""

@@ -39,7 +39,7 @@ def expired(timeline: Timeline, policy: Policy, now_ms: int, idle_s: float = 0.0
     preferred = [*sound, *timeline.snapshots]
     kept = _first_of_each(preferred, DAY_S, policy.keep_daily, present_ms)
     kept |= _first_of_each(preferred, 7 * DAY_S, policy.keep_weekly, present_ms)
-    return [entry for entry in timeline.entries if _needed_until(entry) < base and entry not in kept]
+    return [entry for entry in timeline.entries if needed_until(entry) < base and entry not in kept]
 
 
 def _recorded_s(timeline: Timeline, since: Entry, policy: Policy) -> float:
@@ -51,7 +51,7 @@ def _recorded_s(timeline: Timeline, since: Entry, policy: Policy) -> float:
     return sum(later - at for at, later in pairwise(times_ms) if later - at <= gap_max_ms) / 1000
 
 
-def _needed_until(entry: Entry) -> tuple[int, int]:
+def needed_until(entry: Entry) -> tuple[int, int]:
     """A check expires with the changes after its snapshot."""
     return entry.position if entry.kind in (SNAPSHOT, SEGMENT) else (entry.after, entry.begin_ms)
 
@@ -67,9 +67,9 @@ def _first_of_each(snapshots: Iterable[Entry], period_s: int, count: int, now_ms
 
 def delete_expired(
     repository: Repository, identity: TimelineId, policy: Policy, now_ms: int, idle_s: float
-) -> None:
-    """Delete a timeline's expired objects, and files that a killed uploader left in it a day ago. Blocks;
-    raises StorageError."""
+) -> Timeline:
+    """Delete a timeline's expired objects, and files that a killed uploader left in it a day ago. Returns
+    what is left. Blocks; raises StorageError."""
     entries, partial = list[Entry](), list[Entry]()
     for name, _ in repository.storage.list(identity.folder):
         if entry := Entry.parse(name.removesuffix(PARTIAL)):
@@ -82,3 +82,4 @@ def delete_expired(
     for count, name in enumerate(names):
         repository.progress("Deleting expired objects", count, len(names))
         repository.storage.delete(name)
+    return timeline.without(set(names))

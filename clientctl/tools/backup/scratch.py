@@ -1,15 +1,48 @@
 """Temporary directories that can hold a database."""
 
 import os
+import shutil
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import TemporaryDirectory, gettempdir
+from types import TracebackType
 from typing import Final
+
+from clientctl.tools.backup.errors import is_lack_of_space
+from raftd.shared.settings.units import format_size
 
 ON_DISK: Final = "/var/tmp"
 """/tmp is in memory on Amazon Linux and Debian 13."""
 
 
-def scratch_directory(parent: Path | None = None) -> TemporaryDirectory[str]:
+class Scratch(TemporaryDirectory[str]):
+    """If its block runs out of space, the error says where, and how much was not enough."""
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close(error)
+
+    def close(self, error: BaseException | None) -> None:
+        self.cleanup()
+        if isinstance(error, OSError) and is_lack_of_space(error):
+            error.filename = os.path.dirname(os.path.abspath(self.name))
+            error.strerror = (
+                f"temporary files need more than the {format_size(shutil.disk_usage(error.filename).free)} "
+                "that are free; free twice the size of the database there"
+            )
+
+
+def scratch_directory(parent: Path | None = None) -> Scratch:
     """Create a directory in `parent`, or else in TMPDIR if that is set, or else on disk."""
-    is_chosen = parent is not None or os.environ.get("TMPDIR") or not os.access(ON_DISK, os.W_OK)
-    return TemporaryDirectory(prefix="raftd-backup-", dir=parent if is_chosen else ON_DISK)
+    return Scratch(prefix="raftd-backup-", dir=parent or _default_parent())
+
+
+def shares_volume(path: Path) -> bool:
+    """True if temporary directories take their space from the volume of this path."""
+    return os.stat(_default_parent()).st_dev == path.stat().st_dev
+
+
+def _default_parent() -> str:
+    # `gettempdir` would pass over a TMPDIR that is full, and keep to /tmp from then on.
+    chosen = os.environ.get("TMPDIR") or ON_DISK
+    return chosen if os.access(chosen, os.W_OK) else gettempdir()

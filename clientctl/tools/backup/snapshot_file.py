@@ -1,13 +1,16 @@
 """Reads and writes snapshots in etcd's format, and converts events to their rows. All I/O blocks."""
 
 import hashlib
+import mmap
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from struct import Struct
 from typing import Final
 
 import google_crc32c
 
+from clientctl.tools.backup.config import CHUNK_BYTES
 from clientctl.tools.backup.objects import Row
 from raftd.shared.bolt.layout import PAGE_BYTES
 from raftd.shared.bolt.reader import BoltFile
@@ -22,6 +25,7 @@ LEASES: Final = b"lease"
 META: Final = b"meta"
 AUTH_BUCKETS: Final = (b"auth", b"authRoles", b"authUsers")
 _REVISION_KEY: Final = Struct(">QcQ")
+_STAND_IN_BYTES: Final = 32
 _TOMBSTONE: Final = b"t"
 
 
@@ -31,6 +35,11 @@ def revision_of(revision_key: bytes) -> int:
 
 def is_tombstone(revision_key: bytes) -> bool:
     return len(revision_key) > _REVISION_KEY.size
+
+
+def shortened(key: bytes) -> bytes:
+    """Return a stand-in for a key, with which a temporary map stays much smaller than the snapshot."""
+    return key if len(key) < _STAND_IN_BYTES else hashlib.blake2s(key, digest_size=_STAND_IN_BYTES).digest()
 
 
 def rows_of(events: Iterable[Event]) -> Iterator[Row]:
@@ -67,8 +76,28 @@ class SnapshotFile(BoltFile):
     """An open snapshot. All methods may raise NotBolt."""
 
     def __init__(self, path: Path) -> None:
+        self._path = path
         self.size_bytes = path.stat().st_size
         super().__init__(path, self.size_bytes - self.size_bytes % PAGE_BYTES)
+
+    def take_versions(self) -> Iterator[Row]:
+        """Yield the versions of a temporary file for the last time. On Linux, their space is freed as they
+        are read, so that a copy needs no more."""
+        first = last = 0
+
+        def free(begin: int, end: int) -> None:
+            nonlocal first, last
+            if begin != last or last - first >= CHUNK_BYTES:
+                # The kernel would round a part of a page up, into rows that are still to be read.
+                first, last = first + -first % mmap.PAGESIZE, last - last % mmap.PAGESIZE
+                if first < last and hasattr(mmap, "MADV_REMOVE"):
+                    with suppress(OSError):  # not every file system can punch holes
+                        pages.madvise(mmap.MADV_REMOVE, first, last - first)
+                first = begin
+            last = end
+
+        with self._path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as pages:
+            yield from self.rows(VERSIONS, free)
 
     def leases(self) -> dict[int, int]:
         """Return the TTL of each lease, by id."""
@@ -104,7 +133,7 @@ class SnapshotFile(BoltFile):
                     self._find_live(live, compacted_revision)
             for revision_key, row in self.rows(VERSIONS):
                 is_compacted = revision_of(revision_key) <= compacted_revision
-                if not is_compacted or live.get(KeyValue.FromString(row).key) == revision_key:
+                if not is_compacted or live.get(shortened(KeyValue.FromString(row).key)) == revision_key:
                     checksum = google_crc32c.extend(checksum, revision_key + row)
         return checksum
 
@@ -114,6 +143,6 @@ class SnapshotFile(BoltFile):
             if revision is not None and revision_of(revision_key) > revision:
                 break
             if is_tombstone(revision_key):
-                live.delete(KeyValue.FromString(row).key)
+                live.delete(shortened(KeyValue.FromString(row).key))
             else:
-                live.put(KeyValue.FromString(row).key, revision_key)
+                live.put(shortened(KeyValue.FromString(row).key), revision_key)

@@ -3,7 +3,7 @@ format."""
 
 import mmap
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
@@ -25,6 +25,9 @@ from raftd.shared.bolt.layout import (
 
 _PAGE_SIZES: Final = (4096, 8192, 16384, 32768, 65536)
 """bbolt uses the page size of the machine that created the file."""
+
+OnRead = Callable[[int, int], None]
+"""Gets the offsets at which a leaf begins and ends, after its last row."""
 
 
 class NotBolt(Exception):
@@ -59,7 +62,7 @@ class BoltFile:
                 found[name] = BUCKET.unpack_from(value)[0]
         return found
 
-    def rows(self, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:
+    def rows(self, bucket: bytes, on_read: OnRead | None = None) -> Iterator[tuple[bytes, bytes]]:
         """Yield a bucket's rows in key order, or nothing if the bucket does not exist."""
         for flags, name, value in self._elements(self._root):
             if name == bucket and flags & IS_BUCKET:
@@ -67,7 +70,9 @@ class BoltFile:
                     raise NotBolt(f"bucket {bucket!r} is cut off")
                 root = BUCKET.unpack_from(value)[0]
                 inline = value[BUCKET.size :]
-                elements = self._elements(root) if root else _leaf_elements(inline, 0, len(inline))
+                elements = (
+                    self._elements(root, None, on_read) if root else _leaf_elements(inline, 0, len(inline))
+                )
                 yield from ((key, content) for _, key, content in elements)
 
     def _newest_meta(self) -> tuple[int, int]:
@@ -85,7 +90,9 @@ class BoltFile:
             raise NotBolt("it is not a database of etcd")
         return max(valid)[1:]
 
-    def _elements(self, page: int, seen: bytearray | None = None) -> Iterator[tuple[int, bytes, bytes]]:
+    def _elements(
+        self, page: int, seen: bytearray | None = None, on_read: OnRead | None = None
+    ) -> Iterator[tuple[int, bytes, bytes]]:
         """Yield the flags, key and value of every leaf element under a page. `seen` detects cycles."""
         begin = page * self.page_bytes
         seen = seen or bytearray(self._end // self.page_bytes)
@@ -98,12 +105,14 @@ class BoltFile:
             raise NotBolt(f"page {page} is damaged")
         if kind == LEAF:
             yield from _leaf_elements(self._data, begin, end)
+            if on_read:
+                on_read(begin, end)
         elif kind == BRANCH:
             for index in range(count):
                 at = begin + HEAD.size + index * BRANCH_ELEMENT.size
                 if at + BRANCH_ELEMENT.size > end:
                     raise NotBolt(f"page {page} is damaged")
-                yield from self._elements(BRANCH_ELEMENT.unpack_from(self._data, at)[2], seen)
+                yield from self._elements(BRANCH_ELEMENT.unpack_from(self._data, at)[2], seen, on_read)
             # Otherwise a scan would keep the whole file in this process's memory.
             if hasattr(mmap, "MADV_DONTNEED"):
                 self._data.madvise(mmap.MADV_DONTNEED)

@@ -14,9 +14,12 @@ class BackupAge:
     def __init__(self) -> None:
         self._complete_at: float | None = None
         self._reported_at = 0.0
+        self.oldest_ms = self.missing_bytes = 0
+        """As in the last `BackupAgeReport`."""
 
-    def record(self, age_ms: int) -> None:
+    def record(self, age_ms: int, oldest_ms: int = 0, missing_bytes: int = 0) -> None:
         """The most current uploader counts, but one that finds its backup lost can retract its report."""
+        self.oldest_ms, self.missing_bytes = oldest_ms, missing_bytes
         now = trio.current_time()
         complete_at = now - min(age_ms, 10**_DIGITS_MAX) / 1000
         is_outdated = now - self._reported_at > BACKUP_REPORT_LASTS_S

@@ -102,6 +102,8 @@ class TableFrontend(ABC):
         if (age_s := self.backup_age.seconds()) is not None:
             own.backup_age_ms = int(age_s * 1000)
             own.backup_report_age_ms = int(self.backup_age.report_age_s() * 1000)
+            own.backup_oldest_ms = self.backup_age.oldest_ms
+            own.backup_missing_bytes = self.backup_age.missing_bytes
         return table_pb2.ReportReply(servers=[own])
 
     # Implemented by nodes and proxies.

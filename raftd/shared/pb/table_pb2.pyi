@@ -409,6 +409,8 @@ class ServerReport(_message.Message):
     WARNING_KINDS_FIELD_NUMBER: _builtins.int
     BACKUP_AGE_MS_FIELD_NUMBER: _builtins.int
     BACKUP_REPORT_AGE_MS_FIELD_NUMBER: _builtins.int
+    BACKUP_OLDEST_MS_FIELD_NUMBER: _builtins.int
+    BACKUP_MISSING_BYTES_FIELD_NUMBER: _builtins.int
     TABLE_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
     REVOCATION_LISTS_FIELD_NUMBER: _builtins.int
@@ -427,6 +429,9 @@ class ServerReport(_message.Message):
     """How far the backup is behind. Absent if no uploader has reported to this server."""
     backup_report_age_ms: _builtins.int
     """How long ago the uploader said so. An uploader may have moved on to another server."""
+    backup_oldest_ms: _builtins.int
+    """As in `BackupAgeReport`."""
+    backup_missing_bytes: _builtins.int
     untested_trio: _builtins.str
     """The server's version of Trio if the fast event loop is off because of it, and otherwise empty."""
     listen_address: _builtins.str
@@ -483,6 +488,8 @@ class ServerReport(_message.Message):
         warning_kinds: _abc.Iterable[_builtins.str] | None = ...,
         backup_age_ms: _builtins.int | None = ...,
         backup_report_age_ms: _builtins.int = ...,
+        backup_oldest_ms: _builtins.int = ...,
+        backup_missing_bytes: _builtins.int = ...,
         table: Global___TableUpdate | None = ...,
         node: Global___NodeReport | None = ...,
         revocation_lists: _abc.Iterable[Global___RevocationList] | None = ...,
@@ -498,7 +505,7 @@ class ServerReport(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "node", b"node", "resources", b"resources", "table", b"table"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_report_age_ms", b"backup_report_age_ms", "balanced_connections", b"balanced_connections", "broken_paths", b"broken_paths", "failing_tasks", b"failing_tasks", "listen_address", b"listen_address", "node", b"node", "plaintext_networks", b"plaintext_networks", "release", b"release", "resources", b"resources", "revocation_lists", b"revocation_lists", "siblings", b"siblings", "silent_siblings", b"silent_siblings", "table", b"table", "untested_trio", b"untested_trio", "warning_kinds", b"warning_kinds", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_missing_bytes", b"backup_missing_bytes", "backup_oldest_ms", b"backup_oldest_ms", "backup_report_age_ms", b"backup_report_age_ms", "balanced_connections", b"balanced_connections", "broken_paths", b"broken_paths", "failing_tasks", b"failing_tasks", "listen_address", b"listen_address", "node", b"node", "plaintext_networks", b"plaintext_networks", "release", b"release", "resources", b"resources", "revocation_lists", b"revocation_lists", "siblings", b"siblings", "silent_siblings", b"silent_siblings", "table", b"table", "untested_trio", b"untested_trio", "warning_kinds", b"warning_kinds", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__backup_age_ms: _TypeAlias = _typing.Literal["backup_age_ms"]  # noqa: Y015
     _WhichOneofArgType__backup_age_ms: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms"]  # noqa: Y015

@@ -23,15 +23,23 @@ class BackupAgeReport(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     AGE_MS_FIELD_NUMBER: _builtins.int
+    OLDEST_MS_FIELD_NUMBER: _builtins.int
+    MISSING_BYTES_FIELD_NUMBER: _builtins.int
     age_ms: _builtins.int
+    oldest_ms: _builtins.int
+    """The oldest moment that can be restored, since 1970; 0 if unknown, and from earlier releases."""
+    missing_bytes: _builtins.int
+    """The free space that the backup's volume lacks to leave room for a restore."""
     def __init__(
         self,
         *,
         age_ms: _builtins.int = ...,
+        oldest_ms: _builtins.int = ...,
+        missing_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "missing_bytes", b"missing_bytes", "oldest_ms", b"oldest_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

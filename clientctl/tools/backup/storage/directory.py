@@ -9,9 +9,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, Final
 
-from clientctl.tools.backup.config import CHUNK_BYTES
-from clientctl.tools.backup.errors import Damaged, StorageError
+from clientctl.tools.backup.config import CHUNK_BYTES, FLOOR_BYTES_MAX, FLOOR_DIVISOR
+from clientctl.tools.backup.errors import Damaged, StorageError, VolumeFull, is_lack_of_space
 from raftd.shared.presence import is_present
+from raftd.shared.settings.units import format_size
 
 PARTIAL: Final = ".part"
 """The suffix of a file that is still being written."""
@@ -24,36 +25,37 @@ class Directory:
     /etc/fstab names for it, or that it has been on, is not mounted: the backup would go to the wrong disk."""
 
     def __init__(self, path: Path) -> None:
-        self._path = path
+        self.path = path
         self._volumes: set[Path] = set()
 
     def list(self, folder: str = "", start: str = "") -> Iterator[tuple[str, int]]:
         with self._translated_errors():
             self.check_mounted()
-            for name in [folder] if folder else filter(lambda name: name[0].isdigit(), _names_in(self._path)):
-                if is_present(self._path / name) and (self._path / name).is_dir():
-                    files = (f"{name}/{file}" for file in _names_in(self._path / name))
-                    yield from ((file, _size_of(self._path / file)) for file in files if file >= start)
+            for name in [folder] if folder else filter(lambda name: name[0].isdigit(), _names_in(self.path)):
+                if is_present(self.path / name) and (self.path / name).is_dir():
+                    files = (f"{name}/{file}" for file in _names_in(self.path / name))
+                    yield from ((file, _size_of(self.path / file)) for file in files if file >= start)
 
     def exists(self, name: str) -> bool:
         with self._translated_errors():
-            return is_present(self._path / name)
+            return is_present(self.path / name)
 
     def read(self, name: str) -> Iterator[bytes]:
         with self._translated_errors():
             try:
-                with (self._path / name).open("rb") as file:
+                with (self.path / name).open("rb") as file:
                     while chunk := file.read(CHUNK_BYTES):
                         yield chunk
             except FileNotFoundError:
                 raise Damaged(name, "is missing") from None
 
     def write(self, name: str, content: IO[bytes]) -> None:
-        path = self._path / name
+        path = self.path / name
         partial = path.with_name(path.name + PARTIAL)
         with self._translated_errors():
             if not is_present(path.parent):
                 self._create(path.parent)
+            self._check_space(content)
             try:
                 with partial.open("wb") as file:
                     os.fchmod(file.fileno(), 0o600)
@@ -66,34 +68,47 @@ class Directory:
 
     def delete(self, name: str) -> None:
         with self._translated_errors():
-            (self._path / name).unlink(missing_ok=True)
+            (self.path / name).unlink(missing_ok=True)
 
     def check_mounted(self) -> None:
         """Raise StorageError if the directory's volume is absent."""
-        path = Path(os.path.realpath(self._path))
+        path = Path(os.path.realpath(self.path))
         if mounted := _mount_points(MOUNTS):
             known = self._volumes | mounted | _mount_points(FSTAB)
             self._volumes = known & {path, *path.parents} - {Path("/")}
             if absent := self._volumes - mounted:
-                raise StorageError(f"{self._path} belongs on {min(absent)}, which is not mounted: mount it")
+                raise StorageError(f"{self.path} belongs on {min(absent)}, which is not mounted: mount it")
+
+    def _check_space(self, content: IO[bytes]) -> None:
+        start = content.tell()
+        size_bytes = content.seek(0, os.SEEK_END) - start
+        content.seek(start)
+        disk = shutil.disk_usage(self.path)
+        missing_bytes = size_bytes + min(FLOOR_BYTES_MAX, disk.total // FLOOR_DIVISOR) - disk.free
+        if size_bytes and disk.total and missing_bytes > 0:  # some network file systems report no size
+            raise VolumeFull(
+                f"{self.path} needs {format_size(missing_bytes)} more of free space: enlarge its volume, or "
+                "delete other files there"
+            )
 
     def _create(self, folder: Path) -> None:
         self.check_mounted()
-        if not self._path.parent.is_dir():
-            raise StorageError(f"{self._path.parent} is not a directory: mount its volume, or create it")
-        if not is_present(self._path):
-            self._path.mkdir(exist_ok=True)
-            sync(self._path.parent)
+        if not self.path.parent.is_dir():
+            raise StorageError(f"{self.path.parent} is not a directory: mount its volume, or create it")
+        if not is_present(self.path):
+            self.path.mkdir(exist_ok=True)
+            sync(self.path.parent)
         folder.mkdir(0o700, exist_ok=True)
-        sync(self._path)
+        sync(self.path)
 
     @contextmanager
     def _translated_errors(self) -> Iterator[None]:
         try:
             yield
         except OSError as error:
-            hint = f"; a service needs ReadWritePaths={self._path}" if error.errno == errno.EROFS else ""
-            raise StorageError(f"{error.filename or self._path}: {error.strerror}{hint}") from None
+            hint = f"; a service needs ReadWritePaths={self.path}" if error.errno == errno.EROFS else ""
+            kind = VolumeFull if is_lack_of_space(error) else StorageError
+            raise kind(f"{error.filename or self.path}: {error.strerror}{hint}") from None
 
 
 def sync(path: Path) -> None:

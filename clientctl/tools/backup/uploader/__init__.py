@@ -14,12 +14,21 @@ import trio
 from clientctl.client import Client
 from clientctl.errors import KeyValueError
 from clientctl.tools.backup import config
-from clientctl.tools.backup.errors import Lost, OtherCluster, Overtaken, Spliced, StorageError
+from clientctl.tools.backup.errors import (
+    Lost,
+    OtherCluster,
+    Overtaken,
+    Spliced,
+    StorageError,
+    is_lack_of_space,
+)
 from clientctl.tools.backup.health import Health
 from clientctl.tools.backup.repository import Repository
 from clientctl.tools.backup.retention import delete_expired
 from clientctl.tools.backup.storage import Storage
+from clientctl.tools.backup.storage.directory import Directory
 from clientctl.tools.backup.times import now_ms
+from clientctl.tools.backup.uploader import space
 from clientctl.tools.backup.uploader.attachment import Attachment, Start
 from clientctl.tools.backup.uploader.clock import SteadyClock
 from clientctl.tools.backup.uploader.context import FAILURES, Context, in_thread
@@ -27,6 +36,7 @@ from clientctl.tools.backup.uploader.maintenance import Maintenance
 from clientctl.tools.backup.uploader.presence import Presence
 from clientctl.tools.backup.uploader.recorder import Recorder
 from clientctl.tools.backup.uploader.source import Source
+from clientctl.tools.backup.volume import Volume
 
 __all__ = ["OtherCluster", "Uploader"]
 
@@ -50,6 +60,7 @@ class Uploader:
         self._context = Context(
             repository, policy, health, SteadyClock(clock, health.say), Presence(repository)
         )
+        self._context.volume = Volume(storage) if isinstance(storage, Directory) else None
         self._attachment = Attachment(self._context, new_timeline)
 
     async def run(self) -> Never:
@@ -60,6 +71,7 @@ class Uploader:
             async with trio.open_nursery() as nursery:
                 for duty in (self._renew_mark, self._expire, self._report_age):
                     nursery.start_soon(duty)
+                nursery.start_soon(space.keep_room, self._context)
                 failure = await self._back_up()
                 nursery.cancel_scope.cancel()
         finally:
@@ -74,15 +86,19 @@ class Uploader:
                 async with Source.open(self._client) as source:
                     await self._follow(source)
             except FAILURES as error:
-                if isinstance(error, OtherCluster) or self._attachment.timeline is None:
+                is_starting = self._attachment.timeline is None and not is_lack_of_space(error)
+                if isinstance(error, OtherCluster) or is_starting:
                     return error
-                await trio.sleep(self._health.failed("resuming", error))
+                # Without space, each attempt costs the cluster a snapshot.
+                pause_max_s = config.AUDIT_S_MAX if is_lack_of_space(error) else config.PAUSE_MAX_S
+                await trio.sleep(self._health.failed("resuming", error, pause_max_s))
 
     async def _follow(self, source: Source) -> None:
         """Record the source, until it may have been replaced."""
         ended: Exception | None = None
         while ended is None or isinstance(ended, Lost | Overtaken | Spliced):
             needs_snapshot = isinstance(ended, Overtaken | Spliced)
+            await space.make_room(self._context)
             start = await self._attachment.attach(source, needs_snapshot=needs_snapshot)
             self._health.succeeded("resuming")
             ended = await self._record(source, start)
@@ -129,7 +145,10 @@ class Uploader:
             if timeline := self._attachment.timeline:
                 times = context.clock.now_ms(), trio.current_time() - context.stored_at
                 try:
-                    await in_thread(delete_expired, context.repository, timeline, context.policy, *times)
+                    left = await in_thread(
+                        delete_expired, context.repository, timeline, context.policy, *times
+                    )
+                    health.listed([left], is_complete=False)
                     health.succeeded("deleting expired objects")
                 except StorageError as error:
                     health.failed("deleting expired objects", error)
@@ -143,4 +162,6 @@ class Uploader:
             for endpoint in self._client.endpoints if health.complete_ms or health.is_lost else ():
                 with suppress(KeyValueError):
                     age_ms = max(0, self._context.clock.now_ms() - health.complete_ms)
-                    await self._client.report_backup_age(endpoint, age_ms)
+                    await self._client.report_backup_age(
+                        endpoint, age_ms, oldest_ms=health.oldest_ms, missing_bytes=health.missing_bytes
+                    )

@@ -13,7 +13,14 @@ from typing import NamedTuple
 from trio.to_thread import run_sync
 
 from clientctl.tools.backup.catalog import Timeline
-from clientctl.tools.backup.errors import BackupError, Damaged, Diverged, OtherCluster, StorageError
+from clientctl.tools.backup.errors import (
+    BackupError,
+    Damaged,
+    Diverged,
+    OtherCluster,
+    StorageError,
+    is_lack_of_space,
+)
 from clientctl.tools.backup.lineage import (
     check_history,
     check_last_change,
@@ -82,6 +89,7 @@ class Attachment:
         await read_auth(source.client)  # fails early without an administrator's rights
         context.presence.members = await read_members(source.client)
         timelines = await in_thread(context.repository.timelines)
+        context.health.listed(timelines, is_complete=True)
         own, tip, is_in_doubt = await self._find_beside_clones(source, timelines)
         if own:
             self.timeline, self._source = own.id, source
@@ -164,7 +172,10 @@ class Attachment:
             raise
         except Diverged:
             return _Found()
-        except BackupError as error:
+        except (BackupError, OSError) as error:
+            # A new snapshot may fit although a replay of many changes does not.
+            if isinstance(error, OSError) and not is_lack_of_space(error):
+                raise
             if is_certain:
                 self._context.health.say(f"{error}: taking a new snapshot")
                 return _Found(timeline)

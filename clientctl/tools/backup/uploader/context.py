@@ -13,6 +13,7 @@ from clientctl.tools.backup.health import Health
 from clientctl.tools.backup.repository import Repository
 from clientctl.tools.backup.uploader.clock import SteadyClock
 from clientctl.tools.backup.uploader.presence import Presence
+from clientctl.tools.backup.volume import Volume
 from raftd.shared.bolt.reader import NotBolt
 
 FAILURES: Final = (KeyValueError, BackupError, OSError, NotBolt)
@@ -30,6 +31,8 @@ class Context:
     presence: Presence
     stored_at: float = 0.0
     """When the uploader last stored a segment, or else began, on Trio's clock."""
+    volume: Volume | None = None
+    """None for a bucket."""
 
 
 async def in_thread(work: Callable[..., _Value], *arguments: object) -> _Value:

@@ -12,12 +12,14 @@ from clientctl.tools.backup.catalog import Timeline
 from clientctl.tools.backup.errors import BackupError, StorageError
 from clientctl.tools.backup.lineage import read_hash
 from clientctl.tools.backup.objects import FAILED, VERIFIED, Check, Entry
+from clientctl.tools.backup.uploader import space
 from clientctl.tools.backup.uploader.clock import has_passed
 from clientctl.tools.backup.uploader.context import FAILURES, Context, in_thread
 from clientctl.tools.backup.uploader.recorder import Recorder
 from clientctl.tools.backup.uploader.snapshots import fetch_snapshot, store_snapshot
 from clientctl.tools.backup.uploader.source import Source
 from clientctl.tools.backup.verification import compare
+from clientctl.tools.backup.volume import size_on_disk
 from raftd.shared import errors
 
 
@@ -36,7 +38,7 @@ class Maintenance:
         while True:
             try:
                 began = trio.current_time()
-                if self._needs_snapshot() and began >= rested_at:
+                if self._needs_snapshot() and (began >= rested_at or self._is_short_of_space()):
                     await self._take_snapshot()
                     took_s = trio.current_time() - began
                     rested_at = trio.current_time() + config.SNAPSHOT_REST_FACTOR * took_s
@@ -44,6 +46,7 @@ class Maintenance:
                 if is_due and not self._recorder.chain.has_failed:
                     await self._verify(self._recorder.chain.base)
                     health.succeeded(activity)
+                    await space.make_room(self._context)
             except FAILURES as error:
                 await trio.sleep(health.failed(activity, error, config.MAINTENANCE_PAUSE_MAX_S))
             await health.changed.wait()
@@ -57,6 +60,15 @@ class Maintenance:
             or has_passed(context.policy.snapshot_interval_s, self._snapshot_ms, context.clock.now_ms())
             or recorder.stored_bytes - self._bytes_at_snapshot
             >= max(config.SNAPSHOT_AFTER_BYTES, base.size_bytes)
+            or self._is_short_of_space(base.size_bytes)
+        )
+
+    def _is_short_of_space(self, changes_bytes: int = 0) -> bool:
+        """True if only a new snapshot can free the space that the backup needs, and the changes since the
+        last one take more than this."""
+        volume, least_bytes = self._context.volume, max(changes_bytes, config.EARLY_SNAPSHOT_BYTES_MIN)
+        return (
+            bool(volume and volume.is_outgrown) and size_on_disk(self._recorder.chain.segments) > least_bytes
         )
 
     async def _take_snapshot(self) -> None:
@@ -76,7 +88,10 @@ class Maintenance:
         revision = reply.hash_revision or reply.header.revision
         if revision < base.revision or reply.header.cluster_id != self._source.cluster_id:
             raise NotDone(errors.UNAVAILABLE, "the member that gave its HashKV is behind the backup")
+        failures = health.storage_failures
         while recorder.tip.revision < revision:
+            if health.storage_failures > failures and self._is_short_of_space(base.size_bytes):
+                raise StorageError("the changes to verify cannot be stored")
             await health.changed.wait()
         check = Check(1, reply.hash, reply.compact_revision, base.name)
         timeline = Timeline(base.timeline, await in_thread(repository.entries, base.timeline.folder))

@@ -1,8 +1,11 @@
 """Fetches the cluster's snapshots, and stores them."""
 
+import os
+import sys
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -10,10 +13,11 @@ from trio.to_thread import run_sync
 
 from clientctl.errors import NotDone
 from clientctl.tools.backup import config
-from clientctl.tools.backup.errors import Diverged
+from clientctl.tools.backup.errors import Diverged, StorageError, is_lack_of_space
 from clientctl.tools.backup.objects import SNAPSHOT, Entry, Row, TimelineId
 from clientctl.tools.backup.scratch import scratch_directory
 from clientctl.tools.backup.snapshot_file import SnapshotFile
+from clientctl.tools.backup.uploader import space
 from clientctl.tools.backup.uploader.context import Context, in_thread
 from clientctl.tools.backup.uploader.observer import read_auth
 from clientctl.tools.backup.uploader.source import Source
@@ -34,7 +38,19 @@ class Snapshot:
 
 @asynccontextmanager
 async def fetch_snapshot(context: Context, source: Source) -> AsyncIterator[Snapshot]:
-    """Raises KeyValueError, Diverged, NotBolt or OSError."""
+    """Raises KeyValueError, Diverged, NotBolt or OSError. If the snapshot finds no space, here or in the
+    block, this makes room for the next attempt."""
+    try:
+        async with _fetched(context, source) as snapshot:
+            yield snapshot
+    except (StorageError, OSError) as error:
+        if is_lack_of_space(error):
+            await space.make_room_for_snapshot(context, source, error)
+        raise
+
+
+@asynccontextmanager
+async def _fetched(context: Context, source: Source) -> AsyncIterator[Snapshot]:
     directory = await run_sync(scratch_directory)
     try:
         path = Path(directory.name) / SNAPSHOT
@@ -50,14 +66,14 @@ async def fetch_snapshot(context: Context, source: Source) -> AsyncIterator[Snap
         yield Snapshot(path, time_ms, auth, *await run_sync(describe, path, source.cluster_id))
     finally:
         with trio.CancelScope(shield=True):
-            await run_sync(directory.cleanup)
+            await run_sync(directory.close, sys.exception())
 
 
 async def store_snapshot(
     context: Context, timeline: TimelineId, snapshot: Snapshot, predecessors: Iterable[Entry]
 ) -> Entry:
-    """Store a snapshot that a restore prefers to those among `predecessors`. Raises NotDone, StorageError or
-    OSError."""
+    """Store a snapshot that a restore prefers to those among `predecessors`, and delete its file. Raises
+    NotDone, StorageError or OSError."""
     time_ms, revision = snapshot.time_ms, snapshot.revision
     for predecessor in predecessors:
         if predecessor.kind == SNAPSHOT and predecessor.revision > revision:
@@ -67,7 +83,9 @@ async def store_snapshot(
                 time_ms, predecessor.end_ms + 1
             )  # only their times order the objects of one revision
     entry = Entry(timeline, SNAPSHOT, time_ms, time_ms, revision, revision, snapshot.auth)
-    entry = await in_thread(context.repository.put_file, entry, snapshot.path)
+    if context.volume:
+        context.volume.snapshot_bytes = await run_sync(os.path.getsize, snapshot.path)
+    entry = await in_thread(partial(context.repository.put_file, deletes=True), entry, snapshot.path)
     context.health.say(f"stored a snapshot of revision {revision}")
     return entry
 

@@ -1,0 +1,64 @@
+"""Applies `clientctl.tools.backup.volume` for an uploader. For a bucket, these functions do nothing."""
+
+from contextlib import suppress
+from operator import attrgetter
+
+import trio
+
+from clientctl.errors import KeyValueError
+from clientctl.tools.backup import config
+from clientctl.tools.backup.errors import StorageError, VolumeFull
+from clientctl.tools.backup.lineage import is_related
+from clientctl.tools.backup.scratch import shares_volume
+from clientctl.tools.backup.times import format_time
+from clientctl.tools.backup.uploader.context import Context, in_thread
+from clientctl.tools.backup.uploader.source import Source
+from raftd.shared.settings.units import format_size
+
+
+async def keep_room(context: Context) -> None:
+    """Call `make_room` regularly, and less often for a backup that takes long to list."""
+    objects = 0
+    while context.volume:
+        await trio.sleep(context.policy.audit_interval_s * (1 + objects // config.LISTED_PER_AUDIT))
+        objects = await make_room(context)
+
+
+async def make_room(context: Context) -> int:
+    """Give up old moments if necessary, and report the result. Returns the number of objects."""
+    volume, health = context.volume, context.health
+    if volume is None:
+        return 0
+    try:
+        room = await in_thread(volume.make_room)
+    except (StorageError, OSError):
+        return 0  # storing meets the same failure, and reports it
+    health.listed(room.timelines, is_complete=True)
+    if room.freed_bytes:
+        health.say(f"to stay within its volume, the backup now begins at {format_time(health.oldest_ms)}")
+    if room.missing_bytes and not health.missing_bytes:
+        health.say(
+            f"{volume.path} needs {format_size(room.missing_bytes)} more of free space to leave room for a "
+            "restore: enlarge its volume, or delete other files there"
+        )
+    health.missing_bytes = room.missing_bytes
+    return sum(len(timeline.entries) for timeline in room.timelines)
+
+
+async def make_room_for_snapshot(context: Context, source: Source, failure: Exception) -> None:
+    """Call this when the source has sent a snapshot for which there was no space."""
+    volume = context.volume
+    if volume is None or not (timelines := await in_thread(context.repository.timelines)):
+        return
+    newest = max(timelines, key=attrgetter("recency"))
+    is_successor = source.lineage and is_related(source.lineage, newest) and not newest.is_live
+    if not (newest.id.cluster_id == source.cluster_id or is_successor):
+        return
+    if not (isinstance(failure, VolumeFull) or await in_thread(shares_volume, volume.path)):
+        return
+    for endpoint in source.client.endpoints:
+        with suppress(KeyValueError):
+            database_bytes = (await source.client.status(endpoint)).dbSizeInUse
+            if freed_bytes := await in_thread(volume.make_room_for_snapshot, database_bytes):
+                context.health.say(f"gave up {format_size(freed_bytes)} of the backup for a new snapshot")
+            return

@@ -1,0 +1,161 @@
+"""A backup in a directory lives within its volume, which it shares with the temporary files."""
+
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+import trio
+
+from clientctl.cli.admin.diagnosis import diagnose
+from clientctl.tools.backup import config
+from clientctl.tools.backup.catalog import Timeline
+from clientctl.tools.backup.objects import FAILED, SEGMENT, SNAPSHOT, VERIFIED, Entry, Mark, TimelineId
+from clientctl.tools.backup.times import format_time
+from clientctl.tools.backup.volume import CAPACITY_FILE, Room, Volume, last_resorts, oldest_moments
+from clientctl.tools.members.survey import survey
+from raftd.shared.limits import MIB
+from tests.support.backup.uploading import Backup, problems, until_reported
+from tests.support.volumes import mounted
+from tests.support.waiting import BOUND_S
+
+ON_A_VOLUME = pytest.mark.needs("root", "mount")
+VOLUME_MIB = 8
+
+
+@pytest.fixture
+def volume(tmp_path, monkeypatch):
+    with mounted(tmp_path, "tmpfs", VOLUME_MIB, inodes=10_000) as made:
+        monkeypatch.setenv("TMPDIR", str(made.path))
+        yield made
+
+
+@pytest.fixture
+def backup(volume, monkeypatch):
+    monkeypatch.setattr(config, "CLOCK_SETTLE_S", 0)
+    monkeypatch.setattr(config, "SNAPSHOT_REST_FACTOR", 0)
+    return Backup(volume.path)
+
+
+async def overwrite(client):
+    """The database stays small, and the backup grows."""
+    revision = (await client.put("key", os.urandom(MIB // 5))).header.revision
+    await client.compact(revision - 1, physical=True)
+
+
+async def pass_snapshots(backup, client, count):
+    for _ in range(count):
+        await overwrite(client)
+        await backup.caught_up()
+        backup.time_ms += round(config.Policy().snapshot_interval_s * 1000)
+        await backup.verified()
+
+
+async def diagnosis_with(client, text):
+    with trio.fail_after(BOUND_S):
+        while text not in str(found := diagnose(await survey(client))):
+            await trio.lowlevel.checkpoint()
+    return found
+
+
+@ON_A_VOLUME
+async def test_the_oldest_moments_make_room_for_the_newest(client, backup, volume):
+    async with backup.running(client) as health:
+        first_ms = health.verified_ms
+        for _ in range(14):
+            await pass_snapshots(backup, client, 1)
+            assert shutil.disk_usage(volume.path).free > VOLUME_MIB * MIB / config.RESERVE_DIVISOR
+    assert (health.storage_failures, problems(backup)) == (0, [])
+    async with backup.running(client) as health:
+        await diagnosis_with(client, f"reaches back to {format_time(health.oldest_ms)}")
+    (span,) = backup.timeline().spans()
+    assert first_ms < health.oldest_ms <= span.first.end_ms
+    assert span.snapshots > 2
+    await backup.assert_is_current(client)
+
+
+@ON_A_VOLUME
+@pytest.mark.sample(first=1)
+@pytest.mark.parametrize("blocks_left", [0, 100])
+async def test_another_program_makes_it_delete_nothing_even_after_a_restart(
+    client, backup, volume, blocks_left
+):
+    async with backup.running(client):
+        await pass_snapshots(backup, client, 4)
+    before = set(backup.timeline().entries)
+    volume.leave("blocks", blocks_left)
+    await overwrite(client)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(backup.uploader(client).run)
+        await until_reported(backup.health, lambda: backup.health.failures > 2)
+        assert backup.health.missing_bytes
+        assert before <= set(backup.timeline().entries)
+        volume.free()
+        await backup.caught_up()
+        nursery.cancel_scope.cancel()
+    await backup.assert_is_current(client)
+
+
+@ON_A_VOLUME
+async def test_a_lack_of_room_is_reported_with_its_place_and_amount(client, backup, volume):
+    async with backup.running(client):
+        await pass_snapshots(backup, client, 1)
+        volume.leave("blocks", 40)
+        await diagnosis_with(client, "its volume lacks 2 MiB")
+    with pytest.raises(OSError, match=r"need more than the \d+ kB that are free") as raised:
+        backup.restore()
+    assert Path(raised.value.filename) == volume.path
+
+
+@ON_A_VOLUME
+@pytest.mark.slow
+async def test_a_backup_that_has_filled_its_volume_with_changes_recovers(client, backup, volume, monkeypatch):
+    with monkeypatch.context() as as_before:
+        as_before.setattr(Volume, "make_room", lambda _: Room([], 0, 0))
+        async with backup.running(client):
+            while shutil.disk_usage(volume.path).free > 0.6 * MIB:
+                await overwrite(client)
+                await backup.caught_up()
+    assert not (backup.path / CAPACITY_FILE).exists()
+    volume.leave("blocks")
+    async with backup.running(client):
+        await pass_snapshots(backup, client, 2)
+    assert (len(backup.repository.timelines()), problems(backup)) == (1, [])
+    assert shutil.disk_usage(volume.path).free > 2 * MIB
+    await backup.assert_is_current(client)
+
+
+@ON_A_VOLUME
+async def test_a_restore_needs_space_for_one_copy(client, tmp_path, volume):
+    for number in range(50):
+        await client.put(f"{number}", os.urandom(MIB // 10))
+    backup = Backup(tmp_path)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TMPDIR", str(tmp_path))
+        async with backup.running(client):
+            backup.directory = volume.path
+    await backup.assert_restores(client)
+
+
+def timeline(number, *checks, is_live=False):
+    """Has a snapshot and a segment for each kind of check; "" is none."""
+    identity, entries = TimelineId(number, number), []
+    for at, check in enumerate(checks, 1):
+        entries.append(Entry(identity, SNAPSHOT, at, at, 10 * at, 10 * at))
+        entries += [Entry(identity, kind, at, at, 10 * at, 10 * at + 5) for kind in (SEGMENT, check) if kind]
+    return Timeline(identity, entries, [Mark(identity, 1, number, 0, "", is_live)])
+
+
+@pytest.mark.parametrize(
+    ("timelines", "ordinarily", "at_last"),
+    [
+        ([timeline(1, VERIFIED, VERIFIED, FAILED, "")], [(1, 10)], [(1, 10), (1, 30)]),
+        ([timeline(1, "", VERIFIED), timeline(2, "")], [(1, 10)], [(1, 10)]),
+        ([timeline(1, VERIFIED), timeline(2, "", VERIFIED)], [(2, 10)], [(1, 10), (2, 10)]),
+        ([timeline(1, VERIFIED, is_live=True), timeline(2, VERIFIED)], [], []),
+    ],
+)
+def test_the_last_verified_snapshot_is_never_given_up(timelines, ordinarily, at_last):
+    for rule, expected in ((oldest_moments, ordinarily), (last_resorts, at_last)):
+        entries = (entry for group in rule(timelines) for entry in group)
+        assert [(it.timeline.number, it.revision) for it in entries if it.kind == SNAPSHOT] == expected
