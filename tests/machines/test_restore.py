@@ -44,7 +44,8 @@ def site(fleet, images):
         for name, role in zip(FIVE, ("node", "node", "node", "proxy", "client"), strict=True)
     )
     made.laptop.shell(
-        f"clientctl setup --ssh-user ubuntu --ssh-key ~/cluster.pem {machines} --backup s3://bucket/a --lifetime 365d"
+        f"clientctl setup --ssh-user ubuntu --ssh-key ~/cluster.pem {machines} "
+        "--backup s3://bucket/a --lifetime 365d"
     )
     made.laptop.shell(f"echo '{SETTINGS}' >>certs/p1/backup.env && clientctl deliver --enable-auth")
     made["app"].shell("clientctl put app/greeting hello")

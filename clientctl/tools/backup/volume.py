@@ -63,7 +63,8 @@ class Volume:
             # Some network file systems report no size.
             if not timelines or not (usage := self._usage(timelines)).total_bytes:
                 return Room(timelines, 0, 0)
-            needed_bytes = usage.reserve_bytes + self._work_bytes(max(timelines, key=attrgetter("recency")))
+            work_bytes = self._work_bytes(max(timelines, key=attrgetter("recency")))
+            needed_bytes = usage.reserve_bytes + work_bytes
             capacity = self._capacity(usage, needed_bytes)
             excess_bytes = usage.own_bytes + needed_bytes - capacity if capacity else 0
             freed_bytes = self._delete(oldest_moments(timelines), excess_bytes)
@@ -71,7 +72,10 @@ class Volume:
             if capacity:
                 self._record_capacity(usage, capacity)
             left = self._repository.timelines() if freed_bytes else timelines
-            return Room(left, freed_bytes, max(0, needed_bytes - usage.free_bytes - freed_bytes))
+            missing_bytes = needed_bytes - usage.free_bytes - freed_bytes
+            # A verification or a restore may be using its room just now.
+            in_use_bytes = 0 if self.is_outgrown else work_bytes - work_bytes // config.REPLAY_COPIES
+            return Room(left, freed_bytes, missing_bytes if missing_bytes > in_use_bytes else 0)
 
     def make_room_for_snapshot(self, database_bytes: int) -> int:
         """Delete whatever but the last verified snapshot keeps a new one out, provided that this suffices.

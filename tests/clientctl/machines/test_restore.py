@@ -9,19 +9,24 @@ from types import SimpleNamespace
 
 import pytest
 
+from clientctl.cli import application
 from clientctl.main import run
 from clientctl.tools.backup.snapshot_file import VERSIONS, rows_of, write_snapshot
 from clientctl.tools.machines.errors import InvalidSetup
 from clientctl.tools.machines.outcomes import CLUSTER
 from clientctl.tools.machines.planning import Phase
+from clientctl.tools.machines.raftd_python import contents
 from clientctl.tools.machines.raftd_python.settings_files import environment_of
 from clientctl.tools.machines.restore import observation, planning
 from clientctl.tools.machines.system_python import restorer
 from clientctl.tools.machines.system_python.host import Refused
 from clientctl.tools.members.survey import Survey
+from clientctl.tools.remedies import Place
 from raftd.shared.pb.kv_pb2 import Event
 from tests.clientctl.machines.observations import NODES, observed, plan
 from tests.clientctl.machines.restoring import SNAPSHOT, Nodes, install
+from tests.support.archives import unpack
+from tests.support.programs import TESTS
 
 
 @pytest.fixture
@@ -184,3 +189,51 @@ def test_a_killed_child_is_reported_with_its_signal():
 def test_flags_that_would_be_ignored_are_refused(flags, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     assert run(["restore", *flags.split()]) == 2
+
+
+def test_a_backups_directory_is_refused_with_the_command_that_reads_it(tmp_path, capsys):
+    assert run(["restore", str(tmp_path)]) == 2
+    assert f"`clientctl backup restore {tmp_path} FILE`" in capsys.readouterr().err
+
+
+def test_remedies_name_the_directory(nodes):
+    nodes.restore("a.db", "first", finishes=False)
+    seen = replace(nodes.seen(["n3"]), place=Place(directory=Path("other")))
+    assert "`clientctl restore --dir other a.db`" in str(plan(seen).problems)
+    with pytest.raises(InvalidSetup, match="`clientctl snapshot save --dir other FILE`"):
+        nodes.plan(seen, "a.db")
+
+
+def test_ctrl_c_within_a_nursery_is_one_line_in_any_command(monkeypatch, capsys):
+    def interrupt(*_, **__):
+        raise BaseExceptionGroup("", [OSError(), BaseExceptionGroup("", [KeyboardInterrupt()])])
+
+    monkeypatch.setattr(application.root, "main", interrupt)
+    assert (run(["doctor"]), capsys.readouterr().err) == (130, "interrupted\n")
+
+
+@pytest.mark.parametrize("is_finished", [True, False])
+def test_the_restores_of_an_earlier_release_are_finished_and_undone(nodes, is_finished):
+    """Two were interrupted while their clusters served. The user ann was added between them."""
+
+    def seen():
+        found = contents.of_directories(list(map(str, nodes.root.glob("var/lib/raftd/*"))))
+        data = {path.removeprefix(str(nodes.root)): it for path, it in found.items()}
+        made = observed(volumes={"n1": restorer.volume("n1")}, data=data, cluster=Survey())
+        made.claims["n1"]["has_data"] = True
+        return replace(made, description=replace(made.description, machines=made.description.machines[:1]))
+
+    def users_after(command, digest=""):
+        before = seen()
+        record = planning.choose_record(before, ["n1"], command, digest, 1)
+        made = planning.plan_restore(before, plan(before, restores=True), record, None)
+        nodes.apply(before, record, made, "")
+        nodes.finish(record)
+        assert not seen().unfinished_restore
+        return seen().data["/var/lib/raftd/n1"]["users"]
+
+    shutil.rmtree(nodes.root / "var")
+    unpack(TESTS / "releases/815443fa-restores.tar.xz", nodes.root)
+    if is_finished:
+        assert users_after("second.db", seen().unfinished_restore["digest"]) == ["root"]
+    assert users_after("--undo") == ["ann", "root"]

@@ -12,7 +12,7 @@ from itertools import count
 from types import SimpleNamespace
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from clientctl.tools.machines.errors import InvalidSetup
@@ -46,7 +46,6 @@ class Lineage:
     id: int
     members: set[str]
     is_founded: bool = False
-    writes: int = 0
 
 
 class Cluster(Nodes):
@@ -57,6 +56,8 @@ class Cluster(Nodes):
         self.lineages = {"old": Lineage(1, set(NODES), True)}
         self.enabled, self.dead, self.clock = set(NODES), set(), count(10)
         self.last_served = "old"
+        self.written = {"old"}
+        """The lineages that have acknowledged writes."""
         self.before = {}
         """The lineage that had served last when each restore began to replace the data."""
 
@@ -110,7 +111,7 @@ class Cluster(Nodes):
 
     def write(self):
         if title := self.serving():
-            self.lineages[title].writes += 1
+            self.written.add(title)
 
     def kill(self, name):
         self.dead = {name}
@@ -158,7 +159,7 @@ class Cluster(Nodes):
         if command != "--undo" and not self.lineages[named].is_founded:
             self.before[named] = self.last_served
         expected = self.before[named] if "from before" in promise else named
-        assert served in (None, expected) or "is lost" in promise
+        assert served == expected or served not in self.written or "is lost" in promise
         with suppress(Crash):
             self.run(seen, record, made, named, dict([interruption]))
             assert self.serving() in (expected, None), promise
@@ -193,6 +194,8 @@ class Cluster(Nodes):
 @pytest.mark.parametrize("examples", [20, pytest.param(400, marks=pytest.mark.slow)])
 def test_the_data_is_what_the_plan_named_and_the_remedies_end_in_a_working_cluster(tmp_path, examples):
     @settings(max_examples=examples, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
+    @example([("restore", "a.db", ("finish", 0)), ("restore", "b.db"), ("restore", "--undo")])
+    @example([("restore", "a.db", ("start", 1)), ("restore", "b.db", ("switch", 10)), ("restore", "--undo")])
     @given(SEQUENCES)
     def check(steps):
         with pytest.MonkeyPatch.context() as patch:
