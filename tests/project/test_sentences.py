@@ -26,6 +26,7 @@ READERS = {
     "clientctl/errors.py": "gRPC for Go",
     "clientctl/connection/watch_stream.py": "etcd",
     "clientctl/cli/command.py": "the names of commands",
+    "clientctl/tools/remedies.py": "the names of commands",
     "clientctl/cli/output/etcdctl_messages.py": "click",
     "clientctl/tools/machines/ssh/command.py": "ssh",
     "clientctl/tools/machines/ssh/logins.py": "ssh",

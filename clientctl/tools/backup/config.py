@@ -61,8 +61,8 @@ FLOOR_DIVISOR: Final = 128
 """Even when it has nothing to give up, it stores nothing in this last part of the volume."""
 REPLAY_COPIES: Final = 3
 """A verification and a restore each have a temporary copy of the database. One more is for its growth."""
-SNAPSHOT_COPIES: Final = 2
-"""Storing a snapshot takes up to this many times its size."""
+SNAPSHOT_COPIES: Final = 3
+"""Storing and verifying a snapshot takes up to this many times its size."""
 BLOCK_BYTES: Final = 4096
 LISTED_PER_AUDIT: Final = 10_000
 """The volume is measured after one more audit interval for each so many objects."""

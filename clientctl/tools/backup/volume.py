@@ -19,7 +19,7 @@ from clientctl.tools.backup.errors import Damaged
 from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT, Entry
 from clientctl.tools.backup.repository import Repository
 from clientctl.tools.backup.retention import needed_until
-from clientctl.tools.backup.storage.directory import Directory
+from clientctl.tools.backup.storage.directory import Directory, floor_bytes
 
 CAPACITY_FILE: Final = "capacity"
 _GZIP_SIZE_BYTES: Final = 4
@@ -77,18 +77,20 @@ class Volume:
             in_use_bytes = 0 if self.is_outgrown else work_bytes - work_bytes // config.REPLAY_COPIES
             return Room(left, freed_bytes, missing_bytes if missing_bytes > in_use_bytes else 0)
 
-    def make_room_for_snapshot(self, database_bytes: int) -> int:
+    def make_room_for_snapshot(self, database_bytes: int, *, is_stored: bool) -> int:
         """Delete whatever but the last verified snapshot keeps a new one out, provided that this suffices.
-        Without a new one, nothing would ever expire again. Returns the size of what was deleted."""
+        Without a new one, nothing would ever expire again. If it `is_stored`, only its verification needs
+        room, and the changes after it stay. Returns the size of what was deleted."""
         with self._lock:
             timelines = self._repository.timelines()
-            usage, groups = self._usage(timelines), list(last_resorts(timelines))
-            needed_bytes = config.SNAPSHOT_COPIES * database_bytes
+            usage, groups = self._usage(timelines), list(last_resorts(timelines, keeps_newest=is_stored))
+            database_bytes = max(database_bytes, self.snapshot_bytes)
+            needed_bytes = config.SNAPSHOT_COPIES * database_bytes + floor_bytes(usage.total_bytes)
             capacity = self._capacity(usage, needed_bytes)
-            is_own_fault = 0 < capacity < usage.own_bytes + usage.reserve_bytes + needed_bytes
+            is_own_fault = 0 < capacity < usage.own_bytes + needed_bytes
             if not is_own_fault or usage.free_bytes + sum(map(size_on_disk, groups)) < needed_bytes:
                 return 0
-            return self._delete(groups, needed_bytes + usage.reserve_bytes - usage.free_bytes)
+            return self._delete(groups, needed_bytes - usage.free_bytes)
 
     def _usage(self, timelines: Sequence[Timeline]) -> _Usage:
         own_bytes = sum(size_on_disk(timeline.entries) for timeline in timelines)
@@ -163,7 +165,7 @@ def oldest_moments(timelines: Sequence[Timeline]) -> Iterator[list[Entry]]:
             yield from (group for group in _by_snapshot(timeline) if needed_until(group[0]) < kept.position)
 
 
-def last_resorts(timelines: Sequence[Timeline]) -> Iterator[list[Entry]]:
+def last_resorts(timelines: Sequence[Timeline], *, keeps_newest: bool = False) -> Iterator[list[Entry]]:
     """Yield all that may go while the cluster can give a new snapshot: abandoned timelines, then the older
     moments of the newest one, and at last the changes after its newest snapshot, from their end."""
     if not timelines:
@@ -175,7 +177,8 @@ def last_resorts(timelines: Sequence[Timeline]) -> Iterator[list[Entry]]:
     for group in (*abandoned, *older):
         # A check is what shows that a snapshot is verified.
         yield [entry for entry in group if entry.kind == SEGMENT] if kept in group else group
-    yield from ([entry] for entry in reversed(latest) if entry.kind == SEGMENT)
+    if not keeps_newest:
+        yield from ([entry] for entry in reversed(latest) if entry.kind == SEGMENT)
 
 
 def _last_verified(timeline: Timeline) -> Entry | None:

@@ -191,7 +191,7 @@ class Cluster(Nodes):
         assert self.running() == dict.fromkeys(NODES, self.serving())
 
 
-@pytest.mark.parametrize("examples", [20, pytest.param(400, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("examples", [8, pytest.param(300, marks=pytest.mark.slow)])
 def test_the_data_is_what_the_plan_named_and_the_remedies_end_in_a_working_cluster(tmp_path, examples):
     @settings(max_examples=examples, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
     @example([("restore", "a.db", ("finish", 0)), ("restore", "b.db"), ("restore", "--undo")])

@@ -84,7 +84,7 @@ class Directory:
         size_bytes = content.seek(0, os.SEEK_END) - start
         content.seek(start)
         disk = shutil.disk_usage(self.path)
-        missing_bytes = size_bytes + min(FLOOR_BYTES_MAX, disk.total // FLOOR_DIVISOR) - disk.free
+        missing_bytes = size_bytes + floor_bytes(disk.total) - disk.free
         if size_bytes and disk.total and missing_bytes > 0:  # some network file systems report no size
             raise VolumeFull(
                 f"{self.path} needs {format_size(missing_bytes)} more of free space: enlarge its volume, or "
@@ -109,6 +109,11 @@ class Directory:
             hint = f"; a service needs ReadWritePaths={self.path}" if error.errno == errno.EROFS else ""
             kind = VolumeFull if is_lack_of_space(error) else StorageError
             raise kind(f"{error.filename or self.path}: {error.strerror}{hint}") from None
+
+
+def floor_bytes(volume_bytes: int) -> int:
+    """Return the free space that no object may take."""
+    return min(FLOOR_BYTES_MAX, volume_bytes // FLOOR_DIVISOR)
 
 
 def sync(path: Path) -> None:

@@ -9,7 +9,7 @@ from trio.to_thread import run_sync
 from clientctl.errors import NotDone
 from clientctl.tools.backup import config
 from clientctl.tools.backup.catalog import Timeline
-from clientctl.tools.backup.errors import BackupError, StorageError
+from clientctl.tools.backup.errors import BackupError, StorageError, is_lack_of_space
 from clientctl.tools.backup.lineage import read_hash
 from clientctl.tools.backup.objects import FAILED, VERIFIED, Check, Entry
 from clientctl.tools.backup.uploader import space
@@ -98,7 +98,9 @@ class Maintenance:
         failure = None
         try:
             await run_sync(compare, repository, timeline, revision, check)
-        except StorageError:
+        except (StorageError, OSError) as error:
+            if is_lack_of_space(error):
+                await space.make_room_for_snapshot(self._context, self._source, error, is_stored=True)
             raise
         except BackupError as error:
             # A new snapshot makes later moments restorable.

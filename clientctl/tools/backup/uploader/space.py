@@ -1,6 +1,7 @@
 """Applies `clientctl.tools.backup.volume` for an uploader. For a bucket, these functions do nothing."""
 
 from contextlib import suppress
+from functools import partial
 from operator import attrgetter
 
 import trio
@@ -45,8 +46,10 @@ async def make_room(context: Context) -> int:
     return sum(len(timeline.entries) for timeline in room.timelines)
 
 
-async def make_room_for_snapshot(context: Context, source: Source, failure: Exception) -> None:
-    """Call this when the source has sent a snapshot for which there was no space."""
+async def make_room_for_snapshot(
+    context: Context, source: Source, failure: Exception, *, is_stored: bool = False
+) -> None:
+    """Call this when the source has sent a snapshot that there was no space to store, or else to verify."""
     volume = context.volume
     if volume is None or not (timelines := await in_thread(context.repository.timelines)):
         return
@@ -59,6 +62,8 @@ async def make_room_for_snapshot(context: Context, source: Source, failure: Exce
     for endpoint in source.client.endpoints:
         with suppress(KeyValueError):
             database_bytes = (await source.client.status(endpoint)).dbSizeInUse
-            if freed_bytes := await in_thread(volume.make_room_for_snapshot, database_bytes):
+            if freed_bytes := await in_thread(
+                partial(volume.make_room_for_snapshot, is_stored=is_stored), database_bytes
+            ):
                 context.health.say(f"gave up {format_size(freed_bytes)} of the backup for a new snapshot")
             return

@@ -133,7 +133,7 @@ def of_backup(
         restorer.extract, timeout_s=DATABASE_TIMEOUT_S, progress=progress, argv=argv, variables=variables
     )
     check_exit(ended, f"reading the backup in {url}")
-    if not (found := re.search(r" has (revision \d+ .* as of (\S+))", ended["output"])):
+    if not (found := re.search(r" has (revision \d+ .* (\S+Z))", ended["output"])):
         raise Refused("its `backup restore` names no revision; run `clientctl deliver --upgrade`")
     return Snapshot(
         title=found[1],
