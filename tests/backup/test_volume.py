@@ -1,6 +1,7 @@
 """A backup in a directory lives within its volume, which it shares with the temporary files."""
 
 import os
+import re
 import shutil
 from pathlib import Path
 
@@ -44,11 +45,15 @@ async def overwrite(client):
 
 
 async def pass_snapshots(backup, client, count):
+    def has_verified_a_snapshot():
+        return re.search("stored a snapshot.*verified", str(backup.said))
+
     for _ in range(count):
         await overwrite(client)
         await backup.caught_up()
         backup.time_ms += round(config.Policy().snapshot_interval_s * 1000)
-        await backup.verified()
+        backup.said.clear()
+        await until_reported(backup.health, has_verified_a_snapshot)
 
 
 async def diagnosis_with(client, text):
