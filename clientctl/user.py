@@ -11,6 +11,7 @@ from clientctl.connection.link import Dial, Link, WrappedLink
 from clientctl.errors import InvalidRequest, KeyValueError, NotDone
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.metadata import HAS_OTHER_ENDPOINTS
 from raftd.shared.pb.auth_pb2 import DESCRIPTOR, AuthenticateRequest
 from raftd.shared.transport.client.channel import Channel
 from raftd.shared.transport.stream import MessageStream, StreamEnded
@@ -52,13 +53,14 @@ class User:
         self.has_reached_server = False
         """True once a sign-in has had a connection. Without a quorum it may then wait for a long time."""
 
-    def dialling(self, dial: Dial) -> Dial:
-        """Wrap `dial` so that calls on its connections are authenticated as this user."""
+    def dialling(self, dial: Dial, *, has_other_endpoints: bool = False) -> Dial:
+        """Wrap `dial` so that calls on its connections are authenticated as this user. With
+        `has_other_endpoints`, a sign-in does not wait for a member that is behind."""
 
         @asynccontextmanager
         async def dial_as_user(address: str) -> AsyncIterator[Link]:
             async with dial(address) as link:
-                yield _UserLink(link, self)
+                yield _UserLink(link, self, {HAS_OTHER_ENDPOINTS: "true"} if has_other_endpoints else None)
 
         return dial_as_user
 
@@ -143,7 +145,8 @@ class _UserStream:
 class _UserLink(WrappedLink):
     """A connection that authenticates each call as a user."""
 
-    def __init__(self, link: Link, user: User) -> None:
+    def __init__(self, link: Link, user: User, sign_in_metadata: Mapping[str, str] | None) -> None:
+        self._sign_in_metadata = sign_in_metadata
         super().__init__(link)
         self._user = user
 
@@ -157,7 +160,7 @@ class _UserLink(WrappedLink):
     ) -> Any:
         """Like `Link.unary`, but retries with a new token if the token is rejected."""
         if isinstance(request, AuthenticateRequest):
-            return await self.wrapped.unary(method, request, timeout=timeout)
+            return await self.wrapped.unary(method, request, timeout=timeout, metadata=self._sign_in_metadata)
         for _ in range(_TOKEN_ATTEMPTS - 1):
             token = await self._token()
             try:
@@ -217,7 +220,9 @@ class _UserLink(WrappedLink):
         if isinstance(self.wrapped, Channel):
             await self.wrapped.connect()
             self._user.has_reached_server = True
-        return await self.wrapped.unary(AUTH["Authenticate"], request, timeout=SIGN_IN_S)
+        return await self.wrapped.unary(
+            AUTH["Authenticate"], request, timeout=SIGN_IN_S, metadata=self._sign_in_metadata
+        )
 
 
 def explained(error: KeyValueError) -> Status:

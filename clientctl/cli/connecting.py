@@ -124,7 +124,7 @@ def dialling(settings: Settings, user: "User | None" = None) -> links.Dial | Non
     if not uses_system_cas:
         check_transport(settings.endpoints, tls, networks)
     dial = _dial_with_system_cas if uses_system_cas else links.dialling(tls, networks)
-    return dial if user is None else user.dialling(dial)
+    return dial if user is None else user.dialling(dial, has_other_endpoints=len(settings.endpoints) > 1)
 
 
 def _dial_with_system_cas(address: str) -> AbstractAsyncContextManager[links.Link]:

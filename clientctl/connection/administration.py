@@ -104,7 +104,7 @@ class Administration:
         self._dial_timeout = seconds_of(dial_timeout, "dial_timeout")
         self._dial = dial or links.dialling(tls, networks)
         if user is not None:
-            self._dial = user.dialling(self._dial)
+            self._dial = user.dialling(self._dial, has_other_endpoints=len(self.endpoints) > 1)
         self.race = EndpointRace(self.endpoints, self._dial, self._timeout)
 
     async def status(self, endpoint: str, *, timeout: Duration | None = None) -> StatusResponse:
@@ -512,7 +512,7 @@ async def _checked_call(
     """Like `call_on`, but a timeout says if the server knows no leader. If the caller `has_choice` of other
     endpoints, a call that needs a leader does not wait for one."""
     deadline, wants_leader = trio.current_time() + remaining_s, has_choice and needs_leader(request)
-    if wants_leader:  # unlike etcd, a node holds an administrative call even then
+    if wants_leader:  # a node of an earlier release holds an administrative call even then
         with trio.move_on_after(min(LEADER_SEARCH_S, remaining_s / 2)):
             if await leader_known_at(link) == 0:
                 raise errors.NO_LEADER.not_done()

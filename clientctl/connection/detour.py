@@ -11,7 +11,7 @@ from clientctl.connection.fork_detection import first_table
 from clientctl.connection.shared_link import SharedLink
 from raftd.shared.discovery.server_check import ExpectedServer
 from raftd.shared.errors import Status
-from raftd.shared.metadata import RELAY_COMMANDS
+from raftd.shared.metadata import HAS_OTHER_ENDPOINTS, RELAY_COMMANDS
 from raftd.shared.pb.session_pb2 import NotLeader
 from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.transport.client.path_probe import PROBE_S, probe_path
@@ -35,7 +35,13 @@ class Detour:
     @property
     def metadata(self) -> Mapping[str, str]:
         """The metadata for the next session stream."""
-        return {} if self._redirect is None else {RELAY_COMMANDS: "true"}
+        if self._redirect is None:
+            return {}
+        # A follower that is behind holds the replies until it has caught up.
+        has_choice = any(
+            address not in (self._link.address, *self._failed) for address in self._link.addresses
+        )
+        return {RELAY_COMMANDS: "true"} | ({HAS_OTHER_ENDPOINTS: "true"} if has_choice else {})
 
     def on_failed(self, address: str) -> None:
         """Record that the server at this address could not be reached, has stopped answering, or is not the

@@ -12,6 +12,7 @@ from google.protobuf.descriptor import MethodDescriptor
 
 from clientctl.tls import Credentials, Tls
 from raftd.shared import errors
+from raftd.shared.metadata import HAS_OTHER_ENDPOINTS
 from raftd.shared.pb import rpc_pb2, table_pb2
 from raftd.shared.settings.networks import Networks
 from raftd.shared.transport.client.channel import connect
@@ -86,6 +87,8 @@ LEADER_TABLE = _methods(table_pb2.DESCRIPTOR.services_by_name, "LeaderTable")
 REQUIRE_LEADER = {"hasleader": "true"}
 """Metadata that makes a server end a stream when it loses its leader; otherwise the stream just goes
 silent."""
+REQUIRE_HEALTH = {**REQUIRE_LEADER, HAS_OTHER_ENDPOINTS: "true"}
+"""The same for a client that has other endpoints, and so need not wait for a member that is behind."""
 REFUSALS = frozenset({errors.UNIMPLEMENTED, errors.PERMISSION_DENIED, errors.UNAUTHENTICATED})
 """Status codes that reject every stream of a kind, so a retry would not help."""
 

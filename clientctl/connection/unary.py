@@ -10,7 +10,7 @@ from google.protobuf.descriptor import MethodDescriptor
 
 from clientctl.config import DEADLINE_GRAIN_S, ClientLimits
 from clientctl.connection.leader_check import needs_leader, with_leader_check
-from clientctl.connection.link import REQUIRE_LEADER, Link
+from clientctl.connection.link import REQUIRE_HEALTH, Link
 from clientctl.connection.shared_link import SharedLink
 from clientctl.errors import (
     KeyValueError,
@@ -22,6 +22,7 @@ from clientctl.errors import (
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
+from raftd.shared.reasons import Reason
 
 _Value = TypeVar("_Value")
 
@@ -50,14 +51,16 @@ async def call(
 def call_on(
     method: MethodDescriptor, request: Any, link: Link, remaining_s: float, *, wants_leader: bool = False
 ) -> Awaitable[Any]:
-    """Make the call on one connection. With `wants_leader`, a server without a leader refuses it at once."""
-    return link.unary(method, request, timeout=remaining_s, metadata=REQUIRE_LEADER if wants_leader else None)
+    """Make the call on one connection. With `wants_leader`, a server refuses it if it has no leader, or
+    stands aside."""
+    return link.unary(method, request, timeout=remaining_s, metadata=REQUIRE_HEALTH if wants_leader else None)
 
 
 def was_turned_away(status: Status) -> bool:
-    """True if a call found no connection or no leader, and had no effect. Another server may take it."""
+    """True if a call found no connection or no working server, and had no effect. Another may take it."""
     is_refused = errors.NO_LEADER.matches(status) and status.known_outcome != Outcome.UNKNOWN
-    return is_refused or never_sent(status)
+    is_deflected = status.reason is Reason.STANDS_ASIDE and status.known_outcome == Outcome.NOT_DONE
+    return is_refused or is_deflected or never_sent(status)
 
 
 async def attempt(

@@ -8,7 +8,7 @@ import trio
 from clientctl.config import WatchLimits
 from clientctl.connection.fork_detection import Seen, lineage_at
 from clientctl.connection.lifetime import CLOSED
-from clientctl.connection.link import REFUSALS, REQUIRE_LEADER, WATCH, Link
+from clientctl.connection.link import REFUSALS, REQUIRE_HEALTH, REQUIRE_LEADER, WATCH, Link
 from clientctl.connection.shared_link import DIAL_TIMED_OUT, SharedLink
 from clientctl.connection.watch_position import ALL_WATCHES, WatchPosition
 from clientctl.errors import Compacted, HistoryForked, InvalidRequest, WatchCanceled, not_done, not_done_error
@@ -136,8 +136,9 @@ class WatchStreams:
 
     async def _run_stream(self, link: Link) -> Status:
         """Serve the watches on one stream, and return the status that ended it."""
+        metadata = REQUIRE_HEALTH if self._link.has_several_addresses else REQUIRE_LEADER
         try:
-            async with link.stream(WATCH["Watch"], metadata=REQUIRE_LEADER) as stream:
+            async with link.stream(WATCH["Watch"], metadata=metadata) as stream:
                 async with trio.open_nursery() as tasks:
                     tasks.start_soon(self._send, stream)
                     end = await self._receive(link, stream)

@@ -217,7 +217,9 @@ class Leader:
         append = AppendEntries(self._term, prev_log_index, prev_log_term, commit_index, entries)
         self._replica.send(peer, append)
         progress.on_sent(last_index, sum(map(entry_bytes, entries)), self._replica.now)
+        progress.prev_term = prev_log_term
         if progress.state is ProgressState.REPLICATE:
+            progress.prev_term = entries[-1].term
             progress.commit_sent = max(progress.commit_sent, min(commit_index, last_index))
 
     def on_log_loaded(self, follower: int, prev_term: int, entries: list[Entry]) -> None:
@@ -308,10 +310,14 @@ class Leader:
         for peer, progress in self.progress.items():
             if not progress.is_stalled(self._replica.now, retry_ticks):
                 continue
-            progress.probe_again()
-            prev_log_term = self._replica.log.term_at(progress.next_index - 1)
-            if prev_log_term is not None:
-                self._send_append(peer, progress, prev_log_term, ())
+            if progress.state is ProgressState.SNAPSHOT:
+                progress.probe_again()
+            else:
+                # It follows the appends in flight, so it is rejected only if one of them was lost.
+                prev_log_index, commit_index = progress.next_index - 1, self._replica.log.commit_index
+                probe = AppendEntries(self._term, prev_log_index, progress.prev_term, commit_index, ())
+                self._replica.send(peer, probe)
+                progress.on_probed(self._replica.now)
 
     # Commitment (§5.3, §5.4.2).
 

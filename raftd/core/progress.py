@@ -41,6 +41,7 @@ class Progress:
         "max_inflight",
         "max_inflight_bytes",
         "next_index",
+        "prev_term",
         "state",
         "urgent_until",
     )
@@ -49,6 +50,9 @@ class Progress:
         self.state = ProgressState.PROBE
         self.match_index = 0
         self.next_index = next_index
+        self.prev_term = 0
+        """While an append is in flight: the term of the entry before `next_index`, which may have left the
+        leader's memory."""
         self.max_inflight = max_inflight
         self.max_inflight_bytes = max_inflight_bytes
         self._inflight: deque[tuple[int, int]] = deque()
@@ -103,6 +107,11 @@ class Progress:
         self._inflight.append((last_index, size_bytes))
         self._inflight_bytes += size_bytes
         self.next_index = last_index + 1
+
+    def on_probed(self, now: int) -> None:
+        """Record that an empty append has followed those in flight."""
+        self._probe_end = self.next_index - 1
+        self.last_progress_tick = now
 
     def acknowledge(self, match_index: int, now: int) -> bool:
         """Record that the follower has all entries up to `match_index`. Return True if the match index

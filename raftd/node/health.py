@@ -2,8 +2,9 @@
 
 A member with an ailment is *sick*. It is *dispensable* while a majority of the voters is healthy without it,
 and then `raftd.duties.health` makes it *stand aside*: it hands over the leadership, and reports that it is
-not ready. It keeps replicating and voting. If it is merely slow, it still serves its clients, through the
-leader. Otherwise it turns them away, so that they treat it as dead, until it has recovered or is needed.
+not ready. It keeps replicating and voting. If it is merely slow, it still serves the clients that have no
+other endpoint (`raftd.services.deflection`). Otherwise it turns all away, so that they treat it as dead,
+until it has recovered or is needed.
 
 Ailments are not in the log. Vitals carry them to the leader, and the leader's view back.
 
@@ -63,14 +64,10 @@ class Work(Enum):
 
 class Health:
     def __init__(self, raft: Raft, election_timeout_ticks: int, on_change: Callable[[], None]) -> None:
-        """`on_change` is called when `ailment` or `is_behind` has changed."""
+        """`on_change` is called when `ailment` has changed."""
         self.ailment = ""
         """The text of this member's gravest ailment; empty while it is healthy."""
         self.ailment_name = ""
-        self.is_behind = True
-        """True if a commit has waited for a whole sample to be applied, and from the start until none has."""
-        self.unanswered_since = math.inf
-        """The `awake_time` since which reads have been forwarded without any answer from the leader."""
         self.ages_s: dict[Work, float] = {}
         """The age of each kind of work that was unfinished at the last sample."""
         self.forwarding: list[Pipeline] = []
@@ -114,11 +111,6 @@ class Health:
     def has_flag(self) -> bool:
         """True if this member has an ailment that is a fact, and not a judgement of its waits."""
         return not self._own.issubset(_CAUSES)
-
-    def note_behind(self, is_behind: bool) -> None:
-        if is_behind != self.is_behind:
-            self.is_behind = is_behind
-            self._on_change()
 
     def note_report(self, member: int, text: str, name: str = "") -> None:
         """Record another member's ailment, or that it has none. Earlier releases send no `name`."""

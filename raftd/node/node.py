@@ -35,12 +35,11 @@ from raftd.node.clocks import ClusterClock, QuorumWatch, TurnClock
 from raftd.node.contradictions import Contradictions
 from raftd.node.formats import Formats
 from raftd.node.health import Health
-from raftd.node.policy_replay import PolicyReplay
+from raftd.node.log_replay import LogReplay
 from raftd.node.proposals import Proposals, Submission
 from raftd.node.read import Read
 from raftd.node.read_scheduler import ReadScheduler
 from raftd.node.reserve import Reserve
-from raftd.node.revisions_ahead import RevisionsAhead
 from raftd.node.slow_work import SlowWork
 from raftd.node.transfers import Transfers
 from raftd.node.write_gates import WriteGates
@@ -101,6 +100,8 @@ class Node:
     """True if there are watchers; entries are then applied as soon as they are committed."""
     _wants_to_stand_aside = False
     _wants_to_refuse = False
+    _awaited_index = 0
+    """The last entry for which the reply to a forwarded write has waited."""
     _settled_term = 0
     """The term of the last applied no-op. Until its own is applied, a leader knows neither the revision nor
     the leases."""
@@ -141,14 +142,13 @@ class Node:
             self.tables = ApplyProgress(recovered.applied_index, recovered.base_term, state_machine, reader)
             self._cluster_clock = ClusterClock(state_machine.cluster_time_ms(reader))
             self.policy = state_machine.policy(reader)
-        self.ahead = RevisionsAhead(self.tables)
         self.gates = WriteGates()
         self.reserve = Reserve(self._cluster_clock)
         self.health = Health(self.raft, raft_config.election_timeout_ticks, self.announce)
         self.formats = Formats(lambda: self.policy, lambda: links.payload_format)
         self._contradictions = Contradictions(self.raft, self._log)
         self._transfers = Transfers(self.raft, links.data_bytes_from, links.data_bytes_to)
-        self.policy_replay = PolicyReplay(recovered.entries)
+        self.replay = LogReplay(recovered.entries)
         self._evaluator = Evaluator(
             state_machine.limits, ProposedState(self._applied_view, self._attempt_read), self.policy
         )
@@ -176,7 +176,7 @@ class Node:
         """Inputs for Raft, queued for the next turn."""
         self._after_results: list[Callable[[], None]] = []
         self._log_waiters = trio.lowlevel.ParkingLot()
-        """The tasks that wait for entries to arrive or to commit."""
+        """The tasks that wait for entries to arrive or to be applied."""
 
     # Methods for the rest of the process.
 
@@ -224,15 +224,18 @@ class Node:
         """On the leader: send a follower its next entries at once, because its clients wait for them."""
         self.raft.expedite(follower)
 
-    def learn_commit(self, index: int, term: int) -> bool:
-        """Report that the leader has committed the entry (index, term). Return True if this node can now
-        apply it without hearing from anybody again, or is leaving or stands aside. The next turn applies it;
-        a read that needs it asks for one."""
-        return self.raft.learn_commit(index, term) or self.is_leaving or self.is_standing_aside
+    def apply_through(self, index: int, term: int) -> bool:
+        """Report that the leader has committed the entry (index, term), and apply it as soon as possible.
+        Return True if it is applied."""
+        if index > self.tables.applied_index:
+            self._awaited_index = max(self._awaited_index, index)
+            if self.raft.learn_commit(index, term):
+                self._turn_now()
+        return index <= self.tables.applied_index
 
-    async def await_commit(self, index: int, term: int) -> None:
-        """Wait until `learn_commit` returns True."""
-        while not self.learn_commit(index, term):
+    async def await_applied(self, index: int, term: int) -> None:
+        """Wait until `apply_through` returns True."""
+        while not self.apply_through(index, term):
             await self._log_waiters.park()
 
     def after_results(self, do: Callable[[], None]) -> bool:
@@ -256,10 +259,11 @@ class Node:
 
     def read(self, *reads: Read[Any]) -> None:
         """Submit reads. `done` is called in a later turn, or at once. A serializable read sees every write
-        that this node has answered and, unless applying is stalled, all that it knows to be committed."""
+        that this node has answered and, unless applying is slow, all that it knows to be committed."""
         for read in reads:
             if not (read.linearizable or read.internal):
-                committed_index = 0 if self.applier.is_stalled else self.applier.last_index
+                is_slow = self.applier.is_stalled or self.is_standing_aside
+                committed_index = 0 if is_slow else self.applier.last_index
                 read.min_applied_index = max(read.min_applied_index, self.answered_index, committed_index)
         is_first = not self.reads.pending
         self.reads.add(reads)
@@ -370,11 +374,6 @@ class Node:
     def revision(self) -> int:
         """The store's revision after `answered_index`."""
         return self.proposals.answered_revision
-
-    @property
-    def known_revision(self) -> int:
-        """The highest revision that this node has, or has passed on from the leader."""
-        return max(self.revision, self.ahead.revision)
 
     @property
     def is_running(self) -> bool:
@@ -586,6 +585,7 @@ class Node:
         """Return True if somebody waits for an entry to be applied."""
         return (
             self.proposals.has_waiters_after(self.tables.applied_index)
+            or self._awaited_index > self.tables.applied_index
             or self.reads.pending > 0
             or self.is_watched
             or (self.is_leader and not self.is_settled)
@@ -607,7 +607,7 @@ class Node:
             for entry in ready.committed:
                 self.proposals.on_committed(entry)
             self._run_after_results()  # reply first: clients need nothing of what follows
-        if self._log_waiters and (ready.entries or ready.committed):
+        if ready.entries and self._log_waiters:
             self._log_waiters.unpark_all()
         if ready.messages:
             self._links.send(ready.messages)
@@ -653,10 +653,13 @@ class Node:
         unless the store has failed, or its state cannot be rebuilt.
         """
         self.tables.on_applied(entry, applied)
-        self.policy_replay.on_applied(entry)
+        if self.replay.is_pending:
+            self.replay.on_applied(entry)
+        if self._log_waiters:
+            self._log_waiters.unpark_all()
         if applied.policy is not None and applied.policy is not self.policy:
             self.policy = applied.policy
-            self.tables.request_flush(entry.index)  # see `PolicyReplay`
+            self.tables.request_flush(entry.index)  # see `LogReplay`
         if entry.kind is EntryKind.COMMANDS:
             self._cluster_clock.on_applied(applied.cluster_time_ms)
         elif entry.kind is EntryKind.NOOP:
@@ -719,7 +722,6 @@ class Node:
         self._announce_at = math.inf
         changed, self.soft_state_changed = self.soft_state_changed, trio.Event()
         changed.set()
-        self._log_waiters.unpark_all()
 
 
 def void(_: object) -> None:

@@ -1,7 +1,7 @@
 """A read request as services submit it to the node: one body, a cost class, and the state it must see."""
 
 import math
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from enum import Enum
 from typing import Generic, TypeVar
@@ -11,13 +11,11 @@ from google.protobuf.message import Message
 from raftd.kv.schema.tables import Reader
 from raftd.shared import errors
 from raftd.shared.http2.chunks import Serialized
-from raftd.shared.pb.peer_pb2 import ReadReply, ReadRequest
 from raftd.shared.tasks.future import Future
 
 Replies = list[bytes | None]
 """The replies to a batch of gets; None for a key that the user may not read."""
 R = TypeVar("R", bytes, Replies, Serialized)
-AskLeader = Callable[[ReadRequest], Awaitable[ReadReply]]
 
 
 class Cost(Enum):
@@ -69,8 +67,6 @@ class Read(Generic[R]):
     internal: bool = False
     """Issued by the node itself: it is not counted, and runs even if the node's data is known to be
     corrupt."""
-    forward: Callable[[AskLeader], Awaitable[R]] | None = None
-    """Gets the reply from the leader, while this member is behind (`raftd.services.forwarded_reads`)."""
     origin: tuple[str, str, Message] | None = None
     """The client's name, the operation and the request, for the log of slow reads."""
     running_s: float = 0.0

@@ -74,8 +74,6 @@ class ReadScheduler:
         """Called when a read meets a corrupt record. If it raises, the node ends."""
         self.network_s: Callable[[], float] = lambda: 0.0
         """Returns the network's share of the time for a round."""
-        self.on_waiting: Callable[[], None] = lambda: None
-        """Called when reads begin to wait."""
         self._rounds_max = 1
         self._unsent = unsent
         self.slow_work = slow_work
@@ -194,23 +192,6 @@ class ReadScheduler:
             before = reads[:]
             reads.clear()
             self._park(reads, self._drop_expired(before, error))
-
-    @property
-    def waiting(self) -> Sequence[Read[Any]]:
-        """The reads that know which state they must see, and wait for it; oldest first."""
-        return self._waiting
-
-    def awaiting_index(self) -> list[Read[Any]]:
-        """Return the reads that wait for a ReadIndex round to begin or end; oldest first."""
-        return [read for reads in (*self._rounds.values(), self._arrived) for read in reads]
-
-    def settle(self, read: Read[Any], answer: ReadAnswer) -> None:
-        """Finish a read with an answer from elsewhere, unless it has ended or can run here."""
-        for reads in (self._waiting, self._arrived, *self._rounds.values()):
-            if read in reads:
-                reads.remove(read)
-                self._finish(read, answer)
-                return
 
     def refuse_unreachable(self) -> None:
         """Fail the reads that wait for a later revision, because no more entries will be applied."""
@@ -369,7 +350,6 @@ class ReadScheduler:
         if not reads:
             return
         parked += reads
-        self.on_waiting()
         # Nearby deadlines share one sweep. There is a sweep even without a deadline, for abandoned reads.
         now = trio.current_time()
         nearest = min([read.deadline for read in reads])

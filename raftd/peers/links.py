@@ -169,7 +169,6 @@ class _Peer:
     """False if the peer's release does not serve `Peer.Commands`."""
     takes_member_kinds: bool = True
     serves_echo: bool = True
-    serves_reads: bool = True
     knows_vitals: bool = False
     """True once the peer has sent `_VITALS_KEY`, or its vitals."""
     knows_forks: bool = True
@@ -309,10 +308,6 @@ class PeerLinks:
 
     def knows_vitals(self, member: int) -> bool:
         return member in self._peers and self._peers[member].knows_vitals
-
-    def serves_reads(self, member: int) -> bool:
-        """True for a peer, unless its release is known to lack `Peer.Read`."""
-        return member in self._peers and self._peers[member].serves_reads
 
     def data_bytes_from(self, member: int) -> int:
         """Return the bytes that have arrived on the connection on which a peer sends its entries or its
@@ -593,7 +588,7 @@ class PeerLinks:
         peer = self._peer_for(fields["sender"], members_index)
         peer.takes_commands, peer.knows_forks = _COMMANDS_KEY in metadata, _FORKS_KEY in metadata
         peer.takes_member_kinds = metadata.get(_COMMANDS_KEY) == "all"
-        peer.knows_vitals, peer.serves_reads = _VITALS_KEY in metadata, _READS_KEY in metadata
+        peer.knows_vitals = _VITALS_KEY in metadata
         peer.serves_echo = peer.knows_vitals or _PATHS_KEY in metadata
         payload_format = metadata.get(_PAYLOAD_KEY, "")
         peer.payload_format = int(payload_format) if payload_format.isdecimal() else COMMANDS_FORMAT
@@ -739,22 +734,11 @@ class PeerLinks:
         self, sender: int, request: peer_pb2.SnapshotRequest
     ) -> AbstractAsyncContextManager[DialedStream]:
         """Request a snapshot from a peer, on a separate connection. Raises Status."""
-        dialled = self.dial_separately(sender)
-        return stream_alone(dialled, _PEER["Snapshot"], request, self._metadata(self._peers[sender]))
-
-    def dial_separately(self, member: int) -> AbstractAsyncContextManager[Channel]:
-        """Open a channel to a peer for transfers that must not hold up the other calls. Raises Status."""
-        peer = self._peers.get(member)
+        peer = self._peers.get(sender)
         if peer is None or not (address := peer.reached_address or peer.address or peer.announced_address):
-            raise Status(errors.UNAVAILABLE, f"the address of node {member:x} is not known here")
-        return self._dial(address, options=PEER_OPTIONS, isolated=True)
-
-    async def read(self, member: int, channel: Channel, request: peer_pb2.ReadRequest) -> peer_pb2.ReadReply:
-        """Have a peer execute a read, on a channel from `dial_separately`. Raises Status."""
-        if (peer := self._peers.get(member)) is None:
-            raise errors.LEADER_CHANGED.status()
-        reply: peer_pb2.ReadReply = await channel.unary(_PEER["Read"], request, metadata=self._metadata(peer))
-        return reply
+            raise Status(errors.UNAVAILABLE, f"the address of node {sender:x} is not known here")
+        dialled = self._dial(address, options=PEER_OPTIONS, isolated=True)
+        return stream_alone(dialled, _PEER["Snapshot"], request, self._metadata(peer))
 
     def check_member(self, call: Call) -> int:
         """Return the id of the member that makes a call. Raises Status if it is none."""

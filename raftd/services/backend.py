@@ -1,6 +1,7 @@
 """The node's backend for the frontend's unary calls, on leaders and followers alike. Keepalives and TTL
 queries go to the leader."""
 
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -13,7 +14,6 @@ from raftd.kv.requests.validation import check_plain_get
 from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
 from raftd.node.read import Budget, Cost, Read
-from raftd.services.forwarded_reads.questions import ask_for_renewable, ask_for_response
 from raftd.services.keepalive_forwarding import KeepAliveForwarder
 from raftd.services.reads import range_read, txn_read
 from raftd.services.response_header import Headers
@@ -23,15 +23,14 @@ from raftd.services.unary_gets import UnaryGets
 from raftd.services.writes import Writes
 from raftd.shared.admission.admission import client_of
 from raftd.shared.budgets import SMALL_BYTES
-from raftd.shared.errors import Status
+from raftd.shared.errors import UNAVAILABLE, Status
 from raftd.shared.etcd.token_format import CALLER_METADATA
 from raftd.shared.frontend.backend import Backend, OnRenewed
 from raftd.shared.frontend.parsing import is_slow_to_check, parse
 from raftd.shared.http2.chunks import Serialized
-from raftd.shared.limits import ATTEMPT_S, COMMANDS_AT_ONCE, KIB
+from raftd.shared.limits import ATTEMPT_S, CHECK_S, COMMANDS_AT_ONCE, KIB
 from raftd.shared.metadata import MIN_REVISION, RANGE_PARTS
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.pb.peer_pb2 import ReadRequest
 from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
 
@@ -71,7 +70,7 @@ class NodeBackend(Backend):
         check_plain_get(key)
         if not serializable:
             self._gets.add(key, call, False)
-        elif MIN_REVISION in call.metadata or self._node.ahead.min_revision_for(call.peer):
+        elif MIN_REVISION in call.metadata:
             self.read(request, parse(rpc_pb2.RangeRequest, request), call)
         else:
             self._gets.add_serializable(key, call)
@@ -106,6 +105,24 @@ class NodeBackend(Backend):
         def count_permitted(reader: Reader, budget: Budget) -> bytes:
             return b"%d" % self._state_machine.check_keep_alives(reader, leases, call.user)
 
+        def check(until: float, then: Callable[[bytes | Exception], None], linearizable: bool) -> None:
+            self._node.read(
+                Read(count_permitted, then, linearizable=linearizable, internal=True, deadline=until)
+            )
+
+        def on_first_attempt(count: bytes | Exception) -> None:
+            # A member that is behind goes by its own state, or the leases would expire while it catches up.
+            if isinstance(count, Status) and count.code == UNAVAILABLE:
+                check(deadline, on_own_verdict, False)
+            else:
+                on_counted(count)
+
+        def on_own_verdict(count: bytes | Exception) -> None:
+            if isinstance(count, Status):  # this member may have missed a grant
+                check(deadline, on_counted, True)
+            else:
+                on_counted(count)
+
         def on_counted(count: bytes | Exception) -> None:
             try:
                 if isinstance(count, Exception):
@@ -114,13 +131,12 @@ class NodeBackend(Backend):
             except Exception as error:
                 call.fail(error)
 
-        forward = partial(ask_for_renewable, leases, call.user)
-        self._node.read(Read(count_permitted, on_counted, internal=True, deadline=deadline, forward=forward))
+        check(min(deadline, trio.current_time() + CHECK_S), on_first_attempt, True)
 
     def _forward(self, leases: list[int], call: Call, deadline: float, done: OnRenewed) -> None:
         # Take the revision first: a lease that was alive at one revision must not be reported alive at a
         # later one.
-        header = self._headers.header(self._node.known_revision)
+        header = self._headers.header(self._node.revision)
         self._renewals.add(leases, call, deadline, partial(_respond, header, leases, done))
 
     def waiting_deadline(self, deadline: float) -> float:
@@ -138,7 +154,6 @@ class NodeBackend(Backend):
                 transaction, request, call.user
             ).SerializeToString(),
             cost=Cost.SCAN if request.keys else Cost.SMALL,
-            forward=partial(ask_for_response, ReadRequest.TIME_TO_LIVE, request, call.user),
         )
         reply = await self._unary.read(read, call.deadline)
         # A long reply lists keys, so its lease exists. Parsing it would block the event loop.
@@ -149,7 +164,7 @@ class NodeBackend(Backend):
             return reply
         (left_s,) = await self._ttl_queries.ask([request.ID], call, self._writes.deadline(call.deadline))
         if left_s == UNKNOWN_LEASE_TTL_S:  # it has just expired
-            header = self._headers.header(self._node.known_revision)
+            header = self._headers.header(self._node.revision)
             return rpc_pb2.LeaseTimeToLiveResponse(
                 header=header, ID=request.ID, TTL=UNKNOWN_LEASE_TTL_S
             ).SerializeToString()
@@ -161,7 +176,6 @@ class NodeBackend(Backend):
                 transaction, call.user
             ).SerializeToString(),
             cost=Cost.SCAN,
-            forward=partial(ask_for_response, ReadRequest.LEASES, rpc_pb2.LeaseLeasesRequest(), call.user),
         )
         reply = await self._unary.read(read, call.deadline)
         if len(reply) > SORTED_LEASES_BYTES:

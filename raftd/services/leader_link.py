@@ -33,19 +33,18 @@ OWN_SESSIONS: Final = "raftd-own-sessions"
 """Metadata key on the stream of a member's own sessions, as opposed to one that it relays for a client."""
 
 
-class _CommitGate(ReplyGate):
-    """A follower acknowledges a write only when it can also serve it, even if the quorum is lost right then.
-    The entry has left the leader before the reply, so this rarely waits. One that stands aside does not wait:
-    the leader answers its reads."""
+class _ApplyGate(ReplyGate):
+    """A follower acknowledges a write only when it has applied it, so that all its later replies reflect the
+    write. The entry has left the leader before the reply, so this waits only at a member that is behind."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
 
     def admits(self, reply: Reply) -> bool:
-        return self._node.learn_commit(reply.commit_index, reply.commit_term)
+        return self._node.apply_through(reply.commit_index, reply.commit_term)
 
     async def wait(self, reply: Reply) -> None:
-        await self._node.await_commit(reply.commit_index, reply.commit_term)
+        await self._node.await_applied(reply.commit_index, reply.commit_term)
 
 
 class LeaderLink:
@@ -60,7 +59,7 @@ class LeaderLink:
         metadata: dict[str, str],
     ) -> None:
         limits = replace(SERVER_LIMITS, request_bytes_max=RAISED_REQUEST_BYTES_MAX)
-        self.pipeline = Pipeline(limits, network_s=lambda: _network_s(node, links), gate=_CommitGate(node))
+        self.pipeline = Pipeline(limits, network_s=lambda: _network_s(node, links), gate=_ApplyGate(node))
         self._node = node
         self._links = links
         self._serve_here = serve_here

@@ -13,6 +13,7 @@ from raftd import config
 from raftd.kv.schema.log_entry import Group, single
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, execute, refusal_status
+from raftd.node.read import Read, read_nothing, run_read
 from raftd.peers.links import PeerLinks
 from raftd.services.request_decoding import (
     MEMBER_KINDS,
@@ -45,6 +46,13 @@ class WritesWithFallback(SessionWrites):
         )
         if result.code != errors.OK:
             raise Status(result.code, result.text, Outcome.NOT_DONE)
+        # The leader's reply names no entry, so wait for all that it has committed by now.
+        try:
+            await run_read(
+                self._node.read, Read(read_nothing, internal=True, deadline=self._deadline(call.deadline))
+            )
+        except Status:
+            raise errors.TIMEOUT.unknown() from None
         return bytes(self._complete_reply(result.body, call.peer))
 
     def _on_failed(self, kind: Kind, request: bytes, call: Call, result: Result) -> None:

@@ -15,7 +15,7 @@ from raftd.duties.space_reclamation import SpaceReclamation
 from raftd.peers.bootstrap import Introductions
 from raftd.peers.links import PeerLinks, Plane
 from raftd.services.admin.cluster import Cluster
-from raftd.services.forwarded_reads.answers import answer_read
+from raftd.services.forwarded_reads import answer_read
 from raftd.services.older_members import Forwarding
 from raftd.services.session_stream import SessionStreams
 from raftd.shared import errors

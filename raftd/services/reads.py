@@ -1,7 +1,6 @@
 """Turns Range requests and read-only transactions into reads for the node."""
 
 from collections.abc import Callable
-from functools import partial
 from typing import Final
 
 from raftd import config
@@ -11,7 +10,6 @@ from raftd.kv.requests.ranges import LargeReplyExpected, has_filter, is_by_key
 from raftd.kv.requests.validation import check_range, check_txn
 from raftd.kv.schema.tables import Reader
 from raftd.node.read import Budget, Cost, Read
-from raftd.services.forwarded_reads.questions import ask_for_response
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.transactions import is_read_only, is_serializable
@@ -19,7 +17,6 @@ from raftd.shared.frontend.parsing import CHECKED_INLINE_BYTES_MAX
 from raftd.shared.http2.chunks import Serialized, joined
 from raftd.shared.limits import MIB, REPLY_BYTES_MAX
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.pb.peer_pb2 import ReadRequest
 from raftd.store import AppliedView
 
 KEYS_OF_A_SMALL_RANGE: Final = 1000
@@ -43,14 +40,12 @@ def range_read(
     """
     check_range(request)
     linearizable = not request.serializable
-    # A proxy asks another node itself.
-    forward = None if refuses_large else partial(ask_for_response, ReadRequest.RANGE, request, user)
     if not request.range_end:
 
         def get(reader: Reader, budget: Budget) -> Serialized:
             return b"".join(state_machine.range(reader, request, user=user))
 
-        return Read(get, linearizable=linearizable, named_revision=request.revision, forward=forward)
+        return Read(get, linearizable=linearizable, named_revision=request.revision)
 
     def execute(reader: Reader, budget: Budget, expected_bytes_max: float) -> list[bytes]:
         if parts > 1 and budget is Budget.UNLIMITED:
@@ -62,7 +57,7 @@ def range_read(
     read = _read_of_unknown_size(execute, linearizable, large_bytes, refuses_large)
     if 0 < request.limit <= config.PAGE_KEYS and request.revision <= 0 and is_by_key(request):
         read.cost = Cost.SMALL
-    read.named_revision, read.forward = request.revision, forward
+    read.named_revision = request.revision
     read.is_inline_only = refuses_large and _may_take_long(request)
     return read
 
@@ -93,7 +88,6 @@ def txn_read(
             [operation.request_range.revision for operation in (*request.success, *request.failure)]
         )
     read.is_inline_only = refuses_large
-    read.forward = None if refuses_large else partial(ask_for_response, ReadRequest.TXN, request, user)
     return read
 
 

@@ -25,7 +25,6 @@ from raftd.node.node import Node
 from raftd.node.proposals import Refusal, Submission, in_entries
 from raftd.node.read import Budget, Read, Replies
 from raftd.peers.links import PeerLinks
-from raftd.services.forwarded_reads.questions import ask_for_keys
 from raftd.services.leader_link import OWN_SESSIONS, LeaderLink
 from raftd.services.reads import range_read, txn_read
 from raftd.services.request_decoding import (
@@ -322,8 +321,6 @@ class SessionStream(SessionFrontend):
                     min_revision=min_revision,
                     deadline=self._deadline(max(remaining_ms) if all(remaining_ms) else 0),
                 )
-                if not self._wants_small_replies:  # a proxy asks another node itself
-                    read.forward = partial(ask_for_keys, keys, self._user)
                 read.done = partial(self._on_reads, ids, read)
                 yield read
 

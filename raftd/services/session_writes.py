@@ -1,8 +1,10 @@
 """A node's side of `raftd.shared.frontend.unary_writes`: all writes travel on one `LeaderLink`."""
 
 from functools import partial
+from typing import Final
 
 from raftd.duties.quota import WRITE_OVERHEAD_BYTES
+from raftd.node.health import Work
 from raftd.node.node import Node
 from raftd.peers.links import PeerLinks
 from raftd.services.leader_link import OWN_SESSIONS, LeaderLink
@@ -15,10 +17,15 @@ from raftd.shared.errors import Status
 from raftd.shared.frontend.parsing import off_trio_if_large
 from raftd.shared.frontend.unary_writes import UnaryWrites
 from raftd.shared.http2.chunks import Chunks, Serialized
-from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX
-from raftd.shared.session.fast_codec import revision_of
+from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S
 from raftd.shared.session.messages import Kind, Outcome
 from raftd.shared.transport.call import Call
+
+FAR_BEHIND_S: Final = 2 * REQUEST_TIMEOUT_S
+"""A write through a member that lags this much would be executed, and then time out with an unknown outcome.
+So it is refused instead."""
+_REFUSED_FAR_BEHIND: Final = frozenset({Kind.PUT, Kind.TXN, Kind.LEASE_GRANT})
+"""Not the writes that release a lock or renew a token, which help even without a reply."""
 
 
 class SessionWrites(UnaryWrites):
@@ -34,8 +41,6 @@ class SessionWrites(UnaryWrites):
         self._writes = writes
         self._streams = streams
         self._headers = headers
-        self.revision = 0
-        """The highest revision returned for a write through this node, unless it stood aside then."""
 
     def write(self, kind: Kind, request: bytes, call: Call) -> None:
         """Execute a write, and finish its call. Raises Status.
@@ -44,6 +49,12 @@ class SessionWrites(UnaryWrites):
         validates it first, on a task, if there is no leader, so that an invalid write need not wait for one,
         or if the write may exceed this node's own limits, which can differ from the leader's.
         """
+        if (
+            kind in _REFUSED_FAR_BEHIND
+            and self._node.health.ages_s.get(Work.COMMIT, 0.0) > FAR_BEHIND_S
+            and self._node.is_standing_aside
+        ):
+            raise errors.stands_aside(self._node.health.ailment).with_outcome(Outcome.NOT_DONE)
         if self._node.has_leader and len(request) <= REQUEST_BYTES_MAX and self._may_fit(request):
             self.add(kind, request, call)
         else:
@@ -76,10 +87,6 @@ class SessionWrites(UnaryWrites):
         return errors.TIMEOUT if self._node.has_leader else errors.NO_LEADER
 
     def _complete_reply(self, body: bytes, peer: str) -> Serialized:
-        if self._node.is_standing_aside:
-            self._node.ahead.on_shown(peer, revision_of(body))
-        else:
-            self.revision = max(self.revision, revision_of(body))
         return self._headers.complete_any(body if len(body) <= LARGE_MESSAGE_BYTES_MAX else Chunks([body]))
 
     async def run(self) -> None:

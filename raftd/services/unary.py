@@ -15,11 +15,10 @@ from raftd.services.response_header import Headers
 from raftd.services.session_writes import SessionWrites
 from raftd.services.writes import Writes
 from raftd.shared.admission.admission import ticket_of
-from raftd.shared.http2.chunks import Serialized, beginning
-from raftd.shared.session.fast_codec import revision_of
+from raftd.shared.http2.chunks import Serialized
 from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.local_calls import OWN_PEER, invoke, own_call
+from raftd.shared.transport.local_calls import invoke, own_call
 
 
 def _ignore(answer: Serialized | Exception) -> None:
@@ -41,12 +40,10 @@ class Unary:
         """The limits on the requests that this node admits to the log."""
         return self._writes.limits
 
-    async def write(
-        self, kind: Kind, request: bytes, deadline: float = math.inf, user: str = "", peer: str = OWN_PEER
-    ) -> bytes:
-        """Execute a command of `user`, for the connection from `peer`. `deadline` is on Trio's clock."""
+    async def write(self, kind: Kind, request: bytes, deadline: float = math.inf, user: str = "") -> bytes:
+        """Execute a command of `user`. `deadline` is on Trio's clock."""
         return bytes(
-            await invoke(partial(self._session_writes.write, kind), request, own_call(deadline, user, peer))
+            await invoke(partial(self._session_writes.write, kind), request, own_call(deadline, user))
         )
 
     async def read(self, read: Read[bytes], deadline: float = math.inf) -> bytes:
@@ -56,13 +53,7 @@ class Unary:
 
     async def read_any(self, read: Read[Serialized], call: Call) -> Serialized:
         """Like `read`, for a reply that may be in chunks."""
-        return self._show(call.peer, await self.read_bare(read, call.deadline))
-
-    def _show(self, peer: str, reply: Serialized) -> Serialized:
-        """Return a reply with its full header, for the connection from `peer`."""
-        if self._node.ahead.is_ahead:
-            self._node.ahead.on_shown(peer, revision_of(beginning(reply)))
-        return self._headers.complete_any(reply)
+        return self._headers.complete_any(await self.read_bare(read, call.deadline))
 
     async def read_latest(self, read: Read[bytes], deadline: float = math.inf) -> int | None:
         """Execute a read linearizably and return None. If the quorum is lost, execute it on everything that
@@ -76,13 +67,12 @@ class Unary:
 
     async def read_bare(self, read: Read[R], deadline: float) -> R:
         """Execute a read and return its result without adding the header."""
-        self._prepare(read, deadline)
+        read.deadline = self._writes.deadline(deadline)
         return await run_read(self._node.read, read)
 
     def start_read(self, call: Call, read: Read[Serialized]) -> None:
         """Like `read_any`, but finish a call with the reply."""
-        self._prepare(read, call.deadline)
-        read.min_revision = max(read.min_revision, self._node.ahead.min_revision_for(call.peer))
+        read.deadline = self._writes.deadline(call.deadline)
         read.done = partial(self._finish_read, call, read)
         call.withdraw = partial(setattr, read, "is_abandoned", True)
         self._node.read(read)
@@ -95,14 +85,9 @@ class Unary:
             if isinstance(answer, Exception):
                 call.fail(answer)
             else:
-                call.finish(self._show(call.peer, answer))
+                call.finish(self._headers.complete_any(answer))
         except Exception as error:  # it must not end the node's turn
             call.fail(error)
-
-    def _prepare(self, read: Read[R], deadline: float) -> None:
-        if not read.linearizable:
-            read.min_revision = max(read.min_revision, self._session_writes.revision)
-        read.deadline = self._writes.deadline(deadline)
 
     def is_unrestricted(self, user: str) -> bool:
         """True if a user may do everything, as far as this node knows."""

@@ -8,12 +8,10 @@ from raftd import config
 from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
 from raftd.node.read import Budget, Read, Replies
-from raftd.services.forwarded_reads.questions import ask_for_keys
 from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
 from raftd.shared.errors import PERMISSION_DENIED_ERROR
 from raftd.shared.frontend.unary_reads import BatchedRead, ReadBatches, end_all
-from raftd.shared.session.fast_codec import revision_of
 from raftd.shared.transport.call import Call
 
 
@@ -25,10 +23,7 @@ class _FirstAnswer:
 
 
 class UnaryGets(ReadBatches):
-    """Gets of one key's latest version. `add` takes the key of a linearizable one as the request.
-
-    `written_revision` returns the highest revision of the writes made through this node.
-    """
+    """Gets of one key's latest version. `add` takes the key of a linearizable one as the request."""
 
     def __init__(
         self,
@@ -36,14 +31,12 @@ class UnaryGets(ReadBatches):
         writes: Writes,
         headers: Headers,
         quorum_round_trip_s: Callable[[], float],
-        written_revision: Callable[[], int],
     ) -> None:
         super().__init__()
         self._quorum_round_trip_s = quorum_round_trip_s
         self._node = node
         self._writes = writes
         self._headers = headers
-        self._written_revision = written_revision
         self._serializable: list[BatchedRead] | None = None
         """The serializable gets that wait for the end of the poller's round. None until the round's first
         one, which does not wait."""
@@ -66,7 +59,7 @@ class UnaryGets(ReadBatches):
         try:
             reads = self._reads(batch, None)
             for read in reads:
-                read.linearizable, read.min_revision = False, self._written_revision()
+                read.linearizable = False
             self._node.read(*reads)
         except Exception as error:
             end_all([call for call, _, _ in batch], error)
@@ -96,7 +89,6 @@ class UnaryGets(ReadBatches):
             count=len(calls),
             deadline=self._writes.deadline(max([call.deadline for call in calls])),
             client=user,
-            forward=partial(ask_for_keys, keys, user),
         )
 
     def _get_all(self, keys: Sequence[bytes], user: str, reader: Reader, budget: Budget) -> Replies:
@@ -118,9 +110,6 @@ class UnaryGets(ReadBatches):
         if isinstance(answer, Exception):
             end_all(calls, answer)
             return
-        if self._node.ahead.is_ahead:
-            for call, body in zip(calls, answer, strict=True):
-                self._node.ahead.on_shown(call.peer, revision_of(body) if body else 0)
         prefix = self._headers.prefix
         for call, body in zip(calls, answer, strict=True):
             call.finish(PERMISSION_DENIED_ERROR.status() if body is None else prefix + body)

@@ -1,7 +1,8 @@
 """The Watch service of a node, leader or follower: connects each frontend stream to the hub."""
 
+import math
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from typing import Final
 
 import trio
@@ -10,7 +11,6 @@ from raftd import config
 from raftd.kv.auth.policy import Access
 from raftd.node.node import Node, void
 from raftd.node.read import Read, read_nothing, run_read
-from raftd.services.forwarded_reads.questions import ask_for_confirmation
 from raftd.services.response_header import Headers
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
@@ -56,7 +56,7 @@ class Watch:
         self.headers = headers
         self.election_timeout_s = election_timeout_ms / 1000
         self._progress_s = progress_s
-        self._streams: dict[WatchStream, None] = {}
+        self._streams: dict[Call, WatchStream] = {}
         self.is_restored = is_restored
         """True if the cluster was restored or forced. A client that watches from a future revision has then
         seen history that this cluster lacks, and would miss all writes up to that revision."""
@@ -71,34 +71,38 @@ class Watch:
     async def watch(self, call: Call) -> None:
         check_lineage(call.metadata, self.headers.cluster_id)
         stream = WatchStream(self, call)
-        self._streams[stream] = None
+        self._streams[call] = stream
         try:
             await stream.serve()
         finally:
-            del self._streams[stream]
+            del self._streams[call]
 
-    async def hand_over(self) -> None:
+    async def hand_over(self, only: Container[Call] | None = None) -> None:
         """Before the streams are ended: tell their clients where to resume, and wait until that is sent."""
-        streams = list(self._streams)
+        streams = [stream for call, stream in self._streams.items() if only is None or call in only]
         for stream in streams:
             stream.notify_resume_points()
         for stream in streams:
             await stream.wait_flushed()
 
-    async def catch_up(self) -> bool:
-        """Wait until this node has applied every write acknowledged before this call or, if it is behind,
-        knows their revision. Return False on failure.
+    async def catch_up(self, *, is_patient: bool) -> bool:
+        """Wait until this node has applied every write acknowledged before this call. Return False if no
+        leader answers promptly or, unless `is_patient`, if this node is too far behind.
 
         Followers apply an entry a few milliseconds after the leader has replied. A watch starting at their
         current revision would report writes that precede it, and could miss the latest compaction. Without a
         leader, the watch starts from this node's state, as in etcd. Raises Status if the node is overloaded.
         """
         answer: Future[bytes | Exception] = Future()
-        self.node.read(_barrier(answer.set))
+        barrier = _barrier(answer.set)
+        self.node.read(barrier)
         # A barrier never queues for execution, so the node fails it at its deadline, and no timer is needed.
         result = await answer.wait()
         if isinstance(result, Status) and errors.TOO_MANY_REQUESTS.matches(result):
             raise result
+        if isinstance(result, Exception) and is_patient and barrier.min_applied_index:
+            barrier.linearizable, barrier.deadline = False, math.inf  # it has its read index
+            result = await run_read(self.node.read, barrier)
         return not isinstance(result, Exception)
 
     async def latest_revision(self) -> int:
@@ -106,14 +110,14 @@ class Watch:
         there is no leader."""
         try:
             await run_read(self.node.read, _barrier())
-            return self.node.known_revision
+            return self.node.revision
         except Status:
             return 0
 
 
 def _barrier(done: Callable[[bytes | Exception], None] = void) -> Read[bytes]:
     deadline = trio.current_time() + ATTEMPT_S
-    return Read(read_nothing, done, internal=True, deadline=deadline, forward=ask_for_confirmation)
+    return Read(read_nothing, done, internal=True, deadline=deadline)
 
 
 class WatchStream(WatchFrontend):
@@ -147,8 +151,11 @@ class WatchStream(WatchFrontend):
         self._is_caught_up = self._latest_revision = None
 
     async def _read_store_state(self, request: rpc_pb2.WatchCreateRequest) -> None:
-        if self._is_caught_up is None:
-            self._is_caught_up = await self._service.catch_up()
+        starts_now = not request.start_revision
+        if self._is_caught_up is None or (
+            starts_now and not self._is_caught_up and self._service.node.has_leader
+        ):
+            self._is_caught_up = await self._service.catch_up(is_patient=starts_now)
 
     async def _ask_progress(self) -> None:
         # A client that has read a revision, on any node, may be waiting for its watch to reach it.
@@ -169,8 +176,7 @@ class WatchStream(WatchFrontend):
 
     def _create(self, watch_id: int, request: rpc_pb2.WatchCreateRequest) -> None:
         node = self._service.node
-        next_revision = node.known_revision + 1
-        self._outbox.show(node.known_revision)
+        next_revision = node.revision + 1
         watcher = Watcher(
             outbox=self._outbox,
             id=watch_id,
@@ -183,8 +189,6 @@ class WatchStream(WatchFrontend):
         self._hub.add(watcher)
         if self._service.is_restored and self._is_caught_up and request.start_revision > next_revision:
             self._hub.cancel(watcher, compact_revision=next_revision)
-        elif max(watcher.start_revision, node.tables.compacted_revision) < node.ahead.compacted_revision:
-            self._hub.cancel(watcher, compact_revision=node.ahead.compacted_revision)
         if request.progress_notify and not self._is_notifying:
             self._is_notifying = True
             self._nursery.start_soon(self._notify_progress)
@@ -210,8 +214,6 @@ class WatchStream(WatchFrontend):
         node = self._service.node
         if node.has_wrong_data:
             raise errors.WRONG_DATA.status()
-        if node.ahead.is_ahead:
-            node.ahead.on_shown(self._stream.peer, self._outbox.shown_revision)
         return self._service.headers.complete_any(message)
 
     def notify_resume_points(self) -> None:

@@ -4,7 +4,7 @@ Every watcher has a `next_revision`: all events in its range below that have bee
 outbox, and none from there on. A *synced* watcher gets events as they are applied. A *lagging* one (it
 started in the past, or its outbox was full) is served from the history until it has caught up. Because
 delivery depends only on `next_revision`, no event is lost, duplicated or reordered when a watcher switches
-between the two paths. On a member that is behind, a *preview* from the leader moves synced watchers ahead.
+between the two paths.
 
 The hub is synchronous and has no clock: `raftd.watch.publisher` reads the store, and `raftd.services.watch`
 sends the outboxes to the clients. Long operations are generators, which yield to let other tasks run.
@@ -338,50 +338,6 @@ class Hub:
     def _is_lagging(self, watcher: Watcher) -> bool:
         return watcher in self._lagging
 
-    # Events from the leader
-
-    def next_preview(self, compacted_revision: int) -> "Preview | None":
-        """Choose the synced watchers whose outbox has capacity, and the events to fetch for them. Those that
-        the leader's `compacted_revision` has overtaken get their events when this node applies them."""
-        groups = self._synced.groups()
-        chosen = [
-            watcher
-            for group in groups
-            for watcher in group.members
-            if watcher.outbox.backlog.free_bytes > 0
-            and max(self.revision + 1, watcher.next_revision) > compacted_revision
-        ]
-        if not chosen:
-            return None
-        ranges: list[KeyRange] = [(b"", None)]
-        if len(groups) <= self._limits.catch_up_watchers:
-            ranges = [(group.start, group.end) for group in groups]
-        first = max(self.revision + 1, min([watcher.next_revision for watcher in chosen]))
-        return Preview(first, ranges, self.prev_kv_count > 0, chosen)
-
-    def deliver_preview(self, preview: "Preview", batch: EventBatch) -> Iterator[None]:
-        """Deliver events that this node has not applied yet. This must not overlap with `publish`, which
-        later skips them, as it does for a watcher that starts in the future."""
-        if batch.last <= self.revision:
-            return
-        # One that has begun to lag meanwhile lacks events before the batch.
-        chosen = {watcher: None for watcher in preview.watchers if watcher.group is not None}
-        groups: dict[Group[Watcher], list[Change]] = {}
-        unpublished = [change for change in batch.changes if change.revision > self.revision]
-        yield from _assign(unpublished, self._synced, groups)
-        stuck: set[Watcher] = set()
-        for group, changes in groups.items():
-            watchers = [watcher for watcher in group.members if watcher in chosen]
-            yield from self._deliver(watchers, changes, batch.last, hold_back=partial(_note_stuck, stuck))
-        for watcher in chosen:
-            if watcher not in stuck:
-                watcher.next_revision = max(watcher.next_revision, batch.last + 1)
-        for outbox in list(self._progress_requests):
-            is_level = all(watcher.next_revision == batch.last + 1 for watcher in outbox.watchers.values())
-            if is_level and batch.last >= max(outbox.asked_progress or 0, outbox.shown_revision):
-                self._answer_progress(outbox, batch.last)
-        self._stop_if_idle()
-
     # Delivery
 
     def _deliver(
@@ -487,7 +443,7 @@ class Hub:
         compacted_revision = self._compacted_revision()
         for watcher in outbox.watchers.values():
             if watcher.start_revision < compacted_revision and watcher.group is not None:
-                revision = max(self.complete_revision, watcher.next_revision - 1)  # it may have had a preview
+                revision = max(self.complete_revision, watcher.next_revision - 1)  # `publish` may be running
                 outbox.put(control_response(header_only(revision), watcher.id))
 
     def _answer_progress_requests(self) -> None:
@@ -507,14 +463,11 @@ class Hub:
                 watcher.has_all_through(self.complete_revision) for watcher in outbox.watchers.values()
             ):
                 continue
-            self._answer_progress(outbox, self.complete_revision)
+            del self._progress_requests[outbox]
+            outbox.asked_progress = None
+            outbox.shown_revision = self.complete_revision
+            outbox.put(control_response(header_only(self.complete_revision), INVALID_WATCH_ID))
         self._stop_if_idle()
-
-    def _answer_progress(self, outbox: WatchersOutbox, revision: int) -> None:
-        del self._progress_requests[outbox]
-        outbox.asked_progress = None
-        outbox.shown_revision = revision
-        outbox.put(control_response(header_only(revision), INVALID_WATCH_ID))
 
 
 def _note_stuck(stuck: set[Watcher], watcher: Watcher, next_revision: int) -> None:
@@ -563,13 +516,3 @@ class CatchUp:
             if others
             else EventFilter(*keys, deletes=all(watcher.options.no_put for watcher in self.watchers))
         )
-
-
-@dataclass(frozen=True, slots=True)
-class Preview:
-    """Events to fetch from the leader, from the revision `first` on, and the watchers that get them."""
-
-    first: int
-    ranges: Sequence[KeyRange]
-    wants_prev: bool
-    watchers: Sequence[Watcher]

@@ -32,7 +32,7 @@ from raftd.watch.event_buffer import (
     log_failure,
     read_batch,
 )
-from raftd.watch.hub import CHANGES_PER_TURN, CatchUp, EventBatch, Hub, Limits, Preview
+from raftd.watch.hub import CHANGES_PER_TURN, CatchUp, EventBatch, Hub, Limits
 from raftd.watch.range_index import KeyRange
 
 WATCH_SLICE_WATCHERS: Final = 200
@@ -81,21 +81,6 @@ class Publisher:
         self._arrived = trio.Event()
         """Set when there are events to publish."""
         self._lagging = trio.Event()
-        self._previews: list[tuple[Preview, EventBatch, trio.Event]] = []
-
-    async def publish_preview(self, preview: Preview, batch: EventBatch) -> None:
-        """Deliver events from the leader, between two batches of this node's own."""
-        is_delivered = trio.Event()
-        self._previews = [(preview, batch, is_delivered)]
-        self._arrived.set()
-        await is_delivered.wait()
-
-    async def _deliver_preview(self) -> None:
-        preview, batch, is_delivered = self._previews.pop()
-        try:
-            await _in_slices(self.hub.deliver_preview(preview, batch))
-        finally:
-            is_delivered.set()
 
     def wake_catch_up(self) -> None:
         """Wake the catch-up task: a watcher has started lagging, or a lagging watcher's outbox has capacity
@@ -123,8 +108,6 @@ class Publisher:
         if hub.complete_revision < hub.revision:  # this task has failed in the middle of a delivery
             await _in_slices(hub.on_publish_failed(EventBatch(hub.complete_revision + 1, hub.revision, ())))
         while True:
-            while self._previews:
-                await self._deliver_preview()
             first, last = hub.revision + 1, tables.applied_revision
             if first > last or not hub.is_watched:
                 await self._arrived.wait()

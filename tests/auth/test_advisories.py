@@ -13,11 +13,12 @@ from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import rpc_pb2 as rpc
 from tests.support.methods import WATCH
 from tests.support.nodes.users import responses_until, with_users
+from tests.support.nodes.via import BEHIND
 from tests.support.tls.client_ports import KEY, programs, serving
 from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
 from tests.support.waiting import BOUND_S
 
-each_path = pytest.mark.parametrize("via", ["node", "proxy"])
+each_path = pytest.mark.parametrize("via", ["node", "proxy", BEHIND])
 NOBODY = ""
 OWN = b"a/1"
 """A key that ann may read and write. She may only write "w", and "b" is root's alone."""

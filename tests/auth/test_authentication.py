@@ -22,7 +22,7 @@ from tests.auth.authentication import ANSWERS, answers
 from tests.auth.differential import compare
 from tests.support.methods import WATCH
 from tests.support.nodes.users import error_of, responses_until, with_users
-from tests.support.nodes.via import a_server
+from tests.support.nodes.via import BEHIND, a_server
 from tests.support.processes.real_etcd import NEEDS_ETCD, start_etcd, until_it_serves
 from tests.support.processes.tools import STEPS, run
 from tests.support.waiting import BOUND_S
@@ -31,7 +31,7 @@ pytestmark = pytest.mark.usefixtures("no_pause_after_failure")
 
 
 @pytest.mark.sample(first=1)
-@pytest.mark.parametrize("via", ["node", "proxy"])
+@pytest.mark.parametrize("via", ["node", "proxy", BEHIND])
 async def test_every_answer_matches_etcd(tmp_path, via):
     recorded = ANSWERS.read_text().splitlines()
     async with a_server(tmp_path, via) as (address, _):
@@ -46,7 +46,7 @@ def test_every_method_declares_its_required_permission():
     assert paths <= set(NEEDS)
 
 
-@pytest.mark.parametrize("via", ["node", "proxy"])
+@pytest.mark.parametrize("via", ["node", "proxy", BEHIND])
 async def test_a_lost_role_ends_watches(tmp_path, via):
     async with with_users(tmp_path, via) as (call, channel, tokens):
         create = rpc.WatchCreateRequest(key=b"a/", range_end=b"a0")
@@ -68,7 +68,7 @@ async def test_a_lost_role_ends_watches(tmp_path, via):
             )
 
 
-@pytest.mark.parametrize("via", ["node", "proxy"])
+@pytest.mark.parametrize("via", ["node", "proxy", BEHIND])
 async def test_a_password_change_ends_streams(tmp_path, via):
     async with with_users(tmp_path, via) as (call, channel, tokens):
         async with channel.stream(WATCH, metadata={"token": tokens["ann"]}) as stream:
@@ -84,7 +84,7 @@ async def test_a_password_change_ends_streams(tmp_path, via):
             assert refused.cancel_reason == refusal_text(errors.INVALID_AUTH_TOKEN.status())
 
 
-@pytest.mark.parametrize("via", ["node", "proxy"])
+@pytest.mark.parametrize("via", ["node", "proxy", BEHIND])
 async def test_the_library_signs_in_again_when_a_token_is_old(tmp_path, via):
     async with with_users(tmp_path, via) as (_, channel, _):
         async with Client([channel.address], user="ann", password="of ann", timeout=BOUND_S) as client:
@@ -106,7 +106,7 @@ async def test_the_library_signs_in_again_when_a_token_is_old(tmp_path, via):
 
 
 @pytest.mark.sample(first=1)
-@pytest.mark.parametrize("via", ["node", "proxy"])
+@pytest.mark.parametrize("via", ["node", "proxy", BEHIND])
 async def test_a_running_client_signs_in_again_when_its_token_ends(tmp_path, via):
     """By another password, which may be the same, and when authentication is enabled under it."""
     async with with_users(tmp_path, via) as (call, channel, _):
@@ -137,7 +137,7 @@ async def test_a_running_client_signs_in_again_when_its_token_ends(tmp_path, via
                 await works(b"enabled")
 
 
-@pytest.mark.parametrize("via", ["node", "proxy"])
+@pytest.mark.parametrize("via", ["node", "proxy", BEHIND])
 async def test_locks_and_elections_need_their_keys(tmp_path, via):
     async with with_users(tmp_path, via) as (_, channel, tokens):
         lock = lock_pb2.DESCRIPTOR.services_by_name["Lock"].methods_by_name["Lock"]
@@ -163,7 +163,7 @@ async def test_random_calls_by_random_users_are_answered_as_by_an_etcd(tmp_path)
 
 
 @NEEDS_ETCD
-@pytest.mark.parametrize("via", ["node", "proxy"])
+@pytest.mark.parametrize("via", ["node", "proxy", BEHIND])
 async def test_etcdctl_gets_the_same_results_as_from_etcd(tmp_path, via):
     (tmp_path / "etcd").mkdir()
     process, theirs = start_etcd(tmp_path / "etcd")

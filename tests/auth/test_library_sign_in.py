@@ -9,6 +9,7 @@ from clientctl.connection.link import dial
 from raftd.shared import errors
 from raftd.shared.pb import auth_pb2 as auth
 from tests.support.nodes.users import with_users
+from tests.support.nodes.via import BEHIND
 from tests.support.waiting import BOUND_S
 
 
@@ -28,7 +29,7 @@ class Lagging:
 
 
 @pytest.mark.sample(first=1)
-@pytest.mark.parametrize("via", ["node", "proxy"])
+@pytest.mark.parametrize("via", ["node", "proxy", BEHIND])
 @pytest.mark.parametrize("count", [1, 2, 3])
 async def test_a_client_signs_in_after_lagging_nodes_deny_that_authentication_is_enabled(
     tmp_path, via, count

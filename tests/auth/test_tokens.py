@@ -20,11 +20,12 @@ from tests.auth.authentication import METHODS
 from tests.support.http import get
 from tests.support.methods import KV, WATCH
 from tests.support.nodes.users import error_of, responses_until, with_users
+from tests.support.nodes.via import BEHIND
 from tests.support.waiting import BOUND_S, until
 
 pytestmark = pytest.mark.usefixtures("no_pause_after_failure")
 
-each_path = pytest.mark.parametrize("via", ["node", "proxy"])
+each_path = pytest.mark.parametrize("via", ["node", "proxy", BEHIND])
 GET, PUT = rpc.RangeRequest(key=b"a/k"), rpc.PutRequest(key=b"a/k")
 KEEP_ALIVE = METHODS[rpc.LeaseKeepAliveRequest.DESCRIPTOR.full_name]
 COUNTERS = table_pb2.DESCRIPTOR.services_by_name["LeaderTable"].methods_by_name["Counters"]

@@ -11,13 +11,13 @@ from clientctl.config import HISTORY_CHANGES
 from clientctl.errors import NotDone
 from clientctl.history import Change, differences, history, take_back
 from raftd.shared.pb.rpc_pb2 import StatusResponse
-from tests.support.nodes.via import a_server
+from tests.support.nodes.via import BEHIND, a_server
 from tests.support.processes.real_etcd import start_etcd, until_it_serves
 from tests.support.processes.tools import run
 from tests.support.waiting import BOUND_S
 
 each_path = pytest.mark.parametrize(
-    "via", ["node", "proxy", pytest.param("etcd", marks=pytest.mark.needs("etcd"))]
+    "via", ["node", "proxy", BEHIND, pytest.param("etcd", marks=pytest.mark.needs("etcd"))]
 )
 
 

@@ -260,3 +260,28 @@ def test_ready_hands_out_everything_once() -> None:
     raft.on_written(3, 3)
     assert [e.index for e in raft.ready().committed] == [2, 3]
     assert not raft.has_ready()
+
+
+@pytest.mark.parametrize("log_cache_bytes", [0, 1_000_000])
+@pytest.mark.parametrize("is_probing", [False, True])
+def test_no_entry_is_sent_twice_on_a_slow_stream(log_cache_bytes, is_probing):
+    cluster = Cluster(3, log_cache_bytes=log_cache_bytes)
+    cluster.elect(1)
+    in_transit, arrived = [], []
+
+    def hold(sender, to, message):
+        if is_held := to == 3 and isinstance(message, AppendEntries):
+            in_transit.append(message)
+        return is_held
+
+    cluster.lose = hold
+    if is_probing:
+        cluster[1].on_stream_restored(3)
+    for _ in range(5):
+        cluster.put(1)
+        cluster.tick(40)
+    while in_transit:
+        arrived += [entry.index for entry in in_transit[0].entries]
+        cluster[3].step(1, in_transit.pop(0))
+        cluster.tick(5)
+    assert arrived == [2, 3, 4, 5, 6]

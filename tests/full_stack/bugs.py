@@ -44,6 +44,9 @@ def _within(code: CodeType) -> Iterator[CodeType]:
 
 
 BUGS = {
+    "follower-acknowledges-before-it-applies": Bug(
+        "raftd.node", "if index > self.tables.applied_index:", "if (index := 0):"
+    ),
     "advertised-address-is-trusted": Bug(
         "clientctl.connection", "await bare.check_connections(expected.check)", "pass"
     ),
@@ -195,7 +198,7 @@ BUGS = {
     ),
     "proxy-stays-with-a-lost-history": Bug("proxyd", "self.is_replaced.set()", "pass"),
     "restart-undoes-a-change-of-users": Bug(
-        "raftd.node", "self.is_pending = last is not None", "self.is_pending = False"
+        "raftd.node", "self.is_pending = self._last != (0, 0)", "self.is_pending = False"
     ),
     "journal-is-not-synced": Bug(
         "raftd.store", "sync_data(self._descriptor)\n        self.used_bytes", "\n        self.used_bytes"

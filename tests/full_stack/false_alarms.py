@@ -12,7 +12,6 @@ import trio
 from clientctl.connection.pipeline_driver import PipelineDriver
 from proxyd.cluster.leader_watch import LeaderWatch, Lost
 from raftd.duties.health import check
-from raftd.node.health import Health
 from raftd.services.auth.authentication import Authenticator
 from raftd.shared import errors
 from raftd.shared.session.hedging import Hedging
@@ -103,10 +102,6 @@ class FalseAlarms(ExitStack):
 
         self._wrap(Authenticator, "_enter", enter)
 
-    def members_behind(self) -> None:
-        self._story.tell("false alarm: all members are behind")
-        self._wrap(Health, "note_behind", lambda real, health, _: real(health, True))
-
 
 SUSPICIONS = {
     fake.__name__.replace("_", "-"): fake
@@ -116,6 +111,5 @@ SUSPICIONS = {
         FalseAlarms.silent_node,
         FalseAlarms.overdue_member,
         FalseAlarms.lost_leader,
-        FalseAlarms.members_behind,
     )
 }

@@ -29,6 +29,7 @@ from tests.full_stack.member_checks import MemberChecks
 from tests.full_stack.replicas import Replicas
 from tests.full_stack.script import Script, Step
 from tests.full_stack.staging import start_stranger
+from tests.full_stack.timelines import check_timelines
 from tests.full_stack.uploader import BackupService
 from tests.full_stack.user_admin import UserAdmin
 from tests.full_stack.vocabulary import NODES, PROXIES, understand
@@ -79,6 +80,7 @@ class Stage:
         self.replicas = Replicas(cluster)
         self.known = Knowledge(cluster.history, Ledger(self.story, self.replicas.events))
         self.lags = Lags(cluster)
+        check_timelines(cluster.story)
         self.user_admin, self.operator = UserAdmin(cluster), Operator(cluster)
         self.administrator = Declarer(cluster)
         self.member_checks = MemberChecks(cluster)

@@ -44,6 +44,8 @@ CALLS = {
     "watch": Need.LEADER,
     "readyz": Need.LEADER,
 }
+SERVED_WHILE_BEHIND = ("serializable get", "short keepalive", "long keepalive", "lock")
+"""At a member that is behind, the other calls wait until it has caught up."""
 NODE, PROXY, LIBRARY = ROUTES = "node", "proxy", "library"
 
 
@@ -132,7 +134,13 @@ def _with_majority(situation: Situation, column: Column) -> Cell:
         return NO_PROMISE  # a slow link causes no election
     if column.at in situation.struck:
         if situation.effect in (Effect.LAG, Effect.SLOW_DISK) and column.call != "readyz":
-            return Cell(FAILOVER_S, FAILOVER_S)  # it serves its clients through the leader
+            if (
+                situation.effect is Effect.LAG
+                and situation.strikes_leader
+                and column.call == "serializable get"
+            ):
+                return NO_PROMISE  # it must first apply the writes that it has acknowledged as the leader
+            return Cell(FAILOVER_S, FAILOVER_S) if column.call in SERVED_WHILE_BEHIND else NO_PROMISE
         if is_silent or column.call == "lock":
             return NO_PROMISE
         return Cell(FAILOVER_S, FAILOVER_S, frozenset({UNAVAILABLE}))

@@ -68,7 +68,7 @@ def test_a_history_replays_as_a_script(seed: int) -> None:
 
 def test_a_history_with_snapshots_replays_as_a_script() -> None:
     focus = {"log_kept": 0, "fetch_max": 100, "faults": ("needless snapshot", "crash one")}
-    simulation = run_seed(82, 400, node_count=3, focus=focus, whole_journal=True)
+    simulation = run_seed(13, 400, node_count=3, focus=focus, whole_journal=True)
     for mark in ("logs kept by a snapshot", "logs replaced by a snapshot", "log starts sent"):
         assert simulation.marks[mark], f"choose another seed: no {mark}"
     replay = Script()

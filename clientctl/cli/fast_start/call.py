@@ -13,6 +13,7 @@ from raftd.shared.encoding.protobuf_wire import encoded, fields_of
 from raftd.shared.http2.client import ClientConnection, Ended
 from raftd.shared.http2.events import Received
 from raftd.shared.http2.grpc import request_block
+from raftd.shared.metadata import HAS_OTHER_ENDPOINTS
 
 if TYPE_CHECKING:
     from clientctl.cli.settings import Settings
@@ -42,7 +43,7 @@ class BlockingConnection:
         """The present call's gRPC status code, once the server has ended it."""
         self._http2 = ClientConnection(FAST_START_REPLY_BYTES_MAX)
         self._messages: deque[bytes] = deque()
-        self._metadata: list[tuple[str, str]] = []
+        self._metadata = [(HAS_OTHER_ENDPOINTS, "true")] if len(endpoints) > 1 else []
         self._address, self._socket = dial(settings, endpoints, self._http2.data_to_send(), self._step_s)
         try:
             if name and password:
@@ -98,7 +99,7 @@ class BlockingConnection:
         token = dict(fields_of(self.unary("/etcdserverpb.Auth/Authenticate", request) or b"")).get(2)
         if not isinstance(token, bytes):
             raise ValueError("the full client explains why, or continues while authentication is off")
-        self._metadata = [("token", token.decode())]
+        self._metadata.append(("token", token.decode()))
 
     def _flush(self) -> None:
         if data := self._http2.data_to_send():

@@ -21,7 +21,6 @@ from raftd.node.node import Node
 from raftd.peers.links import PeerLinks
 from raftd.shared.log import get_logger
 from raftd.shared.pb.peer_pb2 import LeadersView, Vitals
-from raftd.shared.tasks.awake_clock import awake_time
 from raftd.shared.tasks.containment import has_broken_task
 
 log = get_logger()
@@ -125,13 +124,11 @@ class HealthCheck:
             is_late=waits.recent_ms >= self._patience_s * 1000,
             cause=waits.cause,
             stalled=waits.stalled,
-            are_reads_unanswered=awake_time() > health.unanswered_since + SAMPLE_S,
             has_flag=health.has_flag,
             is_dispensable=health.is_dispensable(node.node_id),
             do_others_serve=health.is_dispensable(node.node_id, counts_slow=True),
             is_majority_slow=health.is_majority_slow,
             does_leader_judge=leader is None or self._links.knows_vitals(leader),
-            does_leader_read=leader is None or self._links.serves_reads(leader),
         )
 
     def _leaders_view(self) -> LeadersView | None:

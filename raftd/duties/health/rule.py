@@ -58,16 +58,13 @@ class Observations(NamedTuple):
     cause: Ailment = Ailment.LAGGING
     stalled: Collection[Work] = ()
     """The work of which nothing crosses the path to the leader."""
-    are_reads_unanswered: bool = False
-    """True if the reads that it forwards get no answers."""
     has_flag: bool = False
     is_dispensable: bool = True
     do_others_serve: bool = True
     """Like `is_dispensable`, but slow members count too."""
     is_majority_slow: bool = False
     does_leader_judge: bool = True
-    does_leader_read: bool = True
-    """These two are False under leaders of earlier releases, which lack vitals or forwarded reads."""
+    """False under a leader of an earlier release, which lacks vitals."""
 
 
 class Conduct(NamedTuple):
@@ -99,12 +96,9 @@ def decide(before: Conduct, seen: Observations, now: float) -> Conduct:
     # A broken path carries a few bytes with each new connection, which must not reopen the ports.
     stays_broken = before.refuses_clients and seen.cause is Ailment.BROKEN_PATH
     is_cut_off = yields and (Work.FORWARDED in seen.stalled or stays_broken)
-    gets_no_entries = is_unheard or Work.ENTRIES in seen.stalled
-    if seen.does_leader_read:
-        cannot_read = gets_no_entries and seen.are_reads_unanswered
-    else:
-        cannot_read = gets_no_entries or has_slow_disk
-    is_unfit = (seen.has_flag and seen.do_others_serve) or (yields and cannot_read)
+    # A slow disk holds entries back too, but its member can still pass keepalives on.
+    gets_no_entries = (is_unheard or Work.ENTRIES in seen.stalled) and not has_slow_disk
+    is_unfit = (seen.has_flag and seen.do_others_serve) or (yields and gets_no_entries)
     unfit_since = min(before.unfit_since, now) if is_unfit else math.inf
     refuses = is_cut_off or now >= unfit_since + GRACE_S
     return Conduct(is_overdue, yields or refuses, refuses, overdue_until, unfit_since)

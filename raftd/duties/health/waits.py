@@ -53,7 +53,6 @@ class Waits:
         self._backlogs: defaultdict[Work, Backlog] = defaultdict(Backlog)
         self._flush_step: tuple[FlushJob, int] | None = None
         self._flush_since = 0.0
-        self._has_had_view = False
         self._forwarded_since: float | None = None
         self._confirming = trio.CancelScope()
         self._moved: dict[Work, tuple[int, float]] = {}
@@ -103,10 +102,6 @@ class Waits:
         self._recent.appendleft(dict(ages))
         self._detect_stall(ages, leader)
         self._name_cause(ages)
-        # Work that is seen for the first time has no age, so a member that has just started must look twice.
-        if node.is_leader or (view is not None and self._has_had_view):
-            node.health.note_behind(Work.COMMIT in ages)
-        self._has_had_view = view is not None
 
     def _age_s(self, work: Work, begun: int, finished: int) -> float:
         self._backlogs[work].reach(begun, self.now)

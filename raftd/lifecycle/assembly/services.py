@@ -21,7 +21,7 @@ from raftd.services.auth.service import Auth
 from raftd.services.auth.token_renewals import TokenRenewals
 from raftd.services.auth.tokens import Lifetime
 from raftd.services.backend import NodeBackend
-from raftd.services.forwarded_reads.forwarder import ReadForwarder
+from raftd.services.deflection import Deflection
 from raftd.services.leader_table import LeaderTable
 from raftd.services.locks.election import Election
 from raftd.services.locks.lock import Lock
@@ -83,7 +83,7 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
     members = Cluster(node, core.membership, core.links, duties.changes, core.writes, headers)
     backup_age = BackupAge()
     auth = Auth(node, authenticator, calls.unary, token_renewals, headers, backup_age)
-    gate = LeaderGate(node)
+    gate, deflection = LeaderGate(node), Deflection(node, watch)
     unguarded = [
         *_data_services(core, duties, calls),
         watch.service(),
@@ -91,9 +91,11 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
         *_operator_services(core, duties, calls.unary, security, backup_age),
         auth.service(),
     ]
-    guarded = [service.wrapped(gate.guarded).wrapped(authenticator.guarded) for service in unguarded]
+    guarded = [
+        service.wrapped(gate.guarded).wrapped(authenticator.guarded).wrapped(deflection.guarded)
+        for service in unguarded
+    ]
     health = Health(node, guarded, lambda: node.is_leaving or node.is_standing_aside)
-    forwarder = ReadForwarder(node, core.links, duties.publisher)
     return Services(
         for_clients=with_reflection([*guarded, health.service()]),
         for_peers=MemberParts(
@@ -116,7 +118,7 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
             calls.session_writes.run,
             calls.gets.run,
             token_renewals.run,
-            forwarder.run,
+            deflection.run,
             gate.run,
         ],
     )
@@ -143,7 +145,6 @@ def _calls(core: Core, duties: Duties) -> _Calls:
         writes=writes,
         headers=headers,
         quorum_round_trip_s=core.quorum_round_trip_s,
-        written_revision=lambda: session_writes.revision,
     )
     return _Calls(streams, session_writes, gets, Unary(node, writes, session_writes, headers))
 

@@ -11,7 +11,6 @@ from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.node.read import Read, read_nothing, run_read
 from raftd.peers.links import PeerLinks
-from raftd.services.forwarded_reads.questions import ask_for_confirmation
 from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
 from raftd.shared import errors, limits
@@ -70,7 +69,7 @@ class Cluster:
         needs a quorum."""
         if request.linearizable:
             deadline = self._writes.deadline(call.deadline)
-            barrier = Read(read_nothing, internal=True, deadline=deadline, forward=ask_for_confirmation)
+            barrier = Read(read_nothing, internal=True, deadline=deadline)
             await run_read(self._node.read, barrier)
         declaration = _declaration_of(self._membership.cluster) if request.with_declaration else None
         header = self._headers.header()
@@ -152,7 +151,8 @@ class Cluster:
                 and not self._links.is_removed.is_set()
             ):
                 await any_of(self._membership.changed, self._links.is_removed)
-        return reply.id
+            return reply.id
+        raise errors.TIMEOUT.unknown()
 
     async def change(self, change: peer_pb2.MemberChange, deadline: float) -> peer_pb2.MemberChangeReply:
         """Make a change through the current leader. Raises Status."""

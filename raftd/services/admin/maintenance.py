@@ -8,7 +8,7 @@ import trio
 from raftd.kv import StateMachine
 from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
-from raftd.node.read import Cost, Read, read_nothing
+from raftd.node.read import Cost, Read
 from raftd.services.admin.alarm import AlarmCalls
 from raftd.services.admin.downgrade import refusal
 from raftd.services.admin.snapshots import Snapshots
@@ -131,8 +131,6 @@ class Maintenance:
 
     async def _compute_hash(self, read: Read[bytes], call: Call) -> bytes:
         """Compute a hash of this node's own state, for comparison with other nodes, as in etcd."""
-        if self._node.has_leader:  # a member that is behind may have passed on revisions that it lacks
-            await self._unary.read_latest(Read(read_nothing, internal=True), call.deadline)
         read.linearizable, read.cost, read.needs_flush = False, Cost.SCAN, True
         read.internal = True  # a corrupt member must answer too: that is the point
         read.min_applied_index = self._node.answered_index

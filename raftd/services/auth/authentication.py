@@ -20,10 +20,9 @@ from raftd.kv.auth.policy import Policy
 from raftd.kv.auth.token_renewals import renewed_until_s
 from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
-from raftd.node.read import AskLeader, Budget, Read
+from raftd.node.read import Budget, Read
 from raftd.services.auth.token_renewals import TokenRenewals
 from raftd.services.auth.tokens import verified
-from raftd.services.forwarded_reads.questions import ask_for_token_renewal
 from raftd.services.unary import Unary
 from raftd.shared import errors
 from raftd.shared.admission.admission import client_of, identify_again
@@ -172,7 +171,7 @@ class Authenticator:
         """This node's policy may lag behind a change that the caller has seen, so a refusal is always
         confirmed with the latest policy."""
         node = self._node
-        is_current = not (node.policy_replay.is_pending or (rule.linearizable and node.has_leader))
+        is_current = not (node.replay.is_pending or (rule.linearizable and node.has_leader))
         if is_current and self._refusal(call, rule.need, node.policy) is None:
             self._enter(rule, request, call, node.policy)
         else:
@@ -210,16 +209,8 @@ class Authenticator:
             found.append((self._state_machine.policy(reader), renewed_until_s(reader, token) if token else 0))
             return b""
 
-        async def confirm(ask: AskLeader) -> bytes:
-            if self._node.policy.enabled and not self._node.policy.token_key:
-                # The leader compares only revisions, and the key comes without a new one. So wait for it.
-                raise Status(errors.FAILED_PRECONDITION, "raftd: this member lacks the token key")
-            until_s = await ask_for_token_renewal(token, ask)
-            found.append((self._node.policy, until_s))
-            return b""
-
         await self._until_replayed(deadline)
-        await self._unary.read_latest(Read(load, internal=True, forward=confirm), deadline)
+        await self._unary.read_latest(Read(load, internal=True), deadline)
         policy, renewed_s = found[-1]
         if not policy.enabled:
             if 0 < len(token) <= TOKEN_CACHED_BYTES:
@@ -229,12 +220,13 @@ class Authenticator:
         return policy
 
     async def _until_replayed(self, deadline: float) -> None:
-        """Wait until this node's policy is as new as before its restart. Raises Status without a quorum."""
-        replay = self._node.policy_replay
+        """Wait until this node's state is as new as before its restart. Without a quorum, only its policy has
+        to be. Raises Status."""
+        replay = self._node.replay
         if replay.is_pending:
             with trio.move_on_at(deadline), trio.CancelScope() as scope, self._node.quorum.cancelling(scope):
                 await replay.done.wait()
-        if replay.is_pending:
+        if replay.lacks_policy or (replay.is_pending and not self._node.quorum.is_lost):
             raise errors.NO_LEADER.not_done()
 
     async def _admit(self, call: Call, need: Need, *, linearizable: bool) -> Policy:

@@ -34,5 +34,5 @@ class Lock:
 
     async def unlock(self, request: lock_pb2.UnlockRequest, call: Call) -> lock_pb2.UnlockResponse:
         delete = rpc_pb2.DeleteRangeRequest(key=request.key).SerializeToString()
-        reply = await self._queues.unary.write(Kind.DELETE_RANGE, delete, call.deadline, call.user, call.peer)
+        reply = await self._queues.unary.write(Kind.DELETE_RANGE, delete, call.deadline, call.user)
         return lock_pb2.UnlockResponse(header=rpc_pb2.DeleteRangeResponse.FromString(reply).header)

@@ -64,7 +64,7 @@ class KeyQueues:
         if lease:
             return lease
         grant = rpc_pb2.LeaseGrantRequest(TTL=DEFAULT_TTL_S).SerializeToString()
-        reply = await self.unary.write(Kind.LEASE_GRANT, grant, call.deadline, call.user, call.peer)
+        reply = await self.unary.write(Kind.LEASE_GRANT, grant, call.deadline, call.user)
         return rpc_pb2.LeaseGrantResponse.FromString(reply).ID
 
     async def enter(self, name: bytes, lease: int, value: bytes, call: Call) -> QueueEntry:
@@ -134,9 +134,7 @@ class KeyQueues:
         return found.header, found.kvs[0] if found.kvs else None
 
     async def execute(self, request: rpc_pb2.TxnRequest, call: Call) -> rpc_pb2.TxnResponse:
-        reply = await self.unary.write(
-            Kind.TXN, request.SerializeToString(), call.deadline, call.user, call.peer
-        )
+        reply = await self.unary.write(Kind.TXN, request.SerializeToString(), call.deadline, call.user)
         return rpc_pb2.TxnResponse.FromString(reply)
 
     async def range(self, request: rpc_pb2.RangeRequest, call: Call) -> rpc_pb2.RangeResponse:

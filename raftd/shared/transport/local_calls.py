@@ -51,9 +51,9 @@ class AwaitedCall(Call):
         return self._tasks
 
 
-def own_call(deadline: float = math.inf, user: str = "", peer: str = OWN_PEER) -> Call:
+def own_call(deadline: float = math.inf, user: str = "") -> Call:
     """Return a caller for `invoke` and for handlers, which stands for this server."""
-    call = AwaitedCall(_OWN, lambda request, call: None, (), peer)
+    call = AwaitedCall(_OWN, lambda request, call: None, (), OWN_PEER)
     call.deadline, call.user = deadline, user
     return call
 

@@ -9,7 +9,7 @@ from raftd.shared.pb.peer_pb2 import LeadersView
 
 OVERDUE = Observations(LeadersView(is_overdue=True), is_late=True)
 SLOW_DISK = OVERDUE._replace(cause=Ailment.SLOW_DISK)
-UNJUDGED = Observations(is_late=True, does_leader_judge=False, does_leader_read=False)
+UNJUDGED = Observations(is_late=True, does_leader_judge=False)
 SERVES, YIELDS, REFUSES = (False, False), (True, False), (True, True)
 
 
@@ -21,20 +21,17 @@ SERVES, YIELDS, REFUSES = (False, False), (True, False), (True, True)
         (SLOW_DISK._replace(view=LeadersView(is_unheard=True)), YIELDS, YIELDS),
         (OVERDUE._replace(is_dispensable=False), SERVES, SERVES),
         (OVERDUE._replace(stalled=[Work.FORWARDED]), REFUSES, REFUSES),
-        (OVERDUE._replace(stalled=[Work.ENTRIES]), YIELDS, YIELDS),
-        (OVERDUE._replace(stalled=[Work.ENTRIES], are_reads_unanswered=True), YIELDS, REFUSES),
+        (OVERDUE._replace(stalled=[Work.ENTRIES]), YIELDS, REFUSES),
         (Observations(LeadersView(is_unheard=True)), SERVES, SERVES),
         (
-            Observations(LeadersView(is_unheard=True), is_late=True, are_reads_unanswered=True),
+            Observations(LeadersView(is_unheard=True), is_late=True),
             YIELDS,
             REFUSES,
         ),
         (Observations(has_flag=True, is_dispensable=False), SERVES, REFUSES),
         (Observations(has_flag=True, is_dispensable=False, do_others_serve=False), SERVES, SERVES),
-        (OVERDUE._replace(does_leader_read=False), YIELDS, YIELDS),
-        (SLOW_DISK._replace(does_leader_read=False), YIELDS, REFUSES),
         (UNJUDGED, SERVES, SERVES),
-        (UNJUDGED._replace(cause=Ailment.SLOW_DISK), YIELDS, REFUSES),
+        (UNJUDGED._replace(cause=Ailment.SLOW_DISK), YIELDS, YIELDS),
         (UNJUDGED._replace(cause=Ailment.SLOW_DISK, is_majority_slow=True), SERVES, SERVES),
     ],
 )

@@ -14,7 +14,7 @@ from raftd import config
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv.schema.log_entry import Kind, encode_payload, single
 from raftd.node import clocks
-from raftd.node.policy_replay import PolicyReplay
+from raftd.node.log_replay import LogReplay
 from raftd.shared.errors import Status
 from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import rpc_pb2 as rpc
@@ -88,6 +88,26 @@ async def test_a_restart_undoes_no_change_of_users(tmp_path, monkeypatch, prepar
             await forbidden(leader)
 
 
+async def test_a_restart_undoes_no_write_while_there_is_a_quorum(tmp_path, monkeypatch):
+    async with serving(tmp_path, 3) as members, trio.open_nursery() as nursery:
+        leader, (follower, _) = await members.leader(), await members.followers()
+        with monkeypatch.context() as patch:
+            never_flush(patch)
+            await follower.put(b"k", b"v")
+            await crash(follower)
+        send = leader.server.core.links.send
+
+        async def check():
+            assert await follower.get(b"k", serializable=True) == b"v"
+
+        with monkeypatch.context() as patch:
+            others = leader.server.core.links, "send"
+            patch.setattr(*others, lambda sent: send([it for it in sent if it.to != follower.node.node_id]))
+            await start(members, follower)
+            nursery.start_soon(check)
+            await until(lambda: follower.node.replay.done.statistics().tasks_waiting)
+
+
 async def test_a_change_of_users_is_flushed_at_once(tmp_path, monkeypatch):
     monkeypatch.setattr("raftd.store.applied_state.FLUSH_DELAY_MS", 1e9)
     async with serving(tmp_path, 3) as members:
@@ -99,9 +119,9 @@ async def test_a_change_of_users_is_flushed_at_once(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize(("index", "term", "is_pending"), [(6, 2, True), (7, 2, False), (6, 3, False)])
 def test_a_replay_ends_when_the_change_is_applied_or_overwritten(index, term, is_pending):
-    replay = PolicyReplay([Entry(7, 2, EntryKind.COMMANDS, encode_payload(0, [single(Kind.AUTH, b"")]))])
+    replay = LogReplay([Entry(7, 2, EntryKind.COMMANDS, encode_payload(0, [single(Kind.AUTH, b"")]))])
     replay.on_applied(Entry(index, term, EntryKind.NOOP, b""))
-    assert replay.is_pending == is_pending
+    assert replay.is_pending == replay.lacks_policy == is_pending
 
 
 @pytest.mark.sample(first=1)

@@ -1,9 +1,12 @@
 """Makes members sick, and waits until they stand aside."""
 
 import math
+from contextlib import asynccontextmanager
 
 import pytest
+import trio
 
+from raftd.core.messages import BULK
 from raftd.duties.health.waits import SAMPLE_S
 from raftd.kv.schema.log_entry import single
 from raftd.node.proposals import execute
@@ -15,6 +18,8 @@ from raftd.store import Store
 from tests.support.methods import MAINTENANCE
 from tests.support.nodes.space import mib
 from tests.support.waiting import BOUND_S, until
+
+LAG_S = 0.03
 
 
 @pytest.fixture
@@ -40,6 +45,35 @@ async def hold_back(member, leader, patch):
     await until(
         lambda: member.node.is_standing_aside and member.node.node_id in leader.node.health.ailments()
     )
+
+
+@asynccontextmanager
+async def kept_behind(members, member):
+    """Make a member a follower that stands aside, and that gets each entry well after the leader's reply."""
+    node, links = member.node, member.server.core.links
+    while node.soft_state.leader in (None, node.node_id):
+        await node.attempt_transfer()
+    await members.leader()
+    delayed, arriving = trio.open_memory_channel(math.inf)
+
+    def receive(sender, messages):
+        if isinstance(messages[0], BULK):
+            delayed.send_nowait((trio.current_time() + LAG_S, sender, messages))
+        else:
+            node.receive(sender, messages)
+
+    async def deliver():
+        async for due_at, *received in arriving:
+            await trio.sleep_until(due_at)
+            node.receive(*received)
+
+    node.stand_aside(True, refuses_clients=False)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(deliver)
+        with delayed, pytest.MonkeyPatch.context() as patch:
+            patch.setattr(links, "_receive", receive)
+            patch.setattr(node, "stand_aside", lambda *_, **__: None)
+            yield
 
 
 async def is_open(member):

@@ -12,7 +12,7 @@ from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.transport.client.channel import connect
 from tests.auth.authentication import METHODS
 from tests.support.nodes.serving import serving
-from tests.support.nodes.via import address_of
+from tests.support.nodes.via import address_of, members_for
 from tests.support.waiting import BOUND_S
 
 
@@ -21,7 +21,7 @@ async def with_users(directory, via, size=1, **options):
     """A server with the users root and ann, who may use all keys that begin with "a/". Yields a function for
     calls by one of them, the channel, and their tokens."""
     async with (
-        serving(directory, size, **options) as members,
+        serving(directory, members_for(via, size), **options) as members,
         address_of(members, via) as address,
         connect(address, isolated=True) as channel,
     ):
@@ -47,7 +47,10 @@ async def with_users(directory, via, size=1, **options):
             request = auth.AuthenticateRequest(name=name, password=f"of {name}")
             tokens[name] = (await call("", request)).token
         assert await error_of(call("", rpc.RangeRequest(key=b"a/"))) == errors.USER_EMPTY
-        channel.node, channel.members = members.all[0].node, members
+        channel.node, channel.members = (
+            (await members.leader() if via == "behind" else members.all[0]).node,
+            members,
+        )
         yield call, channel, tokens
 
 

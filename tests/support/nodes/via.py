@@ -1,7 +1,8 @@
-"""Runs the same test at a node, through a proxy, and through NGINX and a proxy."""
+"""Runs the same test at a node, at a member that is behind, through a proxy, and behind NGINX."""
 
 from contextlib import asynccontextmanager
 
+import pytest
 import trio
 
 from proxyd import server as proxyd
@@ -9,13 +10,20 @@ from proxyd.options import ProxyConfiguration
 from raftd.shared.process.daemon import Daemon
 from raftd.shared.settings.configuration import load
 from tests.support.nodes.serving import serving
+from tests.support.nodes.sickness import kept_behind
 from tests.support.processes.nginx import BEHIND_NGINX, running_nginx
+
+BEHIND = pytest.param("behind", marks=pytest.mark.slow)
+
+
+def members_for(via, wanted=1):
+    return 3 if via == "behind" else wanted
 
 
 @asynccontextmanager
 async def a_server(directory, via, *more):
     """The address of one node, or of a proxy before it with `more` flags, and the node."""
-    async with serving(directory, 1) as members, address_of(members, via, *more) as address:
+    async with serving(directory, members_for(via)) as members, address_of(members, via, *more) as address:
         yield address, members.all[0].node
 
 
@@ -24,6 +32,10 @@ async def address_of(members, via, *more):
     """The address of the first member, or of a proxy before all with `more` flags."""
     if via == "node":
         yield members.all[0].address
+        return
+    if via == "behind":
+        async with kept_behind(members, members.all[0]):
+            yield members.all[0].address
         return
     if via == "nginx":
         async with address_of(members, "proxy", *BEHIND_NGINX, *more) as address:

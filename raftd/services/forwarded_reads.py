@@ -1,4 +1,5 @@
-"""The leader's end of `Peer.Read`."""
+"""The leader's end of `Peer.Read`, by which a member of an earlier release serves its clients while it is
+behind. This release makes no such call."""
 
 from functools import partial
 from typing import Final

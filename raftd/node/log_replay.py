@@ -1,0 +1,42 @@
+"""Keeps a restart from undoing what a node has shown to its clients.
+
+A node restarts from its last flush, and replays nothing until it hears from a leader. So calls wait for the
+replay. Without a quorum, the node serves the older state, unless that may lack a change of users or roles.
+Such changes are flushed at once.
+"""
+
+from collections.abc import Sequence
+
+import trio
+
+from raftd.core.messages import Entry, EntryKind
+from raftd.kv.schema.log_entry import changes_policy
+
+
+class LogReplay:
+    """`entries` are those that were not applied at the start. `is_pending` is True, and `done` is not set,
+    until their last command is applied or overwritten."""
+
+    def __init__(self, entries: Sequence[Entry]) -> None:
+        self._last = self._last_policy_change = (0, 0)
+        """The term and the index of each."""
+        for entry in entries:
+            if entry.kind is EntryKind.COMMANDS:
+                self._last = entry.term, entry.index
+                if changes_policy(entry.payload):
+                    self._last_policy_change = self._last
+        self.is_pending = self._last != (0, 0)
+        self.lacks_policy = self._last_policy_change != (0, 0)
+        """True while a change of users or roles is among the pending entries."""
+        self.done = trio.Event()
+
+    def on_applied(self, entry: Entry) -> None:
+        self.lacks_policy = self.lacks_policy and not _settles(entry, *self._last_policy_change)
+        if _settles(entry, *self._last):
+            self.is_pending = self.lacks_policy = False
+            self.done.set()
+
+
+def _settles(applied: Entry, term: int, index: int) -> bool:
+    # Terms never decrease along a log, so an earlier entry of a later term has replaced the one in question.
+    return applied.index >= index or applied.term > term

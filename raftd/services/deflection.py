@@ -1,0 +1,120 @@
+"""Sends the clients of a member that stands aside to their other endpoints.
+
+Such a member may be far behind, and most calls wait until it has caught up. It refuses a call instead only if
+the client repeats that call by itself, so that a wrong suspicion fails nothing:
+
+- Our library says when it has other endpoints.
+- etcd's library for Go does not say, but retries at each of its endpoints in turn. A call that keeps coming
+  back has nowhere else to go, and is served.
+"""
+
+import math
+from collections.abc import Hashable
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+from raftd.node.node import Node
+from raftd.services.watch import Watch
+from raftd.shared import errors
+from raftd.shared.budgets import OPERATIONS
+from raftd.shared.etcd.transactions import is_serializable
+from raftd.shared.frontend.parsing import is_slow_to_check, parse
+from raftd.shared.limits import ATTEMPT_S, REQUEST_TIMEOUT_S, RETRY_S
+from raftd.shared.metadata import CLIENT_API_VERSION, HAS_OTHER_ENDPOINTS, PROXY_METADATA
+from raftd.shared.outcomes import Outcome
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.transport.call import Call, Start
+from raftd.shared.transport.method import Method
+
+REFUSALS_PER_CALL: Final = 6
+"""The library for Go makes 100 attempts. With three endpoints, at most one call in 700 returns this often."""
+REMEMBERED_CALLS_MAX: Final = OPERATIONS
+NO_CONNECTION: Final = errors.Error(errors.UNAVAILABLE, "there is no connection available")
+"""The library for Go repeats a write only after these very words."""
+
+_DEFLECTED_SERVICES: Final = (
+    *("/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/etcdserverpb.Auth/"),
+    *("/v3lockpb.Lock/", "/v3electionpb.Election/"),
+)
+"""Their unary calls are deflected. The other services are about the member that is called."""
+_RESUMED_STREAMS: Final = ("/etcdserverpb.Watch/Watch", "/raftd.session.Session/Stream")
+
+
+class Deflection:
+    """`run` must be running."""
+
+    def __init__(self, node: Node, watch: Watch) -> None:
+        self._node = node
+        self._watch = watch
+        self._refusals: dict[Hashable, int] = {}
+        self._streams: dict[Call, None] = {}
+        """The open streams that are to move when this member next stands aside."""
+
+    def guarded(self, method: Method, start: Start) -> Start:
+        """Return an implementation that runs `start` unless the call is deflected."""
+        if method.path in _RESUMED_STREAMS:
+            return partial(self._start_stream, start)
+        is_deflected = not method.is_stream and method.path.startswith(_DEFLECTED_SERVICES)
+        return partial(self._start, start) if is_deflected else start
+
+    async def run(self) -> None:
+        """Move the streams each time that this member stands aside, until cancelled."""
+        while True:
+            await self._until(is_standing_aside=True)
+            moving = dict(self._streams)
+            with trio.move_on_after(ATTEMPT_S):
+                await self._watch.hand_over(moving)
+            for call in moving:
+                call.end(self._refusal_of(call))
+            await self._until(is_standing_aside=False)
+            self._refusals.clear()
+
+    async def _until(self, *, is_standing_aside: bool) -> None:
+        while self._node.is_standing_aside != is_standing_aside:
+            await self._node.wait_change()
+
+    def _start(self, start: Start, request: Any, call: Call) -> None:
+        if self._node.is_standing_aside and _retries(call) and not self._stays(call):
+            raise self._refusal_of(call).with_outcome(Outcome.NOT_DONE)
+        start(request, call)
+
+    def _start_stream(self, start: Start, request: Any, call: Call) -> None:
+        if _retries(call):
+            self._streams[call] = None
+            call.at_end(partial(self._streams.__delitem__, call))
+        self._start(start, request, call)
+
+    def _stays(self, call: Call) -> bool:
+        """Count an attempt. Return True if the call needs no current state, or has no other endpoint."""
+        if _is_serializable_read(call):
+            return True
+        if HAS_OTHER_ENDPOINTS in call.metadata:
+            return False
+        # The attempts of one call share its deadline, which tells them from a program that polls.
+        has_deadline = call.deadline < math.inf
+        period = call.deadline // RETRY_S if has_deadline else trio.current_time() // REQUEST_TIMEOUT_S
+        key = call.peer, call.method.path, hash(call.request), period
+        attempts = self._refusals[key] = self._refusals.pop(key, 0) + 1
+        if len(self._refusals) > REMEMBERED_CALLS_MAX:
+            del self._refusals[next(iter(self._refusals))]
+        return attempts > REFUSALS_PER_CALL
+
+    def _refusal_of(self, call: Call) -> errors.Status:
+        if HAS_OTHER_ENDPOINTS in call.metadata:
+            return errors.stands_aside(self._node.health.ailment)
+        return NO_CONNECTION.status()
+
+
+def _retries(call: Call) -> bool:
+    metadata = call.metadata
+    return HAS_OTHER_ENDPOINTS in metadata or (
+        CLIENT_API_VERSION in metadata and PROXY_METADATA not in metadata
+    )
+
+
+def _is_serializable_read(call: Call) -> bool:
+    if call.method.path != "/etcdserverpb.KV/Range" or call.request is None or is_slow_to_check(call.request):
+        return False
+    return is_serializable(parse(rpc_pb2.RangeRequest, call.request))

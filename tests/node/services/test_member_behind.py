@@ -1,0 +1,160 @@
+"""A member that is behind has one timeline, and its clients keep what they have."""
+
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from clientctl.client import Client
+from clientctl.connection.link import WATCH, dial
+from clientctl.leases import renew_once
+from clientctl.user import User
+from raftd.services.deflection import NO_CONNECTION, REFUSALS_PER_CALL
+from raftd.shared import errors
+from raftd.shared.metadata import CLIENT_API_VERSION
+from raftd.shared.outcomes import Outcome
+from raftd.shared.pb import auth_pb2 as auth
+from raftd.shared.pb import rpc_pb2 as rpc
+from tests.support.methods import AUTH, KV, MAINTENANCE
+from tests.support.nodes.calls import refused
+from tests.support.nodes.every_call import CALLS, made
+from tests.support.nodes.serving import serving
+from tests.support.nodes.sickness import hold_back
+from tests.support.nodes.users import error_of, responses_until, with_users
+from tests.support.nodes.via import address_of
+from tests.support.processes.commands import run
+from tests.support.processes.etcdctl import TIMEOUTS
+from tests.support.waiting import BOUND_S, until
+
+pytestmark = pytest.mark.interpreted
+OF_GO = {CLIENT_API_VERSION: "3.5"}
+
+
+@asynccontextmanager
+async def leader_and_follower(directory):
+    async with serving(directory, 3) as members:
+        await members.register_sessions()
+        yield await members.leader(), (await members.followers())[0]
+
+
+async def create_watch(stream, key):
+    await stream.send(rpc.WatchRequest(create_request={"key": key}))
+    return (await responses_until(stream, lambda sent: sent.created))[0]
+
+
+async def test_what_it_has_acknowledged_holds_in_its_next_reply(tmp_path, cheap_hashes):
+    async with serving(tmp_path, 3) as members, address_of(members, "behind"):
+        slow = members.all[0]
+        revision = (await slow.put(b"k", b"v")).header.revision
+        assert (await slow.call(MAINTENANCE["Status"], rpc.StatusRequest())).header.revision == revision
+        await slow.call(KV["Compact"], rpc.CompactionRequest(revision=revision))
+        old = rpc.RangeRequest(key=b"k", revision=revision - 1, serializable=True)
+        assert await error_of(slow.call(KV["Range"], old)) == errors.COMPACTED
+        await slow.call(AUTH["UserAdd"], auth.AuthUserAddRequest(name="root", password="p"))
+        await slow.call(AUTH["UserGrantRole"], auth.AuthUserGrantRoleRequest(user="root", role="root"))
+        await slow.call(AUTH["AuthEnable"], auth.AuthEnableRequest())
+        assert await error_of(slow.get(b"k", serializable=True)) == errors.USER_EMPTY
+
+
+@pytest.mark.slow
+async def test_calls_that_need_the_missing_entries_wait_and_the_others_do_not(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftd.services.watch.ATTEMPT_S", 0.5)
+    async with leader_and_follower(tmp_path) as (leader, slow), slow.channel.stream(WATCH["Watch"]) as stream:
+        revisions = []
+
+        async def note(call, *arguments):
+            revisions.append((await call(*arguments)).header.revision)
+
+        slow.server.core.writes._timeout_s = BOUND_S
+        async with trio.open_nursery() as nursery:
+            with monkeypatch.context() as patch:
+                await hold_back(slow, leader, patch)
+                nursery.start_soon(note, slow.put, b"k", b"v")
+                await until(lambda: leader.node.revision == 2)
+                nursery.start_soon(note, slow.call, KV["Range"], rpc.RangeRequest(key=b"k"))
+                nursery.start_soon(note, slow.call, MAINTENANCE["HashKV"], rpc.HashKVRequest())
+                nursery.start_soon(note, create_watch, stream, b"k")
+                await until(lambda: any(not read.linearizable for read in slow.node.reads._waiting))
+                assert await slow.get(b"k", serializable=True) is None
+                assert not revisions
+        assert revisions == [2, 2, 2, 2]
+
+
+@pytest.mark.slow
+async def test_a_write_that_would_time_out_is_not_done(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftd.services.session_writes.FAR_BEHIND_S", 0.0)
+    async with leader_and_follower(tmp_path) as (leader, slow):
+        await hold_back(slow, leader, monkeypatch)
+        code, text, outcome = await refused(slow, KV["Put"], rpc.PutRequest(key=b"k"))
+        assert (code, "stands aside" in text, outcome) == (errors.UNAVAILABLE, True, Outcome.NOT_DONE)
+
+
+async def test_a_user_keeps_a_lease_and_signs_in_elsewhere(tmp_path, monkeypatch, cheap_hashes):
+    async with with_users(tmp_path, "node", 3) as (call, channel, _):
+        leader, (_, slow) = await channel.members.leader(), await channel.members.followers()
+        lease = (await call("ann", rpc.LeaseGrantRequest(TTL=60))).ID
+        await call("ann", rpc.PutRequest(key=b"a/k", lease=lease))
+        async with User("ann", "of ann").dialling(dial)(slow.address) as ann:
+            await renew_once(ann, lease)
+            await hold_back(slow, leader, monkeypatch)
+            assert (await renew_once(ann, lease)).TTL > 0
+        endpoints = [slow.address, leader.address]
+        monkeypatch.setattr("clientctl.user.SIGN_IN_S", BOUND_S)
+        slow.server.core.writes._timeout_s = BOUND_S
+        async with Client(endpoints, user="ann", password="of ann", timeout=BOUND_S) as client:
+            assert (await client.get("a/k")).count == 1
+
+
+async def test_the_library_moves_to_its_other_endpoints(tmp_path, monkeypatch):
+    async with (
+        leader_and_follower(tmp_path) as (leader, slow),
+        Client([slow.address, leader.address], timeout=BOUND_S) as client,
+        client.watch("k") as watch,
+    ):
+        await hold_back(slow, leader, monkeypatch)
+        revision = (await leader.put(b"k", b"v")).header.revision
+        assert (await anext(aiter(watch))).kv.mod_revision == revision
+        assert (await client.get("k")).count == 1
+        assert (await client.lease_time_to_live(7)).header.member_id == leader.node.node_id
+
+
+@pytest.mark.slow
+async def test_a_watch_of_go_is_asked_to_move_and_stays_if_it_insists(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftd.services.deflection.REQUEST_TIMEOUT_S", 1e12)
+    async with leader_and_follower(tmp_path) as (leader, slow):
+        async with slow.channel.stream(WATCH["Watch"], metadata=OF_GO) as stream:
+            await create_watch(stream, b"k")
+            await hold_back(slow, leader, monkeypatch)
+            assert await error_of(stream.receive_all()) == NO_CONNECTION
+
+        async def resume():
+            async with slow.channel.stream(WATCH["Watch"], metadata=OF_GO) as stream:
+                await stream.send(rpc.WatchRequest(create_request={"key": b"k", "start_revision": 2}))
+                return (await stream.receive_all())[0]
+
+        for _ in range(REFUSALS_PER_CALL):
+            assert await error_of(resume()) == NO_CONNECTION
+        assert (await resume()).created
+
+
+@pytest.mark.needs("etcdctl")
+async def test_etcdctl_is_served_by_the_others_or_else_by_this_member(tmp_path):
+    async with serving(tmp_path, 3) as members, address_of(members, "behind") as address:
+
+        async def is_served_there(endpoints, *command):
+            ended = await run("etcdctl", "--endpoints", endpoints, *TIMEOUTS, "-w", "json", *command)
+            assert ended.status == 0, ended
+            return str(members.all[0].node.node_id) in ended.stdout
+
+        for command in [("put", "k", "v"), ("get", "k"), ("lease", "grant", "60")] * 2:
+            assert await is_served_there(address, *command)
+            assert not await is_served_there(",".join(it.address for it in members.all), *command)
+        assert (await members.leader()).node.revision == 5
+
+
+@pytest.mark.slow
+async def test_every_kind_of_call_is_served(tmp_path):
+    async with serving(tmp_path, 3) as members, address_of(members, "behind"):
+        for name in CALLS:
+            if name != "session":  # only a leader takes its commands
+                assert await made(CALLS[name], members.all[0].channel) is None, name
