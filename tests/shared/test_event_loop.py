@@ -170,7 +170,7 @@ def test_a_thread_without_descriptors_raises_instead_of_hanging():
 
 
 @on_event_loop
-async def test_a_background_thread_waits_until_the_loop_sleeps(has_fast_path, monkeypatch):
+async def test_a_background_thread_waits_until_the_loop_sleeps(monkeypatch):
     monkeypatch.setattr("raftd.shared.tasks.priority.WAIT_MAX_S", BOUND_S)
     event_loop.priority().loop_woke()
     priority, call_on_trio, resumed = event_loop.priority(), event_loop.call_from_thread(), trio.Event()
@@ -178,7 +178,7 @@ async def test_a_background_thread_waits_until_the_loop_sleeps(has_fast_path, mo
     thread.start()
     while thread.is_alive() and not priority._is_awaited:
         pass  # the loop is busy
-    assert thread.is_alive() == has_fast_path
+    assert thread.is_alive()
     await resumed.wait()
     thread.join()
 

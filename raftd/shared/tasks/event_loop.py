@@ -32,6 +32,7 @@ ROUNDS_PER_TURN: Final = 8
 """After this many rounds of callbacks Trio gets a turn, so that busy sockets cannot starve its own."""
 _SLEEP_MAX_S: Final = 86_400.0
 """`poll` cannot wait much longer."""
+_priority: Final[trio.lowlevel.RunVar[LoopPriority]] = trio.lowlevel.RunVar("LoopPriority")
 
 
 class _EventFd:
@@ -81,13 +82,27 @@ class _Mailbox:
         self._token.run_sync_soon(self._drain)
 
 
+class _SleepReporter(trio.abc.Instrument):
+    """Without the fast path: tells other threads when Trio sleeps."""
+
+    def __init__(self, priority: LoopPriority) -> None:
+        self._priority = priority
+
+    def before_io_wait(self, timeout: float) -> None:
+        if timeout > 0:
+            self._priority.loop_sleeps()
+
+    def after_io_wait(self, timeout: float) -> None:
+        self._priority.loop_woke()
+
+
 class _PollingClock(trio.abc.Clock):
     """Trio asks its clock how long to sleep whenever no task is runnable. This one spends that time serving
     the poller, and returns as soon as Trio has work of its own."""
 
-    def __init__(self) -> None:
+    def __init__(self, priority: LoopPriority) -> None:
         self.mailbox: _Mailbox | None = None
-        self.priority = LoopPriority()
+        self.priority = priority
         self._poller: Poller | None = None
 
     def start_clock(self) -> None:
@@ -95,7 +110,7 @@ class _PollingClock(trio.abc.Clock):
 
     current_time = staticmethod(time.perf_counter)
 
-    async def serve(self, main: Callable[..., Awaitable[_T]], *arguments: object) -> _T:
+    async def serve(self, main: Callable[[], Awaitable[_T]]) -> _T:
         """Run `main`, with the fast path if possible."""
         try:
             # Trio has no public way to ask whether it has work.
@@ -105,14 +120,13 @@ class _PollingClock(trio.abc.Clock):
             self._idle_s()
             self.mailbox = _Mailbox(Poller.get())
         except AttributeError:  # no epoll
-            pass
+            trio.lowlevel.add_instrument(_SleepReporter(self.priority))
         else:
             self._poller = Poller.get()
         try:
-            return await main(*arguments)
+            return await main()
         finally:
             self._poller = None
-            self.priority.loop_sleeps()
             if self.mailbox is not None:
                 self.mailbox.close()
 
@@ -146,10 +160,19 @@ def untested_trio() -> str:
 
 def run(main: Callable[..., Awaitable[_T]], *arguments: object) -> _T:
     """Like `trio.run`."""
-    if untested_trio():
-        return trio.run(main, *arguments)
-    clock = _PollingClock()
-    return trio.run(clock.serve, main, *arguments, clock=clock)
+    loop_priority = LoopPriority()
+
+    async def with_priority() -> _T:
+        _priority.set(loop_priority)
+        return await main(*arguments)
+
+    try:
+        if untested_trio():
+            return trio.run(with_priority, instruments=[_SleepReporter(loop_priority)])
+        clock = _PollingClock(loop_priority)
+        return trio.run(clock.serve, with_priority, clock=clock)
+    finally:
+        loop_priority.loop_sleeps()
 
 
 def call_from_thread() -> CallFromThread:
@@ -162,7 +185,6 @@ def call_from_thread() -> CallFromThread:
 
 
 def priority() -> LoopPriority:
-    """Return the object through which other threads yield to the current run. Without the fast path, they
-    never wait."""
-    clock = trio.lowlevel.current_clock()
-    return clock.priority if isinstance(clock, _PollingClock) else LoopPriority()
+    """Return the object through which other threads yield to the current run. Unless `run` has begun it,
+    they never wait."""
+    return _priority.get(LoopPriority())
