@@ -45,10 +45,10 @@ class PeerLoad:
         if not self._argv or shutil.which(self._argv[0]) is None:
             raise LoadFailed(f"--peer-load: no program {self._argv[0] if self._argv else repr(command)}")
         self._is_benchmark = Path(self._argv[0]).name.startswith("benchmark")
-        self._has_rate = self._is_benchmark or self._help_names_rate()
+        self._flags = ["-rate"] if self._is_benchmark else self._flags_in_help()
         self._reached: dict[tuple[Operation, Consistency, int, bool], float] = {}
 
-    def _help_names_rate(self) -> bool:
+    def _flags_in_help(self) -> list[str]:
         try:
             done = subprocess.run(
                 [*self._argv, "-help"],
@@ -59,8 +59,8 @@ class PeerLoad:
                 timeout=PEER_LOAD_HELP_S,
             )
         except (OSError, subprocess.TimeoutExpired):
-            return False
-        return re.search(r"^\s*-rate\b", done.stdout + done.stderr, re.M) is not None
+            return []
+        return re.findall(r"^\s*(-\w+)", done.stdout + done.stderr, re.M)
 
     def add_flags(self, flags: Sequence[str]) -> None:
         """Pass these flags in all further runs."""
@@ -72,7 +72,7 @@ class PeerLoad:
             return False
         if workload.rate is None:
             return True
-        return self._has_rate and (workload.operation == "put" or not self._is_benchmark)
+        return "-rate" in self._flags and (workload.operation == "put" or not self._is_benchmark)
 
     @property
     def knows_operations(self) -> bool:
@@ -88,6 +88,8 @@ class PeerLoad:
         assert workload.seconds is not None
         if not self._is_benchmark:
             arguments = _etcdload_arguments(workload, operation)
+            if workload.rate is not None and "-poisson" in self._flags:
+                arguments.append("-poisson")
             return parse_etcdload(await self._output(arguments, workload.seconds))
         kind = (workload.operation, workload.consistency, workload.clients, peer)
         expected = workload.rate or self._reached.get(kind, expected_ops_per_s)
