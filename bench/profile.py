@@ -25,6 +25,7 @@ from bench.generator.preload import fill
 from bench.generator.processes import LoadFailed, generate
 from bench.generator.workload import Operation, Workload
 from bench.tables import aligned, markdown, number
+from bench.trials.lone_put import Counts, count_lone_put, with_recorders
 from raftd.shared.process.ports import PortGuard
 
 _STAGES = {
@@ -57,15 +58,19 @@ _Times = Mapping[str, Mapping[str, float]]
 )
 @click.option("--markdown", "as_markdown", is_flag=True, help="Print the table as Markdown.")
 def profile(operation: Operation, clients: Sequence[int], seconds: float, as_markdown: bool) -> None:
-    """Measure the CPU microseconds per operation of each component, on a temporary cluster."""
+    """Measure the CPU microseconds per operation of each component, on a temporary cluster.
+
+    For the puts of one client, also count each server's context switches and, except in compiled code, the
+    Python calls on its event loop.
+    """
     columns: dict[int, dict[str, float]] = {}
     failure: str | None = None
     try:
         with own_directory(Path(tempfile.gettempdir()), "profile") as made:
             guard = PortGuard()
             try:
-                record = plan(made, open_layout(made, 3, 1, guard))
-                trio.run(_run, record, operation, clients, seconds, columns)
+                record = with_recorders(plan(made, open_layout(made, 3, 1, guard)))
+                counts = trio.run(_run, record, operation, clients, seconds, columns)
             finally:
                 guard.close()
     except* (ClusterFailed, LoadFailed, NoServer) as failures:
@@ -74,7 +79,11 @@ def profile(operation: Operation, clients: Sequence[int], seconds: float, as_mar
         raise click.ClickException(failure)
     header = [f"CPU µs per {operation}", *(f"{count:,} client{'s' * (count != 1)}" for count in clients)]
     rows = [[part, *(number(column[part]) for column in columns.values())] for part in columns[clients[0]]]
-    click.echo((markdown if as_markdown else aligned)(header, rows))
+    draw = markdown if as_markdown else aligned
+    click.echo(draw(header, rows))
+    if counts:
+        header = ["one put of a lone stock client", "calls", "before the reply", "context switches"]
+        click.echo("\n" + draw(header, [[name, *map(number, its)] for name, its in counts.items()]))
 
 
 async def _run(
@@ -83,7 +92,8 @@ async def _run(
     clients: Sequence[int],
     seconds: float,
     columns: dict[int, dict[str, float]],
-) -> None:
+) -> dict[str, Counts]:
+    """Fill in the columns. Return the counts of a lone put by server, if that is among the runs."""
     async with booted(record) as cluster:
         for count in clients:
             workload = Workload(
@@ -101,6 +111,11 @@ async def _run(
             columns[count] = {part: cpu_s / done * 1e6 for part, cpu_s in spent.items()}
             columns[count]["all of them"] = sum(columns[count].values())
             columns[count][f"{operation}s per second"] = done / seconds
+        if operation != "put" or 1 not in clients:
+            return {}
+        roles = {node.name: "leader" if node.name == leader else "follower" for node in record.nodes}
+        counts = await count_lone_put(cluster)
+        return {f"{roles.get(name, 'proxyd')} {name}": its for name, its in counts.items()}
 
 
 def _sample_cpu(cluster: ClusterUnderTest) -> _Times:

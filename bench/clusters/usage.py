@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -36,8 +37,8 @@ def usage(pids: Iterable[int]) -> Usage:
         except (FileNotFoundError, ProcessLookupError):
             continue
         cpu_s[pid] = (int(fields[11]) + int(fields[12])) / _TICKS_PER_S
-        resident += _kilobytes(status, "VmRSS") * 1024
-        anonymous += _kilobytes(status, "RssAnon") * 1024
+        resident += _number(status, "VmRSS") * 1024
+        anonymous += _number(status, "RssAnon") * 1024
     busy_s, all_s = _machine()
     return Usage(sum(cpu_s.values()), resident, anonymous, busy_s, all_s, cpu_s)
 
@@ -50,9 +51,9 @@ def memory(pid: int) -> Memory:
     except (FileNotFoundError, ProcessLookupError):
         return Memory(resident_bytes=None, proportional_bytes=None, anonymous_bytes=None)
     return Memory(
-        resident_bytes=_kilobytes(text, "Rss") * 1024,
-        proportional_bytes=_kilobytes(text, "Pss") * 1024,
-        anonymous_bytes=_kilobytes(text, "Pss_Anon") * 1024,
+        resident_bytes=_number(text, "Rss") * 1024,
+        proportional_bytes=_number(text, "Pss") * 1024,
+        anonymous_bytes=_number(text, "Pss_Anon") * 1024,
     )
 
 
@@ -69,7 +70,19 @@ def thread_cpu_s(pid: int) -> dict[str, float]:
     return spent
 
 
-def _kilobytes(status: str, name: str) -> int:
+def context_switches(pid: int) -> int:
+    """Return how often the living threads of a process have left a core."""
+    switches = 0
+    for task in Path(f"/proc/{pid}/task").glob("*/status"):
+        with suppress(FileNotFoundError, ProcessLookupError):
+            status = task.read_text()
+            switches += _number(status, "voluntary_ctxt_switches") + _number(
+                status, "nonvoluntary_ctxt_switches"
+            )
+    return switches
+
+
+def _number(status: str, name: str) -> int:
     for line in status.splitlines():
         if line.startswith(f"{name}:"):
             return int(line.split()[1])

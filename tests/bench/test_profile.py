@@ -27,3 +27,13 @@ async def test_each_part_has_its_share() -> None:
     parts = [value for name, value in shares.items() if name not in ("all of them", "puts per second")]
     assert sum(parts) == pytest.approx(shares["all of them"], rel=0.05)
     assert shares["leader: receive, propose, replicate, apply, answer"] > 0
+
+
+async def test_a_lone_put_is_counted_at_each_server():
+    done = await run_python("bench", "profile", "--clients", "1", "--seconds", "2")
+    assert done.status == 0, done.stderr
+    rows = [row.replace(",", "").split() for row in done.stdout.split("\n\n")[1].splitlines()[2:]]
+    assert sorted(row[0] for row in rows) == ["follower", "follower", "leader", "proxyd"]
+    calls, before_reply, switches = map(float, rows[0][2:])
+    assert calls > 0 < before_reply
+    assert switches >= 1
