@@ -254,7 +254,7 @@ class Follower:
 
     def flush(self) -> None:
         """Send one ReadIndex request for the reads that arrived since the last Ready."""
-        if self.leader is None:
+        if self.leader is None or self.forwarded.is_idle:
             return
         replica, config = self._replica, self._replica.config
         request = self.forwarded.ask(
@@ -265,7 +265,7 @@ class Follower:
 
     def tick(self) -> None:
         replica = self._replica
-        if self.leader is None:
+        if self.leader is None or self.forwarded.is_idle:
             return
         for token in self.forwarded.expire(replica.now):
             replica.finish_read(token, None)

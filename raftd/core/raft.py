@@ -112,6 +112,14 @@ class Raft:
         return self._replica.members.changed_at
 
     @property
+    def may_have_contradiction(self) -> bool:
+        """False if `has_lost_entries`, `has_other_history` and `has_split_off` are, and there are no
+        `contradictions`."""
+        ignored = self._replica.ignored
+        has_evidence = LOST_ENTRIES in ignored or OTHER_HISTORY in ignored or self._announced_change > 0
+        return has_evidence or bool(self._replica.contradictions)
+
+    @property
     def has_lost_entries(self) -> bool:
         """True if a leader's message has shown that this node lost entries it had acknowledged."""
         return LOST_ENTRIES in self._replica.ignored
@@ -392,6 +400,11 @@ class Raft:
                 self._seek_election_when_due(follower)
             case PreCandidate() | Candidate() as campaign:
                 self._seek_election_when_due(campaign)
+
+    @property
+    def is_tick_due(self) -> bool:
+        """False if `tick` can wait. A leader makes its checks with each heartbeat."""
+        return not isinstance(self._role, Leader) or self._replica.now >= self._role.due_tick
 
     def ticks_until_due(self) -> int:
         """Return how many ticks the node may sleep if nothing arrives, at least 1. Take every Ready first."""

@@ -145,6 +145,10 @@ class ForwardedReads:
         self._waiting.append(token)
         return True
 
+    @property
+    def is_idle(self) -> bool:
+        return not self._pending
+
     def ask(self, term: int, now: int, retry_ticks: int, expiry_ticks: int) -> ReadIndex | None:
         """Return one request for all waiting reads, or None if there are none or too many requests are in
         flight."""

@@ -102,6 +102,8 @@ class Applier:
         """What a worker has applied, until the next turn reports it."""
         self._apply_at = self._background_at = math.inf
         """When the delayed entries and the next step of background work are due, on Trio's clock."""
+        self._flush_check_at = -math.inf
+        """Until the state changes, only time can make a flush due, so not every turn has to ask."""
         self._is_due = False
         self._slice_rows = 0
         self._has_background_work = state_machine.is_deleting(self.tables)
@@ -123,7 +125,7 @@ class Applier:
         self.last_index = entries[-1].index
 
     def on_flushed(self) -> None:
-        self._has_flush_ended = True
+        self._has_flush_ended, self._flush_check_at = True, -math.inf
 
     @property
     def is_in_memory(self) -> bool:
@@ -188,11 +190,14 @@ class Applier:
             with self._store.storage_errors:
                 state.end_flush()
         needs_worker = bool(self._entries) and (is_awaited or is_due) and not self._apply_slice()
-        flush = state.begin_flush_if_due(
-            now, is_requested=is_flush_requested(), has_background_work=self._has_background_work
-        )
-        if flush is not None:
-            self._submit_flush(flush)
+        is_requested = is_flush_requested()
+        if is_requested or now >= self._flush_check_at:
+            self._flush_check_at = now + APPLY_DELAY_S
+            flush = state.begin_flush_if_due(
+                now, is_requested=is_requested, has_background_work=self._has_background_work
+            )
+            if flush is not None:
+                self._submit_flush(flush)
         if not (self._has_background_work and state.may_run_step):
             self._background_at = math.inf
         elif self._background_at == math.inf:
@@ -250,11 +255,11 @@ class Applier:
         return applied
 
     def _report(self, entry: Entry, applied: Applied) -> None:
-        self._has_background_work = applied.is_deleting
+        self._has_background_work, self._flush_check_at = applied.is_deleting, -math.inf
         self._on_applied(entry, applied)
 
     def _lend(self, job: Callable[[], None]) -> None:
-        self._worker_job = job
+        self._worker_job, self._flush_check_at = job, -math.inf
         self._job_ready.unpark()
 
     async def run(self) -> None:

@@ -182,8 +182,11 @@ class Node:
 
     def receive(self, sender: int, messages: Sequence[Message]) -> None:
         """Receive messages from a peer, in the order of their stream."""
-        self._arrived.extend(partial(self.raft.step, sender, message) for message in messages)
-        if self.is_leaving or not all(self.raft.can_defer(sender, message) for message in messages):
+        is_urgent = self.is_leaving
+        for message in messages:
+            self._arrived.append(partial(self.raft.step, sender, message))
+            is_urgent = is_urgent or not self.raft.can_defer(sender, message)
+        if is_urgent:
             self._turn_soon()
 
     def on_stream_broken(self, peer: int) -> None:
@@ -545,10 +548,12 @@ class Node:
             self.reads.begin_round(self.raft)
         while self.raft.has_ready():
             self._act_on(self.raft.ready(), nursery)
-            self.reads.begin_round(self.raft)  # for the reads that arrived during one that has just ended
+            if self.reads.pending:  # those that arrived during a round that has just ended
+                self.reads.begin_round(self.raft)
         self._apply_and_read()
         writer.is_log_awaited = self.raft.is_awaiting_own_disk()
-        self.raft.set_awaited(self._is_more_awaited() or bool(self.proposals))
+        if self.soft_state.role is not Role.LEADER:
+            self.raft.set_awaited(self._is_more_awaited() or bool(self.proposals))
         if writer.has_awaited_reports:
             self._clock.wake()
 
@@ -563,10 +568,13 @@ class Node:
         arrived, self._arrived = self._arrived, []
         for step in arrived:
             step()
-        self._contradictions.heed()
+        if self.raft.may_have_contradiction:
+            self._contradictions.heed()
         if ticks:
-            self._transfers.sample(ticks_after)
-            self.raft.tick(ticks_after)
+            self.raft.advance_clock(ticks_after)
+            if self.raft.is_tick_due:
+                self._transfers.sample(0)
+                self.raft.tick(0)
 
     def _apply_and_read(self) -> None:
         applied_index = self.tables.applied_index
@@ -613,7 +621,7 @@ class Node:
             self._links.send(ready.messages)
         if ready.hard_state is not None or ready.entries:
             self._writer.write_log(WriteJob(ready.hard_state, ready.entries), ready.messages_after_write)
-        else:
+        elif ready.messages_after_write:
             self._links.send(self._writer.hold(ready.messages_after_write))
         for state in ready.reads:
             self.reads.on_round_ended(state)

@@ -11,7 +11,6 @@ is concatenated from slices of stored rows, without a protobuf object per key.
 import math
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import partial
 from heapq import nlargest, nsmallest
 from itertools import chain, islice
 from operator import itemgetter
@@ -216,14 +215,14 @@ def _is_backwards(request: rpc_pb2.RangeRequest) -> bool:
 def _selected(rows: Iterator[Row], request: rpc_pb2.RangeRequest, limit: int) -> Iterator[Row]:
     """Return the rows that go into the sort."""
     if has_filter(request):
-        return filter(partial(_passes, request=request), rows)
+        return _filtered(rows, request)
     return islice(rows, min(limit, sys.maxsize - 1) + 1) if request.sort_order == _Request.NONE else rows
 
 
 def _sorted_by_metadata(rows: Iterator[Row], request: rpc_pb2.RangeRequest, limit: int) -> Iterator[Row]:
     if request.sort_target == _Request.KEY:
         return rows
-    return _sorted(rows, partial(_number, request.sort_target), request.sort_order, limit)
+    return _sorted(rows, _SORT_KEYS.get(request.sort_target, _mod_revision), request.sort_order, limit)
 
 
 def _sorted(rows: Iterator[Any], by: Callable[[Any], Any], order: int, limit: int) -> Iterator[Any]:
@@ -241,12 +240,22 @@ def _with_values(view: View, rows: Iterator[Row]) -> Iterator[tuple[bytes, Row]]
         )
 
 
-def _number(target: int, row: Row) -> int:
-    """Return a row's sort key."""
-    _, (create_revision, mod_revision, _, version, _) = row
-    if target == _Request.VERSION:
-        return version
-    return create_revision if target == _Request.CREATE else mod_revision
+def _create_revision(row: Row) -> int:
+    _, (create_revision, _, _, _, _) = row
+    return create_revision
+
+
+def _mod_revision(row: Row) -> int:
+    _, (_, mod_revision, _, _, _) = row
+    return mod_revision
+
+
+def _version(row: Row) -> int:
+    _, (_, _, _, version, _) = row
+    return version
+
+
+_SORT_KEYS: Final = {_Request.CREATE: _create_revision, _Request.VERSION: _version}
 
 
 def has_filter(request: rpc_pb2.RangeRequest) -> bool:
@@ -258,12 +267,12 @@ def has_filter(request: rpc_pb2.RangeRequest) -> bool:
     )
 
 
-def _passes(row: Row, request: rpc_pb2.RangeRequest) -> bool:
+def _filtered(rows: Iterator[Row], request: rpc_pb2.RangeRequest) -> Iterator[Row]:
     """Apply the request's filters. As in etcd, 0 means no bound, but a negative bound does filter."""
-    _, (create_revision, mod_revision, _, _, _) = row
-    return not (
-        (request.max_mod_revision and mod_revision > request.max_mod_revision)
-        or (request.min_mod_revision and mod_revision < request.min_mod_revision)
-        or (request.max_create_revision and create_revision > request.max_create_revision)
-        or (request.min_create_revision and create_revision < request.min_create_revision)
-    )
+    # Reading a field of a message costs more than the comparisons, and a lock filters its whole queue.
+    min_mod, max_mod = request.min_mod_revision, request.max_mod_revision
+    min_create, max_create = request.min_create_revision, request.max_create_revision
+    for row in rows:
+        _, (created, modified, _, _, _) = row
+        if min_mod <= modified <= (max_mod or modified) and min_create <= created <= (max_create or created):
+            yield row
