@@ -27,7 +27,7 @@ def test_the_package_and_the_scripts_follow_the_classifiers():
     assert len(versions) == len(MINORS)
     assert SETTINGS["options"]["python_requires"] == f">=3.{OLDEST}"
     assert re.search(rf'lmdb .*; python_version < "3.{NEWEST + 1}"', SETTINGS["options"]["install_requires"])
-    assert f"PYTHONS := {' '.join(versions)}\n" in (ROOT / "Makefile").read_text()
+    assert f"PYTHONS := {' '.join(versions)}\n" in (ROOT / "deploy/make/environments.mk").read_text()
     installer = (ROOT / "deploy/install.sh").read_text()
     assert " ".join(f"python{version}" for version in versions) in installer
     assert f"(3, {OLDEST}) <= sys.version_info[:2] <= (3, {NEWEST})" in installer
