@@ -20,7 +20,7 @@ from hypothesis import strategies as st
 from raftd.shared.process.daemon import GC_THRESHOLDS
 from raftd.shared.tasks.containment import contained_errors
 from tests.support import steady_clock, temporary_files
-from tests.support.programs import environment_of, installed_packages
+from tests.support.programs import NO_HISTORY, environment_of, installed_packages
 from tests.support.waiting import block_until
 from tests.tiers import plugin as tiers
 from tests.tiers.parts import Kind
@@ -214,7 +214,8 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
     reporter = session.config.pluginmanager.get_plugin("terminalreporter")
     if hasattr(session.config, "workerinput") or reporter is None:
         return
-    skipped = len(reporter.stats.get("skipped", ()))
+    # Unlike a program, the history is nothing that CI could install.
+    skipped = sum(NO_HISTORY not in str(report.longrepr) for report in reporter.stats.get("skipped", ()))
     if skipped and os.environ.get("RAFTD_NO_SKIPS") == "1":
         reporter.write_line(f"\nRAFTD_NO_SKIPS is set, and {skipped} tests were skipped", red=True)
         session.exitstatus = pytest.ExitCode.TESTS_FAILED

@@ -29,6 +29,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          # The tests take earlier releases from the history.
+          fetch-depth: 0
       - name: Install micromamba, which supplies the newest Python
         uses: mamba-org/setup-micromamba@v2
         with:

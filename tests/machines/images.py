@@ -17,7 +17,7 @@ from urllib.parse import unquote
 
 from tests.machines import debian
 from tests.machines.commands import call
-from tests.support.programs import TESTS
+from tests.support.programs import INSTALLABLE, TESTS, unpack_release
 
 ROOT = TESTS.parent
 SOURCES = (
@@ -78,8 +78,7 @@ class Images:
             (layer / "etc/pip.conf").write_text("[global]\nno-index = true\nfind-links = /srv/wheels\n")
             with TemporaryDirectory(dir=self._cache) as scratch:
                 for release in BEFORE_EDITIONS, LAST:
-                    archive = TESTS / f"releases/{release}-installer.tar.xz"
-                    call("tar", "-xf", archive, "-C", scratch, f"--one-top-level={release}")
+                    unpack_release(release, Path(scratch), ("deploy",))
                 own = {
                     it.read_text(): it for it in (*Path(scratch).glob("*/deploy/requirements*.txt"), *lists)
                 }
@@ -124,14 +123,10 @@ class Images:
         return Download(self._cached("upgrade", _sources(), build))
 
     def earlier(self):
-        archives = [TESTS / f"releases/{EARLIER}-{it}.tar.xz" for it in ("programs", "installer")]
-
         def build(layer):
             with TemporaryDirectory(dir=self._cache) as name:
                 scratch = Path(name)
-                (tree := scratch / "tree").mkdir()
-                for archive in archives:
-                    call("tar", "-xf", archive, "-C", tree)
+                tree = unpack_release(EARLIER, scratch, INSTALLABLE)
                 release = scratch / f"upper/releases/{EARLIER}"
                 call(tree / "deploy/install.sh", "--build", release, "--python", sys.executable)
                 shutil.copytree(tree / "deploy", release / "deploy")
@@ -139,7 +134,7 @@ class Images:
                 command = f"{Release(EARLIER, layer).installer} --wheels /releases/{EARLIER}/wheels"
                 self._install(scratch, command, layer)
 
-        return Release(EARLIER, self._cached(EARLIER, archives, build))
+        return Release(EARLIER, self._cached(EARLIER, [], build))
 
     def _release(self, name, sources, tree_in):
         def build(layer):

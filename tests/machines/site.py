@@ -18,7 +18,7 @@ from tests.machines.fleet import DELIVERY_BOUND_S, each
 from tests.machines.images import ROOT, SOURCES
 from tests.machines.manual import NODES, follow
 from tests.manual.console import Step, sections
-from tests.support.programs import TESTS
+from tests.support.programs import INSTALLABLE, archive_of
 
 ADDRESSES = {"n1": 11, "n2": 12, "n3": 13, "p1": 10, "app": 20, "n4": 14, "n5": 15, "p2": 9}
 """The last byte of each address in the guides."""
@@ -100,9 +100,8 @@ class Site:
         """Put a checkout of an earlier release on the laptop, and return its path."""
         checkout = f"{HOME}/{commit}"
         self.laptop.shell(f"mkdir {checkout}")
-        for part in ("programs", "installer"):
-            archive = subprocess.check_output(["xz", "-dc", TESTS / f"releases/{commit}-{part}.tar.xz"])
-            self.laptop.run("runuser", "-u", USER, "--", "tar", "-x", "-C", checkout, stdin=archive)
+        archive = archive_of(commit, INSTALLABLE)
+        self.laptop.run("runuser", "-u", USER, "--", "tar", "-x", "-C", checkout, stdin=archive)
         return checkout
 
     def launch(self, names, *, open_ports=OPEN_PORTS, small=True):

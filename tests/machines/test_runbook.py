@@ -15,12 +15,12 @@ from tests.machines.manual import follow
 from tests.machines.site import SERVERS, Site
 from tests.machines.troubles import BY_HAND, RUNBOOK, TROUBLES
 from tests.manual.console import DOCS
-from tests.support.programs import TESTS
+from tests.support.programs import RELEASES
 from tests.support.waiting import block_until
 
 pytestmark = ON_MACHINES
 
-RELEASES = len(list(TESTS.glob("releases/*-programs.tar.xz")))
+FIRST_TURN = len(RELEASES)
 """With each release, the troubles swap their paces."""
 PAUSE_S = 6
 """Long enough for an election, for a waiting node to join and vote, and for systemd to restart a service."""
@@ -104,7 +104,7 @@ def test_each_section_has_its_trouble():
 
 @pytest.mark.parametrize(
     ("name", "pace"),
-    [(name, (quickly, slowly_and_twice)[turn % 2]) for turn, name in enumerate(TROUBLES, RELEASES)],
+    [(name, (quickly, slowly_and_twice)[turn % 2]) for turn, name in enumerate(TROUBLES, FIRST_TURN)],
 )
 def test_the_runbook_ends_the_trouble(site, pace, name):
     trouble = TROUBLES[name]

@@ -62,7 +62,9 @@ def made_up_results(flags):
 
 @pytest.fixture(scope="module")
 def documents():
-    (comparisons,) = re.findall(r"^COMPARISONS = (.+)", (ROOT / "deploy/make/figures.mk").read_text(), re.MULTILINE)
+    (comparisons,) = re.findall(
+        r"^COMPARISONS = (.+)", (ROOT / "deploy/make/figures.mk").read_text(), re.MULTILINE
+    )
     return {name: made_up_results(flags_of(name)) for name in comparisons.split()}
 
 

@@ -1,7 +1,7 @@
 """Programs that use the client library, and scripts that call the commands, continue working.
 
-`surface-COMMIT.json` lists the public names with their parameters, and the flags of every command, as they
-were at that commit. Something new needs no entry there; something that is gone fails here. The data
+`surface.json` lists the public names of all releases, with each signature that a name has had, and the flags
+of every command. Something new needs no entry there; something that is gone fails here. The data
 directories of the same releases are in `tests/node/lifecycle/test_releases.py`.
 """
 
@@ -25,20 +25,7 @@ from proxyd.options import ProxyConfiguration
 from raftd.options import NodeConfiguration
 from raftd.shared.settings.configuration import Answered, Configuration, load, without_effect
 
-SURFACES = {
-    release: json.loads(Path(__file__).with_name(f"surface-{release}.json").read_text())
-    for release in (
-        "899ffae",
-        "bb10b04",
-        "490e3d1",
-        "7c876be1",
-        "c13b7514",
-        "ec6bc2ec",
-        "bd962956",
-        "129ee3a3",
-        "bc946fcd",
-    )
-}
+SURFACE = json.loads(Path(__file__).with_name("surface.json").read_text())
 # Their classes are generated: only the names count, and messages take any field as a keyword.
 GENERATED = "proto."
 # A private function of grpcio, which some versions of protoc import into their stubs.
@@ -73,8 +60,8 @@ def broken_calls(name: str, before: list[str], function: Callable[..., object]) 
             yield f"{name} needs {parameter.name}"
 
 
-def broken_names(names: dict[str, list[str] | None]) -> Iterator[str]:
-    for name, parameters in names.items():
+def broken_names(names: dict[str, list[list[str]]]) -> Iterator[str]:
+    for name, signatures in names.items():
         if name.endswith(NOT_OURS):
             continue
         try:
@@ -82,14 +69,13 @@ def broken_names(names: dict[str, list[str] | None]) -> Iterator[str]:
         except AttributeError:
             yield f"{name} is gone"
             continue
-        is_call = parameters is not None and not isinstance(thing, EnumType)  # Python's own signature
-        if is_call and not name.startswith(GENERATED):
-            yield from broken_calls(name, parameters, thing)
+        if not isinstance(thing, EnumType) and not name.startswith(GENERATED):  # else Python's own signature
+            for parameters in signatures:
+                yield from broken_calls(name, parameters, thing)
 
 
-@pytest.mark.parametrize("release", SURFACES)
-def test_public_names_stay(release: str) -> None:
-    names = SURFACES[release]["names"]
+def test_public_names_stay() -> None:
+    names = SURFACE["names"]
     assert len(names) > 100
     assert not list(broken_names(names))
 
@@ -97,11 +83,11 @@ def test_public_names_stay(release: str) -> None:
 def test_removals_are_found() -> None:
     """The check itself: a name, a parameter and a default that are missing are each reported."""
     names = {
-        "clientctl.client.Gone": None,
-        "clientctl.client.Client.gone": ["self"],
-        "clientctl.errors.NotDone": ["code", "text", "gone"],
-        "clientctl.requests.put_request": ["value="],
-        "clientctl.requests.to_bytes": ["data"],
+        "clientctl.client.Gone": [],
+        "clientctl.client.Client.gone": [["self"]],
+        "clientctl.errors.NotDone": [["code", "text"], ["code", "text", "gone"]],
+        "clientctl.requests.put_request": [["value="]],
+        "clientctl.requests.to_bytes": [["data"]],
     }
     assert list(broken_names(names)) == [
         "clientctl.client.Gone is gone",
@@ -160,10 +146,10 @@ def help_of(command: str) -> str:
     return CliRunner().invoke(COMMANDS[program], [*subcommands, "--help"], catch_exceptions=False).output
 
 
-@pytest.mark.parametrize("command", sorted({it for surface in SURFACES.values() for it in surface["flags"]}))
+@pytest.mark.parametrize("command", SURFACE["flags"])
 def test_flags_stay(command: str) -> None:
     shown = set(re.findall(r"(?<![\w-])--?[a-z][\w-]*", help_of(command)))
-    had = {flag for surface in SURFACES.values() for flag in surface["flags"].get(command, ())}
+    had = set(SURFACE["flags"][command])
     assert had - shown == RETIRED.get(command, set())
 
 

@@ -1,11 +1,36 @@
 """Other builds of our programs than this checkout: an installation, or an earlier release."""
 
 import os
+import subprocess
 from pathlib import Path
 
-from tests.support.archives import unpack
+import pytest
 
 TESTS = Path(__file__).parents[1]
+RELEASES = (
+    "899ffae",
+    "bb10b04",
+    "490e3d1",
+    "7c876be1",
+    "c13b7514",
+    "bd962956",
+    "129ee3a3",
+    "bc946fcd",
+    "815443fa",
+)
+"""The commits whose programs the tests run, the oldest first."""
+PROGRAMS = ("clientctl", "proto", "proxyd", "raftd")
+INSTALLABLE = (
+    *PROGRAMS,
+    "bench",
+    "deploy",
+    "LICENSE",
+    "README.md",
+    "pyproject.toml",
+    "setup.cfg",
+    "setup.py",
+)
+NO_HISTORY = "needs a git clone with the whole history; in a shallow one, run: git fetch --unshallow"
 
 
 def installed_packages() -> Path | None:
@@ -16,9 +41,20 @@ def installed_packages() -> Path | None:
     return packages
 
 
-def unpack_release(commit: str, folder: Path) -> Path:
+def archive_of(commit: str, paths: tuple[str, ...]) -> bytes:
+    """Return a tar archive of these paths of an earlier release. Skips the test if git lacks the commit."""
+    git = ("git", "-C", TESTS.parent)
+    try:
+        subprocess.run([*git, "cat-file", "-e", commit], capture_output=True, check=True)
+    except (FileNotFoundError, subprocess.CalledProcessError):
+        pytest.skip(f"the release {commit} {NO_HISTORY}")
+    return subprocess.check_output([*git, "archive", commit, *paths])
+
+
+def unpack_release(commit: str, folder: Path, paths: tuple[str, ...] = PROGRAMS) -> Path:
     """Unpack the packages of an earlier release below `folder`, and return their directory."""
-    unpack(TESTS / f"releases/{commit}-programs.tar.xz", folder / commit)
+    (folder / commit).mkdir(parents=True, exist_ok=True)
+    subprocess.run(["tar", "-x", "-C", folder / commit], input=archive_of(commit, paths), check=True)
     return folder / commit
 
 

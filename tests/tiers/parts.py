@@ -79,7 +79,7 @@ PROMISES = {
     "bad input stops no server": ("processes/faults/test_bad_input.py",),
     "a backup can be restored": ("processes/test_backup.py",),
     "earlier releases and their data keep working": (
-        f"{MIXED}test_a_rolling_upgrade_with_authentication[bc946fcd]",
+        f"{MIXED}test_a_rolling_upgrade_with_authentication[815443fa]",
         "node/lifecycle/test_releases.py",
     ),
     "TLS and users keep others out": (

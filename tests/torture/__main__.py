@@ -19,7 +19,7 @@ from tests.torture.nemesis import FAULTS, MILD_FAULTS, named
 from tests.torture.report import Summary
 from tests.torture.run import NEEDS, Plan, interrupt_on_signals, run
 
-EARLIER, LAST = "490e3d1", "bc946fcd"
+EARLIER, LAST = "490e3d1", "815443fa"
 MIXED_EVERY = 3
 PROBLEMS_SHOWN = 20
 

@@ -17,7 +17,7 @@ from proxyd.options import ProxyConfiguration
 from raftd.options import NodeConfiguration
 from raftd.shared.settings.configuration import load
 from tests.clientctl.machines.conftest import NODES, certificate
-from tests.support.programs import TESTS, environment_of
+from tests.support.programs import environment_of, unpack_release
 
 
 def test_setup_accepts_the_example(tmp_path):
@@ -224,7 +224,7 @@ def test_a_folder_keeps_the_operators_settings_and_returns_if_deleted(made):
 
 @pytest.mark.slow
 def test_a_description_of_an_earlier_release_is_up_to_date(tmp_path):
-    subprocess.run(["tar", "-xf", TESTS / "releases/c13b7514-programs.tar.xz"], cwd=tmp_path, check=True)
+    earlier = unpack_release("c13b7514", tmp_path)
     argv = [
         sys.executable,
         "-m",
@@ -234,7 +234,7 @@ def test_a_description_of_an_earlier_release_is_up_to_date(tmp_path):
         "--client=app=10.0.0.5",
         "--backup=/srv/backup",
     ]
-    subprocess.run(argv, cwd=tmp_path, env=os.environ | environment_of(tmp_path), check=True)
+    subprocess.run(argv, cwd=tmp_path, env=os.environ | environment_of(earlier), check=True)
     before = {path: path.read_bytes() for path in (tmp_path / "certs").rglob("*") if path.is_file()}
     assert setup(tmp_path / "certs") == 0
     assert tmp_path / "certs/cluster.toml" in before
@@ -243,14 +243,14 @@ def test_a_description_of_an_earlier_release_is_up_to_date(tmp_path):
 
 @pytest.mark.slow
 def test_a_directory_of_an_earlier_release_is_adopted(tmp_path, capsys):
-    subprocess.run(["tar", "-xf", TESTS / "releases/7c876be1-programs.tar.xz"], cwd=tmp_path, check=True)
+    earlier = unpack_release("7c876be1", tmp_path)
     certs = tmp_path / "certs"
     for command in (
         ("setup", *NODES, "--client=app=10.0.0.5", "--backup=/srv/backup", "--cluster=ours"),
         ("certs", "issue", "--proxy=p1=10.0.0.4", "--admin=alice"),
     ):
         argv = [sys.executable, "-m", "clientctl", *command]
-        subprocess.run(argv, cwd=tmp_path, env=os.environ | environment_of(tmp_path), check=True)
+        subprocess.run(argv, cwd=tmp_path, env=os.environ | environment_of(earlier), check=True)
     (certs / "n2/ssh-destination").write_text("root@jump\n")
     shared, key = certificate(certs / "n3/operator/client.crt"), (certs / "n1/peer.key").read_bytes()
     assert run(["certs", "extend", f"--dir={certs}", "--days=40"]) == 0
