@@ -39,7 +39,7 @@ from bench.live.options import (
     refuse,
 )
 from bench.live.over_ssh import Order, run_over_ssh
-from bench.live.workspace import announced, in_workspace, placed
+from bench.live.workspace import announce_and_probe, choose_prefix, in_workspace
 from bench.model.common import Heading
 from bench.model.failover import FailoverDocument, FailoverFlags, PeerFailovers
 from bench.results.document import heading, write_document
@@ -265,8 +265,8 @@ def _observed(flags: _Options) -> _Outcome:
         report_trial(fault, trial, trials)
 
     async def observe() -> None:
-        chosen = await placed(workload, flags["prefix"])
-        chosen = await announced(chosen, may_switch_protocol=not given("protocol"))
+        chosen = await choose_prefix(workload, flags["prefix"])
+        chosen = await announce_and_probe(chosen, may_switch_protocol=not given("protocol"))
         recorded["protocol"] = chosen.protocol
         await check_survives_failure(chosen)
         await in_workspace(chosen, partial(Observation(chosen, operator, on_trial).run, faults, trials))

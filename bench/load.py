@@ -32,7 +32,13 @@ from bench.generator.workload import (
     Workload,
 )
 from bench.live.space import check_space, writes_allowed
-from bench.live.workspace import announced, below_fresh_prefix, how_to_delete, own_prefix, removed_afterwards
+from bench.live.workspace import (
+    announce_and_probe,
+    below_fresh_prefix,
+    how_to_delete,
+    own_prefix,
+    removed_afterwards,
+)
 from bench.results.document import load_document, write_document
 from bench.results.load_summary import summary
 from bench.results.plots import plot_load
@@ -303,7 +309,7 @@ def _disk_figures(directory: Path | None, endpoints: tuple[str, ...]) -> DiskFig
 async def _measure(workload: Workload, processes: int, fill_keys: bool) -> LoadResult[None]:
     """Check the endpoints, run the load, and return the merged samples. The first Ctrl-C ends the run
     early."""
-    workload = await announced(workload)
+    workload = await announce_and_probe(workload)
     allowed = await writes_allowed(workload)
     if fill_keys:
         check_space(workload.key_space, allowed, "lower --key-space")

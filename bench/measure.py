@@ -37,7 +37,7 @@ from bench.live.options import (
 )
 from bench.live.over_ssh import Order, run_over_ssh
 from bench.live.space import check_space, writes_allowed
-from bench.live.workspace import announced, in_workspace, placed
+from bench.live.workspace import announce_and_probe, choose_prefix, in_workspace
 from bench.model.measure import MeasureDocument, MeasureFlags
 from bench.results.document import check_writable, heading, now, write_document, write_result
 from bench.results.measure_page import page
@@ -189,8 +189,8 @@ class _Measurement:
 
     async def run(self, workload: Workload) -> None:
         """Raises NoServer, LoadFailed or ClusterFailed."""
-        workload = await placed(workload, self._flags["prefix"])
-        workload = await announced(workload, may_switch_protocol=self._flags["protocol"] is None)
+        workload = await choose_prefix(workload, self._flags["prefix"])
+        workload = await announce_and_probe(workload, may_switch_protocol=self._flags["protocol"] is None)
         self._document["flags"]["protocol"] = workload.protocol
         if self._has_failovers:
             await check_survives_failure(workload)

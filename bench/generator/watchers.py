@@ -112,8 +112,9 @@ class Watchers:
                 now = trio.current_time()
                 number, due_ns, sent_ns = HEADER.unpack_from(event.kv.value)
                 if number == END:
+                    acknowledged = due_ns  # in the last write, this field holds that count
                     received = progress.expected - len(progress.skipped)
-                    self.recorder.error(now, MISSED, max(0, due_ns - received))
+                    self.recorder.error(now, MISSED, max(0, acknowledged - received))
                     break
                 is_new = number >= progress.expected or number in progress.skipped
                 if not is_new or event.kv.mod_revision < progress.revision:

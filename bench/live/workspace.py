@@ -60,13 +60,13 @@ async def _is_denied(client: Client, workload: Workload) -> bool:
     return False
 
 
-async def placed(workload: Workload, prefix: str | None) -> Workload:
+async def choose_prefix(workload: Workload, prefix: str | None) -> Workload:
     """Return the workload with a fresh prefix within `prefix`, by default within one that the user has."""
     prefix = prefix or await own_prefix(workload) or Workload.DEFAULT_PREFIX
     return below_fresh_prefix(replace(workload, prefix=prefix))
 
 
-async def announced(workload: Workload, *, may_switch_protocol: bool = False) -> Workload:
+async def announce_and_probe(workload: Workload, *, may_switch_protocol: bool = False) -> Workload:
     """Say which cluster is about to be loaded, and check that it answers. With `may_switch_protocol`, the
     result uses etcd's calls if the servers know no others. Raises NoServer."""
     user = f" as {workload.user}" if workload.user else ""
@@ -80,13 +80,13 @@ async def announced(workload: Workload, *, may_switch_protocol: bool = False) ->
         workload = replace(workload, protocol="etcd")
         troubles = await check_endpoints(workload)
     except NoServer as refusal:
-        raise await _explained(refusal, workload) from None
+        raise await _explain_refusal(refusal, workload) from None
     for trouble in troubles:
         click.echo(f"Warning: {trouble}", err=True)
     return workload
 
 
-async def _explained(refusal: NoServer, workload: Workload) -> NoServer:
+async def _explain_refusal(refusal: NoServer, workload: Workload) -> NoServer:
     """Return the refusal with the user's permissions, if it is for lack of them."""
     if isinstance(refusal, Denied):
         async with workload.credentials.client(workload.endpoints, workload.timeout_s) as client:
@@ -119,7 +119,7 @@ async def removed_afterwards(workload: Workload) -> AsyncIterator[None]:
         except InvalidRequest as error:
             kind = Denied if error.code == errors.PERMISSION_DENIED else NoServer
             refusal = kind(f"cannot write below {workload.prefix}: {error}; give another --prefix")
-            raise await _explained(refusal, workload) from None
+            raise await _explain_refusal(refusal, workload) from None
         except KeyValueError as error:
             raise NoServer(f"the cluster takes no writes: {error}") from None
         try:

@@ -20,7 +20,11 @@ from raftd.shared.transport.call import Call
 
 
 class _Callers(Reader):
-    """The callers of the reads in one message. A read's id is the index of its call."""
+    """The callers of the reads in one message. A read's id is the index of its call.
+
+    Invariant: a read counts in its connection's `reads`, and in `_missing`, until it is released. That
+    happens once: when it has its result, continues as a separate call, or is withdrawn.
+    """
 
     __slots__ = ("_calls", "_connections", "_fetch", "_gone", "_is_answered", "_missing", "_on_answered")
 
@@ -49,10 +53,9 @@ class _Callers(Reader):
             self._connections[result.id].on_replies((result.body,))
 
     def fetch_separately(self, read: WaitingRead) -> bool:
-        connection = self._connections[read.id]
-        connection.reads -= 1
-        self._fetch(read, self._calls[read.id], connection)
-        self._count_finished(1)
+        self._release(read.id)
+        self._fetch(read, self._calls[read.id], self._connections[read.id])
+        self._note_answer()
         return True
 
     def on_caller_left(self) -> bool:
@@ -60,24 +63,21 @@ class _Callers(Reader):
         self._gone += 1
         if self._gone < len(self._calls) or self._is_answered:
             return False
-        for connection in self._connections:
-            connection.reads -= 1
-        self._count_finished(self._gone)
+        for index in range(len(self._calls)):
+            self._release(index)
+        self._note_answer()
         return True
 
     def _finish(self, results: Sequence[ReadResult]) -> None:
         for result in results:
             index, code, _, body = result
-            self._connections[index].reads -= 1
+            self._release(index)
             self._calls[index].finish(body if code == errors.OK else result.status())
-        self._count_finished(len(results))
-
-    def _count_finished(self, calls: int) -> None:
-        self._missing -= calls
-        if not self._missing:
-            # Break the reference cycle, which would keep all calls alive until a garbage collection.
-            self.finish, self.fail = _reject_second_result, _log_failure
         self._note_answer()
+
+    def _release(self, index: int) -> None:
+        self._connections[index].reads -= 1
+        self._missing -= 1
 
     def _fail(self, error: Exception) -> None:
         """Fail the calls that have no result yet."""
@@ -85,6 +85,9 @@ class _Callers(Reader):
         self._note_answer()
 
     def _note_answer(self) -> None:
+        if not self._missing:
+            # Break the reference cycle, which would keep all calls alive until a garbage collection.
+            self.finish, self.fail = _reject_second_result, _log_failure
         if not self._is_answered:
             self._is_answered = True
             self._on_answered()

@@ -281,13 +281,17 @@ def removal_refusal(
     unfit = [
         member for member in remaining if member.id not in writers or (is_working and member.id in alarmed)
     ]
-    if len(remaining) - len(unfit) >= majority(len(remaining)):
-        is_strict = is_declared and not removed.isdisjoint(situation.reachable)
-        declared = dict(cluster.declaration.members) if is_strict and cluster.declaration else {}
-        if not (unfit := [member for member in unfit if member.name in declared]):
-            return None
-    ailment = "has an alarm or is sick" if unfit[0].id in writers else "does not write to its disk"
-    text = f"raftd: the cluster would depend on {unfit[0].name}, which {ailment}: repair or remove that first"
+    has_fit_majority = len(remaining) - len(unfit) >= majority(len(remaining))
+    if not has_fit_majority:
+        return _depends_on(unfit[0], writers)
+    needs_all_declared = is_declared and not removed.isdisjoint(situation.reachable)
+    declared = dict(cluster.declaration.members) if needs_all_declared and cluster.declaration else {}
+    return next((_depends_on(member, writers) for member in unfit if member.name in declared), None)
+
+
+def _depends_on(unfit: Member, writers: Collection[int]) -> Status:
+    ailment = "has an alarm or is sick" if unfit.id in writers else "does not write to its disk"
+    text = f"raftd: the cluster would depend on {unfit.name}, which {ailment}: repair or remove that first"
     return _refused(errors.FAILED_PRECONDITION, text)
 
 

@@ -93,8 +93,8 @@ class Leader:
         self.machine = StateMachine(LIMITS)
         self.tables, self.expected_tables = MemoryTransaction(TABLES), MemoryTransaction(TABLES)
         self.is_lent = False
-        self.decisions = Evaluator(LIMITS, ProposedState(self._view))
-        self.proposals = Proposals(self.decisions, 1, 1)
+        self.evaluator = Evaluator(LIMITS, ProposedState(self._view))
+        self.proposals = Proposals(self.evaluator, 1, 1)
         self.log = Log(self.random)
         self.time_ms = 0
         self.commit_index = self.applied_index = 1
@@ -232,7 +232,7 @@ class Leader:
 
     def lead_again(self) -> None:
         """Simulate losing the leadership and regaining it before anybody else has written."""
-        self.decisions.on_step_down()
+        self.evaluator.on_step_down()
         self.append(EntryKind.NOOP)
 
     def apply(self) -> None:
@@ -244,7 +244,7 @@ class Leader:
         if entry.kind is not EntryKind.COMMANDS:
             self.machine.apply(self.expected_tables, entry)
             if entry.kind is EntryKind.NOOP:
-                self.decisions.on_elected()
+                self.evaluator.on_elected()
             self.proposals.on_applied(entry, self.machine.apply(self.tables, entry))
             return
         groups = self.groups.pop(entry.index)
@@ -260,8 +260,8 @@ class Leader:
             if any(outcome == Outcome.SESSION_EXPIRED for *_, outcome in answer):
                 self.next_number.pop(group.session, None)
             if group.kinds == bytes([Kind.REGISTER]):
-                revision_key = sum(len(it.kinds) for it in groups[: groups.index(group)])
-                self.next_number[entry.index << 16 | revision_key] = 1
+                position = sum(len(it.kinds) for it in groups[: groups.index(group)])
+                self.next_number[entry.index << 16 | position] = 1
 
     def lend_or_return(self) -> None:
         self.is_lent = self.random.random() < 0.1
@@ -307,7 +307,7 @@ def test_evaluating_ahead_equals_executing_at_apply_time(seed: int, logs_write_s
         leader.time_ms += leader.random.choice((0, 0, 0, 0, 0, 0, 1, 1, 2, leader.random.randrange(20)))
         leader.random.choice(steps)()
     leader.check()
-    assert not leader.decisions.bugs
+    assert not leader.evaluator.bugs
     assert leader.evaluated > 100
     assert leader.executed > 100
 
@@ -323,20 +323,20 @@ def test_an_outcome_is_written_once() -> None:
 
 def test_nothing_is_looked_up_in_tables_that_may_be_on_disk() -> None:
     """A lookup would block the leader's Trio thread. Puts that need no lookup are still evaluated."""
-    decisions = Evaluator(LIMITS, ProposedState(lambda: None))
-    decisions.on_elected()
-    decisions.revision = 1
+    evaluator = Evaluator(LIMITS, ProposedState(lambda: None))
+    evaluator.on_elected()
+    evaluator.revision = 1
     for operation in (op_get(b"k"), op_put(b"k", prev_kv=True), op_put(b"k", lease=7)):
-        assert decisions.evaluate(single(Kind.TXN, txn(op_put(b"j"), operation).SerializeToString())) is None
-    assert decisions.evaluate(single(Kind.TXN, txn(op_put(b"k")).SerializeToString())) is not None
-    assert decisions.evaluate(Group.of(0, 0, [Command(Kind.PUT, 0, b"v", b"k")])) is not None
+        assert evaluator.evaluate(single(Kind.TXN, txn(op_put(b"j"), operation).SerializeToString())) is None
+    assert evaluator.evaluate(single(Kind.TXN, txn(op_put(b"k")).SerializeToString())) is not None
+    assert evaluator.evaluate(Group.of(0, 0, [Command(Kind.PUT, 0, b"v", b"k")])) is not None
 
 
 def evaluator_of(replica, *attempt):
-    decisions = Evaluator(LIMITS, ProposedState(lambda: replica.machine.view(replica.transaction), *attempt))
-    decisions.on_elected()
-    decisions.revision = replica.machine.view(replica.transaction).revision
-    return decisions
+    evaluator = Evaluator(LIMITS, ProposedState(lambda: replica.machine.view(replica.transaction), *attempt))
+    evaluator.on_elected()
+    evaluator.revision = replica.machine.view(replica.transaction).revision
+    return evaluator
 
 
 def lock_entry(number):
@@ -351,23 +351,23 @@ def test_the_leader_evaluates_the_queue_of_a_lock_while_it_is_short(applied):
     replica = Replica()
     for number in range(applied):
         replica.call(lock_entry(number))
-    decisions = evaluator_of(replica)
+    evaluator = evaluator_of(replica)
     for number in range(applied, SHORT_RANGE_KEYS_MAX):
-        decisions.begin_turn()
-        (reply,) = decisions.evaluate(single(Kind.TXN, lock_entry(number).SerializeToString())).replies
+        evaluator.begin_turn()
+        (reply,) = evaluator.evaluate(single(Kind.TXN, lock_entry(number).SerializeToString())).replies
         queue = rpc_pb2.TxnResponse.FromString(reply).responses[-1].response_range
         assert ([it.key for it in queue.kvs], queue.count, queue.more) == (
             [b"lock/0"],
             number + 1,
             number > 0,
         )
-    assert decisions.evaluate(single(Kind.TXN, lock_entry(1000).SerializeToString())) is None
+    assert evaluator.evaluate(single(Kind.TXN, lock_entry(1000).SerializeToString())) is None
 
 
 def test_a_range_that_would_hold_up_the_event_loop_is_deferred():
-    decisions = evaluator_of(Replica(), lambda rows_max, work: None)
-    assert decisions.evaluate(single(Kind.TXN, lock_entry(0).SerializeToString())) is None
-    assert not decisions.bugs
+    evaluator = evaluator_of(Replica(), lambda rows_max, work: None)
+    assert evaluator.evaluate(single(Kind.TXN, lock_entry(0).SerializeToString())) is None
+    assert not evaluator.bugs
 
 
 def test_the_log_does_not_carry_earlier_values_without_bound() -> None:
@@ -376,11 +376,11 @@ def test_the_log_does_not_carry_earlier_values_without_bound() -> None:
     replica = Replica()
     replica.call(rpc_pb2.PutRequest(key=b"k", value=large))
     for fields in ({"ignore_value": True}, {"prev_kv": True, "value": b"v"}):
-        decisions = Evaluator(LIMITS, ProposedState(lambda: replica.machine.view(replica.transaction)))
-        decisions.on_elected()
-        decisions.revision = 2
+        evaluator = Evaluator(LIMITS, ProposedState(lambda: replica.machine.view(replica.transaction)))
+        evaluator.on_elected()
+        evaluator.revision = 2
         put = rpc_pb2.PutRequest(key=b"k", **fields).SerializeToString()
-        evaluated = decisions.evaluate(Group.of(0, 0, [Command(Kind.PUT, 0, put)] * 9))
+        evaluated = evaluator.evaluate(Group.of(0, 0, [Command(Kind.PUT, 0, put)] * 9))
         assert evaluated is not None
         assert evaluated.size_bytes <= COPIED_BYTES_MAX + 1000
         assert len(evaluated.sequences) in (3, 9)
@@ -393,13 +393,13 @@ def test_the_lookups_of_a_turn_are_bounded(commands_per_group, evaluated, waitin
     large = bytes(TURN_READ_BYTES_MAX // 16)
     replica = Replica()
     replica.call(rpc_pb2.PutRequest(key=b"k", value=large))
-    decisions = Evaluator(LIMITS, ProposedState(lambda: replica.machine.view(replica.transaction)))
-    decisions.on_elected()
+    evaluator = Evaluator(LIMITS, ProposedState(lambda: replica.machine.view(replica.transaction)))
+    evaluator.on_elected()
     request = rpc_pb2.TxnRequest(compare=[rpc_pb2.Compare(key=b"k")], success=[op_put(b"k")])
     group = Group.of(0, 0, [Command(Kind.TXN, 0, request.SerializeToString())] * commands_per_group)
-    proposals, log = Proposals(decisions, 1, 2), Log(Random(0))
+    proposals, log = Proposals(evaluator, 1, 2), Log(Random(0))
     for _ in range(2):  # each turn has its own budget
-        decisions.revision = 2
+        evaluator.revision = 2
         log.entries.clear()
         for _ in range(50 // commands_per_group):
             proposals.add(Submission(group, 100, lambda _: None))

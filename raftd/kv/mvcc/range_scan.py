@@ -6,6 +6,7 @@ current one, corrected by the changes since. Only if there are too many changes 
 
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping, Sequence
+from enum import Enum, auto
 from heapq import merge
 from itertools import chain, islice, starmap
 from operator import itemgetter
@@ -52,6 +53,17 @@ class _Changed(NamedTuple):
     exists: bool
 
 
+class _Strategy(Enum):
+    """Where the rows of a scan come from."""
+
+    CURRENT = auto()
+    """The table `keys`: nothing in the range has changed since the revision."""
+    CORRECTED = auto()
+    """The same, with the changed keys set back."""
+    ALL_VERSIONS = auto()
+    """The history of each key."""
+
+
 class RangeScan:
     """A scan of etcd's (key, range_end) at `revision`, which must come from `View.readable`. `is_page` means
     that only the first few keys are needed."""
@@ -64,26 +76,33 @@ class RangeScan:
         self._range_end = range_end
         self._revision = revision
         self._keys = interval(key, range_end)
+        """None for a single key."""
         self._counts = counts
         self._known_count: int | None = None
-        self._changed: dict[bytes, _Changed] | None = None
-        """The keys that have changed since `revision`; None if all versions must be scanned."""
-        self._single: list[Row] = []
+        self._changed: dict[bytes, _Changed] = {}
+        """For the strategy CORRECTED: the keys that have changed since `revision`."""
+        self._strategy = _Strategy.CURRENT if revision == view.revision else self._plan_past_scan(is_page)
+        self._single = list(self._rows()) if self._keys is None else []
         """The row of a single-key range, if the key exists."""
-        if revision == view.revision:
-            self._changed = {}
-        elif self._keys is not None:
-            self._known_count = self._count_from_before(self._keys)
-            if self._known_count is None or not is_page:
-                self._changed = self._changes_since(self._keys)
+
+    def _plan_past_scan(self, is_page: bool) -> _Strategy:
+        """Choose the strategy for a past revision, and gather what it needs."""
         if self._keys is None:
-            self._single = list(self._rows())
+            return _Strategy.ALL_VERSIONS
+        self._known_count = self._count_from_before(self._keys)
+        if is_page and self._known_count is not None:
+            return _Strategy.ALL_VERSIONS  # of a few keys
+        changed = self._changes_since(self._keys)
+        if changed is None:
+            return _Strategy.ALL_VERSIONS
+        self._changed = changed
+        return _Strategy.CORRECTED if changed else _Strategy.CURRENT
 
     def count(self) -> int:
         if self._keys is None:
             return len(self._single)
         found = self._known_count
-        if found is None and self._changed is not None:
+        if found is None and self._strategy is not _Strategy.ALL_VERSIONS:
             found = key_encoding.count(self._view.reader, *self._keys, self._view.has_links)
             if found is not None:
                 found += sum(
@@ -101,23 +120,23 @@ class RangeScan:
         if self._keys is None:
             return iter(self._single)
         if backwards:
-            if self._changed == {} and not self._view.has_links:
+            if self._strategy is _Strategy.CURRENT and not self._view.has_links:
                 return key_encoding.walk_back(self._view.reader, *self._keys)
             return bulk.backwards(self._rows())
         return self._rows()
 
     def _rows(self) -> Iterator[Row]:
-        if self._changed == {}:
+        if self._strategy is _Strategy.CURRENT:
             return self._view.live(self._key, self._range_end)
-        if self._changed is None or self._view.has_links:
+        if self._strategy is _Strategy.ALL_VERSIONS or self._view.has_links:
             return self._rows_at(self._view.revision_keys(self._key, self._range_end, self._revision))
         return chain.from_iterable(starmap(zip, self._corrected(self._changed)))
 
     def columns(self) -> Iterator[Columns]:
         """Like `rows`, in batches."""
-        if self._keys is not None and self._changed == {}:
+        if self._keys is not None and self._strategy is _Strategy.CURRENT:
             return key_encoding.columns(self._view.reader, *self._keys, self._view.has_links)
-        if self._keys is not None and self._changed is not None and not self._view.has_links:
+        if self._strategy is _Strategy.CORRECTED and not self._view.has_links:
             return self._corrected(self._changed)
         return in_columns(self.rows())
 
