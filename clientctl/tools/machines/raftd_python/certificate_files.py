@@ -15,6 +15,7 @@ import tarfile
 import time
 from collections.abc import Mapping
 from contextlib import suppress
+from enum import Enum, auto
 from pathlib import Path
 from typing import IO, Final
 
@@ -35,6 +36,43 @@ _BAD_CONFIGURATION: Final = "2"
 """The exit status after which systemd does not restart a service."""
 
 
+class _Verdict(Enum):
+    """Whether an offered file is installed, or why the machine keeps its own."""
+
+    INSTALL = auto()
+    UNCHANGED = auto()
+    DROPS_REVOCATIONS = auto()
+    """A list that would take a revocation back."""
+    DAMAGED = auto()
+    """A list that its authority has not signed."""
+    INSTALLED_IS_NEWER = auto()
+    """A certificate that the machine has in a later version."""
+    KEY_MISMATCH = auto()
+    """A key that does not belong to its certificate."""
+    COUNTERPART_KEPT = auto()
+    """The authority of a list that drops revocations, or the certificate of a mismatched key."""
+
+
+def _judge(installed: Mapping[str, str], offered: Mapping[str, str]) -> dict[str, _Verdict]:
+    """Return the verdict on each of `NAMES`."""
+    new = {**installed, **offered}
+    verdicts = {
+        name: _Verdict.UNCHANGED if new[name] == installed[name] else _Verdict.INSTALL for name in NAMES
+    }
+    for name, authority in _LISTS.items():
+        if drops_revocations(new[authority], installed[name], new[name]):
+            verdicts[name], verdicts[authority] = _Verdict.DROPS_REVOCATIONS, _Verdict.COUNTERPART_KEPT
+        # While nothing is revoked, a damaged list takes nothing back.
+        elif lists_by(new[authority], installed[name]) and not lists_by(new[authority], new[name]):
+            verdicts[name] = _Verdict.DAMAGED
+    for key, certificate in _PAIRS.items():
+        if (key in offered or certificate in offered) and not _fits(new[certificate], new[key]):
+            verdicts[key], verdicts[certificate] = _Verdict.KEY_MISMATCH, _Verdict.COUNTERPART_KEPT
+        if _is_newer(installed[certificate], new[certificate]):
+            verdicts[certificate] = _Verdict.INSTALLED_IS_NEWER
+    return verdicts
+
+
 class CertificateFiles:
     """Compares the `offered` texts with the installed files, by their names in a folder. Other names than
     `NAMES` are ignored. May raise OSError."""
@@ -46,29 +84,14 @@ class CertificateFiles:
         old, new = self.installed, self.installed | self._offered
         self.foreign = [name for name in _AUTHORITIES if are_foreign(old[name], new[name])]
         """The authorities that have nothing in common with the installed ones."""
-        self.shrinking = [
-            name for name, signer in _LISTS.items() if drops_revocations(new[signer], old[name], new[name])
-        ]
-        """The lists that would take a revocation back. They stay as they are, and so do their authorities."""
-        self.newer = [name for name in _PAIRS.values() if _is_newer(old[name], new[name])]
-        """The certificates that the machine has in a later version, which it keeps."""
-        self._misfits = [
-            key
-            for key, name in _PAIRS.items()
-            if self._offered.keys() & {key, name} and not _fits(new[name], new[key])
-        ]
-        # While nothing is revoked, a damaged list takes nothing back.
-        self._damaged = [
-            name
-            for name, signer in _LISTS.items()
-            if name not in self.shrinking
-            and lists_by(new[signer], old[name])
-            and not lists_by(new[signer], new[name])
-        ]
-        kept = {*self.shrinking, *map(_LISTS.get, self.shrinking), *self.newer, *self._damaged}
-        kept |= {*self._misfits, *map(_PAIRS.get, self._misfits)}
-        self.changed = [name for name in self._offered if new[name] != old[name] and name not in kept]
+        self._verdicts = _judge(self.installed, self._offered)
+        self.shrinking = self._names(_Verdict.DROPS_REVOCATIONS)
+        self.newer = self._names(_Verdict.INSTALLED_IS_NEWER)
+        self.changed = self._names(_Verdict.INSTALL)
         """What `install` writes."""
+
+    def _names(self, verdict: _Verdict) -> list[str]:
+        return [name for name in NAMES if self._verdicts[name] is verdict]
 
     def path(self, name: str) -> Path:
         return (self._operator if "/" in name else self._tls) / Path(name).name
@@ -91,8 +114,11 @@ class CertificateFiles:
     def mismatches(self) -> list[str]:
         """Name the files that are left out because a service could not start with them."""
         return [
-            *(f"{_PAIRS[key]} is not for the key {key}" for key in self._misfits),
-            *(f"{name} is damaged, or not signed by {_LISTS[name]}" for name in self._damaged),
+            *(f"{_PAIRS[key]} is not for the key {key}" for key in self._names(_Verdict.KEY_MISMATCH)),
+            *(
+                f"{name} is damaged, or not signed by {_LISTS[name]}"
+                for name in self._names(_Verdict.DAMAGED)
+            ),
         ]
 
     def is_old_copy(self, name: str) -> bool:

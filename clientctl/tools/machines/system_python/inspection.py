@@ -32,7 +32,6 @@ PROBE_TIMEOUT_S: Final = 4.0
 SETTLING_POLLS: Final = 100
 SETTLING_POLL_S: Final = 0.2
 PARALLEL_PROBES: Final = 64
-"""What a probe finds, unless it is another error, such as an unknown host name."""
 _MIB: Final = 1024 * 1024
 _listeners: Final[list[socket.socket]] = []
 
