@@ -19,7 +19,8 @@ jobs:
     # The tests need Debian 12's packages, and root for namespaces, mounts and containers with systemd.
     container:
       image: debian:12
-      options: --privileged --init --shm-size 4g --volume /tmp
+      # Docker's own /dev/shm is noexec, and the tests would then keep their files on disk.
+      options: --privileged --init --tmpfs /dev/shm:exec,size=4g --volume /tmp
     steps:
       - name: Install what .ci/run starts from
         run: |

@@ -129,7 +129,8 @@ def caveats(document: MeasureDocument) -> list[str]:
         lines.append(f"The results are partial: {document['failure'] or 'the run was interrupted'}.")
     lines += [
         f"The machine of {_listed(machine['programs'])} was busy with something else, which took "
-        f"{machine['other_cpu_share']:.0%} of its CPU time. Measure again when it is idle."
+        f"{machine['other_cpu_share']:.0%} of its CPU time: other programs, or the hypervisor, as when "
+        "a burstable instance has no CPU credits. Measure again when it is idle."
         for machine in document.get("machines", ())
         if machine["other_cpu_share"] > MEASURE_OTHER_CPU_SHARE
     ]
