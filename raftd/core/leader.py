@@ -56,6 +56,7 @@ class Leader:
 
     role: Final = Role.LEADER
     __slots__ = (
+        "_check_tick",
         "_first_index",
         "_full_round",
         "_heartbeat_tick",
@@ -101,6 +102,8 @@ class Leader:
         """The tick of the last proposal or read."""
         self._is_in_burst = False
         """True if the last two entries came in quick succession, so another is expected soon."""
+        self._check_tick = 0
+        """When the timers must be checked again. Read rounds can postpone the heartbeat indefinitely."""
         self.due_tick = 0
         """The next tick at which `tick` or `flush` has work even if nothing arrives, as of the last
         `flush`."""
@@ -480,8 +483,13 @@ class Leader:
 
     # Time.
 
+    @property
+    def is_tick_due(self) -> bool:
+        return self._replica.now >= min(self.due_tick, self._check_tick)
+
     def tick(self) -> str | None:
         """Return the reason why this node must step down now, or None."""
+        self._check_tick = self._replica.now + self._replica.config.heartbeat_ticks
         if not self.has_quorum_contact():
             return "no contact with a majority"
         if self._is_overtaken():

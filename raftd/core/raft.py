@@ -403,8 +403,8 @@ class Raft:
 
     @property
     def is_tick_due(self) -> bool:
-        """False if `tick` can wait. A leader makes its checks with each heartbeat."""
-        return not isinstance(self._role, Leader) or self._replica.now >= self._role.due_tick
+        """False if `tick` can wait. A leader makes its checks once per heartbeat interval."""
+        return not isinstance(self._role, Leader) or self._role.is_tick_due
 
     def ticks_until_due(self) -> int:
         """Return how many ticks the node may sleep if nothing arrives, at least 1. Take every Ready first."""

@@ -6,7 +6,14 @@ import pytest
 
 from raftd.core.config import ENTRY_OVERHEAD_BYTES, RaftConfig
 from raftd.core.log import Log
-from raftd.core.messages import AppendEntries, AppendEntriesReply, EntryKind, HardState
+from raftd.core.messages import (
+    AppendEntries,
+    AppendEntriesReply,
+    EntryKind,
+    HardState,
+    Heartbeat,
+    HeartbeatReply,
+)
 from raftd.core.proposal import Overloaded, Proposed
 from raftd.core.quorum import majority, reached_by_majority
 from raftd.core.raft import Raft
@@ -285,3 +292,24 @@ def test_no_entry_is_sent_twice_on_a_slow_stream(log_cache_bytes, is_probing):
         cluster[3].step(1, in_transit.pop(0))
         cluster.tick(5)
     assert arrived == [2, 3, 4, 5, 6]
+
+
+def test_overlapping_read_rounds_do_not_postpone_a_leaders_timers():
+    """Each of these rounds counts as a heartbeat, so no heartbeat is ever due."""
+    cluster = Cluster(3, batch_ticks=10)
+    cluster.elect(1)
+    leader, in_transit = cluster[1], []
+    while not any(isinstance(sent.message, Heartbeat) for sent in in_transit):
+        leader.tick()
+        in_transit = leader.ready().messages
+    assert leader.transfer_leadership(3)
+    for token in range(2 * ELECTION_TIMEOUT_TICKS):
+        leader.advance_clock(1)
+        if leader.is_tick_due:
+            leader.tick(0)
+        leader.read_index(token)
+        arrived, in_transit = in_transit, leader.ready().messages
+        for sent in arrived:
+            if isinstance(sent.message, Heartbeat):
+                leader.step(sent.to, HeartbeatReply(leader.term, sent.message.round, False))
+    assert isinstance(leader.propose(b"after the failed transfer"), Proposed)
