@@ -34,11 +34,12 @@ REMEMBERED_CALLS_MAX: Final = OPERATIONS
 NO_CONNECTION: Final = errors.Error(errors.UNAVAILABLE, "there is no connection available")
 """The library for Go repeats a write only after these very words."""
 
-_DEFLECTED_SERVICES: Final = (
+_DEFLECTED_PATHS: Final = (
     *("/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/etcdserverpb.Auth/"),
     *("/v3lockpb.Lock/", "/v3electionpb.Election/"),
+    *("/etcdserverpb.Cluster/", "/etcdserverpb.Maintenance/Alarm"),
 )
-"""Their unary calls are deflected. The other services are about the member that is called."""
+"""Unary calls with these prefixes are deflected. The others are about the member that is called."""
 _RESUMED_STREAMS: Final = ("/etcdserverpb.Watch/Watch", "/raftd.session.Session/Stream")
 
 
@@ -56,7 +57,7 @@ class Deflection:
         """Return an implementation that runs `start` unless the call is deflected."""
         if method.path in _RESUMED_STREAMS:
             return partial(self._start_stream, start)
-        is_deflected = not method.is_stream and method.path.startswith(_DEFLECTED_SERVICES)
+        is_deflected = not method.is_stream and method.path.startswith(_DEFLECTED_PATHS)
         return partial(self._start, start) if is_deflected else start
 
     async def run(self) -> None:
@@ -115,6 +116,9 @@ def _retries(call: Call) -> bool:
 
 
 def _is_serializable_read(call: Call) -> bool:
-    if call.method.path != "/etcdserverpb.KV/Range" or call.request is None or is_slow_to_check(call.request):
+    path, request = call.method.path, call.request
+    if request is None or is_slow_to_check(request):
         return False
-    return is_serializable(parse(rpc_pb2.RangeRequest, call.request))
+    if path == "/etcdserverpb.Cluster/MemberList":
+        return not parse(rpc_pb2.MemberListRequest, request).linearizable
+    return path == "/etcdserverpb.KV/Range" and is_serializable(parse(rpc_pb2.RangeRequest, request))

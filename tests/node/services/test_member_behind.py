@@ -1,12 +1,13 @@
 """A member that is behind has one timeline, and its clients keep what they have."""
 
 from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
 import trio
 
 from clientctl.client import Client
-from clientctl.connection.link import WATCH, dial
+from clientctl.connection.link import CLUSTER, WATCH, dial
 from clientctl.leases import renew_once
 from clientctl.user import User
 from raftd.services.deflection import NO_CONNECTION, REFUSALS_PER_CALL
@@ -118,6 +119,21 @@ async def test_the_library_moves_to_its_other_endpoints(tmp_path, monkeypatch):
         assert (await client.lease_time_to_live(7)).header.member_id == leader.node.node_id
 
 
+async def test_an_operator_is_served_by_the_other_endpoints(tmp_path, monkeypatch):
+    async with (
+        leader_and_follower(tmp_path) as (leader, slow),
+        Client([slow.address, leader.address], timeout=BOUND_S) as client,
+    ):
+        await hold_back(slow, leader, monkeypatch)
+        slow.server.core.writes._timeout_s = BOUND_S
+        local = await slow.channel.unary(CLUSTER["MemberList"], rpc.MemberListRequest(), metadata=OF_GO)
+        assert local.header.member_id == slow.node.node_id
+        (listed,) = [member for member in local.members if slow.node.node_id == member.ID]
+        update = partial(client.member_update, listed.ID, listed.peerURLs)
+        for call in (client.alarm_list, client.member_list, update):
+            assert (await call()).header.member_id == leader.node.node_id
+
+
 @pytest.mark.slow
 async def test_a_watch_of_go_is_asked_to_move_and_stays_if_it_insists(tmp_path, monkeypatch):
     monkeypatch.setattr("raftd.services.deflection.REQUEST_TIMEOUT_S", 1e12)
@@ -146,7 +162,7 @@ async def test_etcdctl_is_served_by_the_others_or_else_by_this_member(tmp_path):
             assert ended.status == 0, ended
             return str(members.all[0].node.node_id) in ended.stdout
 
-        for command in [("put", "k", "v"), ("get", "k"), ("lease", "grant", "60")] * 2:
+        for command in [("put", "k", "v"), ("get", "k"), ("lease", "grant", "60"), ("alarm", "list")] * 2:
             assert await is_served_there(address, *command)
             assert not await is_served_there(",".join(it.address for it in members.all), *command)
         assert (await members.leader()).node.revision == 5
