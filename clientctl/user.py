@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any, Final, Protocol, TypeVar, cast
 
 import trio
@@ -160,18 +161,20 @@ class _UserLink(WrappedLink):
     ) -> Any:
         """Like `Link.unary`, but retries with a new token if the token is rejected."""
         if isinstance(request, AuthenticateRequest):
-            return await self.wrapped.unary(method, request, timeout=timeout, metadata=self._sign_in_metadata)
+            return await self.wrapped.unary(
+                method, request, timeout=timeout, metadata=self._for_sign_in(metadata)
+            )
         for _ in range(_TOKEN_ATTEMPTS - 1):
-            token = await self._token()
+            token = await self._token(metadata)
             try:
                 return await self._unary(method, request, timeout, metadata, token)
             except Status as status:
                 if not _needs_token(status):
                     raise
                 self._discard(token, status)
-            if await self._token():
+            if await self._token(metadata):
                 break
-        return await self._unary(method, request, timeout, metadata, await self._token())
+        return await self._unary(method, request, timeout, metadata, await self._token(metadata))
 
     async def _unary(
         self,
@@ -189,7 +192,7 @@ class _UserLink(WrappedLink):
         self, method: MethodDescriptor, request: Any = None, *, metadata: Mapping[str, str] | None = None
     ) -> AsyncIterator[MessageStream]:
         """Like `Link.stream`. If the token is rejected, the next stream signs in again."""
-        token = await self._token()
+        token = await self._token(metadata)
 
         def ended(status: Status | None) -> None:
             if status is not None and _needs_token(status):
@@ -213,15 +216,20 @@ class _UserLink(WrappedLink):
             # Keep sending it even if a lagging node claims that next, or later streams would stay anonymous.
             self._user.forget(token)
 
-    async def _token(self) -> Mapping[str, str]:
-        return await self._user.metadata(self._authenticate)
+    def _for_sign_in(self, metadata: Mapping[str, str] | None) -> Mapping[str, str] | None:
+        """Return the metadata for the sign-in of a call that has this `metadata`."""
+        is_last_resort = metadata is not None and metadata.get(HAS_OTHER_ENDPOINTS) == "false"
+        return None if is_last_resort else self._sign_in_metadata
 
-    async def _authenticate(self, request: AuthenticateRequest) -> Any:
+    async def _token(self, metadata: Mapping[str, str] | None) -> Mapping[str, str]:
+        return await self._user.metadata(partial(self._authenticate, metadata))
+
+    async def _authenticate(self, metadata: Mapping[str, str] | None, request: AuthenticateRequest) -> Any:
         if isinstance(self.wrapped, Channel):
             await self.wrapped.connect()
             self._user.has_reached_server = True
         return await self.wrapped.unary(
-            AUTH["Authenticate"], request, timeout=SIGN_IN_S, metadata=self._sign_in_metadata
+            AUTH["Authenticate"], request, timeout=SIGN_IN_S, metadata=self._for_sign_in(metadata)
         )
 
 

@@ -21,6 +21,7 @@ from clientctl.connection import link as links
 from clientctl.connection.advertised import ForeignServer, dial_endpoint
 from clientctl.connection.endpoint_race import EndpointRace
 from clientctl.connection.fork_detection import first_table
+from clientctl.connection.last_resort import Deflections, LastResort
 from clientctl.connection.leader_check import find_leader, leader_known_at, needs_leader, with_leader_check
 from clientctl.connection.unary import call_on, was_turned_away
 from clientctl.errors import (
@@ -446,17 +447,20 @@ class Administration:
         deadline = started + timeout_of(timeout, self._timeout)
         leaderless: Status | None = None
         failed_rounds = 0
+        deflections = Deflections()
         while True:
             for endpoint in endpoints:
                 try:
                     async with dial_endpoint(self._dial, endpoint) as link:
                         if len(endpoints) > 1 and not (is_probed and endpoint == endpoints[0]):
                             self.race.enter(link, failed_rounds)
-                        return await operate(link, max(0.0, deadline - trio.current_time()))
+                        remaining_s = max(0.0, deadline - trio.current_time())
+                        return await operate(deflections.link_for(endpoint, link), remaining_s)
                 except Status as status:
                     if isinstance(status, WrongCluster) or not is_retryable(status):
                         raise
                     failure = status
+                    deflections.on_failure(endpoint, status)
                     if names_no_leader(status):
                         leaderless = status
             ends_at = deadline if leaderless else min(deadline, started + self._dial_timeout)
@@ -493,7 +497,7 @@ class Administration:
         while True:
             try:
                 async with dial_endpoint(self._dial, endpoint) as link:
-                    return await operate(link)
+                    return await operate(LastResort(link) if len(self.endpoints) > 1 else link)
             except WrongServer as wrong:
                 dials += 1
                 if isinstance(wrong, WrongCluster) or dials == MEMBER_DIALS_MAX:

@@ -16,6 +16,7 @@ from clientctl.arguments.endpoints import EndpointSelector
 from clientctl.config import ClientLimits
 from clientctl.connection.advertised import dial_expected
 from clientctl.connection.endpoint_race import EndpointRace
+from clientctl.connection.last_resort import Deflections
 from clientctl.connection.link import Dial, Link
 from clientctl.errors import names_no_leader, never_sent
 from raftd.shared import errors
@@ -54,6 +55,7 @@ class SharedLink:
         self._race = race or EndpointRace(addresses, dial)
         # True if the next address to dial has just answered on another connection.
         self._is_probed = False
+        self._deflections = Deflections()
         self._wanted = trio.Event()
         self._link: Link | None = None
         self.writes = RunningCalls()
@@ -116,8 +118,9 @@ class SharedLink:
                 if not is_probed:
                     self._race.enter(link, self._selector.failed_rounds)
                 writes = self.writes = RunningCalls()
-                self._set(link)
-                while self._link is link:
+                provided = self._deflections.link_for(self.address, link)
+                self._set(provided)
+                while self._link is provided:
                     await self._changed.wait()
                 is_over.set()
                 await writes.wait_drained()
@@ -183,6 +186,7 @@ class SharedLink:
     def served(self) -> None:
         """Record that a call was answered, which resets the backoff."""
         self._selector.on_served()
+        self._deflections.clear()
         self._leaderless = None
         self.reached()
 
@@ -193,6 +197,7 @@ class SharedLink:
 
     def _record_failure(self, error: Status) -> None:
         self._last_error = error.at(self.address)
+        self._deflections.on_failure(self.address, error)
         self.has_reached_server |= not never_sent(error)
         if names_no_leader(error):
             self._leaderless = self.address

@@ -3,7 +3,7 @@
 Such a member may be far behind, and most calls wait until it has caught up. It refuses a call instead only if
 the client repeats that call by itself, so that a wrong suspicion fails nothing:
 
-- Our library says when it has other endpoints.
+- Our library says when it has other endpoints, and comes back if it reaches none of them.
 - etcd's library for Go does not say, but retries at each of its endpoints in turn. A call that keeps coming
   back has nowhere else to go, and is served.
 """
@@ -110,7 +110,7 @@ class Deflection:
 
 def _retries(call: Call) -> bool:
     metadata = call.metadata
-    return HAS_OTHER_ENDPOINTS in metadata or (
+    return metadata.get(HAS_OTHER_ENDPOINTS) == "true" or (
         CLIENT_API_VERSION in metadata and PROXY_METADATA not in metadata
     )
 

@@ -174,3 +174,27 @@ async def test_every_kind_of_call_is_served(tmp_path):
         for name in CALLS:
             if name != "session":  # only a leader takes its commands
                 assert await made(CALLS[name], members.all[0].channel) is None, name
+
+
+async def test_the_library_comes_back_if_its_other_endpoints_are_down(tmp_path, monkeypatch, cheap_hashes):
+    async def watch(client):
+        async with client.watch("k", start_revision=1) as events:
+            return await anext(aiter(events))
+
+    async with leader_and_follower(tmp_path) as (leader, suspect):
+        await leader.put(b"k", b"v")
+        await leader.call(AUTH["UserAdd"], auth.AuthUserAddRequest(name="root", password="p"))
+        await leader.call(AUTH["UserGrantRole"], auth.AuthUserGrantRoleRequest(user="root", role="root"))
+        await leader.call(AUTH["AuthEnable"], auth.AuthEnableRequest())
+        suspect.node.stand_aside(True, refuses_clients=False)
+        monkeypatch.setattr(suspect.node, "stand_aside", lambda *_, **__: None)
+        endpoints = [suspect.address, f"unix://{tmp_path}/down"]
+        for call in (
+            watch,
+            lambda client: client.get("k"),
+            lambda client: client.lease_time_to_live(7),
+            lambda client: client.member_list(),
+            lambda client: client.status(suspect.address),
+        ):
+            async with Client(endpoints, user="root", password="p", timeout=BOUND_S) as client:
+                assert await call(client)
