@@ -1,4 +1,4 @@
-"""A backup in a directory lives within its volume, which it shares with the temporary files."""
+"""A backup in a directory lives within its volume, which it may share with the temporary files."""
 
 import os
 import re
@@ -114,7 +114,11 @@ async def test_a_lack_of_room_is_reported_with_its_place_and_amount(client, back
 
 @ON_A_VOLUME
 @pytest.mark.slow
-async def test_a_backup_that_has_filled_its_volume_with_changes_recovers(client, backup, volume, monkeypatch):
+@pytest.mark.parametrize("is_shared", [True, False])
+async def test_a_backup_that_has_filled_its_volume_with_changes_recovers(
+    client, backup, volume, tmp_path, monkeypatch, is_shared
+):
+    monkeypatch.setenv("TMPDIR", str(volume.path if is_shared else tmp_path))
     with monkeypatch.context() as as_before:
         as_before.setattr(Volume, "make_room", lambda _: Room([], 0, 0))
         async with backup.running(client):
@@ -140,6 +144,19 @@ async def test_a_restore_needs_space_for_one_copy(client, tmp_path, volume):
         async with backup.running(client):
             backup.directory = volume.path
     await backup.assert_restores(client)
+
+
+@ON_A_VOLUME
+async def test_no_moment_is_given_up_for_temporary_files_on_another_volume(
+    client, backup, tmp_path, monkeypatch
+):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    for number in range(3):
+        await client.put(f"compressible/{number}", bytes(MIB))
+    async with backup.running(client) as health:
+        await pass_snapshots(backup, client, 3)
+    assert len(backup.timeline().snapshots) == 4
+    assert not health.missing_bytes
 
 
 def timeline(number, *checks, is_live=False):

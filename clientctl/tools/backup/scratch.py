@@ -39,7 +39,10 @@ def scratch_directory(parent: Path | None = None) -> Scratch:
 
 def shares_volume(path: Path) -> bool:
     """True if temporary directories take their space from the volume of this path."""
-    return os.stat(_default_parent()).st_dev == path.stat().st_dev
+    parent = _default_parent()
+    # A container's overlay and a subvolume of btrfs have device numbers of their own.
+    has_same_size = shutil.disk_usage(parent).total == shutil.disk_usage(path).total
+    return has_same_size or os.stat(parent).st_dev == path.stat().st_dev
 
 
 def _default_parent() -> str:

@@ -1,8 +1,8 @@
 """Keeps a backup in a directory within its volume, by giving up its oldest moments.
 
 The backup's *capacity* is the part of the volume that other programs leave. It must hold the backup, the
-temporary files of a verification and of a restore, and a reserve. A smaller capacity is recorded only while
-all that still fits, so a program that fills the disk makes the backup delete nothing.
+temporary files of a verification and of a restore if they share the volume, and a reserve. A smaller capacity
+is recorded only while all that still fits, so a program that fills the disk makes the backup delete nothing.
 """
 
 import os
@@ -19,6 +19,7 @@ from clientctl.tools.backup.errors import Damaged
 from clientctl.tools.backup.objects import SEGMENT, SNAPSHOT, Entry
 from clientctl.tools.backup.repository import Repository
 from clientctl.tools.backup.retention import needed_until
+from clientctl.tools.backup.scratch import shares_volume
 from clientctl.tools.backup.storage.directory import Directory, floor_bytes
 
 CAPACITY_FILE: Final = "capacity"
@@ -77,15 +78,14 @@ class Volume:
             in_use_bytes = 0 if self.is_outgrown else work_bytes - work_bytes // config.REPLAY_COPIES
             return Room(left, freed_bytes, missing_bytes if missing_bytes > in_use_bytes else 0)
 
-    def make_room_for_snapshot(self, database_bytes: int, *, is_stored: bool) -> int:
+    def make_room_for_snapshot(self, size_bytes: int, *, is_stored: bool) -> int:
         """Delete whatever but the last verified snapshot keeps a new one out, provided that this suffices.
         Without a new one, nothing would ever expire again. If it `is_stored`, only its verification needs
         room, and the changes after it stay. Returns the size of what was deleted."""
         with self._lock:
             timelines = self._repository.timelines()
             usage, groups = self._usage(timelines), list(last_resorts(timelines, keeps_newest=is_stored))
-            database_bytes = max(database_bytes, self.snapshot_bytes)
-            needed_bytes = config.SNAPSHOT_COPIES * database_bytes + floor_bytes(usage.total_bytes)
+            needed_bytes = config.SNAPSHOT_COPIES * size_bytes + floor_bytes(usage.total_bytes)
             capacity = self._capacity(usage, needed_bytes)
             is_own_fault = 0 < capacity < usage.own_bytes + needed_bytes
             if not is_own_fault or usage.free_bytes + sum(map(size_on_disk, groups)) < needed_bytes:
@@ -130,6 +130,8 @@ class Volume:
             return 0
         base, known = timeline.snapshots[-1], self._unpacked_bytes
         chain = [base, *(segment for segment in timeline.segments if segment.revision > base.revision)]
+        if not shares_volume(self.path):
+            return size_on_disk(chain)  # only the next snapshot comes here, compressed
         sizes = self._unpacked_bytes = {
             entry: known.get(entry) or self._unpacked_size(entry) for entry in chain
         }

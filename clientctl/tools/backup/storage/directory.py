@@ -88,7 +88,8 @@ class Directory:
         if size_bytes and disk.total and missing_bytes > 0:  # some network file systems report no size
             raise VolumeFull(
                 f"{self.path} needs {format_size(missing_bytes)} more of free space: enlarge its volume, or "
-                "delete other files there"
+                "delete other files there",
+                size_bytes,
             )
 
     def _create(self, folder: Path) -> None:

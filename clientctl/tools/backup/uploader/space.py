@@ -14,6 +14,7 @@ from clientctl.tools.backup.scratch import shares_volume
 from clientctl.tools.backup.times import format_time
 from clientctl.tools.backup.uploader.context import Context, in_thread
 from clientctl.tools.backup.uploader.source import Source
+from clientctl.tools.backup.volume import Volume
 from raftd.shared.settings.units import format_size
 
 
@@ -57,13 +58,17 @@ async def make_room_for_snapshot(
     is_successor = source.lineage and is_related(source.lineage, newest) and not newest.is_live
     if not (newest.id.cluster_id == source.cluster_id or is_successor):
         return
-    if not (isinstance(failure, VolumeFull) or await in_thread(shares_volume, volume.path)):
-        return
+    size_bytes = await _snapshot_bytes(volume, source, failure)
+    give_up = partial(volume.make_room_for_snapshot, is_stored=is_stored)
+    if size_bytes and (freed_bytes := await in_thread(give_up, size_bytes)):
+        context.health.say(f"gave up {format_size(freed_bytes)} of the backup for a new snapshot")
+
+
+async def _snapshot_bytes(volume: Volume, source: Source, failure: Exception) -> int:
+    """Return the size of a snapshot's largest file on this volume; 0 if unknown, or if another is full."""
+    if not await in_thread(shares_volume, volume.path):
+        return failure.size_bytes if isinstance(failure, VolumeFull) else 0
     for endpoint in source.client.endpoints:
         with suppress(KeyValueError):
-            database_bytes = (await source.client.status(endpoint)).dbSizeInUse
-            if freed_bytes := await in_thread(
-                partial(volume.make_room_for_snapshot, is_stored=is_stored), database_bytes
-            ):
-                context.health.say(f"gave up {format_size(freed_bytes)} of the backup for a new snapshot")
-            return
+            return max((await source.client.status(endpoint)).dbSizeInUse, volume.snapshot_bytes)
+    return 0
