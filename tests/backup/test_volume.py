@@ -159,6 +159,20 @@ async def test_no_moment_is_given_up_for_temporary_files_on_another_volume(
     assert not health.missing_bytes
 
 
+@ON_A_VOLUME
+def test_a_new_snapshot_does_not_make_up_for_another_programs_files(backup, volume):
+    for entry in timeline(1, *[VERIFIED] * 22).entries:
+        (path := volume.path / "object").write_bytes(os.urandom(MIB // 10))
+        backup.repository.put_file(entry, path, deletes=True)
+    keeper = Volume(backup.storage)
+    assert keeper.make_room().freed_bytes
+    before = backup.timeline().entries
+    volume.leave("blocks")
+    # With its indexes, a database may be several times as large as its snapshot.
+    keeper.make_room_for_snapshot(MIB, is_stored=False)
+    assert backup.timeline().entries == before
+
+
 def timeline(number, *checks, is_live=False):
     """Has a snapshot and a segment for each kind of check; "" is none."""
     identity, entries = TimelineId(number, number), []

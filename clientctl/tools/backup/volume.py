@@ -87,7 +87,8 @@ class Volume:
             usage, groups = self._usage(timelines), list(last_resorts(timelines, keeps_newest=is_stored))
             needed_bytes = config.SNAPSHOT_COPIES * size_bytes + floor_bytes(usage.total_bytes)
             capacity = self._capacity(usage, needed_bytes)
-            is_own_fault = 0 < capacity < usage.own_bytes + needed_bytes
+            taken_bytes = capacity - usage.own_bytes - usage.free_bytes  # by other programs, since the record
+            is_own_fault = 0 < capacity < usage.own_bytes + needed_bytes and taken_bytes < usage.reserve_bytes
             if not is_own_fault or usage.free_bytes + sum(map(size_on_disk, groups)) < needed_bytes:
                 return 0
             return self._delete(groups, needed_bytes - usage.free_bytes)
