@@ -11,6 +11,7 @@ import trio
 from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.tools.backup import config
 from clientctl.tools.backup.catalog import Timeline
+from clientctl.tools.backup.errors import OtherCluster
 from clientctl.tools.backup.objects import FAILED, SEGMENT, SNAPSHOT, VERIFIED, Entry, Mark, TimelineId
 from clientctl.tools.backup.times import format_time
 from clientctl.tools.backup.volume import CAPACITY_FILE, Room, Volume, last_resorts, oldest_moments
@@ -161,9 +162,7 @@ async def test_no_moment_is_given_up_for_temporary_files_on_another_volume(
 
 @ON_A_VOLUME
 def test_a_new_snapshot_does_not_make_up_for_another_programs_files(backup, volume):
-    for entry in timeline(1, *[VERIFIED] * 22).entries:
-        (path := volume.path / "object").write_bytes(os.urandom(MIB // 10))
-        backup.repository.put_file(entry, path, deletes=True)
+    store(backup, volume, timeline(1, *[VERIFIED] * 22).entries)
     keeper = Volume(backup.storage)
     assert keeper.make_room().freed_bytes
     before = backup.timeline().entries
@@ -195,3 +194,35 @@ def test_the_last_verified_snapshot_is_never_given_up(timelines, ordinarily, at_
     for rule, expected in ((oldest_moments, ordinarily), (last_resorts, at_last)):
         entries = (entry for group in rule(timelines) for entry in group)
         assert [(it.timeline.number, it.revision) for it in entries if it.kind == SNAPSHOT] == expected
+
+
+def store(backup, volume, entries, size_bytes=MIB // 10):
+    for entry in entries:
+        (path := volume.path / "object").write_bytes(os.urandom(size_bytes))
+        backup.repository.put_file(entry, path, deletes=True)
+
+
+@ON_A_VOLUME
+def test_a_file_that_grows_slowly_does_not_wear_the_backup_down(backup, volume):
+    """It takes what each deletion frees beyond the need."""
+    entries = sorted(timeline(1, *[VERIFIED] * 60).entries, key=lambda entry: entry.revision)
+    kept = []
+    for number in range(60):
+        store(backup, volume, entries[3 * number : 3 * number + 3], MIB // (9 + number % 7))
+        Volume(backup.storage).make_room()
+        if number >= 30:
+            (volume.path / f"log.{number}").write_bytes(bytes(MIB // 30))
+            Volume(backup.storage).make_room()
+            kept.append(len(backup.timeline().snapshots))
+    # The sizes repeat after seven snapshots.
+    assert kept[:7] == kept[21:28]
+    assert max(kept) < 30
+
+
+@ON_A_VOLUME
+async def test_the_backup_of_another_cluster_loses_nothing(client, backup, volume):
+    store(backup, volume, timeline(1, *[VERIFIED] * 22).entries)
+    before = backup.timeline().entries
+    with pytest.raises(OtherCluster):
+        await backup.uploader(client).run()
+    assert backup.timeline().entries == before

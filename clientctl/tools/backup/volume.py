@@ -2,7 +2,8 @@
 
 The backup's *capacity* is the part of the volume that other programs leave. It must hold the backup, the
 temporary files of a verification and of a restore if they share the volume, and a reserve. A smaller capacity
-is recorded only while all that still fits, so a program that fills the disk makes the backup delete nothing.
+is recorded only while all that still fits, and until the backup first reaches it. So a program that fills the
+disk, however slowly, makes the backup delete nothing.
 """
 
 import os
@@ -44,6 +45,12 @@ class _Usage(NamedTuple):
         return min(config.RESERVE_BYTES_MAX, self.total_bytes // config.RESERVE_DIVISOR)
 
 
+class _Record(NamedTuple):
+    capacity: int = 0
+    is_reached: bool = False
+    """True once the backup has given up moments."""
+
+
 class Volume:
     """All methods block, may raise StorageError or OSError, and may be called from several threads."""
 
@@ -71,7 +78,7 @@ class Volume:
             freed_bytes = self._delete(oldest_moments(timelines), excess_bytes)
             self.is_outgrown = freed_bytes < excess_bytes
             if capacity:
-                self._record_capacity(usage, capacity)
+                self._write_record(usage, capacity, has_deleted=freed_bytes > 0)
             left = self._repository.timelines() if freed_bytes else timelines
             missing_bytes = needed_bytes - usage.free_bytes - freed_bytes
             # A verification or a restore may be using its room just now.
@@ -101,28 +108,30 @@ class Volume:
     def _capacity(self, usage: _Usage, needed_bytes: int) -> int:
         """Return 0 if none is recorded, and other programs alone have taken the reserve."""
         present = usage.free_bytes + usage.own_bytes
-        if usage.free_bytes >= needed_bytes:
+        record = self._read_record(usage)
+        if usage.free_bytes >= needed_bytes and not record.is_reached:
             return present
-        if recorded := self._recorded_capacity(usage):
-            return max(recorded, present)
+        if record.capacity:
+            return max(record.capacity, present)
         return present if present >= usage.reserve_bytes else 0
 
-    def _recorded_capacity(self, usage: _Usage) -> int:
-        """Return 0 if there is no record, or it was made on a volume of another size."""
+    def _read_record(self, usage: _Usage) -> _Record:
+        """Return an empty record if there is none, or it was made on a volume of another size."""
         with suppress(FileNotFoundError, ValueError):
-            capacity, total_bytes = map(int, (self.path / CAPACITY_FILE).read_bytes().split())
+            capacity, total_bytes, is_reached = map(int, (self.path / CAPACITY_FILE).read_bytes().split())
             if abs(total_bytes - usage.total_bytes) < usage.reserve_bytes:  # it varies a little on some
-                return capacity
-        return 0
+                return _Record(capacity, bool(is_reached))
+        return _Record()
 
-    def _record_capacity(self, usage: _Usage, capacity: int) -> None:
-        if capacity != self._recorded_capacity(usage):
+    def _write_record(self, usage: _Usage, capacity: int, *, has_deleted: bool) -> None:
+        old = self._read_record(usage)
+        if (new := _Record(capacity, old.is_reached or has_deleted)) != old:
             # In place and of one length, so that a full disk cannot empty it.
             with (
                 suppress(OSError),
                 open(os.open(self.path / CAPACITY_FILE, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file,
             ):
-                file.write(b"%020d %020d\n" % (capacity, usage.total_bytes))
+                file.write(b"%020d %020d %d\n" % (capacity, usage.total_bytes, new.is_reached))
                 file.truncate()
 
     def _work_bytes(self, timeline: Timeline) -> int:

@@ -98,7 +98,8 @@ class Uploader:
         ended: Exception | None = None
         while ended is None or isinstance(ended, Lost | Overtaken | Spliced):
             needs_snapshot = isinstance(ended, Overtaken | Spliced)
-            await space.make_room(self._context)
+            if await space.is_volume_of(self._context, source):
+                await space.make_room(self._context)
             start = await self._attachment.attach(source, needs_snapshot=needs_snapshot)
             self._health.succeeded("resuming")
             ended = await self._record(source, start)

@@ -52,16 +52,21 @@ async def make_room_for_snapshot(
 ) -> None:
     """Call this when the source has sent a snapshot that there was no space to store, or else to verify."""
     volume = context.volume
-    if volume is None or not (timelines := await in_thread(context.repository.timelines)):
-        return
-    newest = max(timelines, key=attrgetter("recency"))
-    is_successor = source.lineage and is_related(source.lineage, newest) and not newest.is_live
-    if not (newest.id.cluster_id == source.cluster_id or is_successor):
+    if volume is None or not await is_volume_of(context, source):
         return
     size_bytes = await _snapshot_bytes(volume, source, failure)
     give_up = partial(volume.make_room_for_snapshot, is_stored=is_stored)
     if size_bytes and (freed_bytes := await in_thread(give_up, size_bytes)):
         context.health.say(f"gave up {format_size(freed_bytes)} of the backup for a new snapshot")
+
+
+async def is_volume_of(context: Context, source: Source) -> bool:
+    """True if the backup is in a directory, and its newest timeline is of this cluster or its predecessor."""
+    if context.volume is None or not (timelines := await in_thread(context.repository.timelines)):
+        return False
+    newest = max(timelines, key=attrgetter("recency"))
+    is_successor = source.lineage and is_related(source.lineage, newest) and not newest.is_live
+    return newest.id.cluster_id == source.cluster_id or bool(is_successor)
 
 
 async def _snapshot_bytes(volume: Volume, source: Source, failure: Exception) -> int:
