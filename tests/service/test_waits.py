@@ -25,7 +25,12 @@ def waits_of(situation, column, *attempts):
         (ONE_OUT, GET, [(0,)], False),
         (MILD, GET, [(0, 3, SERVED)], True),
         (MILD, GET, [(0, 0.1, UNAVAILABLE), (0.2, 0.3, SERVED)], False),
-        (ONE_OUT._replace(effect=Effect.LAG), Column("get", NODE, "n1"), [(0, 0.1, UNAVAILABLE)], False),
+        (
+            ONE_OUT._replace(effect=Effect.LAG),
+            Column("long keepalive", NODE, "n1"),
+            [(0, 0.1, UNAVAILABLE)],
+            False,
+        ),
         (ONE_OUT._replace(is_over=True), GET, [(0, 3, SERVED)], False),
         (ONE_OUT, Column("put", NODE, "n1"), [(0, 1, UNAVAILABLE)], True),
         (ONE_OUT, Column("put", NODE, "n2"), [(0, 1, UNAVAILABLE)], False),
