@@ -7,6 +7,7 @@ if its library gives up a watch or a lease.
 
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -51,7 +52,7 @@ class SteadyClient:
 
 def command_of(language, directory):
     if language == "node":
-        return ["node", str(SOURCES / "node_client.js")]
+        return [shutil.which("node"), str(SOURCES / "node_client.js")]
     if language != "go":
         return [sys.executable, str(SOURCES / f"{language}_client.py")]
     environ = {**os.environ, "GO111MODULE": "off", "GOFLAGS": "", "GOPATH": "/usr/share/gocode"}
