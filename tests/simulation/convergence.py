@@ -57,12 +57,14 @@ def converge(simulation: "Simulation") -> None:
 def _demand_peace(simulation: "Simulation", leader: "Process") -> None:
     """Removed nodes do not hear the leader any more, and seek elections; that must not concern the others
     (thesis §4.2.3)."""
-    term = leader.node.core.term
+    term, generation = leader.node.core.term, leader.generation
     end = simulation.now + PEACEFUL_TIMEOUTS * simulation.mix.election_timeout_ticks * TICK
     while simulation.now < end:
         simulation.next()
     if term in simulation.terms_handed_over:
         return  # a TimeoutNow may arrive long after its leader has given the transfer up
+    if leader.generation != generation:
+        return  # a snapshot that it began to fetch during the faults has arrived, and restarted it
     raft = leader.node.core
     require((raft.role, raft.term) == (Role.LEADER, term), "Liveness", "a removed node deposes", leader.node)
 

@@ -115,3 +115,7 @@ def test_a_late_transfer_is_not_blamed_on_removed_nodes(seed: int) -> None:
     transfers = {"faults": ("transfer",), "fault_gap": 300, "stragglers": 0.1}
     simulation = run_seed(seed, 1500, 3, focus=changes | transfers)
     assert simulation.terms_handed_over
+
+
+def test_a_late_snapshot_is_not_blamed_on_removed_nodes() -> None:
+    assert run_seed(250046276211299, 1500).marks["snapshots installed"]
