@@ -54,7 +54,8 @@ def command_of(language, directory):
     if language == "node":
         return [shutil.which("node"), str(SOURCES / "node_client.js")]
     if language != "go":
-        return [sys.executable, str(SOURCES / f"{language}_client.py")]
+        # Tests of an installation set PYTHONSAFEPATH, which would hide the module beside the script.
+        return [sys.executable, "-E", str(SOURCES / f"{language}_client.py")]
     environ = {**os.environ, "GO111MODULE": "off", "GOFLAGS": "", "GOPATH": "/usr/share/gocode"}
     environ.setdefault("GOCACHE", str(directory / "cache"))
     subprocess.run(["go", "build", "-o", directory, SOURCES / "go_client.go"], env=environ, check=True)
