@@ -1,4 +1,4 @@
-"""Holds output in memory while its reader is slow, so that the program can go on fetching and renewing."""
+"""Holds output in memory while its reader is slow, so that the program can keep fetching and renewing."""
 
 import os
 import select

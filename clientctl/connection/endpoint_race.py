@@ -1,7 +1,7 @@
 """Dials the other endpoints beside one that is silent, like a stopped machine, as RFC 8305 does.
 
 Only connections race, never calls. The loser fails before it has carried any, just as if it had been refused,
-so callers go on to their next endpoint by their usual rules.
+so callers try their next endpoint by their usual rules.
 """
 
 import math
@@ -60,7 +60,7 @@ class EndpointRace:
         return endpoints
 
     def _others(self, address: str) -> list[str]:
-        """Return the other addresses, in the order in which callers go on to them."""
+        """Return the other addresses, in the order in which callers try them."""
         addresses = list(dict.fromkeys(map(parse_endpoint, self._endpoints)))
         if address not in addresses:
             return addresses

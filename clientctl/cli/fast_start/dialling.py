@@ -55,7 +55,7 @@ def dial(
 
 
 def _ready(waiting: selectors.BaseSelector, timeout_s: float) -> list[tuple[str, _Attempt]]:
-    """Wait for attempts that can go on, and take them out of `waiting`."""
+    """Wait for attempts whose sockets are ready, and take them out of `waiting`."""
     events = waiting.select(timeout_s) if waiting.get_map() else []
     return [waiting.unregister(key.fileobj).data for key, _ in events]
 
@@ -111,6 +111,6 @@ def _attempt(
         if not context:
             yield connection, selectors.EVENT_READ
         return connection
-    except BaseException:
+    except BaseException:  # includes GeneratorExit, when the attempt is abandoned
         connection.close()
         raise

@@ -62,10 +62,10 @@ FLOOR_DIVISOR: Final = 128
 REPLAY_COPIES: Final = 3
 """A verification and a restore each have a temporary copy of the database. One more is for its growth."""
 SNAPSHOT_COPIES: Final = 3
-"""Storing and verifying a snapshot takes up to this many times its size."""
+"""The peak space for storing and verifying a snapshot, as a multiple of its size."""
 BLOCK_BYTES: Final = 4096
 LISTED_PER_AUDIT: Final = 10_000
-"""The volume is measured after one more audit interval for each so many objects."""
+"""The number of objects that adds one audit interval to the pause between measurements of the volume."""
 RESTORE_ATTEMPTS: Final = 3
 """A restore starts over if the uploader has deleted objects meanwhile."""
 
