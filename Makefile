@@ -45,11 +45,11 @@ test: $(READY) $(WITH) $(if $(filter slow,$(PART)),$(PROTOC)/.ready)
 
 SINCE = HEAD
 check: $(READY)
-	@$(BIN)/python -m tests.tiers check --since $(SINCE)
+	@$(BIN)/python -m tests.harness.tiers check --since $(SINCE)
 
 STEPS =
 test-all: $(READY)
-	@$(BIN)/python -m tests.tiers all $(STEPS)
+	@$(BIN)/python -m tests.harness.tiers all $(STEPS)
 
 lint: $(READY)
 	@$(BIN)/ruff check .

@@ -26,7 +26,7 @@ theme:
       toggle: {icon: material/weather-night, name: Follow the system's mode}
 extra_css: [theme/extra.css]
 exclude_docs: theme/requirements.txt
-hooks: [tests/manual/site_hooks.py]
+hooks: [tests/repository/manual/site_hooks.py]
 markdown_extensions:
   - pymdownx.highlight: {default_lang: bash}  # for indented blocks
   - pymdownx.superfences

@@ -1,7 +1,7 @@
 """Compiles the hot-path modules with mypyc if RAFTD_COMPILE is set (`make wheel`).
 
 Otherwise all configuration is in setup.cfg, and installing needs no compiler. Compiled modules must follow
-extra rules (tests/project/test_compiled_modules.py).
+extra rules (tests/repository/project/test_compiled_modules.py).
 """
 
 import os

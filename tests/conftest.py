@@ -19,16 +19,22 @@ from hypothesis import strategies as st
 
 from raftd.shared.process.daemon import GC_THRESHOLDS
 from raftd.shared.tasks.containment import contained_errors
+from tests.harness.tiers import plugin as tiers
+from tests.harness.tiers.parts import Kind
 from tests.support import steady_clock, temporary_files
 from tests.support.programs import NO_HISTORY, environment_of, installed_packages
 from tests.support.waiting import block_until
-from tests.tiers import plugin as tiers
-from tests.tiers.parts import Kind
 
 RUN = "RUN_OF_TESTS"
 """Environment variable by which processes that a test started are found."""
 TESTS = Path(__file__).parent
-OF_PROGRAMS = ("bench", "clientctl", "kubernetes", "processes", "auth/test_authentication.py")
+OF_PROGRAMS = (
+    "unit/bench",
+    "unit/clientctl",
+    "e2e/kubernetes",
+    "e2e/processes",
+    "integration/auth/test_authentication.py",
+)
 """Tests that use the programs as users do, and change nothing inside them."""
 DIRECTORY_NUMBERS = itertools.count()
 EXAMPLES_PER_MINUTE = 200
@@ -55,7 +61,7 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
     parser.addoption(
         "--rewrite",
         action="store_true",
-        help="rewrite the traces of tests/scripts/*.txt, for you to review",
+        help="rewrite the traces of tests/raft/scripts/*.txt, for you to review",
     )
     parser.addoption(
         "--kills",

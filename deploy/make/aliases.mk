@@ -10,6 +10,6 @@ test-python-%: ; $(AGAIN) test PY=$*
 test-pythons: $(PYTHONS:%=test-python-%) test-compiled-newest-python
 test-newest-python: test-python-$(NEWEST)
 test-compiled: ; $(AGAIN) test PY=$(NEWEST) PART=compiled
-test-compiled-newest-python: test-compiled ; $(AGAIN) test PY=$(NEWEST) WITH=installed PART=clusters ARGS=tests/processes/test_demo.py
+test-compiled-newest-python: test-compiled ; $(AGAIN) test PY=$(NEWEST) WITH=installed PART=clusters ARGS=tests/e2e/processes/test_demo.py
 newest-python: $(OTHER_PYTHONS)/$(NEWEST)/python
 compiled-newest-python: ; $(AGAIN) installed PY=$(NEWEST) INSTALL=--compiled

@@ -2,7 +2,7 @@
 
 .PHONY: test-pods campaign torture service
 
-# PART names sets of tests (tests/tiers/parts.py). WITH=installed starts the programs of an installation instead of this
+# PART names sets of tests (tests/harness/tiers/parts.py). WITH=installed starts the programs of an installation instead of this
 # checkout's, and WITH=oldest takes the oldest dependencies.
 PART = quick
 WITH =
@@ -30,21 +30,21 @@ campaign: $(READY)
 STATES ?= 10000
 torture: $(READY) installed
 	@echo 'make torture: real clusters under faults for MINUTES=$(MINUTES), STATES=$(STATES) power losses of the store, and power cuts on ext4 and XFS'
-	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(BIN)/python -m tests.torture --minutes $(MINUTES) $(ARGS)
-	@$(BIN)/python -m tests.torture.crashes --states $(STATES)
-	@RAFTD_NO_SKIPS=1 $(PYTEST) tests/torture/test_power_cuts.py
+	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(BIN)/python -m tests.e2e.torture --minutes $(MINUTES) $(ARGS)
+	@$(BIN)/python -m tests.e2e.torture.crashes --states $(STATES)
+	@RAFTD_NO_SKIPS=1 $(PYTEST) tests/e2e/torture/test_power_cuts.py
 
 service: $(READY) build/etcdload installed
 	@echo 'make service: each kind of call under each fault, beside a saturating load'
-	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(BIN)/python -m tests.torture --service --load build/etcdload $(ARGS)
+	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(BIN)/python -m tests.e2e.torture --service --load build/etcdload $(ARGS)
 	@echo 'make service: a sample of that behind NGINX'
-	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(BIN)/python -m tests.torture --service --nginx \
+	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(BIN)/python -m tests.e2e.torture --service --nginx \
 	  --faults kill:leader partition:follower --folder build/torture/nginx
 
 # PODS keeps the downloads and the image's layers between runs.
 PODS ?= build/pods
 test-pods: $(READY)
 	@echo 'make test-pods: the image, the Helm chart and kubeadm on a real Kubernetes'
-	@tests/kubernetes/pods/node.sh install $(PODS)
-	@tests/kubernetes/pods/node.sh build $(PODS) >$(PODS)/build.log
-	@PODS=$(PODS) $(BIN)/python -m pytest --quiet --capture=no tests/kubernetes/pods $(ARGS)
+	@tests/e2e/kubernetes/pods/node.sh install $(PODS)
+	@tests/e2e/kubernetes/pods/node.sh build $(PODS) >$(PODS)/build.log
+	@PODS=$(PODS) $(BIN)/python -m pytest --quiet --capture=no tests/e2e/kubernetes/pods $(ARGS)

@@ -5,8 +5,8 @@ import random
 from clientctl.errors import KeyValueError
 from raftd.shared import errors
 from tests.full_stack.cluster import Cluster
-from tests.histories.access import Need, permits
-from tests.histories.records import Credentials
+from tests.harness.histories.access import Need, permits
+from tests.harness.histories.records import Credentials
 
 ROOT_PASSWORD = "secret"
 SIGN_IN_S = 3.0

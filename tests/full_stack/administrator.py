@@ -15,7 +15,7 @@ from tests.full_stack.actor import RETRY_S, Actor
 from tests.full_stack.addresses import ADMINISTRATOR, NODE_NAMES, endpoint_of, peer_url_of
 from tests.full_stack.cluster import Cluster, Server
 from tests.full_stack.vocabulary import means
-from tests.histories.access import ROOT
+from tests.harness.histories.access import ROOT
 
 TIMEOUT_S = 2.0
 

@@ -25,8 +25,8 @@ from tests.full_stack.json_link import connect_json
 from tests.full_stack.ledger import Ledger
 from tests.full_stack.story import PADDING
 from tests.full_stack.vocabulary import KEYS, PROXIES, USERS, means
-from tests.histories.access import REFUSALS, ROOT, needs_for
-from tests.histories.records import Delivery, History, Outcome, Watch, one_line
+from tests.harness.histories.access import REFUSALS, ROOT, needs_for
+from tests.harness.histories.records import Delivery, History, Outcome, Watch, one_line
 
 TIMEOUT_S = 3.0
 RENEWAL_S = 0.4

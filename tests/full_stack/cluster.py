@@ -21,8 +21,8 @@ from tests.full_stack.system.network import Network
 from tests.full_stack.system.process import Process
 from tests.full_stack.system.world import World
 from tests.full_stack.vocabulary import COORDINATED, PROXIES, QUEUES, SCHEDULE
-from tests.histories.records import History
-from tests.service.clients import PREFIX
+from tests.harness.histories.records import History
+from tests.harness.service.clients import PREFIX
 
 SPARE_NODES = 2
 """So many can be added in one history."""

@@ -23,8 +23,8 @@ from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.transport.stream import StreamEnded
 from tests.full_stack.accounts import Account
 from tests.full_stack.actor import RETRY_S
-from tests.histories.access import REFUSALS
-from tests.histories.records import Credentials
+from tests.harness.histories.access import REFUSALS
+from tests.harness.histories.records import Credentials
 
 Take = Callable[[Any], None]
 PROGRESS_AFTER_S = 0.7

@@ -1,4 +1,4 @@
-"""Clients that fail the story if their calls are not served as `tests.service.table` says."""
+"""Clients that fail the story if their calls are not served as `tests.harness.service.table` says."""
 
 from contextlib import closing
 
@@ -12,9 +12,9 @@ from tests.full_stack.addresses import endpoint_of
 from tests.full_stack.json_link import Request
 from tests.full_stack.long_leases import LongLeaseClient
 from tests.full_stack.vocabulary import SCRIPTED, means
-from tests.service.clients import SteadyClients
-from tests.service.table import RESTART_S, Effect, Situation
-from tests.service.waits import judge, printed
+from tests.harness.service.clients import SteadyClients
+from tests.harness.service.table import RESTART_S, Effect, Situation
+from tests.harness.service.waits import judge, printed
 
 ONSET_S = 1.5
 CATCH_UP_S = 3.0

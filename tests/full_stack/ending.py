@@ -9,9 +9,9 @@ from tests.full_stack.addresses import ROOT_CLIENT, ROOT_WORKER, UPLOADER
 from tests.full_stack.clients import Client
 from tests.full_stack.recoveries import Recoveries
 from tests.full_stack.stage import Stage
-from tests.histories.check import Verdict, check
-from tests.histories.revisions import Revisions
-from tests.histories.watches import watch_problem
+from tests.harness.histories.check import Verdict, check
+from tests.harness.histories.revisions import Revisions
+from tests.harness.histories.watches import watch_problem
 
 LAST_STEP_S = 0.3
 """The time that the last step has before the healing."""

@@ -15,7 +15,7 @@ from tests.full_stack.false_alarms import FalseAlarms
 from tests.full_stack.lost_disks import LostDisks
 from tests.full_stack.system.network import Link, Trouble
 from tests.full_stack.vocabulary import PROXIES, SCRIPTED, means
-from tests.histories.records import Jump
+from tests.harness.histories.records import Jump
 
 GROUPS = {"all": MACHINES, "nodes": NODE_NAMES, "proxies": PROXIES, "clients": CLIENTS}
 

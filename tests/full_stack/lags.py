@@ -12,7 +12,7 @@ from raftd.kv.schema.log_entry import changes_policy
 from raftd.node.node import Node
 from tests.full_stack.addresses import name_of
 from tests.full_stack.cluster import Cluster
-from tests.histories.records import Lag
+from tests.harness.histories.records import Lag
 
 QUORUM_LOST_S = 0.9
 """A node gives up on its quorum no sooner after it has lost its leader."""

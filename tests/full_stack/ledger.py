@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from tests.full_stack.story import Story
 from tests.full_stack.vocabulary import COORDINATED
-from tests.histories.revisions import Keys, Revisions, apply
+from tests.harness.histories.revisions import Keys, Revisions, apply
 
 LIST, SEMAPHORE, QUEUE, RESULT = map(str.encode, COORDINATED)
 JOBS, CLAIMS = QUEUE + b"/jobs/", QUEUE + b"/claims/"

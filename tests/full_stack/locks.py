@@ -12,8 +12,8 @@ from raftd.shared.pb.lock_pb2 import LockRequest, UnlockRequest
 from tests.full_stack.clients import TIMEOUT_S, Client
 from tests.full_stack.connections import Library
 from tests.full_stack.vocabulary import QUEUES, means
-from tests.histories.access import needs_for
-from tests.histories.records import Hold
+from tests.harness.histories.access import needs_for
+from tests.harness.histories.records import Hold
 
 LOCK, ELECTION = map(str.encode, QUEUES)
 TTL_S = 2

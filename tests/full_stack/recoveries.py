@@ -2,7 +2,7 @@
 forces a survivor or founds the cluster again, with faults meanwhile.
 
 Clients, proxies and the uploader keep running. In the end every client must be served, and whatever it was
-told must be true of the history that told it (`tests.histories.forks`).
+told must be true of the history that told it (`tests.harness.histories.forks`).
 """
 
 import math
@@ -17,11 +17,11 @@ from tests.full_stack.lost_disks import LostDisks
 from tests.full_stack.maintenance import Backup
 from tests.full_stack.stage import Stage
 from tests.full_stack.vocabulary import KEYS
-from tests.histories.access import ENABLED
-from tests.histories.facts import Change
-from tests.histories.forks import fork_problems
-from tests.histories.records import Call, Outcome
-from tests.histories.watches import watch_problem
+from tests.harness.histories.access import ENABLED
+from tests.harness.histories.facts import Change
+from tests.harness.histories.forks import fork_problems
+from tests.harness.histories.records import Call, Outcome
+from tests.harness.histories.watches import watch_problem
 
 KINDS = ("restore", "restore", "force", "force", "refound")
 UNDO_SHARE = 0.3

@@ -23,7 +23,7 @@ from raftd.store import WriteTransaction
 from raftd.store.meta.membership import decode_membership
 from tests.full_stack.addresses import NODE_NAMES, name_of
 from tests.full_stack.cluster import Cluster
-from tests.histories.revisions import Revisions
+from tests.harness.histories.revisions import Revisions
 
 FLUSH_RATES = (0.0, 1.0, 0.2)
 """Node by node, how often the state machine loses its caches before an entry, as it does in a restart."""

@@ -12,8 +12,8 @@ from tests.full_stack.actor import RETRY_S, Actor
 from tests.full_stack.addresses import endpoint_of
 from tests.full_stack.cluster import Cluster
 from tests.full_stack.connections import Plain
-from tests.histories.access import ROOT
-from tests.histories.records import one_line
+from tests.harness.histories.access import ROOT
+from tests.harness.histories.records import one_line
 
 TIMEOUT_S = 2.0
 

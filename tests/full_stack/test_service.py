@@ -1,4 +1,5 @@
-"""The rows of `tests.service.table` in simulated time: each fault at a follower, at the leader and at all."""
+"""The rows of `tests.harness.service.table` in simulated time: each fault at a follower, at the leader and at
+all."""
 
 import re
 from itertools import permutations
@@ -9,7 +10,7 @@ import pytest
 from tests.full_stack.false_alarms import SUSPICIONS
 from tests.full_stack.running import simulate
 from tests.full_stack.system.network import Trouble
-from tests.service.table import Effect, Situation, time_to_judge_s
+from tests.harness.service.table import Effect, Situation, time_to_judge_s
 from tests.support.seeds import SEEDS
 
 NODES = ["n1", "n2", "n3"]

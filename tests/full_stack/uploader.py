@@ -30,8 +30,8 @@ from tests.full_stack.backup_storage import Mount, Volume
 from tests.full_stack.connections import Library
 from tests.full_stack.staging import staging_node
 from tests.full_stack.vocabulary import means
-from tests.histories.access import ROOT
-from tests.histories.revisions import Revisions
+from tests.harness.histories.access import ROOT
+from tests.harness.histories.revisions import Revisions
 
 FEATURE = "continuous backup"
 POLICY = config.Policy(interval_s=0.4, snapshot_interval_s=3.0, verify_interval_s=2.0)

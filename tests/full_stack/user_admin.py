@@ -14,8 +14,8 @@ from tests.full_stack.addresses import USER_ADMIN
 from tests.full_stack.cluster import Cluster
 from tests.full_stack.root_actor import RootActor
 from tests.full_stack.vocabulary import USERS, means
-from tests.histories.access import AREAS, ENABLED, REFUSALS, ROOT
-from tests.histories.facts import Change
+from tests.harness.histories.access import AREAS, ENABLED, REFUSALS, ROOT
+from tests.harness.histories.facts import Change
 
 
 class UserAdmin(RootActor):

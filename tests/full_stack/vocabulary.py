@@ -8,7 +8,7 @@ from functools import cache
 from random import Random
 from typing import Any, NamedTuple
 
-from tests.histories.access import AREAS
+from tests.harness.histories.access import AREAS
 
 KEYS = ("a", "b", "c", "d")
 NODES = ("leader", "leader", "leader", "follower", "follower", "n1", "n2", "n3", "n4")

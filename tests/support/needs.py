@@ -53,7 +53,7 @@ def reason_to_skip(name: str) -> str | None:
         return None if os.geteuid() == 0 else "needs root: run it with sudo"
     if name == "kubernetes":
         found = bool(os.environ.get("KUBERNETES_PROGRAMS"))
-        command = "tests/kubernetes/install.sh DIR; export KUBERNETES_PROGRAMS=DIR/bin"
+        command = "tests/e2e/kubernetes/install.sh DIR; export KUBERNETES_PROGRAMS=DIR/bin"
     elif name == "pods":
         found, command = bool(os.environ.get("PODS")), "make test-pods"
     elif name == "image":
@@ -63,7 +63,7 @@ def reason_to_skip(name: str) -> str | None:
         )
     elif name == "minio":
         found = bool(os.environ.get("S3_SERVER"))
-        command = "tests/backup/install_s3.sh DIR; export S3_SERVER=DIR/minio"
+        command = "tests/unit/backup/install_s3.sh DIR; export S3_SERVER=DIR/minio"
     elif name == "node-etcd3":
         found = os.path.isdir(f"{os.environ.get('NODE_PATH')}/etcd3")
         command = "npm install --prefix DIR etcd3; export NODE_PATH=DIR/node_modules"

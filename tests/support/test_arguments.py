@@ -7,16 +7,16 @@ import pytest
 @pytest.mark.parametrize(
     ("command", "advice"),
     [
-        ("simulation --seeds 5", "give FIRST:END"),
-        ("simulation --seeds 9:3", "END must be above FIRST"),
-        ("simulation --seed 1 --nodes 0", "1 or more"),
-        ("simulation --seed 1 --steps -1", "0 or more"),
+        ("raft.simulation --seeds 5", "give FIRST:END"),
+        ("raft.simulation --seeds 9:3", "END must be above FIRST"),
+        ("raft.simulation --seed 1 --nodes 0", "1 or more"),
+        ("raft.simulation --seed 1 --steps -1", "0 or more"),
         ("full_stack --seeds 3:3", "END must be above FIRST"),
-        ("exhaustive --terms -1", "0 or more"),
-        ("exhaustive --entries -1", "0 or more"),
-        ("exhaustive --rounds -1", "0 or more"),
-        ("exhaustive --states 0", "1 or more"),
-        ("decoders --inputs -5 --only nothing", "1 or more"),
+        ("raft.exhaustive --terms -1", "0 or more"),
+        ("raft.exhaustive --entries -1", "0 or more"),
+        ("raft.exhaustive --rounds -1", "0 or more"),
+        ("raft.exhaustive --states 0", "1 or more"),
+        ("harness.decoders --inputs -5 --only nothing", "1 or more"),
     ],
 )
 def test_a_campaign_over_nothing_is_refused(command, advice, monkeypatch, capsys):

@@ -58,8 +58,8 @@ def open_member(directory: Path) -> Store:
 
 
 def child_command(directory: Path, *arguments: str) -> list[str]:
-    """A process of `tests.store.child`."""
-    return [sys.executable, "-m", "tests.store.child", str(directory), *arguments]
+    """A process of `tests.unit.store.child`."""
+    return [sys.executable, "-m", "tests.unit.store.child", str(directory), *arguments]
 
 
 def entry(index: int, payload: bytes = b"", term: int = 1) -> Entry:

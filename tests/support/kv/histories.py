@@ -2,8 +2,8 @@
 
 from raftd.kv.schema.key_encoding import CHUNK_BYTES
 from raftd.shared.pb import kv_pb2, rpc_pb2
-from tests.kv.model import in_range
 from tests.support.kv.replica import Replica
+from tests.unit.kv.model import in_range
 
 SHORT = [b"k%02d" % number for number in range(30)] + [b"k", b"k\x00", b"k\x00\xff", b"l"]
 LONG = [

@@ -1,4 +1,5 @@
-"""A dict-backed `raftd.kv.schema.tables.Transaction`; the tests in tests/store hold it to the real one."""
+"""A dict-backed `raftd.kv.schema.tables.Transaction`; the tests in tests/unit/store hold it to the real
+one."""
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator, Sequence

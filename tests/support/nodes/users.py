@@ -10,7 +10,7 @@ from raftd.shared.errors import Status
 from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.transport.client.channel import connect
-from tests.auth.authentication import METHODS
+from tests.integration.auth.authentication import METHODS
 from tests.support.nodes.serving import serving
 from tests.support.nodes.via import address_of, members_for
 from tests.support.waiting import BOUND_S

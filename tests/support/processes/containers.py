@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager
 import trio
 
 from bench.clusters.netns import CLONE_NEWNET, Network
-from tests.deploy.stack import DEPLOY
+from tests.repository.deploy.stack import DEPLOY
 from tests.support.waiting import BOUND_S, ELECTION_TIMEOUT_MS, block_until
 
 MEMBERS = ("etcd1.example", "etcd2.example", "etcd3.example")

@@ -16,7 +16,6 @@ from raftd.shared.tls.refusal_log import RefusalLog
 from raftd.shared.tls.reloader import Certificates
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.server.grpc_server import serve
-from tests.shared.service import UNARY, Host
 from tests.support.tls.certificates import (
     SERVING,
     Issued,
@@ -27,6 +26,7 @@ from tests.support.tls.certificates import (
     write_files,
 )
 from tests.support.waiting import BOUND_S
+from tests.unit.shared.service import UNARY, Host
 
 PUT = rpc_pb2.PutRequest(key=b"do")
 

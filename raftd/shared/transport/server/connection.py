@@ -40,8 +40,8 @@ SILENT_WITH_CALLS_S: Final = 2 * 3600.0
 """How long a client with open streams may leave a ping unanswered, as in etcd. TCP's keepalives detect a dead
 machine much sooner, unless it is behind a load balancer."""
 _GRACEFUL_AGENTS: Final = re.compile(rf"\bgrpc-(c|go)/|^{USER_AGENT}$")
-"""The user agents that `tests/proxyd/test_moved_clients.py` shows to fail no call after a GOAWAY. grpclib and
-tonic do fail one."""
+"""The user agents that `tests/unit/proxyd/test_moved_clients.py` shows to fail no call after a GOAWAY.
+grpclib and tonic do fail one."""
 
 
 class ServedCall(Call):

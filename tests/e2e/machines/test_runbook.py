@@ -1,0 +1,122 @@
+"""Each procedure of the runbook, as printed, on the five machines of the install guide while a client writes.
+
+The troubles take turns: one is typed quickly, the next with a pause after every line and then once more. That
+must leave one healthy cluster that has the acknowledged writes, and that survives a reboot.
+"""
+
+import re
+import time
+
+import pytest
+
+from tests.e2e.machines import ON_MACHINES
+from tests.e2e.machines.load import Load
+from tests.e2e.machines.manual import follow
+from tests.e2e.machines.site import SERVERS, Site
+from tests.e2e.machines.troubles import BY_HAND, RUNBOOK, TROUBLES
+from tests.repository.manual.console import DOCS
+from tests.support.programs import RELEASES
+from tests.support.waiting import block_until
+
+pytestmark = ON_MACHINES
+
+FIRST_TURN = len(RELEASES)
+"""With each release, the troubles swap their paces."""
+PAUSE_S = 6
+"""Long enough for an election, for a waiting node to join and vote, and for systemd to restart a service."""
+NOTHING_LEFT = "clientctl undelete"
+"""When this is repeated, it fails because there is nothing left to do."""
+
+
+class Guided(Site):
+    def __init__(self, fleet, images, directory):
+        release = images.present()
+        super().__init__(fleet, images, release, installer=release.installer)
+        self.is_lost = lambda revision: False
+        self.install()
+        self.load = Load(self["app"], directory, "app/load/")
+
+    def reboot(self, names):
+        if "p1" in names:
+            # An uploader that is cut off leaves its lineage live for a while, so the next restore would ask.
+            self["p1"].shell("systemctl stop raftd-backup")
+        super().reboot(names)
+
+    def check(self):
+        """Check that all is well, that the users are in force, and that no write is missing."""
+        self.check_that_all_is_well()
+        self.load.wait_for_a_write()
+        self.load.excuse(lost=self.is_lost)
+        self.load.check()
+        assert self["app"].shell("clientctl get app/greeting --print-value-only") == "hello\n"
+        assert "permission denied" in self["app"].attempt("clientctl put forbidden 1").stderr
+
+
+@pytest.fixture(scope="module")
+def site(fleet, images, tmp_path_factory):
+    made = Guided(fleet, images, tmp_path_factory.mktemp("site"))
+    made.load.start()
+    yield made
+    made["app"].cut_power()
+    made.load.stop()
+
+
+def quickly(site, block):
+    follow(site.fleet, block)
+
+
+def slowly_and_twice(site, block):
+    for step in block:
+        follow(site.fleet, [step])
+        time.sleep(PAUSE_S)  # the pause is the subject of this test, and no verdict depends on its length
+    for step in block:
+        if step.command.startswith(NOTHING_LEFT):
+            assert site[step.machine].attempt(step.command).returncode == 1
+        else:
+            follow(site.fleet, [step])
+
+
+def check_advice(site, diagnosis):
+    """Wait for `doctor` to print these texts, and check that the runbook has the commands that it advises."""
+    printed = []
+
+    def has_diagnosis():
+        printed.append(site.laptop.attempt("clientctl doctor"))
+        return all(text in printed[-1].stdout + printed[-1].stderr for text in diagnosis)
+
+    block_until(has_diagnosis, lambda: printed[-1])
+    assert printed[-1].returncode
+    assert "All is well" not in printed[-1].stdout
+    runbook = (DOCS / "runbook.md").read_text().replace(" --no-pager", "")
+    # `doctor` also quotes the last line of a node that has exited, whose commands have placeholders.
+    advice = re.sub(r" has failed: .*\. Remedy: ", ". Remedy: ", printed[-1].stdout)
+    for command in re.findall(r"`(?:sudo )?(.+?)`", advice):  # the runbook uses root shells
+        assert re.sub(r"'?raftd@(n\d|\*)'?", "raftd@$NODE", command) in runbook.replace(
+            "raftd@n1", "raftd@$NODE"
+        )
+
+
+def test_each_section_has_its_trouble():
+    """The restore by hand is followed as the cause of "restore-waits"."""
+    remedies = {heading for trouble in TROUBLES.values() for heading in trouble.headings}
+    assert remedies | {BY_HAND} == RUNBOOK.keys()
+
+
+@pytest.mark.parametrize(
+    ("name", "pace"),
+    [(name, (quickly, slowly_and_twice)[turn % 2]) for turn, name in enumerate(TROUBLES, FIRST_TURN)],
+)
+def test_the_runbook_ends_the_trouble(site, pace, name):
+    trouble = TROUBLES[name]
+    site.is_lost = lambda revision: False
+    trouble.cause(site)
+    if trouble.diagnosis:
+        check_advice(site, trouble.diagnosis)
+    for heading in trouble.headings:
+        for block in RUNBOOK[heading][trouble.chosen]:
+            pace(site, block)
+    trouble.follow_up(site)
+    site.check()
+    trouble.tidy_up(site)
+    site.reboot(SERVERS)
+    site.check()

@@ -1,0 +1,1 @@
+"""The checkers that the large tests share, and the checks of the test suite itself."""

@@ -1,0 +1,1 @@
+"""Whole servers in the test's process, on real sockets."""

@@ -1,0 +1,213 @@
+"""What a node that restarts alone after a crash of all nodes admits, and what it saves."""
+
+import pytest
+import trio
+
+from clientctl.cli.admin.diagnosis import diagnose
+from clientctl.client import Client
+from clientctl.connection.link import KV, WATCH
+from clientctl.tools.members.survey import survey
+from clientctl.user import AUTH
+from proxyd import server as proxyd
+from proxyd.options import ProxyConfiguration
+from raftd import config
+from raftd.core.messages import Entry, EntryKind
+from raftd.kv.schema.log_entry import Kind, encode_payload, single
+from raftd.node import clocks
+from raftd.node.log_replay import LogReplay
+from raftd.shared.errors import Status
+from raftd.shared.pb import auth_pb2 as auth
+from raftd.shared.pb import rpc_pb2 as rpc
+from raftd.shared.process.daemon import Daemon
+from raftd.shared.transport.client.channel import connect
+from raftd.store import AppliedState
+from tests.integration.node.lifecycle.recoveries import add_root, crash, sign_in, start
+from tests.support.nodes.serving import FAST, proxy_of, serving
+from tests.support.waiting import until
+
+
+def never_flush(patch):
+    """Let the tables stay behind the log, as they do in a crash."""
+    patch.setattr(AppliedState, "begin_flush_if_due", lambda *_, **__: None)
+    patch.setattr(AppliedState, "close", lambda self: self.tables.close())
+
+
+async def enable(member):
+    await member.call(AUTH["AuthEnable"], auth.AuthEnableRequest())
+
+
+async def before_enabling(member):
+    return lambda: enable(member), lambda at: at.get(b"secret", serializable=True)
+
+
+async def before_revoking(member):
+    await member.call(AUTH["UserAdd"], auth.AuthUserAddRequest(name="ann", password="secret"))
+    await member.call(AUTH["UserGrantRole"], auth.AuthUserGrantRoleRequest(user="ann", role="root"))
+    await enable(member)
+    root, ann = [{"token": await sign_in(member, name)} for name in ("root", "ann")]
+    revoke = auth.AuthUserRevokeRoleRequest(name="ann", role="root")
+    return (
+        lambda: member.call(AUTH["UserRevokeRole"], revoke, metadata=root),
+        lambda at: at.get(b"secret", serializable=True, metadata=ann),
+    )
+
+
+async def before_a_new_password(member):
+    await enable(member)
+    root = {"token": await sign_in(member)}
+    change = auth.AuthUserChangePasswordRequest(name="root", password="another")
+    return lambda: member.call(AUTH["UserChangePassword"], change, metadata=root), sign_in
+
+
+@pytest.mark.parametrize("prepare", [before_enabling, before_revoking, before_a_new_password])
+@pytest.mark.slow
+async def test_a_restart_undoes_no_change_of_users(tmp_path, monkeypatch, prepare):
+    monkeypatch.setattr(clocks, "LEADERLESS_TIMEOUTS", 1)
+    async with serving(tmp_path, 3, **FAST) as members:
+        leader = await members.leader()
+        await leader.put(b"secret", b"value")
+        await add_root(leader)
+        change, forbidden = await prepare(leader)
+        for member in members.all:
+            await member.flush_tables()
+            await forbidden(member)
+        with monkeypatch.context() as patch:
+            never_flush(patch)
+            await change()
+            changed_at = leader.node.raft.last_index
+            assert min(it.node.raft.status().durable_index for it in members.all) == changed_at
+            await crash(*members.all)
+        for member in members.all:
+            await start(members, member)
+            with pytest.raises(Status, match="no leader"):
+                await forbidden(member)
+            await crash(member)
+        await start(members, *members.all)
+        await members.leader()
+        with pytest.raises(Status, match=r"user name is empty|permission denied|authentication failed"):
+            await forbidden(leader)
+
+
+async def test_a_restart_undoes_no_write_while_there_is_a_quorum(tmp_path, monkeypatch):
+    async with serving(tmp_path, 3) as members, trio.open_nursery() as nursery:
+        leader, (follower, _) = await members.leader(), await members.followers()
+        with monkeypatch.context() as patch:
+            never_flush(patch)
+            await follower.put(b"k", b"v")
+            await crash(follower)
+        send = leader.server.core.links.send
+
+        async def check():
+            assert await follower.get(b"k", serializable=True) == b"v"
+
+        with monkeypatch.context() as patch:
+            others = leader.server.core.links, "send"
+            patch.setattr(*others, lambda sent: send([it for it in sent if it.to != follower.node.node_id]))
+            await start(members, follower)
+            nursery.start_soon(check)
+            await until(lambda: follower.node.replay.done.statistics().tasks_waiting)
+
+
+async def test_a_change_of_users_is_flushed_at_once(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftd.store.applied_state.FLUSH_DELAY_MS", 1e9)
+    async with serving(tmp_path, 3) as members:
+        leader = await members.leader()
+        await add_root(leader)
+        changed_at = leader.node.raft.last_index
+        await until(lambda: min(it.node.tables.flushed_index for it in members.all) >= changed_at)
+
+
+@pytest.mark.parametrize(("index", "term", "is_pending"), [(6, 2, True), (7, 2, False), (6, 3, False)])
+def test_a_replay_ends_when_the_change_is_applied_or_overwritten(index, term, is_pending):
+    replay = LogReplay([Entry(7, 2, EntryKind.COMMANDS, encode_payload(0, [single(Kind.AUTH, b"")]))])
+    replay.on_applied(Entry(index, term, EntryKind.NOOP, b""))
+    assert replay.is_pending == replay.lacks_policy == is_pending
+
+
+@pytest.mark.sample(first=1)
+@pytest.mark.parametrize("way", ["node", "proxy"])
+async def test_a_snapshot_without_a_quorum_says_what_it_lacks(tmp_path, monkeypatch, way):
+    monkeypatch.setattr(clocks, "LEADERLESS_TIMEOUTS", 1)
+    async with serving(tmp_path, 2, **FAST) as members, proxy_of(members) as proxy:
+        first = members.all[0]
+        async with Client([proxy if way == "proxy" else first.address]) as client:
+            assert await client.save_snapshot(tmp_path / "whole.db") is None
+            with monkeypatch.context() as patch:
+                never_flush(patch)
+                for _ in range(5):
+                    await first.put(b"key", b"value")
+                await crash(*members.all)
+            await start(members, first)
+            assert await client.save_snapshot(tmp_path / "stale.db") >= 5
+
+
+@pytest.mark.slow
+async def test_the_survivor_is_chosen_by_its_log_and_not_by_its_tables(tmp_path, monkeypatch):
+    async with serving(tmp_path, 5, **FAST) as members:
+        behind, newest, *others = members.all
+        await behind.put(b"key", b"flushed")
+        await behind.flush_tables()
+        await crash(behind)
+        with monkeypatch.context() as patch:
+            never_flush(patch)
+            await newest.put(b"key", b"logged")
+            await newest.get(b"key")
+            await crash(newest, *others)
+        await start(members, behind, newest)
+        async with Client([behind.address, newest.address]) as client:
+            problems = diagnose(await survey(client)).problems
+        assert "the survivor is n2, which has the newest log" in problems[0].remedy
+
+
+async def watch_quietly(only, address, stop):
+    """Watch a key as a stock client does while others are written and compacted, and call `stop`. Return
+    the revision from which the client would resume, and the compacted one."""
+    async with connect(address) as channel, channel.stream(WATCH["Watch"]) as stream:
+        await channel.unary(KV["Range"], rpc.RangeRequest(key=b"quiet"))  # a proxy has found its cluster
+        await stream.send(rpc.WatchRequest(create_request={"key": b"quiet"}))
+        (told,) = await stream.receive_all()
+        for _ in range(3):
+            revision = (await only.put(b"other", b"x")).header.revision
+        await channel.unary(KV["Compact"], rpc.CompactionRequest(revision=revision))
+        await stop(revision)
+        with pytest.raises(Status, match="stopping"):  # noqa: PT012 (all responses precede the error)
+            while True:
+                *_, told = await stream.receive_all()
+    return told.header.revision + 1, revision
+
+
+@pytest.mark.parametrize("reason", ["defragmentation", "snapshot", "signal"])
+async def test_a_quiet_watch_can_resume_after_its_node_has_restarted(tmp_path, monkeypatch, reason):
+    monkeypatch.setattr(config, "DEFRAGMENT_GAIN_BYTES", 0)
+    async with serving(tmp_path, 1) as members:
+        (only,) = members.all
+
+        async def stop(revision):
+            await until(lambda: only.server.duties.publisher.hub.complete_revision >= revision)
+            if reason == "defragmentation":
+                await only.server.duties.defragmenter.defragment()
+            else:
+                (
+                    only.server.duties.fetcher.is_ready
+                    if reason == "snapshot"
+                    else only.process.shutdown_requested
+                ).set()
+
+        resumes_at, compacted = await watch_quietly(only, only.address, stop)
+        assert resumes_at > compacted
+
+
+async def test_a_quiet_watch_can_resume_after_its_proxy_has_stopped(tmp_path):
+    async with serving(tmp_path, 1) as members, trio.open_nursery() as nursery:
+        (only,), daemon = members.all, Daemon({})
+        options = ProxyConfiguration(endpoints=(only.address,), listen_addr="127.0.0.1:0")
+        address = f"127.0.0.1:{await nursery.start(proxyd.run, options, daemon)}"
+
+        async def stop(revision):
+            async with Client([address]) as client, client.watch("quiet") as watch:
+                watch.request_progress()  # the feed does so itself within a second
+                assert (await watch.receive()).header.revision >= revision
+            daemon.shutdown_requested.set()
+
+        resumes_at, compacted = await watch_quietly(only, address, stop)
+        assert resumes_at > compacted

@@ -1,0 +1,1 @@
+"""Raft alone, on a fake network."""

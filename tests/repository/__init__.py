@@ -1,0 +1,1 @@
+"""The repository's own files: its structure, the manual and the deployment files."""

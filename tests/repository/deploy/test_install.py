@@ -1,0 +1,154 @@
+"""The pinned packages, the units, and an installation below a directory."""
+
+import configparser
+import importlib.metadata
+import os
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+from tests.repository.deploy.stack import DEPLOY
+from tests.support.waiting import BOUND_S
+
+INSTALL = str(DEPLOY / "install.sh")
+SETTINGS = configparser.ConfigParser()
+SETTINGS.read(DEPLOY.parent / "setup.cfg")
+
+
+def pinned() -> dict[str, str]:
+    """Pinned versions by package name; each must have a hash."""
+    found: dict[str, str] = {}
+    for block in re.split(r"\n(?=\S)", (DEPLOY / "requirements.txt").read_text()):
+        if block.startswith("#"):
+            continue
+        assert "--hash=sha256:" in block, block
+        match = re.match(r"([\w.-]+)==([\w.]+)", block)
+        assert match, block
+        found[canonicalize_name(match[1])] = match[2]
+    return found
+
+
+def wanted(lines: list[str]) -> list[Requirement]:
+    """The requirements that apply to this Python and machine."""
+    requirements = [Requirement(line) for line in lines if line and not line.startswith("#")]
+    return [it for it in requirements if it.marker is None or it.marker.evaluate({"extra": ""})]
+
+
+def test_the_pinned_list_fits_setup_cfg_and_is_whole() -> None:
+    """`make requirements` writes the list."""
+    there = pinned()
+    left = wanted(SETTINGS["options"]["install_requires"].splitlines())
+    seen = set()
+    while left:
+        requirement = left.pop()
+        name = canonicalize_name(requirement.name)
+        assert name in there, f"{requirement} is not in deploy/requirements.txt: make requirements"
+        assert requirement.specifier.contains(there[name], prereleases=True), f"{requirement}: {there[name]}"
+        if name not in seen:
+            seen.add(name)
+            # The requirements of another version than the pinned one are irrelevant.
+            if importlib.metadata.version(name) == there[name]:
+                left += wanted(importlib.metadata.requires(name) or [])
+    assert len(seen) > len(SETTINGS["options"]["install_requires"].split("\n")) - 1
+
+
+@pytest.mark.needs("systemd-analyze")
+@pytest.mark.parametrize(
+    "unit",
+    ["raftd@.service", "raftd-backup.service", "raftd-renewal.service", "proxyd.service", "proxyd@.service"],
+)
+def test_the_sandbox_is_tight(unit: str) -> None:
+    argv = [
+        "systemd-analyze",
+        "security",
+        "--offline=true",
+        "--no-pager",
+        "--threshold=20",
+        str(DEPLOY / unit),
+    ]
+    done = subprocess.run(argv, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_the_two_units_of_the_proxy_differ_only_for_nginx() -> None:
+    one, template = (
+        (DEPLOY / f"{name}.service").read_text().splitlines()[1:] for name in ("proxyd", "proxyd@")
+    )
+    named = {
+        "raftd proxy %i": "raftd proxy",
+        "proxyd-%i.toml": "proxyd.toml",
+        "WatchdogSec=10s": "WatchdogSec=30s",
+    }
+    for ours, theirs in named.items():
+        template = [line.replace(ours, theirs) for line in template]
+    own = ("#", "RuntimeDirectory", "ConditionPathExists")
+    assert [line for line in template if not line.startswith(own)] == [
+        line for line in one if not line.startswith(own)
+    ]
+
+
+def run(*arguments: str) -> str:
+    # With this PYTHONPATH pip finds raftd installed already. Compiling would take longer than it saves.
+    environ = {**os.environ, "PYTHONPATH": str(DEPLOY.parent), "PIP_COMPILE": "0"}
+    done = subprocess.run(
+        [INSTALL, *arguments], env=environ, capture_output=True, text=True, timeout=BOUND_S, check=False
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+@pytest.mark.processes
+def test_installing_twice_and_removing_beneath_a_directory(tmp_path: Path) -> None:
+    """Packages come from the registry. Nothing outside of the directory changes, and root is not needed."""
+    root = tmp_path / "root"
+    first = run("--root", str(root), "--pure")
+    assert "is installed" in first
+    (release,) = os.listdir(root / "opt/raftd/releases")
+    program = root / "opt/raftd/venv/bin/raftd"
+    assert (
+        subprocess.check_output([program, "--version"], text=True)
+        == f"raftd {SETTINGS['metadata']['version']}\n"
+    )
+    (root / "etc/raftd/n1.toml").write_text("# mine")
+    made_at = program.stat().st_mtime_ns
+    (root / "mnt").mkdir()
+    (root / "etc/raftd/backup.env").write_text("BACKUP_URL=/mnt/backup\n")
+    run("--root", str(root), "--pure")
+    assert (root / "etc/raftd/backup.env").stat().st_mode & 0o077 == 0
+    drop_in = (root / "etc/systemd/system/raftd-backup.service.d/directory.conf").read_text().splitlines()
+    assert {'ReadWritePaths="/mnt/backup"', 'RequiresMountsFor="/mnt/backup"'} < set(drop_in)
+    assert os.listdir(root / "opt/raftd/releases") == [release]
+    assert program.stat().st_mtime_ns == made_at
+    assert (root / "etc/systemd/system/raftd@.service").exists()
+    run("--root", str(root), "--uninstall")
+    assert not (root / "opt/raftd").exists()
+    assert (root / "etc/raftd/n1.toml").read_text() == "# mine"
+    run("--root", str(root), "--uninstall", "--purge")
+    assert not (root / "etc/raftd").exists()
+
+
+@pytest.mark.sample(first=1)
+@pytest.mark.parametrize(
+    ("arguments", "words"),
+    [
+        (["--bogus"], "unknown option --bogus; see install.sh --help"),
+        (["--wheel"], "--wheel needs a value"),
+        (["--purge"], "--purge needs --uninstall"),
+        (["--compiled", "--pure"], "--compiled and --pure exclude each other"),
+        (
+            ["--root", "ROOT", "--python", "/nonexistent"],
+            "cannot use /nonexistent: it must be Python 3.11 to 3.14",
+        ),
+        (["--root", "ROOT", "--wheel", "/nonexistent.whl"], "wheel /nonexistent.whl does not exist"),
+    ],
+)
+def test_wrong_usage_is_one_line(arguments: list[str], words: str, tmp_path: Path) -> None:
+    argv = [INSTALL, *(it.replace("ROOT", str(tmp_path)) for it in arguments)]
+    done = subprocess.run(argv, capture_output=True, text=True, timeout=BOUND_S, check=False)
+    assert done.returncode in (1, 2)
+    (line,) = done.stderr.splitlines()
+    assert line.startswith(f"install.sh: {words}")

@@ -1,0 +1,250 @@
+"""Writes the results of `make figures` into the README and the benchmarks page, and draws their plots."""
+
+import json
+import re
+import sys
+import textwrap
+from pathlib import Path
+from statistics import median
+
+from bench.results.compare_tables import (
+    busiest_cpu_of,
+    cell,
+    error_lines,
+    p50_of,
+    p99_of,
+    rate_of,
+    task_names,
+)
+from bench.results.plots import new_figure, save_figure
+from bench.results.plots_compare import draw_outages, draw_puts
+from tests.repository.manual.markup import table, text
+from tests.repository.manual.reference import ROOT
+
+README, PAGE, FURTHER, IMAGES = "README.md", "docs/design/benchmarks.md", "bench/README.md", "docs/images"
+PATHS = {
+    "stock-leader": "at the leader",
+    "stock-nodes": "at all nodes",
+    "stock": "through a proxy",
+    "proxy": "Python library, through a proxy",
+}
+PRODUCTION_PATHS = ("stock-nodes", "stock")
+COMPARED = ("etcd", "stock")
+"""The README's speeds are always those through a proxy, whichever path is faster."""
+FAULTS = {"kill": "killed", "pause": "silent", "term": "stopped gracefully"}
+BUSY_PUTS, BUSY_GETS, STEADY_PUTS = "put, 64 clients", "linearizable get, 64 clients", "put, 200 per second"
+LOCKS = "take and release a free lock, 1 client"
+FAILOVER_COLUMNS = {"etcd": "etcd", "stock-nodes": "raftd, at all nodes", "stock": "raftd, through a proxy"}
+FAILOVER_LABELS = {"proxy": "raftd, Python library", **dict(reversed(FAILOVER_COLUMNS.items()))}
+LINE_WIDTH = 130
+COMMANDS = "commands"
+"""The block that `command_times.py` writes."""
+
+
+def compared(samples, decimals=0, with_ratios=False):
+    """Return the cells for etcd's measurements and then raftd's: the median and the range. A ratio follows
+    from the printed numbers, and is left out if its range overlaps etcd's."""
+    spreads = [[round(pick(values), decimals) for pick in (median, min, max)] for values in samples]
+    their_median, their_low, their_high = spreads[0]
+    has_ranges = min(map(len, samples)) > 1
+    cells = []
+    for middle, low, high in spreads:
+        shown = f"{middle:,.{decimals}f}"
+        if low != high:
+            shown += f" ({low:,.{decimals}f}–{high:,.{decimals}f})"
+        if with_ratios and has_ranges and their_median and (low > their_high or high < their_low):
+            shown += f", {middle / their_median:.2f}×"
+        cells.append(shown)
+    return cells
+
+
+def medians(document, task, figure, paths=("stock",), with_ratios=False):
+    """Return the cells for etcd and these paths; empty for a path on which the task does not run."""
+    paths = ("etcd", *paths)
+    found = {
+        path: [value for value in map(figure, runs.by_round.values()) if value is not None]
+        for path in paths
+        if (runs := cell(document["runs"], task, path))
+    }
+    decimals = int(figure in (p50_of, p99_of))
+    cells = dict(zip(found, compared(found.values(), decimals, with_ratios), strict=True))
+    return [cells.get(path, "") for path in paths]
+
+
+def outages(document, fault, paths=COMPARED):
+    """Return the cells for the time without a write."""
+    results = document["failover"][fault]
+    return compared([[trial["unavailable_ms"] for trial in results[path]["trials"]] for path in paths])
+
+
+def rounds_and_errors(document):
+    """Return what stands below a table of ratios."""
+    flags = document["flags"]
+    rounds = f"Each figure is the median of {flags['rounds']} rounds."
+    if not (errors := error_lines(document["runs"], document["ways"])):
+        return f"{rounds} No operation failed."
+    return f"{rounds} These operations failed:\n\n" + "\n".join(f"- {text(line)}" for line in errors)
+
+
+def machine(document):
+    host, versions = document["host"], document["versions"]
+    sentences = (
+        f"raftd {versions['raftd']} on Python {versions['python']} is compared with etcd {versions['etcd']}. "
+        f"All servers and the client share {host['cores']} cores ({host['cpu']}) and one disk, whose "
+        f"fdatasync takes {document['disk']['fdatasync_p50_ms']:.1f} ms. In the main set, strace adds "
+        f"{document['flags']['sync_delay_ms']} ms to each sync of both systems, as a network volume would."
+    )
+    return textwrap.fill(sentences, LINE_WIDTH)
+
+
+def production_tables(document):
+    """Return the tables of latencies at a steady rate, and of closed loops."""
+    rows = [
+        [f"{task}, {name}", *medians(document, task, figure, PRODUCTION_PATHS, with_ratios=True)]
+        for task in task_names([run for run in document["runs"] if run["rate"]])
+        for name, figure in (("p50", p50_of), ("p99", p99_of))
+    ]
+    latencies = table(["latency in ms", "etcd", *map(PATHS.get, PRODUCTION_PATHS)], rows)
+    return f"{latencies}\n\n{rates(document, PRODUCTION_PATHS)}"
+
+
+def rates(document, paths=tuple(PATHS)):
+    """Return the table of the closed loops."""
+    rows = [
+        [task, *medians(document, task, rate_of, paths, with_ratios=True)]
+        for task in task_names([run for run in document["runs"] if not run["rate"]])
+    ]
+    header = ["operations per second", "etcd", *map(PATHS.get, paths)]
+    return f"{table(header, rows)}\n\n{rounds_and_errors(document)}"
+
+
+def busiest(document):
+    paths = ("stock-leader", "stock-nodes", "stock")
+    rows = [
+        [task, *medians(document, task, microseconds, paths)]
+        for task in ("put, 256 clients", "linearizable get, 256 clients")
+    ]
+    return table(["µs of CPU per operation", "etcd", *map(PATHS.get, paths)], rows)
+
+
+def failovers(document):
+    rows, trials = [], document["flags"]["trials"]
+    for fault, how in FAULTS.items():
+        results = [document["failover"][fault][path] for path in FAILOVER_COLUMNS]
+        waits = [result["summary_ms"]["longest_wait"]["max"] for result in results]
+        errors = [sum(result["errors"].values()) for result in results]
+        rows += [
+            [f"leader {how}: ms without a write", *outages(document, fault, FAILOVER_COLUMNS)],
+            [f"leader {how}: longest wait of a call, in s", *(f"{ms / 1000:.1f}" for ms in waits)],
+            [f"leader {how}: failed writes in all trials", *(f"{count:,}" for count in errors)],
+        ]
+    return table([f"in {trials} trials", *FAILOVER_COLUMNS.values()], rows)
+
+
+def distances(*documents):
+    rows = [
+        [f"{task}, {document['flags']['round_trip_ms']:g} ms apart", *medians(document, task, p50_of)]
+        for document in documents
+        for task in task_names(document["runs"])
+    ]
+    return table(["median latency in ms", "etcd", "through a proxy"], rows)
+
+
+def mebibytes(run):
+    return run["anonymous_bytes"] / 2**20
+
+
+def microseconds(run):
+    seconds_per_1000 = busiest_cpu_of(run)
+    return seconds_per_1000 and 1000 * seconds_per_1000
+
+
+def resources(document):
+    idle = [f"{document['idle_cpu_share'][path]:.0%}" for path in ("etcd", "proxy")]
+    rows = [
+        ["MiB allocated at 200 puts per second", *medians(document, STEADY_PUTS, mebibytes)],
+        ["MiB allocated while 64 clients put", *medians(document, BUSY_PUTS, mebibytes)],
+        ["share of a core when idle, measured once", *idle],
+    ]
+    return table(["all servers together", "etcd", "raftd, with a proxy"], rows)
+
+
+def headline(production, million, plaintext, equal_timeouts):
+    """Return the README's table."""
+    rows = [
+        ["puts/s, 64 clients", *medians(production, BUSY_PUTS, rate_of)],
+        ["puts/s, a million random keys, 3,000 IOPS", *medians(million, BUSY_PUTS, rate_of)],
+        ["linearizable gets/s, 64 clients", *medians(production, BUSY_GETS, rate_of)],
+        ["ms per put, light load", *medians(production, STEADY_PUTS, p50_of)],
+        ["locks/s, 1 client", *medians(production, LOCKS, rate_of)],
+        ["MiB allocated, light load", *medians(production, STEADY_PUTS, mebibytes)],
+        ["ms without writes after the leader crashes", *outages(plaintext, "kill")],
+        ["the same, with both election timeouts at 300 ms", *outages(equal_timeouts, "kill")],
+        ["ms without writes after its machine vanishes", *outages(plaintext, "pause")],
+        ["the same, with both election timeouts at 300 ms", *outages(equal_timeouts, "pause")],
+    ]
+    return table(["", "etcd", "raftd"], rows)
+
+
+BLOCKS = {
+    (README, "headline"): (headline, "production", "million", "plaintext", "equal-timeouts"),
+    (PAGE, "resources"): (resources, "production"),
+    (PAGE, "machine"): (machine, "production"),
+    (PAGE, "production"): (production_tables, "production"),
+    (PAGE, "million"): (production_tables, "million"),
+    (PAGE, "rates"): (rates, "plaintext"),
+    (PAGE, "busiest"): (busiest, "plaintext"),
+    (PAGE, "failovers"): (failovers, "plaintext"),
+    (PAGE, "equal timeouts"): (failovers, "equal-timeouts"),
+    (FURTHER, "distances"): (distances, "zones", "regions"),
+    (FURTHER, "distant failovers"): (failovers, "regions"),
+}
+"""For each page and block: the function that writes it, and the Makefile's comparisons that it needs."""
+
+
+def fill(page, name, block):
+    """Replace what stands between `<!-- figures: NAME -->` and `<!-- end -->`."""
+    pattern = rf"(?s)(?<=<!-- figures: {name} -->).*?(?=<!-- end -->)"
+    content, count = re.subn(pattern, lambda _: f"\n\n{block}\n\n", page.read_text())
+    assert count == 1, name
+    page.write_text(content)
+
+
+def fill_pages(root, documents):
+    """Fill each block whose comparisons are there, and return a line about each of the others."""
+    outdated = []
+    for (page, name), (write, *needed) in BLOCKS.items():
+        if missing := [comparison for comparison in needed if comparison not in documents]:
+            outdated.append(f"{page}: the block '{name}' is outdated, for lack of {' and '.join(missing)}")
+        else:
+            fill(root / page, name, write(*map(documents.get, needed)))
+    return outdated
+
+
+def draw(folder, document):
+    figure, (panels,) = new_figure(2)
+    ways = {path: f"raftd, {place}" for path, place in PATHS.items()} | {"etcd": "etcd"}
+    draw_puts(*panels, document | {"ways": ways})
+    save_figure(figure, folder / "latency.png")
+    figure, (panels,) = new_figure(2)
+    for axes, fault in zip(panels, ("kill", "pause"), strict=True):
+        results = document["failover"][fault]
+        labelled = {path: results[path] | {"title": label} for path, label in FAILOVER_LABELS.items()}
+        draw_outages(axes, f"The leader is {FAULTS[fault]}", labelled)
+    panels[1].sharex(panels[0])
+    panels[0].set_xlim(0, 1.15 * max(axes.dataLim.x1 for axes in panels))
+    save_figure(figure, folder / "failover.png")
+
+
+def main(folder):
+    found = {path.stem: json.loads(path.read_text()) for path in Path(folder).glob("*.json")}
+    documents = {name: document for name, document in found.items() if not document["interrupted"]}
+    outdated = fill_pages(ROOT, documents)
+    if "plaintext" in documents:
+        draw(ROOT / IMAGES, documents["plaintext"])
+    if outdated:
+        sys.exit("\n".join([*outdated, "`make missing-figures` repeats only the comparisons that failed."]))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,20 @@
+"""The Python programs in the README and the manual."""
+
+import re
+
+from tests.repository.manual.console import DOCS
+
+ROOT = DOCS.parent
+
+
+def programs():
+    for page in (ROOT / "README.md", *sorted(DOCS.rglob("*.md"))):
+        found = re.findall(r"^ *```py(?:thon)?\n(.+?)^ *```$", page.read_text(), re.MULTILINE | re.DOTALL)
+        if page.stem == "concepts":  # its examples continue each other
+            found = ["".join(found)]
+        yield from ((f"{page.stem}_{number}", program) for number, program in enumerate(found, 1))
+
+
+PROGRAMS = dict(programs())
+WORKER, SERVICE = "recipes_11", "recipes_12"
+"""The worker that handles SIGTERM and the FastAPI service, which have tests of their own."""

@@ -1,0 +1,130 @@
+"""The comparisons that `make figures` runs yield every figure that the README and the benchmarks page show.
+
+That takes more than half an hour, so these tests make up results for the commands that it would run.
+"""
+
+import re
+import shlex
+import shutil
+import subprocess
+from types import SimpleNamespace
+
+import pytest
+
+from bench.compare import FAILOVER_PATHS, FAULTS, QUICK, compare
+from bench.main import main
+from bench.trials.comparison import PRODUCTION, order, tasks, titles
+from tests.repository.manual.figures import (
+    BLOCKS,
+    COMMANDS,
+    FURTHER,
+    PAGE,
+    README,
+    ROOT,
+    compared,
+    fill_pages,
+)
+
+BLOCK = r"(?s)<!-- figures: (.+?) -->(.*?)<!-- end -->"
+ETCDLOAD = SimpleNamespace(knows_operations=True)
+LATENCY_MS = {"etcd": 2.0, "stock": 3.0}
+RATE = {"etcd": 1000, "stock": 2000}
+
+
+def flags_of(comparison):
+    argv = ["make", "--dry-run", "--always-make", "--no-print-directory", f"build/figures/{comparison}.json"]
+    recipe = subprocess.run(argv, cwd=ROOT, check=True, capture_output=True, text=True).stdout
+    (arguments,) = re.findall(r"bench compare (.+) --json", recipe)
+    # click caches the help option of a command's first context, so this one needs the program's settings.
+    given = compare.make_context("compare", shlex.split(arguments), **main.context_settings).params
+    return QUICK | {name: value for name, value in given.items() if value is not None}
+
+
+def made_up_results(flags):
+    rows = PRODUCTION if flags["production"] else tasks(flags["quick"], ETCDLOAD)
+    chosen = [row for row in rows if any(part in row.name for part in flags["wanted"] or [""])]
+    runs = [
+        {"round": number, "task": task.name, "way": path.name, "clients": task.clients}
+        | {"rate": task.rate or task.share_of_peer, "generator": "compiled", "limited": False, "errors": {}}
+        | {"ops_per_s": RATE.get(path.name, 500), "busiest_cpu_s_per_1000": 0.1, "anonymous_bytes": 2**27}
+        | {"latency_ms": dict.fromkeys(("p50", "p99"), LATENCY_MS.get(path.name, 1.0))}
+        for number, task, path in order(flags["rounds"], chosen)
+    ]
+    outage = {"summary_ms": {name: {"p50": 70, "max": 90} for name in ("unavailable", "longest_wait")}}
+    outage |= {
+        "errors": {"a timeout": 4},
+        "rate": 200.0,
+        "trials": [{"unavailable_ms": ms} for ms in (90, 60, 70)],
+    }
+    has_trials = flags["trials"] and not flags["production"]
+    return {
+        "flags": flags,
+        "ways": titles(),
+        "runs": runs,
+        "failover": dict.fromkeys(FAULTS, dict.fromkeys(FAILOVER_PATHS if has_trials else (), outage)),
+        "idle_cpu_share": {"etcd": 0.05, "proxy": 0.1},
+        "host": {"cores": 2, "cpu": "some CPU"},
+        "versions": dict.fromkeys(("raftd", "python", "etcd"), "1.0"),
+        "disk": {"fdatasync_p50_ms": 0.3},
+    }
+
+
+@pytest.fixture(scope="module")
+def documents():
+    (comparisons,) = re.findall(
+        r"^COMPARISONS = (.+)", (ROOT / "deploy/make/figures.mk").read_text(), re.MULTILINE
+    )
+    return {name: made_up_results(flags_of(name)) for name in comparisons.split()}
+
+
+@pytest.fixture
+def copy(tmp_path):
+    for page in (README, PAGE, FURTHER):
+        (tmp_path / page).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(ROOT / page, tmp_path / page)
+    return tmp_path
+
+
+def blocks_in(root):
+    return {
+        (page, name): content
+        for page in (README, PAGE, FURTHER)
+        for name, content in re.findall(BLOCK, (root / page).read_text())
+        if name != COMMANDS
+    }
+
+
+def test_one_run_rewrites_every_block(documents, copy):
+    assert fill_pages(copy, documents) == []
+    before, after = blocks_in(ROOT), blocks_in(copy)
+    assert after.keys() == BLOCKS.keys()
+    assert not [block for block in after if after[block] == before[block]]
+    assert "election timeouts at 300 ms | 70 (60–90) | 70 (60–90) |" in after[README, "headline"]
+    assert "| locks/s, 1 client | 1,000 | 2,000 |" in after[README, "headline"]
+    assert "| ms per put, light load | 2.0 | 3.0 |" in after[README, "headline"]
+    assert "| leader silent: failed writes in all trials | 4 | 4 | 4 |" in after[PAGE, "failovers"]
+
+
+def test_a_ratio_stands_beside_its_figures(documents, copy):
+    fill_pages(copy, documents)
+    tables = blocks_in(copy)[PAGE, "production"]
+    assert "| put, 64 clients | 1,000 | 500, 0.50× | 2,000, 2.00× |" in tables
+    assert "| put of 20 kB, 32 clients, 300 per second, p99 | 2.0 | 1.0, 0.50× | 3.0, 1.50× |" in tables
+    assert "| put, 1 client, 2 ms apart | 2.0 | 3.0 |" in blocks_in(copy)[FURTHER, "distances"]
+
+
+def test_overlapping_ranges_get_no_ratio():
+    cells = compared([[8, 10, 14], [14, 20, 22], [15, 20, 22], [4, 5, 7]], with_ratios=True)
+    assert cells == ["10 (8–14)", "20 (14–22)", "20 (15–22), 2.00×", "5 (4–7), 0.50×"]
+
+
+def test_a_ratio_follows_from_the_printed_numbers():
+    assert compared([[0.34] * 2, [0.56] * 2], 1, with_ratios=True)[1] == "0.6, 2.00×"
+
+
+def test_a_failed_comparison_leaves_only_its_own_blocks(documents, copy):
+    outdated = fill_pages(copy, {name: found for name, found in documents.items() if name != "regions"})
+    before, after = blocks_in(ROOT), blocks_in(copy)
+    unchanged = [name for (page, name), content in after.items() if content == before[page, name]]
+    assert unchanged == ["distances", "distant failovers"]
+    assert len(outdated) == len(unchanged)

@@ -1,9 +1,0 @@
-"""Decides which tests run when. Markers say what a test needs; `parts` groups the tests, `changes` says what
-a changed path calls for, and `steps` lists what `.ci/run` and `make test-all` do.
-
-    python3 -m tests.tiers check [--since COMMIT]
-    python3 -m tests.tiers ci
-    python3 -m tests.tiers all [STEP ...]
-
-These run before there is a virtual environment, so only `plugin` and the tests import other packages.
-"""

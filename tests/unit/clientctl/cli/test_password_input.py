@@ -1,0 +1,62 @@
+"""The password that `user add` and `user passwd` read from standard input."""
+
+import codecs
+
+import pytest
+
+from clientctl.cli.auth import user
+from clientctl.config import PASSWORD_BYTES_MAX
+from tests.unit.clientctl.command_line import CommandLine
+
+pytestmark = pytest.mark.parametrize("subcommand", ["add", "passwd"])
+
+
+@pytest.fixture
+def sent(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The passwords that would go to the server."""
+    passwords = []
+    monkeypatch.setattr(user, "change", lambda *_, password, **__: passwords.append(password) or 0)
+    return passwords
+
+
+@pytest.mark.parametrize(
+    "saved",
+    [
+        "grün\n".encode(),
+        "grün\r\n".encode(),
+        codecs.BOM_UTF8 + "grün".encode(),
+        "grün\r\n".encode("utf-16"),
+        "grün\n".encode("utf-16-be"),
+    ],
+)
+def test_a_file_as_people_save_it(
+    clientctl: CommandLine, sent: list[str], subcommand: str, saved: bytes
+) -> None:
+    assert clientctl("user", subcommand, "joe", "--interactive=false", stdin=saved) == (0, b"")
+    assert sent == ["grün"]
+
+
+@pytest.mark.parametrize(
+    ("saved", "cause"),
+    [
+        ("grün\n".encode("latin-1"), "UTF-8"),
+        ("пароль\n".encode("utf-16-le"), "UTF-8"),
+        (b"x" * (PASSWORD_BYTES_MAX + 1), "more than"),
+        (b"\n", "empty"),
+    ],
+    ids=["latin-1", "utf-16 that does not show it", "long", "empty"],
+)
+def test_a_refusal_names_the_cause(
+    clientctl: CommandLine, sent: list[str], subcommand: str, saved, cause
+) -> None:
+    status, _ = clientctl("user", subcommand, "joe", "--interactive=false", stdin=saved)
+    assert status != 0
+    assert cause in clientctl.stderr
+    assert not sent
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_without_a_terminal_it_is_read_twice(clientctl, sent, subcommand, encoding):
+    for text, status in (("a b\r\na b\r\n", 0), ("a\nb\n", 2), ("a\n", 2), ("", 2)):
+        assert clientctl("user", subcommand, "joe", stdin=text.encode(encoding))[0] == status
+    assert sent == ["a b"]

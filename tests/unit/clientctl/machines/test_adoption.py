@@ -1,0 +1,109 @@
+"""What a restore makes of a snapshot's users and lineage, and what its plan says of them."""
+
+import os
+import time
+from dataclasses import replace
+
+import pytest
+
+from clientctl.tools.backup.snapshot_file import META, VERSIONS, SnapshotFile, rows_of, write_snapshot
+from clientctl.tools.machines.errors import InvalidSetup
+from clientctl.tools.machines.last_seen import LastSeen
+from clientctl.tools.machines.planning import Options, Phase
+from clientctl.tools.machines.raftd_python import contents
+from clientctl.tools.machines.raftd_python.receiver import EMPTY
+from clientctl.tools.machines.restore import adoption, observation
+from clientctl.tools.machines.system_python.host import Refused
+from raftd.backup.__main__ import main as fill_directory
+from raftd.backup.auth_buckets import buckets_of, policy_in
+from raftd.kv.auth.policy import Access, Permission, Policy, User
+from raftd.shared.lineage import SNAPSHOT_KEY, Lineage, ancestors_in
+from raftd.shared.pb.kv_pb2 import Event
+from raftd.shared.pb.table_pb2 import ServerReport
+from tests.unit.clientctl.machines.observations import NODES, observed, plan, survey
+
+OURS, ORIGIN, OTHER = 0xA, 0xB, 0xC
+OWN_KEYS = (Permission(Access.READWRITE, b"app/", b"app0"),)
+SECRETS = (Permission(Access.READ, b"secret", b""),)
+OPEN = Policy()
+CUSTOM = Policy(True, 5, {"root": User(b"hash", ("root",)), "app": User(b"", ("app",))}, {"app": SECRETS})
+
+
+def protected():
+    seen = observed(last_seen=LastSeen(True, [OURS, ORIGIN]), users=["root", "app", "ann"])
+    seen.cluster.leader.table.policy = 1
+    return seen
+
+
+@pytest.fixture
+def file(tmp_path):
+    return tmp_path / "a.db"
+
+
+def adopt(file, seen, policy=OPEN, cluster_id=0, **options):
+    meta = [(SNAPSHOT_KEY, Lineage(cluster_id).encode(9))] if cluster_id else []
+    versions = rows_of([Event(kv={"key": b"a", "mod_revision": 9})])
+    write_snapshot(file, {VERSIONS: versions, META: meta, **buckets_of(policy)})
+    os.utime(file, (86400, 86400))
+    return adoption.of_snapshot(seen, Options(**options), observation.of_file(file))
+
+
+@pytest.mark.parametrize("policy", [OPEN, CUSTOM, replace(CUSTOM, enabled=False)])
+@pytest.mark.parametrize("cluster_id", [0, OTHER])
+def test_foreign_data_gets_the_delivered_users_and_lineage(file, policy, cluster_id):
+    adopted = adopt(file, protected(), policy, cluster_id)
+    for text in ("ANOTHER cluster", "stays on", "ann will no longer exist", "new timeline"):
+        assert text in str(adopted.notes)
+    contents.replace_buckets(str(file), adopted.buckets)
+    with SnapshotFile(file) as rewritten:
+        found, meta = policy_in(rewritten.rows), dict(rewritten.rows(META))
+    assert found.enabled
+    assert found.users["root"] == policy.users.get("root", User(b"", ("root",)))
+    assert OWN_KEYS in [found.roles[role] for role in found.users["app"].roles]
+    assert policy.roles.items() <= found.roles.items()
+    assert ancestors_in(meta[SNAPSHOT_KEY], 9)[-2:] == ((OURS, 0), (ORIGIN, 0))
+
+
+def test_a_machine_rewrites_only_an_intact_snapshot_and_reads_the_result(file, connection, tmp_path):
+    buckets, data = adopt(file, protected()).buckets, tmp_path / "data"
+    observation.call_installed(connection, contents.replace_buckets, str(file), buckets)
+    fill_directory(file, data)
+    (found,) = observation.call_installed(connection, contents.of_directories, [str(data), "absent"]).values()
+    assert (found["cluster_id"], found["has_auth"], found["users"]) == (0, True, ["app", "root"])
+    file.write_bytes(file.read_bytes().replace(b"app0", b"zzzz"))
+    with pytest.raises(Refused, match="digest does not match"):
+        observation.call_installed(connection, contents.replace_buckets, str(file), buckets)
+
+
+def test_the_clusters_own_data_is_unchanged_and_its_moment_is_local_too(file):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TZ", "JST-9")
+        time.tzset()
+        adopted = adopt(file, protected(), CUSTOM, OURS)
+    time.tzset()
+    assert not adopted.buckets
+    assert adopted.notes[0].startswith("Data: this cluster's (a)")
+    assert adopted.notes[0].endswith("1970-01-02 00:00:00 UTC (1970-01-02 09:00:00 JST here)")
+
+
+def test_only_the_operator_opens_a_cluster(file):
+    assert adopt(file, protected(), OPEN, OURS).has_auth
+    assert "GOES OFF" in str(adopt(file, protected(), accepts_open=True).notes)
+    assert not adopt(file, observed(last_seen=LastSeen(False))).has_auth
+    with pytest.raises(InvalidSetup, match="nothing tells whether"):
+        adopt(file, observed(EMPTY))
+    with pytest.raises(InvalidSetup, match="would be open"):
+        adoption.of_data(protected(), Options(), [], is_in_use=False)
+    assert not adoption.of_data(protected(), Options(accepts_open=True), [], is_in_use=False).has_auth
+    assert plan(observed(EMPTY, last_seen=LastSeen(True)), founds_again=True).names_in(Phase.ENABLE_AUTH)
+
+
+def test_any_readable_record_of_authentication_counts():
+    texts = ["", "[]", '{"lineage": 1}', LastSeen(False, [1, 2]).as_json(), LastSeen(True, [3, 3]).as_json()]
+    assert LastSeen.of_texts(texts) == (True, [1, 2])
+
+
+def test_a_proxy_of_the_replaced_cluster_does_not_decide_who_the_members_are():
+    found = survey(NODES)
+    found.add("proxy", [ServerReport(table={"cluster_id": 7, "term": 9, "members": [{"name": "former"}]})])
+    assert [member.name for member in found.members] == NODES

@@ -1,0 +1,150 @@
+"""The plans of `deliver` and `teardown`, for observations that are made up."""
+
+from dataclasses import replace
+
+import pytest
+
+from clientctl.tools.machines import teardown
+from clientctl.tools.machines.editions import Edition
+from clientctl.tools.machines.installation import SOFTWARE, Choice, offer_for
+from clientctl.tools.machines.outcomes import CLUSTER
+from clientctl.tools.machines.planning import Phase
+from clientctl.tools.machines.raftd_python.receiver import EMPTY, JOINING, MEMBER
+from clientctl.tools.machines.remote import Reply
+from clientctl.tools.members.survey import Survey
+from tests.unit.clientctl.machines.observations import (
+    DESCRIPTION,
+    EDITION,
+    MACHINES,
+    NEWER,
+    NODES,
+    observed,
+    plan,
+    survey,
+)
+
+
+def for_good(seen, **options):
+    return [f"{step.name}: {step.text}" for step in plan(seen, **options).steps if step.is_final]
+
+
+def founds(seen, **options):
+    made = plan(seen, **options)
+    assert CLUSTER not in made.excluded or not made.names_in(Phase.START)
+    return made.names_in(Phase.FOUND) == NODES
+
+
+def test_a_cluster_that_is_up_to_date_is_only_checked():
+    assert [step[:2] for step in plan(observed()).steps] == [
+        (Phase.CHANGE_MEMBERS, CLUSTER),
+        (Phase.CHECK_SERVERS, CLUSTER),
+        (Phase.CHECK_CLIENTS, "app"),
+        (Phase.CHECK_BACKUP, "p1"),
+    ]
+
+
+def test_a_directory_founds_a_second_cluster_only_on_request():
+    assert founds(observed(EMPTY, is_founded=False))
+    assert not founds(observed(EMPTY))
+    assert "give --new-cluster" in dict(plan(observed(EMPTY)).problems)[CLUSTER]
+    assert founds(observed(EMPTY), founds_again=True)
+
+
+def test_a_cluster_that_only_a_proxy_remembers_is_not_founded_again():
+    seen = observed(EMPTY, is_founded=False, cluster=survey(NODES, by_node=False))
+    assert not founds(seen)
+    assert founds(seen, founds_again=True)
+
+
+def test_no_cluster_is_founded_beside_one_that_runs_elsewhere():
+    assert not founds(observed(EMPTY, cluster=survey(["elsewhere"])), founds_again=True)
+
+
+def test_no_cluster_is_founded_while_a_node_waits_to_join_or_cannot_be_asked():
+    waiting, silent = observed(EMPTY), observed(EMPTY)
+    waiting.previews["n2"] = Reply(node=JOINING)
+    silent.inspection.unreachable["n2"] = "timed out"
+    assert not founds(waiting, founds_again=True)
+    assert not founds(silent, founds_again=True)
+
+
+@pytest.mark.parametrize("witness", ["preview", "volume", "report"])
+def test_empty_nodes_join_a_listed_one_with_data(witness):
+    seen = observed(EMPTY, previews={}, cluster=survey(["n2"]) if witness == "report" else Survey())
+    seen.claims["n2"]["has_data"] = witness == "volume"
+    if witness == "preview":
+        seen.previews["n2"] = Reply(node=MEMBER)
+    assert "--new-cluster needs empty nodes" in plan(seen, founds_again=True).refusal
+    assert "n1" in plan(seen).names_in(Phase.START)
+    assert "n1" in plan(seen).names_in(Phase.CHANGE_MEMBERS)
+
+
+def test_an_upgrade_restarts_the_leader_last_and_needs_all_machines():
+    seen, upgrade = observed(software=NEWER), Choice(upgrades=True)
+    assert plan(seen, software=upgrade).names_in(Phase.RESTART_NODES) == ["n2", "n3", "n1"]
+    assert not for_good(seen, software=upgrade)
+    seen.inspection.unreachable["app"] = "timed out"
+    assert not plan(seen, software=upgrade).steps
+
+
+def test_revocations_are_delivered_although_a_machine_and_the_cluster_are_down():
+    seen = observed(EMPTY)
+    seen.inspection.unreachable["n1"] = "timed out"
+    seen.previews["p1"] = Reply(node=EMPTY, files=["client.crl"])
+    assert [step[:3] for step in plan(seen).steps] == [(Phase.INSTALL_FOLDERS, "p1", "write client.crl")]
+
+
+def test_whatever_is_for_good_is_marked():
+    def without(name):
+        return replace(DESCRIPTION, machines=[it for it in DESCRIPTION.machines if it.name != name])
+
+    (retired,) = for_good(observed(description=without("n3"), retiring=[MACHINES["n3"]]))
+    assert retired.startswith("n3: remove it from the cluster; revoke it; stop it")
+    (stopped,) = for_good(observed(description=without("app"), revoked=[MACHINES["app"]]))
+    assert stopped.startswith("app: stop it")
+    assert for_good(observed(revoked_holders=["alice", "long-gone"])) == ["(cluster): revoke alice"]
+    assert for_good(observed(), replaced=["n2"]) == ["n2: remove its member, and move its data aside"]
+    assert for_good(observed(cluster=survey(NODES[:2]))) == ["n3: move its data aside, and join the cluster"]
+    (seen := observed()).previews["p1"] = Reply(node=EMPTY, surplus=["raftd-backup"])
+    assert for_good(seen) == ["p1: stop raftd-backup"]
+
+
+def test_one_machine_of_another_directory_stops_all_until_it_is_taken_over():
+    seen = observed()
+    seen.claims["app"]["edition"] = Edition("ours", {"bob": "a person"}).following([EDITION]).as_json()
+    assert (plan(seen).steps, "--take-over" in plan(seen).refusal) == ((), True)
+    (step,) = for_good(seen, takes_over=True)
+    assert "bob is a person there, and absent here" in step
+    assert plan(seen, takes_over=True).names_in(Phase.INSTALL_FOLDERS) == list(MACHINES)
+
+
+def test_a_new_machine_gets_the_release_of_the_others_or_a_warning(tmp_path):
+    seen = observed(software=NEWER)
+    seen.inspection.facts["n3"] |= {"is_installed": False, "source": ""}
+    (warning,) = plan(seen).warnings
+    assert warning.startswith("n3 will not get the release that was installed on app, n1, n2, p1")
+    (tmp_path / SOFTWARE / "old").mkdir(parents=True)
+    (tmp_path / SOFTWARE / "old/source.tar.gz").write_bytes(b"kept")
+    offer = offer_for(Choice(), seen.inspection.facts, tmp_path)
+    assert (offer.software.content, plan(replace(seen, software=offer)).warnings) == (b"kept", [])
+
+
+@pytest.mark.parametrize("data", [False, True])
+@pytest.mark.parametrize("backup", [False, True])
+def test_a_teardown_deletes_only_what_it_is_told_to(data, backup):
+    found = {"services": ["raftd@n1"], "has_renewal": True, "has_programs": True, "settings": ["/key"]}
+    found |= {"data": ["/data"], "backup": ["/backup/0001-a"]}
+    made = teardown.plan_teardown({"n1": found}, {}, "", teardown.Deletions(data, backup))
+    phases = (teardown.Phase.DELETE_DATA, teardown.Phase.DELETE_BACKUP, teardown.Phase.RELEASE)
+    assert [bool(made.names_in(phase)) for phase in phases] == [data, backup, data and backup]
+    assert not teardown.plan_teardown(
+        {"n1": found}, {}, "it is older", teardown.Deletions(data, backup)
+    ).steps
+
+
+def test_what_stands_in_the_way_of_nginx_is_said_beforehand():
+    seen = observed(description=replace(DESCRIPTION, nginx=16), software=NEWER)
+    seen.inspection.facts["p1"] |= {"is_installed": False, "enforces_selinux": True}
+    made = plan(seen)
+    assert "clientctl setup --nginx 3" in dict(made.problems)["p1"]
+    assert "p1 enforces SELinux" in made.warnings[0]

@@ -1,0 +1,239 @@
+"""The rules of `clientctl restore`, and its steps on nodes that are directories. No cluster runs."""
+
+import errno
+import shutil
+import sys
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from clientctl.cli import application
+from clientctl.main import run
+from clientctl.tools.backup.snapshot_file import VERSIONS, rows_of, write_snapshot
+from clientctl.tools.machines.errors import InvalidSetup
+from clientctl.tools.machines.outcomes import CLUSTER
+from clientctl.tools.machines.planning import Phase
+from clientctl.tools.machines.raftd_python import contents
+from clientctl.tools.machines.raftd_python.settings_files import environment_of
+from clientctl.tools.machines.restore import observation, planning
+from clientctl.tools.machines.system_python import restorer
+from clientctl.tools.machines.system_python.host import Refused
+from clientctl.tools.members.survey import Survey
+from clientctl.tools.remedies import Place
+from raftd.shared.pb.kv_pb2 import Event
+from tests.support.archives import unpack
+from tests.support.programs import TESTS
+from tests.unit.clientctl.machines.observations import NODES, observed, plan
+from tests.unit.clientctl.machines.restoring import SNAPSHOT, Nodes, install
+
+
+@pytest.fixture
+def nodes(tmp_path, monkeypatch):
+    return install(Nodes(tmp_path / "root"), monkeypatch)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("command", "expected"), [("", "first"), ("--rev=3", "second"), ("--undo", "old")])
+def test_after_any_interruption_a_restore_is_finished_superseded_or_undone(nodes, command, expected):
+    for _ in nodes.each_interruption(""):
+        assert not plan(nodes.seen()).names_in(Phase.CHANGE_MEMBERS)
+        nodes.restore(command, "second")
+        assert nodes.data() == {expected}
+        assert not plan(nodes.seen()).problems
+        if command != "--undo":
+            nodes.restore("--undo")
+            assert nodes.data() == {"old"}
+
+
+@pytest.mark.slow
+def test_an_interrupted_undoing_is_finished_and_not_repeated(nodes):
+    for _ in nodes.each_interruption("--undo", lambda: nodes.restore("", "restored")):
+        with pytest.raises(InvalidSetup, match="half undone"):
+            nodes.restore("")
+        nodes.restore("--undo")
+        assert (nodes.data(), nodes.data("n1.before-2")) == ({"old"}, {"restored"})
+        with pytest.raises(InvalidSetup, match="undone already"):
+            nodes.restore("--undo")
+
+
+def test_resuming_keeps_what_the_restored_nodes_have_written_since(nodes):
+    nodes.restore("", "first", finishes=False)
+    nodes.fill("/var/lib/raftd/n1", "written")
+    assert nodes.restore("", "second").names_in(Phase.STOP_NODES) == [CLUSTER]
+    assert nodes.data("n1") == {"written"}
+
+
+def test_resuming_without_a_node_does_not_start_over_once_the_cluster_runs(nodes):
+    nodes.restore("", "first", finishes=False)
+    with pytest.raises(InvalidSetup, match="runs already, but without n3"):
+        nodes.restore("", "second", dead=["n3"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("restores_again", [True, False])
+def test_a_restore_that_has_left_a_node_behind_never_gives_it_mixed_data(nodes, restores_again):
+    for _ in nodes.each_interruption(""):
+        nodes.restore("--rev=3", "second", dead=["n3"])
+        nodes.fill("/var/lib/raftd/n3", "second")  # by `deliver --replace`
+        if restores_again:
+            nodes.restore("--rev=4", "third")
+        nodes.restore("--undo")
+        if restores_again:
+            assert nodes.data() == {"second"}
+        elif nodes.seen().claims["n3"]["has_data"]:
+            assert nodes.data() == {"old"}
+
+
+def test_data_on_a_volume_of_its_own_is_copied(nodes, monkeypatch):
+    def refuse(*_):
+        raise OSError(errno.EXDEV, "another file system")
+
+    monkeypatch.setattr(Path, "rename", refuse)
+    monkeypatch.setattr(restorer, "run", lambda *argv, run=restorer.run: argv[0] == "sync" or run(*argv))
+    nodes.restore("", "first")
+    assert (nodes.data(), nodes.data("n1.before-1")) == ({"first"}, {"old"})
+
+
+def test_only_a_dead_minority_is_left_out(nodes):
+    with pytest.raises(InvalidSetup, match="n1 still runs"):
+        nodes.restore("", dead=["n1"])
+    with pytest.raises(InvalidSetup, match="n2, n3 cannot be stopped"):
+        nodes.restore("", dead=["n2", "n3"])
+    made = nodes.restore("", "first", dead=["n3"])
+    assert (made.names_in(Phase.START), made.names_in(Phase.CHANGE_MEMBERS)) == (["n1", "n2"], [])
+    nodes.fill("/var/lib/raftd/n3", "joined later")
+    nodes.restore("--undo")
+    assert (nodes.data("n1", "n2"), nodes.seen().claims["n3"]["has_data"]) == ({"old"}, False)
+
+
+def test_an_undoing_keeps_the_data_of_a_node_that_has_stayed_out(nodes):
+    """With another disk lost, the earlier cluster has no quorum without it."""
+    shutil.rmtree(nodes.root / "var/lib/raftd/n2")
+    nodes.restore("", "first", dead=["n3"])
+    nodes.members = ["n1", "n2"]
+    assert "no quorum" not in str(nodes.restore("--undo").warnings)
+    assert nodes.data("n1", "n3") == {"old"}
+
+
+@pytest.mark.parametrize("fits", [True, False])
+def test_reading_the_backup_does_not_fill_the_disk(nodes, monkeypatch, fits):
+    monkeypatch.setattr(restorer, "at_hangup", lambda _: None)
+    monkeypatch.setattr(restorer, "progress", lambda _: None)
+    monkeypatch.setattr(
+        shutil,
+        "disk_usage",
+        lambda _: SimpleNamespace(total=1 << 30, free=(1 << 20) - restorer._size_of(nodes.root)),
+    )
+    program = f"import signal, sys; open(sys.argv[1], 'wb').write(b'x' * {1000 if fits else 900_000})"
+    if fits:
+        assert restorer.extract([sys.executable, "-c", program], {})["status"] == 0
+    else:
+        with pytest.raises(Refused, match="/var/cache can spare"):
+            restorer.extract([sys.executable, "-c", f"{program}; signal.alarm(30); signal.pause()"], {})
+    assert restorer._extracted().exists() is fits
+
+
+def test_an_undoing_needs_earlier_data(nodes):
+    with pytest.raises(InvalidSetup, match="no restore to undo"):
+        nodes.restore("--undo")
+    shutil.rmtree(nodes.root)
+    nodes.restore("", "first")
+    with pytest.raises(InvalidSetup, match="no node has data from before"):
+        nodes.restore("--undo")
+
+
+def test_the_plan_names_the_loss_and_needs_space(nodes):
+    (loss,) = (step.text for step in nodes.restore("").steps if step.is_final)
+    assert "revision 7; every later write is lost" in loss
+    volumes = nodes.seen().volumes
+    volumes["n2"]["free_bytes"], volumes["n3"]["capacity_bytes"] = 2999 + volumes["n2"]["spare_bytes"], 1999
+    with pytest.raises(InvalidSetup, match=r"^n2 needs .* n3 needs .* in /var/lib/raftd/n3"):
+        planning.check_space(volumes, {"nodes": NODES}, SNAPSHOT._replace(restore_bytes=2000))
+
+
+def test_another_server_reads_only_a_bucket():
+    seen = observed(cluster=Survey())
+    del seen.claims["p1"]
+    with pytest.raises(InvalidSetup, match="p1 has the backup"):
+        observation.readers_of_backup(seen)
+    in_bucket = replace(seen, description=replace(seen.description, backup="s3://bucket"))
+    assert [reader.name for reader in observation.readers_of_backup(in_bucket)] == NODES
+
+
+def test_the_backup_is_read_with_the_uploaders_variables():
+    text = '# A=1\nB = a+b/c\'d\r\nC="x  y"\nD=--keep 7d \\\n--new-timeline\n'
+    assert environment_of(text) == {"B": "a+b/c'd", "C": "x  y", "D": "--keep 7d --new-timeline"}
+
+
+def test_a_file_is_checked_before_any_machine_is_asked(tmp_path):
+    write_snapshot(
+        file := tmp_path / "a.db", {VERSIONS: rows_of([Event(kv={"key": b"a", "mod_revision": 9})])}
+    )
+    assert observation.of_file(file).title == "revision 9 of a.db"
+    for damaged in (b"", file.read_bytes()[:-1], b"x" + file.read_bytes()[1:]):
+        file.write_bytes(damaged)
+        with pytest.raises(InvalidSetup, match="not a complete snapshot"):
+            observation.of_file(file)
+
+
+def test_a_killed_child_is_reported_with_its_signal():
+    with pytest.raises(Refused, match="SIGKILL, probably for lack of memory"):
+        observation.check_exit({"status": -9, "output": "", "errors": ""}, "restoring")
+
+
+@pytest.mark.parametrize(
+    "flags", ["--undo --rev=3", "--undo --timeline=1", "--to=never", "--endpoints=127.0.0.1:1"]
+)
+def test_flags_that_would_be_ignored_are_refused(flags, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert run(["restore", *flags.split()]) == 2
+
+
+def test_a_backups_directory_is_refused_with_the_command_that_reads_it(tmp_path, capsys):
+    assert run(["restore", str(tmp_path)]) == 2
+    assert f"`clientctl backup restore {tmp_path} FILE`" in capsys.readouterr().err
+
+
+def test_remedies_name_the_directory(nodes):
+    nodes.restore("a.db", "first", finishes=False)
+    seen = replace(nodes.seen(["n3"]), place=Place(directory=Path("other")))
+    assert "`clientctl restore --dir other a.db`" in str(plan(seen).problems)
+    with pytest.raises(InvalidSetup, match="`clientctl snapshot save --dir other FILE`"):
+        nodes.plan(seen, "a.db")
+
+
+def test_ctrl_c_within_a_nursery_is_one_line_in_any_command(monkeypatch, capsys):
+    def interrupt(*_, **__):
+        raise BaseExceptionGroup("", [OSError(), BaseExceptionGroup("", [KeyboardInterrupt()])])
+
+    monkeypatch.setattr(application.root, "main", interrupt)
+    assert (run(["doctor"]), capsys.readouterr().err) == (130, "interrupted\n")
+
+
+@pytest.mark.parametrize("is_finished", [True, False])
+def test_the_restores_of_an_earlier_release_are_finished_and_undone(nodes, is_finished):
+    """Two were interrupted while their clusters served. The user ann was added between them."""
+
+    def seen():
+        found = contents.of_directories(list(map(str, nodes.root.glob("var/lib/raftd/*"))))
+        data = {path.removeprefix(str(nodes.root)): it for path, it in found.items()}
+        made = observed(volumes={"n1": restorer.volume("n1")}, data=data, cluster=Survey())
+        made.claims["n1"]["has_data"] = True
+        return replace(made, description=replace(made.description, machines=made.description.machines[:1]))
+
+    def users_after(command, digest=""):
+        before = seen()
+        record = planning.choose_record(before, ["n1"], command, digest, 1)
+        made = planning.plan_restore(before, plan(before, restores=True), record, None)
+        nodes.apply(before, record, made, "")
+        nodes.finish(record)
+        assert not seen().unfinished_restore
+        return seen().data["/var/lib/raftd/n1"]["users"]
+
+    shutil.rmtree(nodes.root / "var")
+    unpack(TESTS / "releases/815443fa-restores.tar.xz", nodes.root)
+    if is_finished:
+        assert users_after("second.db", seen().unfinished_restore["digest"]) == ["root"]
+    assert users_after("--undo") == ["ann", "root"]

@@ -1,0 +1,374 @@
+"""`clientctl setup`: the folders follow the description, the first time and every later one."""
+
+import os
+import shutil
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import pkcs12
+
+from clientctl.main import run
+from clientctl.tools.members.survey import Survey
+from proxyd.options import ProxyConfiguration
+from raftd.options import NodeConfiguration
+from raftd.shared.settings.configuration import load
+from tests.support.programs import environment_of, unpack_release
+from tests.unit.clientctl.machines.conftest import NODES, certificate
+
+
+def test_setup_accepts_the_example(tmp_path):
+    directory = tmp_path / "certs"
+    directory.mkdir(mode=0o700)
+    shutil.copy(Path(__file__).parents[4] / "deploy/examples/cluster.toml", directory)
+    assert run(["setup", "--dir", str(directory)]) == 0
+    holders = {path.parent.name for path in directory.glob("*/server-ca.crt")}
+    assert holders >= {"p1", "app", "batch", "alice", "bob"}
+    assert (directory / "n3/ssh-destination").read_text() == "ubuntu@n3.mgmt.example.org\n"
+    assert not (directory / "batch/ssh-destination").exists()
+    assert (directory / "p1/backup.env").exists()
+
+
+@pytest.mark.parametrize("days", ["7", "9999"])
+def test_setup_states_the_lifetime_that_the_authorities_allow(tmp_path, capfd, days):
+    assert run(["setup", "--dir", str(tmp_path / "certs"), "--days", days, *NODES]) == 0
+    issued = certificate(tmp_path / "certs/n1/server.crt")
+    lifetime = issued.not_valid_after_utc - issued.not_valid_before_utc
+    assert f"Certificates last {lifetime.days} days" in "".join(capfd.readouterr())
+
+
+@pytest.mark.parametrize("lifetime", ["1h", "90m", "1d", "36h"])
+def test_setup_states_a_short_lifetime_as_it_was_given(tmp_path, capfd, lifetime):
+    assert run(["setup", "--dir", str(tmp_path / "certs"), "--lifetime", lifetime, *NODES]) == 0
+    assert f"Certificates last {lifetime}:" in "".join(capfd.readouterr())
+
+
+def test_each_server_accepts_its_configuration(made: Path) -> None:
+    for name in ("n1", "n2", "n3"):
+        flags = ["--config-file", str(made / name / f"{name}.toml"), "--name", name]
+        node = load(NodeConfiguration, "raftd", "0", "", flags, {})
+        assert node.members["n3"] == "https://[fd00::3]:2380"
+        assert node.retention is not None
+        assert all((made / name / it.name).exists() for it in node.peer_certificates.all)
+    proxy = load(ProxyConfiguration, "proxyd", "0", "", ["--config-file", str(made / "p1/proxyd.toml")], {})
+    assert proxy.addresses == ("10.0.0.1:2379", "n2.example.org:2379", "[fd00::3]:2379")
+    assert [it.parent.name for it in made.glob("*/backup.env")] == ["p1"]
+    assert (made / "p1" / "backup.env").stat().st_mode & 0o077 == 0
+    assert tomllib.loads((made / "app/clientctl.toml").read_text())["endpoints"] == "https://10.0.0.4:5379"
+    assert sorted(it.parent.name for it in made.glob("*/operator")) == ["n1", "n2", "n3", "p1"]
+
+
+@pytest.mark.parametrize(
+    "flags",
+    [
+        ("--proxy", "p1=10.0.0.4"),
+        ("--node", "n1"),
+        ("--node", "n1=10.0.0.1:2379"),
+        ("--node", "root=10.0.0.1"),
+        ("--node", "a b=10.0.0.1"),
+        ("--node", 'n1=a"b'),
+        ("--node", "n1=10.0.0.1", "--node", "n1=10.0.0.2"),
+        ("--node", "n1=10.0.0.1", "--proxy", "p1=10.0.0.1"),
+        ("--node", "n1=10.0.0.1", "--backup", "a\nb"),
+        ("--node", "n1=10.0.0.1", "--backup", "ftp://host/path"),
+        ("--node", "n1=10.0.0.1", "--backup", "relative"),
+        ("--node", "n1=10.0.0.1", "--backup", "/home/ann/backup"),
+        ("--node", "n1=10.0.0.1", "--backup", "/var/tmp"),
+        ("--node", "n1=10.0.0.311"),
+    ],
+)
+def test_a_bad_plan_writes_nothing(tmp_path: Path, flags: tuple, capsys: pytest.CaptureFixture) -> None:
+    assert run(["setup", "--dir", str(tmp_path / "certs"), *flags]) == 3
+    assert len(capsys.readouterr().err.splitlines()) == 1
+    assert not (tmp_path / "certs").exists()
+
+
+def setup(directory, *flags):
+    return run(["setup", "--dir", str(directory), *flags])
+
+
+def contents(directory):
+    return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+
+
+def setting(path, key):
+    return tomllib.loads(path.read_text())[key]
+
+
+def is_revoked(directory, issued, kind="client"):
+    listed = x509.load_pem_x509_crl((directory / f"n1/{kind}.crl").read_bytes())
+    return listed.get_revoked_certificate_by_serial_number(issued.serial_number) is not None
+
+
+@pytest.mark.parametrize("flags", [(), NODES])
+def test_another_run_changes_nothing(made, flags):
+    before = contents(made)
+    assert setup(made, *flags) == 0
+    assert contents(made) == before
+
+
+@pytest.mark.sample(first=1)
+@pytest.mark.parametrize("way", ["setup", "certs issue", "edit"])
+def test_later_machines_get_folders_like_the_first(made, way):
+    key = (made / "n1/peer.key").read_bytes()
+    flags = ("--node=n4=10.0.0.14", "--proxy=p0=10.0.0.9")
+    if way == "edit":
+        text = (made / "cluster.toml").read_text().replace("[nodes]", '[nodes]\nn4 = "10.0.0.14"')
+        (made / "cluster.toml").write_text(text.replace("[proxies]", '[proxies]\np0 = "10.0.0.9"'))
+        way, flags = "setup", ()
+    assert run([*way.split(), f"--dir={made}", *flags]) == 0
+    assert {it.name for it in (made / "n4").rglob("*")} ^ {it.name for it in (made / "n1").rglob("*")} == {
+        "n1.toml",
+        "n4.toml",
+    }
+    assert setting(made / "n1/n1.toml", "initial-cluster").endswith(",n4=https://10.0.0.14:2380")
+    assert setting(made / "p1/proxyd.toml", "endpoints").endswith(",https://10.0.0.14:2379")
+    assert setting(made / "app/clientctl.toml", "endpoints").count(":5379") == 2
+    assert [it.parent.name for it in made.glob("*/backup.env")] == ["p1"]
+    assert (made / "n1/peer.key").read_bytes() == key
+
+
+@pytest.mark.sample(first=1)
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("newline", ["\n", "\r\n"])
+def test_flags_keep_a_file_as_it_was_written(tmp_path, encoding, newline):
+    text = '# Ours\n[nodes]\n"n1.a" = "10.0.0.1" # rack 4\n\n[people]\nann = "Admin"\nbob = "client"'
+    (tmp_path / "cluster.toml").write_text(text, encoding, newline=newline)
+    assert setup(tmp_path, "--node=n2=10.0.0.2", "--remove=bob") == 0
+    assert (tmp_path / "cluster.toml").read_text() == (
+        '# Ours\n[nodes]\n"n1.a" = "10.0.0.1" # rack 4\nn2 = "10.0.0.2"\n\n[people]\nann = "Admin"\n'
+    )
+    assert (tmp_path / "ann/client.key").exists()
+
+
+@pytest.mark.sample(first=1)
+@pytest.mark.parametrize(
+    ("old", "new", "words"),
+    [
+        ("[nodes]", "[node]", "'node' is unknown"),
+        ("[nodes]", "[nodes", "is not valid TOML"),
+        ("[nodes]", "[nodes]\u00a0", "has a no-break space"),
+        ('n1 = "10.0.0.1"', "n1 = 1", 'write "n1" = "HOST"'),
+        ('n1 = "10.0.0.1"', 'n1.a = "10.0.0.1"', 'write "n1" = "HOST"'),
+        ('n1 = "10.0.0.1"', 'n1 = { hosts = "10.0.0.1", ssh = "a b" }', "is no SSH destination"),
+        ('n1 = "10.0.0.1"', 'n9 = "10.0.0.1"', "n1 may still be a member at 10.0.0.1"),
+        ('n3 = "fd00::3"', 'n9 = "fd00:0::3"', "n3 may still be a member at fd00::3"),
+        ("[proxies]", '[proxies]\np2 = "FD00:0::3"', "n3 and p2 are both at"),
+        ("[proxies]", '[proxies]\nbackup-on = "n1"', "move it above the first table"),
+        ("[people]", '[people]\nann = "boss"', 'must be "admin" or "client"'),
+        ("[people]", '[people]\nn1 = "admin"', "n1 is named twice"),
+        ('app = "10.0.0.5"\n', "", None),
+        ('"raftd-cluster"', '"other"', "cannot be renamed"),
+        ('backup-on = "p1"', 'backup-on = "app"', "is no node or proxy"),
+    ],
+)
+def test_a_bad_edit_gets_one_line_and_changes_nothing(made, capsys, old, new, words):
+    text = (made / "cluster.toml").read_text()
+    assert old in text
+    (made / "cluster.toml").write_text(text.replace(old, new))
+    before = contents(made)
+    capsys.readouterr()
+    # Without `words`, the edit is good, but it has not reached the folders.
+    assert run(["setup" if words else "deliver", f"--dir={made}"]) == 3
+    (line,) = capsys.readouterr().err.splitlines()
+    assert (words or "run `clientctl setup` first") in line
+    assert contents(made) == before
+
+
+@pytest.mark.sample(first=1)
+@pytest.mark.parametrize("flag", ["--remove=nobody", "--remove=root", "--admin=app", "--admin=cluster.toml"])
+def test_a_bad_flag_changes_nothing(made, flag):
+    before = contents(made)
+    assert setup(made, flag) == 3
+    assert contents(made) == before
+
+
+def test_a_retiring_node_keeps_its_vote(made):
+    assert setup(made, "--remove=n3") == 0
+    assert "n3" not in setting(made / "cluster.toml", "nodes")
+    assert not is_revoked(made, certificate(made / "n3/peer.crt"), "peer")
+    assert "n3=" in setting(made / "n1/n1.toml", "initial-cluster")
+
+
+@pytest.mark.sample(first=1)
+@pytest.mark.parametrize("command", ["setup --remove p1", "certs revoke p1", "certs revoke n2"])
+def test_a_revoked_server_loses_root_and_no_other_does(made, command):
+    assert run([*command.split(), f"--dir={made}"]) == 0
+    assert setup(made) == 0
+    keys = {name: certificate(made / name / "operator/client.crt") for name in ("n1", "n2", "n3", "p1")}
+    assert {it.subject.rfc4514_string() for it in keys.values()} == {"CN=root"}
+    assert [name for name, it in keys.items() if is_revoked(made, it)] == [command.split()[-1]]
+    assert not is_revoked(made, certificate(made / "root/client.crt"))
+
+
+def test_a_name_that_returns_gets_new_keys(made):
+    before = [certificate(made / f"p1/{it}.crt") for it in ("client", "operator/client")]
+    assert setup(made, "--remove=p1") == setup(made, "--proxy=p1=10.0.0.4") == 0
+    after = [certificate(made / f"p1/{it}.crt") for it in ("client", "operator/client")]
+    assert [is_revoked(made, it) for it in (*before, *after)] == [True, True, False, False]
+
+
+def test_a_folder_keeps_the_operators_settings_and_returns_if_deleted(made):
+    with (made / "n1/n1.toml").open("a") as file:
+        file.write("election-timeout = 900\n")
+    shutil.rmtree(made / "n2")
+    assert setup(made, "--node=n1=10.0.0.7", "--remove=app") == 0
+    assert setting(made / "n1/n1.toml", "election-timeout") == 900
+    assert setting(made / "n1/n1.toml", "listen-peer-urls") == "https://10.0.0.7:2380"
+    assert "10.0.0.7" in str(certificate(made / "n1/server.crt").extensions)
+    assert (made / "n2/operator/client.key").exists()
+
+
+@pytest.mark.slow
+def test_a_description_of_an_earlier_release_is_up_to_date(tmp_path):
+    earlier = unpack_release("c13b7514", tmp_path)
+    argv = [
+        sys.executable,
+        "-m",
+        "clientctl",
+        "setup",
+        *NODES,
+        "--client=app=10.0.0.5",
+        "--backup=/srv/backup",
+    ]
+    subprocess.run(argv, cwd=tmp_path, env=os.environ | environment_of(earlier), check=True)
+    before = {path: path.read_bytes() for path in (tmp_path / "certs").rglob("*") if path.is_file()}
+    assert setup(tmp_path / "certs") == 0
+    assert tmp_path / "certs/cluster.toml" in before
+    assert {path: path.read_bytes() for path in before} == before
+
+
+@pytest.mark.slow
+def test_a_directory_of_an_earlier_release_is_adopted(tmp_path, capsys):
+    earlier = unpack_release("7c876be1", tmp_path)
+    certs = tmp_path / "certs"
+    for command in (
+        ("setup", *NODES, "--client=app=10.0.0.5", "--backup=/srv/backup", "--cluster=ours"),
+        ("certs", "issue", "--proxy=p1=10.0.0.4", "--admin=alice"),
+    ):
+        argv = [sys.executable, "-m", "clientctl", *command]
+        subprocess.run(argv, cwd=tmp_path, env=os.environ | environment_of(earlier), check=True)
+    (certs / "n2/ssh-destination").write_text("root@jump\n")
+    shared, key = certificate(certs / "n3/operator/client.crt"), (certs / "n1/peer.key").read_bytes()
+    assert run(["certs", "extend", f"--dir={certs}", "--days=40"]) == 0
+    assert shared != certificate(certs / "n3/operator/client.crt") == certificate(certs / "root/client.crt")
+    assert run(["certs", "revoke", f"--dir={certs}", "n3"]) == 0
+    assert "n3 also has the operator's key of root" in capsys.readouterr().err
+
+    assert setup(certs) == 0
+    assert tomllib.loads((certs / "cluster.toml").read_text()) == {
+        "cluster": "ours",
+        "backup": "/srv/backup",
+        "backup-on": "n1",
+        "nodes": {"n1": "10.0.0.1", "n2": {"hosts": ["n2.example.org", "10.0.0.2"], "ssh": "root@jump"}},
+        "proxies": {"p1": "10.0.0.4"},
+        "clients": {"app": "10.0.0.5"},
+        "people": {"alice": "admin"},
+    }
+    own = [certificate(certs / it / "client.crt") for it in ("root", "n1/operator", "p1/operator", "alice")]
+    assert [is_revoked(certs, it) for it in (shared, *own)] == [True, False, False, False, False]
+    assert (certs / "n1/peer.key").read_bytes() == key
+    before = contents(certs)
+    assert setup(certs) == 0
+    assert contents(certs) == before
+
+
+def test_a_person_is_exported_for_a_browser(made, tmp_path, capsys):
+    file = tmp_path / "ann.p12"
+    assert setup(made, "--admin=ann") == 0
+    capsys.readouterr()
+    assert run(["certs", "export", f"--dir={made}", "ann", str(file)]) == 0
+    password = capsys.readouterr().out.strip().encode()
+    key, issued, _ = pkcs12.load_key_and_certificates(file.read_bytes(), password)
+    assert (issued, key.public_key()) == (certificate(made / "ann/client.crt"), issued.public_key())
+    assert file.stat().st_mode & 0o077 == 0
+    assert setup(made, "--remove=ann") == 0
+    for name in ("ann", "p1", "nobody"):
+        assert run(["certs", "export", f"--dir={made}", name, str(file)]) == 3
+
+
+@pytest.mark.sample(first=1)
+@pytest.mark.parametrize("command", ["setup --remove app", "certs revoke app"])
+@pytest.mark.parametrize("obstacle", ["authorities/client-ca.key", "n1/client-ca.crt"])
+def test_an_interrupted_revocation_is_completed(made, tmp_path, command, obstacle):
+    issued = certificate(made / "app/client.crt")
+    (made / obstacle).rename(tmp_path / "aside")
+    (made / obstacle).mkdir()
+    assert run([*command.split(), f"--dir={made}"]) == 3
+    (made / obstacle).rmdir()
+    (tmp_path / "aside").rename(made / obstacle)
+    assert setup(made, "--remove=app") == 0
+    assert is_revoked(made, issued)
+    assert len({it.read_bytes() for it in made.glob("*/client.crl")}) == 1
+
+
+@pytest.mark.parametrize(("hosts", "has_left"), [("10.0.0.8", True), ("p1.example.org,10.0.0.4", False)])
+def test_a_proxy_leaves_no_valid_keys_at_its_former_address(made, hosts, has_left):
+    paths = [made / f"p1/{it}.crt" for it in ("client", "operator/client")]
+    before = [certificate(it) for it in paths]
+    assert setup(made, f"--proxy=p1={hosts}") == 0
+    assert [is_revoked(made, it) for it in before] == [has_left, has_left]
+    assert not any(is_revoked(made, certificate(it)) for it in paths)
+
+
+@pytest.mark.parametrize("command", ["extend", "show"])
+def test_the_folder_of_a_revoked_holder_may_be_deleted(made, capsys, command):
+    assert setup(made, "--remove=p1") == 0
+    shutil.rmtree(made / "p1")
+    capsys.readouterr()
+    assert run(["certs", command, f"--dir={made}"]) == 0
+    assert "app" in capsys.readouterr().out
+
+
+def test_a_member_is_not_revoked_because_nodes_without_ssh_are_silent(tmp_path, monkeypatch):
+    async def nobody_answers(client, others=()):
+        return Survey()
+
+    for module in ("machines.observation", "machines.delivery", "members.reconciliation"):
+        monkeypatch.setattr(f"clientctl.tools.{module}.survey", nobody_answers)
+    certs = tmp_path / "certs"
+    assert run(["certs", "init", f"--dir={certs}", *NODES]) == 0
+    assert setup(certs, "--remove=n3") == 0
+    assert run(["deliver", f"--dir={certs}", "--wait=1ms"]) == 3
+    assert not is_revoked(certs, certificate(certs / "n3/peer.crt"), "peer")
+
+
+@pytest.mark.parametrize(
+    ("flags", "destination"),
+    [
+        ([], "root@10.0.0.1"),
+        (["--ssh-user=ubuntu"], "ubuntu@10.0.0.1"),
+        (["--ssh=n1=alias"], "alias"),
+        (["--ssh-user=ubuntu", "--ssh=n1=2001:db8::1"], "ubuntu@2001:db8::1"),
+        (["--ssh-user=ubuntu", "--ssh=n1=root@10.0.0.1"], "root@10.0.0.1"),
+        (["--ssh-user=ubuntu", "--ssh=n1=public:2222"], "ssh://ubuntu@public:2222"),
+    ],
+)
+def test_the_ssh_destination_is_recorded(made, flags, destination):
+    for given in (flags, ["--admin=alice"]):
+        assert run(["setup", f"--dir={made}", *given]) == 0
+        assert (made / "n1/ssh-destination").read_text() == f"{destination}\n"
+
+
+@pytest.mark.parametrize(
+    "flag", ["--ssh=n9=host", "--ssh=n1=host:99999", "--renew-on=n9", "--ssh-user=two words"]
+)
+def test_a_wrong_ssh_setting_changes_nothing(made, flag):
+    before = (made / "cluster.toml").read_text()
+    assert run(["setup", f"--dir={made}", flag]) == 3
+    assert (made / "cluster.toml").read_text() == before
+
+
+@pytest.mark.parametrize("days", [365, 3650])
+def test_a_lifetime_holds_for_old_and_new_holders(made, capsys, days):
+    """No certificate outlasts its authority."""
+    assert run(["setup", f"--dir={made}", f"--lifetime={days}"]) == 0
+    assert "or the cluster stops" in capsys.readouterr().err
+    assert run(["setup", f"--dir={made}", "--node=n4=10.0.0.14"]) == 0
+    assert "extended" not in capsys.readouterr().err
+    for path in ("n1/peer.crt", "n4/server.crt", "p1/operator/client.crt", "root/client.crt"):
+        found = certificate(made / path)
+        assert (found.not_valid_after_utc - found.not_valid_before_utc).days == min(days, 1825)

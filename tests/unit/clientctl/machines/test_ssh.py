@@ -1,0 +1,139 @@
+"""The connection to a machine, through a stand-in for ssh. `tests/e2e/machines` has the real one."""
+
+import ast
+import os
+import shlex
+import shutil
+import socket
+import subprocess
+from contextlib import closing
+from importlib import resources
+
+import pytest
+
+from clientctl.tools.machines.ssh import session
+from clientctl.tools.machines.ssh.command import ssh_command
+from clientctl.tools.machines.ssh.connection import SESSION_MODULES, Connection
+from clientctl.tools.machines.system_python import claim, inspection, removal
+from clientctl.tools.machines.system_python.host import Refused
+from tests.support.waiting import BOUND_S
+
+
+@pytest.mark.parametrize(
+    ("script", "words"),
+    [
+        ("echo Connection refused >&2; exit 255", "^Connection refused; check that sshd runs"),
+        ("echo cause >&2; echo Disconnected >&2; exit 255", "^cause; Disconnected$"),
+        ("echo sudo: unable to resolve host a >&2; echo cause; exit 1", "^cause$"),
+        ("echo sh: exec: python3: not found >&2; exit 127", "install python3 there"),
+        ("echo sudo: sorry, you must have a tty to run sudo >&2; exit 1", "Defaults requiretty"),
+        ("echo Connection timed out >&2; exit 255", "setup --ssh NAME=ADDRESS"),
+        ("exec tar --list", "accepts only renewals"),
+        ("exit 0", "there did not answer; ssh exited with status 0"),
+    ],
+)
+def test_a_failed_login_is_explained(monkeypatch, script, words):
+    monkeypatch.setenv("RAFTD_SSH", f"sh -c '{script}'")
+    with ssh_command() as ssh, closing(Connection(ssh, "there")) as made, pytest.raises(Refused, match=words):
+        made.log_in()
+
+
+@pytest.mark.parametrize("may_prompt", [False, True])
+def test_a_login_that_starts_another_shell_is_explained(monkeypatch, may_prompt):
+    monkeypatch.setenv("RAFTD_SSH", "sh -c 'echo Authenticated to there >&2; exec sh'")
+    monkeypatch.setattr("clientctl.tools.machines.ssh.connection.LOGIN_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("clientctl.tools.machines.ssh.connection.SLOW_LOGIN_S", 0.05)
+    with (
+        ssh_command() as ssh,
+        closing(Connection(ssh, "there", may_prompt=may_prompt)) as made,
+        pytest.raises(Refused, match=r"^there did not answer; .*\.bashrc starts another shell"),
+    ):
+        made.log_in()
+
+
+@pytest.mark.parametrize("may_prompt", [False, True])
+def test_a_slow_login_is_explained_and_succeeds(connection, monkeypatch, tmp_path, may_prompt):
+    os.mkfifo(gate := tmp_path / "gate")
+    script = f'echo Authenticated to there >&2; read line < {shlex.quote(str(gate))}; exec "$@"'
+    monkeypatch.setenv("RAFTD_SSH", f"sh -c {shlex.quote(script)} sh {os.environ['RAFTD_SSH']}")
+    monkeypatch.setattr("clientctl.tools.machines.ssh.connection.SLOW_LOGIN_S", 0.01)
+    said = []
+
+    def open_gate(line):
+        if not said:
+            gate.write_text("\n")
+        said.append(line)
+
+    with ssh_command() as ssh, closing(Connection(ssh, "machine", may_prompt=may_prompt)) as made:
+        made.log_in(open_gate)
+        assert made.call(inspection.now)
+    assert ".bashrc starts another shell" in said[0]
+
+
+def test_a_call_that_fails_leaves_the_connection_usable(connection):
+    with pytest.raises(Refused, match="No such file"):
+        connection.call(session.run_program, argv=["/nowhere"], text="")
+    with pytest.raises(Refused, match="TypeError"):
+        connection.call(session.run_program)
+    text = "ä\x1eraftd {}\n" * 100_000
+    assert connection.call(session.run_program, argv=["cat"], text=text)["output"] == text
+
+
+def test_a_lost_connection_ends_its_calls(connection):
+    for _ in range(2):
+        with pytest.raises(Refused, match="connection was lost"):
+            connection.call(session.run_program, argv=["sh", "-c", "kill -9 $PPID"], text="")
+
+
+def test_a_tunnel_carries_both_directions_and_its_end(connection):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        address = server.getsockname()
+        with connection.tunnel(*address) as near, server.accept()[0] as far:
+            for sender, receiver in ((near, far), (far, near)):
+                receiver.settimeout(BOUND_S)
+                sender.sendall(b"\0\n")
+                assert receiver.recv(2, socket.MSG_WAITALL) == b"\0\n"
+            far.close()
+            assert near.recv(1) == b""
+    with socket.socket() as bound:
+        bound.bind(("127.0.0.1", 0))
+        with pytest.raises(Refused, match="Connection refused"):
+            connection.tunnel(*bound.getsockname())
+
+
+def test_a_taken_port_is_told_from_a_free_one(connection):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        port = server.getsockname()[1]
+        (problem,) = connection.call(inspection.listen, host="127.0.0.1", ports=[0, port])
+        assert problem["text"].startswith(f"port {port} is in use by ")
+        assert connection.call(inspection.probe, targets=[("127.0.0.1", port)]) == [
+            {"error": "", "text": "open"}
+        ]
+
+
+@pytest.mark.parametrize("path", SESSION_MODULES)
+def test_what_is_sent_to_the_systems_python_needs_only_what_was_sent_before(path):
+    """Amazon Linux 2023 has Python 3.9."""
+    source = resources.files("clientctl.tools").joinpath(f"{path}.py").read_text("utf-8")
+    tree = ast.parse(source, feature_version=(3, 9))
+    imported = {node.module for node in ast.walk(tree) if isinstance(node, ast.ImportFrom)}
+    earlier = SESSION_MODULES[: SESSION_MODULES.index(path)]
+    own = {name for name in imported if name.startswith(("clientctl", "raftd"))}
+    assert own <= {f"clientctl.tools.{it.replace('/', '.')}" for it in earlier}
+    assert "__future__" in imported or " | None" not in source
+
+
+@pytest.mark.processes
+@pytest.mark.skipif(not shutil.which("micromamba"), reason="needs micromamba, for Python 3.9")
+def test_what_is_sent_to_the_systems_python_runs_on_3_9(directories, tmp_path):
+    create = ("micromamba", "create", "--quiet", "--yes", "--channel=conda-forge", "python=3.9")
+    subprocess.run([*create, f"--prefix={tmp_path}/python"], check=True)
+    (tmp_path / "bin/python3").write_text(f'#!/bin/sh\nexec {tmp_path}/python/bin/python3.9 "$@" "$ROOT"')
+    with ssh_command() as ssh, closing(Connection(ssh, "machine")) as made:
+        made.log_in()
+        assert made.call(inspection.facts, units=[])["memory_mib"]
+        assert made.call(inspection.listen, host="127.0.0.1", ports=[0]) == []
+        assert made.call(claim.lock, holder="a test", wait_s=0) == ""
+        made.call(claim.record, edition="{}")
+        assert made.call(claim.read, name="n1")["edition"] == "{}"
+        assert "python3" in made.call(removal.leftovers, backup="")[-1]

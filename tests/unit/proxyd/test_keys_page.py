@@ -1,0 +1,660 @@
+"""The key browser page, in a real browser, against a real node."""
+
+import json
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from clientctl import Client
+from clientctl.config import TXN_OPERATIONS
+from clientctl.requests import put_request
+from clientctl.tools.members.survey import revision_times
+from raftd.shared.pb import auth_pb2 as auth
+from tests.support.browser import a_browser
+from tests.support.methods import AUTH
+from tests.support.nodes.via import a_server
+from tests.support.waiting import BOUND_S
+from tests.unit.proxyd.running_proxy import cluster_and_proxy
+
+pytestmark = [pytest.mark.processes, pytest.mark.needs("chromium")]
+
+
+@asynccontextmanager
+async def a_page(directory, *flags):
+    """The browser, at the folder of all keys, and a client of the same proxy."""
+    async with a_server(directory / "raftd", "proxy", *flags) as (address, _):
+        async with Client([address], timeout=BOUND_S) as client, a_browser(directory / "profile") as browser:
+            await browser.open(f"http://{address}/keys")
+            yield browser, client
+            assert not browser.errors
+
+
+def rows(*expected):
+    """A script that is true when the folder has these rows."""
+    text = "(row) => `${row.querySelector('a').innerText}: ${row.lastChild.innerText}`"
+    shown = f"[...document.querySelectorAll('#shown tr')].map({text})"
+    wanted = json.dumps(expected, ensure_ascii=False, separators=(",", ":"))
+    return f"JSON.stringify({shown}) === {json.dumps(wanted)}"
+
+
+def says(text):
+    return f"document.body?.innerText.includes({json.dumps(text)})"
+
+
+async def test_the_metrics_port_says_where_the_keys_are(tmp_path):
+    async with cluster_and_proxy() as (_, proxy), a_browser(tmp_path / "profile") as browser:
+        await browser.open(f"http://{proxy.monitoring_address}/keys")
+        await browser.until_true(says("Open /keys at the proxy's address for clients"))
+
+
+async def test_folders_and_names(tmp_path):
+    async with a_page(tmp_path) as (browser, client):
+        for key in ("a/b/1", "a/b/2", "a/c", "a/\xff<i>x", "top"):
+            await client.put(key, "v")
+        await client.put(b"\xff\0", "v")
+        await browser.click("Show")
+        await browser.until_true(rows("a/: 4 keys", "top: revision 6", "\\xff\\x00: revision 7"))
+        await browser.click("a/")
+        await browser.until_true(rows("b/: 2 keys", "c: revision 4", "\xff<i>x: revision 5"))
+        await browser.fill("#prefix", "a/b/1")
+        await browser.click("Show")
+        await browser.until_true(rows("(this key): revision 2"))
+        await browser.fill("#prefix", "a")
+        await browser.fill("#separator", "b/")
+        await browser.click("Show")
+        await browser.until_true(rows("/b/: 2 keys", "/c: revision 4", "/\xff<i>x: revision 5"))
+        await browser.fill("#separator", "")
+        await browser.click("Show")
+        await browser.until_true(
+            rows("/b/1: revision 2", "/b/2: revision 3", "/c: revision 4", "/\xff<i>x: revision 5")
+        )
+
+
+async def put_all(client, keys):
+    """Put keys by transactions that are as large as they may be, several at a time."""
+    parts = iter([keys[at : at + TXN_OPERATIONS] for at in range(0, len(keys), TXN_OPERATIONS)])
+
+    async def put():
+        for part in parts:
+            await client.txn(success=[put_request(key, "v") for key in part])
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(8):
+            nursery.start_soon(put)
+
+
+@pytest.mark.parametrize("count", [250, pytest.param(20_000, marks=pytest.mark.campaign)])
+async def test_a_page_at_a_time(tmp_path, count):
+    """With fifty folders, in the campaign a million keys, and one of them opened and read to its end."""
+    async with a_page(tmp_path) as (browser, client):
+        for folder in range(50):
+            await put_all(client, [f"{folder:02}/{number:05}" for number in range(count)])
+        await browser.click("Show")
+        await browser.until_true(rows(*(f"{folder:02}/: {count:,} keys" for folder in range(50))))
+        await browser.click("31/")
+        for shown in (100, 200, 250):
+            await browser.until_true(f"document.querySelectorAll('#shown tr').length >= {shown}")
+            await browser.click("Show more" if shown < 250 else "31/")
+
+
+JSON_LAID_OUT = r"""{
+  "a": [],
+  "b\"[": {},
+  "c": [
+    1e400,
+    {
+      "d": "\\"
+    }
+  ]
+}"""
+
+VALUES = [
+    (b"<img src=x onerror=alert(1)>", "text", "<img src=x onerror=alert(1)>"),
+    (b'{"a":[1]}', "JSON", '"a": ['),
+    (b'{"a":12345678901234567890}', "JSON", '"a": 12345678901234567890'),
+    (b'{"a":[],"b\\"[":{ },"c":[1e400,{"d":"\\\\"}]}', "JSON", JSON_LAID_OUT),
+    (b"\x00\xff", "bytes", "00000000  00 ff"),
+    (
+        b"k8s\0\x0a\x09\x0a\x02v1\x12\x03Pod\x12\x0b\x0a\x09\x0a\x01p\x12\x00\x1a\x02ns",
+        "Kubernetes: v1 Pod ns/p",
+        "k8s",
+    ),
+    (
+        b'{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p","namespace":"ns"}}',
+        "Kubernetes: v1 Pod ns/p",
+        '"kind": "Pod"',
+    ),
+    (b"# of the shop\nport: 80\nhosts:\n  - a\n", "YAML", "  - a"),
+    (b"Note: a text\nwith two lines", "text", "with two lines"),
+    (b"-1.5e3\n", "number", "-1.5e3"),
+    (b"x" * 1_000_000, "text", "Show all of it"),
+    (b"", "text", "0 bytes"),
+]
+"""Each with its kind, and a part of how it is shown."""
+
+
+async def test_values(tmp_path):
+    async with a_page(tmp_path) as (browser, client):
+        for number, (value, kind, shown) in enumerate(VALUES):
+            await client.put(f"k{number}", value)
+            await browser.fill("#prefix", f"k{number}")
+            await browser.click("Show")
+            await browser.click("(this key)")
+            await browser.until_true(says(shown))
+            assert await browser.evaluate("document.querySelector('dd').textContent") == kind
+
+
+async def test_long_bytes_are_shown_to_their_end(tmp_path):
+    async with a_page(tmp_path) as (browser, client):
+        await client.put("k", b"\0" * 30_000 + b"z")
+        await browser.click("Show")
+        await browser.click("k")
+        await browser.until_true(says("This is only the beginning."))
+        assert not await browser.evaluate(says("00007530  7a"))
+        await browser.click("Show all of it")
+        await browser.until_true(says("00007530  7a"))
+        assert not await browser.evaluate(says("This is only the beginning."))
+
+
+DIFFERENT = [
+    (b'{"port":80,"port":443}', b'{"port":99,"port":443}', '  "port": 80,', '  "port": 99,'),
+    (b'{"ratio":1.0}', b'{"ratio":1}', '  "ratio": 1.0', '  "ratio": 1'),
+    (b'{"n":123456789.123456789}', b'{"n":123456789.12345679}', "3456789\n", "345679\n"),
+    (b'{"price":1e400}', b'{"price":null}', "1e400", "null"),
+    (b"\0" * 30_000 + b"a", b"\0" * 30_000 + b"b", "00007530  61", "00007530  62"),
+    (b"x" * 200_000 + b"a", b"x" * 200_000 + b"b", "xa\n", "xb\n"),
+]
+"""Two values, and what is said to have gone and come."""
+
+
+async def test_only_equal_values_are_reported_as_equal(tmp_path):
+    async with a_page(tmp_path) as (browser, client):
+        for number, (old, fresh, gone, come) in enumerate(DIFFERENT):
+            await client.put(f"k{number}", old)
+            revision = (await client.put(f"k{number}", fresh)).header.revision
+            await browser.fill("#prefix", f"k{number}")
+            await browser.click("Show")
+            await browser.click("(this key)")
+            await browser.click(f"Revision {revision}:")
+            for kind, text in (("del", gone), ("ins", come)):
+                shown = f"document.querySelector('details {kind}')?.textContent"
+                await browser.until_true(f"{shown}?.includes({json.dumps(text)})")
+        await client.put("spaces", '{"a":1}')
+        revision = (await client.put("spaces", '{"a": 1}')).header.revision
+        await browser.fill("#prefix", "spaces")
+        await browser.click("Show")
+        await browser.click("(this key)")
+        await browser.click(f"Revision {revision}:")
+        await browser.until_true(says("Only spaces differ"))
+
+
+async def test_the_past_of_a_key_and_its_changes_now(tmp_path):
+    async with a_page(tmp_path) as (browser, client):
+        await client.put("k", "one\ntwo")
+        await client.put("k", "one\nthree")
+        await browser.click("Show")
+        await browser.click("k")
+        await browser.click("Revision 3: 9 bytes")
+        await browser.until_true("document.querySelector('details del').textContent === '− two\\n'")
+        assert await browser.evaluate("document.querySelector('details ins').textContent") == "+ three\n"
+        await client.delete("k")
+        await browser.until_true(says("Somebody has just deleted this key."))
+        await browser.click("Revision 3: 9 bytes")
+        await browser.click("Revision 2: 7 bytes")
+        await browser.click("Show this version")
+        await browser.until_true("document.querySelector('section pre')?.textContent === 'one\\ntwo'")
+
+
+async def test_a_deleted_folder_comes_back(tmp_path):
+    async with a_page(tmp_path, "--page-may-change=true") as (browser, client):
+        for number in range(70):
+            await client.put(f"a/{number:02}", str(number))
+        await client.delete("a/", prefix=True)
+        await client.put("a/new", "stays")
+        await browser.click("Show")
+        await browser.click("a/")
+        await browser.until_true(rows("new: revision 73"))
+        await browser.click("All keys")
+        await browser.click("What was deleted here")
+        await browser.until_true(says("70 keys, revision 72"))
+        await browser.click("Restore")
+        await browser.until_true(says("Restore 70 keys to revision 71?"))
+        await browser.click("a/00: restored")
+        await browser.until_true("document.querySelector('dialog ins')?.textContent === '+ 0\\n'")
+        await browser.click_in_dialog("Restore")
+        await browser.until_true(says("Restored."))
+        found = await client.get("a/", prefix=True)
+        assert [pair.value for pair in found.kvs] == [*(b"%d" % number for number in range(70)), b"stays"]
+        await browser.fill("#revision", "71")
+        await browser.click("Show")
+        await browser.click("Restore all of this")
+        await browser.until_true(says("a/new: deleted again"))
+        await browser.click_in_dialog("Restore")
+        await browser.until_true(says("Restored."))
+        assert (await client.get("a/", prefix=True)).count == 70
+
+
+async def test_a_deletion_has_its_time_and_its_leased_keys_come_back_only_on_request(tmp_path):
+    async with a_page(tmp_path, "--page-may-change=true") as (browser, client):
+        with trio.fail_after(BOUND_S):  # a node knows the times from its first sample with a leader on
+            while not await revision_times(client, [(await client.put("t/kept", "v")).header.revision]):
+                pass
+        await client.put("t/lock", "v", lease=(await client.lease_grant(1000)).ID)
+        await client.delete("t/", prefix=True)
+        await browser.click("Show")
+        await browser.click("What was deleted here")
+        await browser.until_true(r"/2 keys, revision [\d,]+, .*\d:\d\d:\d\d/.test(document.body.innerText)")
+        await browser.click("Restore")
+        await browser.until_true(says("Left out: 1 key with a lease"))
+        await browser.until_true(says("Restore 1 key to"))
+        await browser.click_in_dialog("Include them, without their leases")
+        await browser.until_true(says("Restore 2 keys to"))
+        await browser.click_in_dialog("Restore")
+        await browser.until_true(says("Restored."))
+        assert (await client.get("t/", prefix=True)).count == 2
+
+
+async def test_one_deletion_comes_back_without_the_next(tmp_path):
+    async with a_page(tmp_path, "--page-may-change=true") as (browser, client):
+        for number in range(1, 5):
+            await client.put(f"t/{number}", str(number))
+        await client.delete("t/1", "t/4")
+        await client.delete("t/4")
+        await client.put("t/2", "written again")
+        await browser.click("Show")
+        await browser.click("What was deleted here")
+        await browser.until_true(says("3 keys, revision 6"))
+        await browser.evaluate("document.querySelector('#shown tr:last-child button').click()")
+        await browser.until_true(says("Restore 2 keys to revision 5?"))
+        await browser.click_in_dialog("Restore")
+        await browser.until_true(says("Restored."))
+        found = await client.get("t/", prefix=True)
+        assert [pair.value for pair in found.kvs] == [b"1", b"written again", b"3"]
+
+
+@asynccontextmanager
+async def an_edit(tmp_path):
+    """A key with a lease, whose new value is typed and not saved."""
+    async with a_page(tmp_path, "--page-may-change=true") as (browser, client):
+        lease = (await client.lease_grant(1000)).ID
+        await client.put("k", "old", lease=lease)
+        await browser.click("Show")
+        await browser.click("k")
+        await browser.click("Edit")
+        await browser.fill("textarea", "mine")
+        yield browser, client, lease
+
+
+async def test_a_key_that_is_deleted_during_an_edit(tmp_path):
+    async with an_edit(tmp_path) as (browser, client, lease):
+        await client.lease_revoke(lease)
+        await browser.click("Save")
+        await browser.until_true(says("this key was deleted meanwhile"))
+        assert await browser.evaluate(says("Saving it now creates it again, without its lease."))
+        await browser.click("Save")
+        await browser.until_true(says("Saved."))
+        (pair,) = (await client.get("k")).kvs
+        assert (pair.value, pair.lease) == (b"mine", 0)
+
+
+async def test_the_past_after_a_compaction(tmp_path):
+    async with a_page(tmp_path, "--page-may-change=true") as (browser, client):
+        for value in ("1", "2"):
+            await client.put("a/k", value)
+        await client.put("a/lost", "v")
+        await client.delete("a/lost")
+        await client.compact(5)
+        await client.put("a/found", "v")
+        await client.delete("a/found")
+        await browser.click("Show")
+        await browser.click("a/")
+        await browser.click("What was deleted here")
+        await browser.until_true(says("What was before revision 5 is compacted"))
+        await browser.until_true(says("found\trevision 7"))
+        assert not await browser.evaluate(says("lost"))
+        await browser.click("k")
+        await browser.until_true(says("What was before revision 5 is compacted"))
+        await browser.click("Revision 3: 1 byte")
+        await client.put("a/k", "written again")
+        await browser.until_true("document.querySelector('section pre')?.textContent === 'written again'")
+        await browser.click("Show this version")
+        await browser.until_true("document.querySelector('section pre')?.textContent === '2'")
+
+
+HIDE = "Object.defineProperty(document, 'hidden', {{ value: {}, configurable: true }})"
+LOOK = "document.dispatchEvent(new Event('visibilitychange'))"
+
+
+async def test_hidden_tabs_leave_connections_to_others(tmp_path):
+    """The browser has six for all that show one proxy."""
+    async with a_page(tmp_path) as (browser, client):
+        await client.put("k", "old")
+        url = f"http://{await browser.evaluate('location.host')}/keys#key=aw=="
+        for _ in range(7):
+            await browser.open(url)
+            await browser.until_true(says("Revision 2: 3 bytes"))
+            await browser.evaluate(f"{HIDE.format('true')}; {LOOK}")
+        await client.put("k", "new")
+        await browser.evaluate(f"{HIDE.format('false')}; {LOOK}")
+        await browser.until_true(says("Somebody has just changed this key"))
+
+
+async def test_two_people_change_one_key(tmp_path):
+    async with an_edit(tmp_path) as (browser, client, lease):
+        await browser.until_true("document.querySelector('dialog del').textContent === '− old\\n'")
+        await client.put("k", "theirs", lease=lease)
+        await browser.click("Save")
+        await browser.until_true(says("Nothing was saved: somebody has written this key"))
+        assert (await client.get("k")).kvs[0].value == b"theirs"
+        assert await browser.evaluate("document.querySelector('dialog del').textContent") == "− theirs\n"
+        assert await browser.evaluate("document.querySelector('textarea').value") == "mine"
+        await browser.click("Save")
+        await browser.until_true(says("Saved."))
+        (pair,) = (await client.get("k")).kvs
+        assert (pair.value, pair.lease) == (b"mine", lease)
+        await browser.click("Delete")
+        await browser.until_true(says("Delete k?"))
+        await browser.click_in_dialog("Delete")
+        await browser.until_true(says("Deleted."))
+        assert not (await client.get("k")).kvs
+
+
+async def test_a_new_key_with_a_lease(tmp_path):
+    async with a_page(tmp_path, "--page-may-change=true") as (browser, client):
+        await browser.click("New key")
+        await browser.fill("dialog input", "\xfc/k")
+        await browser.fill("#ttl", "1000")
+        await browser.fill("textarea", "v")
+        await browser.click("Save")
+        await browser.until_true(says("Saved."))
+        (pair,) = (await client.get("\xfc/k")).kvs
+        assert (pair.value, bool(pair.lease)) == (b"v", True)
+
+
+async def test_without_authentication_nothing_is_changed(tmp_path):
+    async with a_page(tmp_path) as (browser, client):
+        await client.put("k", "v")
+        await browser.click("Show")
+        await browser.click("k")
+        await browser.until_true(says("History, newest"))
+        buttons = await browser.evaluate(
+            "[...document.querySelectorAll('button')].map((it) => it.textContent)"
+        )
+        assert buttons == ["Sign in", "Show"]
+        assert await browser.evaluate("document.querySelector('#sign').hidden")
+        assert await browser.evaluate(says("This page is read-only."))
+
+
+async def with_users(client):
+    """Enable authentication: ann may read "a/" and "b", and write "w/"; bob has no permissions."""
+    permissions = [
+        {"permType": "READ", "key": b"a/", "range_end": b"a0"},
+        {"permType": "READ", "key": b"b"},
+        {"permType": "READWRITE", "key": b"w/", "range_end": b"w0"},
+    ]
+    for method, request in (
+        *(("UserAdd", auth.AuthUserAddRequest(name=name, password="pw")) for name in ("root", "ann")),
+        ("RoleAdd", auth.AuthRoleAddRequest(name="r")),
+        *(
+            ("RoleGrantPermission", auth.AuthRoleGrantPermissionRequest(name="r", perm=permission))
+            for permission in permissions
+        ),
+        ("UserGrantRole", auth.AuthUserGrantRoleRequest(user="ann", role="r")),
+        ("UserGrantRole", auth.AuthUserGrantRoleRequest(user="root", role="root")),
+        ("AuthEnable", auth.AuthEnableRequest()),
+    ):
+        await client.call_once(AUTH[method], request)
+
+
+async def sign_in(browser, name, password):
+    await browser.fill("dialog input", name)
+    await browser.fill("dialog [type=password]", password)
+    await browser.click_in_dialog("Sign in")
+
+
+async def change_password(address, password):
+    """Ends the sessions of ann."""
+    async with Client([address], user="root", password="pw") as root:
+        request = auth.AuthUserChangePasswordRequest(name="ann", password=password)
+        await root.call_once(AUTH["UserChangePassword"], request)
+
+
+async def test_permissions_are_those_of_the_signed_in_user(tmp_path):
+    async with a_page(tmp_path) as (browser, client):
+        address = await browser.evaluate("location.host")
+        await client.put("a/1", "v")
+        await client.put("b", "one key's value")
+        await client.put("w/1", "v")
+        await with_users(client)
+        await browser.click("Show")
+        await browser.until_true(says("Sign in to see the keys."))
+        await browser.click("Sign in")
+        await sign_in(browser, "ann", "wrong")
+        await browser.until_true(says("authentication failed"))
+        await sign_in(browser, "ann", "pw")
+        await browser.until_true(rows("a/: read", "b: read", "w/: read and write"))
+        await browser.click("b")
+        await browser.until_true(says("one key's value"))
+        await browser.fill("#prefix", "a/")
+        await browser.click("Show")
+        await browser.until_true(rows("1: revision 2"))
+        assert not await browser.evaluate(says("New key"))
+        await browser.click("1")
+        await browser.until_true(says("History, newest"))
+        assert not await browser.evaluate(says("Delete"))
+        await browser.fill("#prefix", "w/")
+        await browser.click("Show")
+        await browser.until_true(says("New key"))
+        await change_password(address, "new")
+        await browser.click("Show")
+        await browser.until_true(says("Sign in to see the keys."))
+        assert await browser.evaluate("document.querySelector('#sign').textContent") == "Sign in"
+
+
+async def test_a_session_that_ends_takes_no_text_away(tmp_path):
+    async with a_page(tmp_path) as (browser, client):
+        address = await browser.evaluate("location.host")
+        await client.put("w/1", "old")
+        await with_users(client)
+        await browser.click("Show")
+        await browser.click("Sign in")
+        await sign_in(browser, "ann", "pw")
+        await browser.click("w/")
+        await browser.click("1")
+        await browser.click("Edit")
+        await browser.fill("textarea", "a long text")
+        await change_password(address, "new")
+        await browser.click_in_dialog("Save")
+        await browser.until_true("document.querySelector('dialog [type=password]') !== null")
+        await sign_in(browser, "ann", "new")
+        await browser.until_true("document.querySelector('textarea')?.value === 'a long text'")
+        await browser.click_in_dialog("Save")
+        await browser.until_true(says("Saved."))
+        async with Client([address], user="root", password="pw") as root:
+            assert (await root.get("w/1")).kvs[0].value == b"a long text"
+
+
+async def test_what_changes_in_a_folder_is_marked(tmp_path):
+    async with a_page(tmp_path) as (browser, client):
+        for key in ("a/1", "b", "c", "e"):
+            await client.put(key, "v")
+        await browser.click("Show")
+        await browser.until_true(rows("a/: 1 key", "b: revision 3", "c: revision 4", "e: revision 5"))
+        await client.put("a/2", "v")
+        await client.delete("c")
+        await client.put("d", "v")
+        # The page looks again at once when the person comes back to it.
+        await browser.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
+        await browser.until_true(
+            rows("a/: 2 keys", "b: revision 3", "c: deleted", "d: revision 8", "e: revision 5")
+        )
+        marks = await browser.evaluate(
+            "[...document.querySelectorAll('#shown tr')].map((it) => it.className)"
+        )
+        assert marks == ["changed", "", "deleted", "changed", ""]
+
+
+async def test_a_proxy_that_is_away_for_a_while(tmp_path):
+    async with a_page(tmp_path) as (browser, client):
+        await client.put("a", "v")
+        await browser.click("Show")
+        await browser.until_true(rows("a: revision 2"))
+        looks_again = "document.dispatchEvent(new Event('visibilitychange'))"
+        await browser.evaluate("window.real = fetch; fetch = async () => { throw new TypeError('lost'); }")
+        await browser.until_true(f"{looks_again}; {says('The proxy does not answer.')}")
+        await client.put("b", "v")
+        await browser.evaluate("fetch = real")
+        await browser.until_true(f"{looks_again}; {rows('a: revision 2', 'b: revision 3')}")
+        assert not await browser.evaluate(says("The proxy does not answer."))
+
+
+async def test_long_and_binary_keys(tmp_path):
+    """Folders and keys of 1.5 kB, and of bytes that are no text, are reached by links, and fit a phone."""
+    async with a_page(tmp_path, "--page-may-change=true") as (browser, client):
+        await browser.call(
+            "Emulation.setDeviceMetricsOverride", width=360, height=740, deviceScaleFactor=1, mobile=True
+        )
+        long, binary = b"l" * 1500, b"\xff\x00<b>"
+        await client.put(long + b"/" + long, "of the long key")
+        await client.put(binary + b"/" + binary, "of the binary key")
+        await browser.click("Show")
+        for begin, value in (("lll", "of the long key"), ("\\xff", "of the binary key")):
+            await browser.click("All keys")
+            await browser.until_true("document.querySelectorAll('#shown tr').length === 2")
+            await browser.click(begin)
+            await browser.until_true("document.querySelectorAll('#shown tr').length === 1")
+            await browser.evaluate("document.querySelector('#shown tr a').click()")
+            await browser.until_true(says(value))
+            assert await browser.evaluate("document.documentElement.scrollWidth <= innerWidth")
+        await browser.click("Show")  # the field has the bytes as they are shown
+        await browser.until_true(rows("(this key): revision 3"))
+        await browser.click("(this key)")
+        await browser.click("Delete")
+        await browser.click_in_dialog("Delete")
+        await browser.until_true(says("Deleted."))
+        assert not (await client.get(binary, prefix=True)).kvs
+
+
+async def test_lines_keep_their_ends(tmp_path):
+    async with a_page(tmp_path, "--page-may-change=true") as (browser, client):
+        await client.put("k", "one\r\ntwo\r\n")
+        await client.put("mixed", "one\r\ntwo\n")
+        await browser.click("Show")
+        await browser.click("k")
+        await browser.click("Edit")
+        await browser.fill("textarea", "one\n2\n")
+        await browser.click_in_dialog("Save")
+        await browser.until_true(says("Saved."))
+        assert (await client.get("k")).kvs[0].value == b"one\r\n2\r\n"
+        await browser.click("All keys")
+        await browser.click("mixed")
+        await browser.until_true(says("Delete"))
+        assert not await browser.evaluate(says("Edit"))
+
+
+async def test_names_and_addresses_that_are_odd(tmp_path):
+    async with a_page(tmp_path) as (browser, client):
+        await client.put(" ", "of the space")
+        await browser.click("Show")
+        await browser.click("␣")
+        await browser.until_true(says("of the space"))
+        await browser.evaluate("location.hash = '#key=%%%'")
+        await browser.until_true(says("This address names no key"))
+
+
+async def test_lists_say_that_there_is_more(tmp_path):
+    """Of 500 versions and deletions; and a folder comes back in several transactions."""
+    async with a_page(tmp_path, "--page-may-change=true") as (browser, client):
+        await put_all(client, [f"large/{number}" for number in range(4097)])
+        await client.delete("large/", prefix=True)
+        await browser.click("Show")
+        await browser.click("What was deleted here")
+        await browser.until_true(says("4,097 keys"))
+        await browser.click("Restore")
+        await browser.until_true(says("Restore 4,097 keys"))
+        await browser.click_in_dialog("Restore")
+        await browser.until_true(says("Restored."))
+        assert (await client.get("large/", prefix=True, count_only=True)).count == 4097
+        await browser.click("All keys")
+        await browser.click("What was deleted here")
+        for _ in range(501):
+            await client.put("k", "v")
+            await client.delete("k")
+        await browser.until_true(says("Only the newest 500 are shown."))
+        await browser.evaluate("location.hash = '#key=aw=='")
+        await browser.until_true(says("History, newest"))
+        await browser.until_true(says("Only the newest 500 are shown."))
+
+
+async def test_escape_asks_before_it_takes_text_away(tmp_path):
+    async with a_page(tmp_path, "--page-may-change=true") as (browser, client):
+
+        async def escape():
+            for kind in ("rawKeyDown", "keyUp"):
+                await browser.call(
+                    "Input.dispatchKeyEvent", type=kind, key="Escape", code="Escape", windowsVirtualKeyCode=27
+                )
+
+        await client.put("k", "old")
+        await browser.evaluate("window.asked = []; confirm = (text) => { asked.push(text); return false; }")
+        await browser.click("Show")
+        await browser.click("k")
+        await browser.click("Edit")
+        await browser.fill("textarea", "a long text")
+        await escape()
+        await browser.until_true("asked.length === 1")
+        assert await browser.evaluate("document.querySelector('dialog').open")
+        await browser.fill("textarea", "old")
+        await escape()
+        await browser.until_true("!document.querySelector('dialog').open")
+        assert await browser.evaluate("asked.length") == 1
+
+
+def details(*expected):
+    """A script that is true when the folder's rows have these kinds, sizes and previews."""
+    texts = "['.size', '.preview'].map((it) => row.querySelector(it)?.textContent)"
+    parts = f"[row.querySelector('a').className, ...{texts}]"
+    shown = f"[...document.querySelectorAll('#shown tr')].map((row) => {parts})"
+    return f"JSON.stringify({shown}) === {json.dumps(json.dumps(expected, separators=(',', ':')))}"
+
+
+async def test_lists_have_sizes_and_previews(tmp_path):
+    async with a_page(tmp_path) as (browser, client):
+        for key, value in (("a/1", "x" * 30_000), ("a/b/2", "x" * 20_000), ("b", "<b>\n1"), ("c", b"\0\xff")):
+            await client.put(key, value)
+        await browser.click("Show")
+        await browser.until_true(
+            details(["folder", "50 kB", None], ["key", "5 B", "<b> 1"], ["key", "2 B", "00 ff"])
+        )
+
+
+async def test_a_sign_in_lasts_over_reloads_and_both_pages(tmp_path):
+    """Only root sees the clients."""
+    async with a_page(tmp_path) as (browser, client):
+        await client.put("a/<i>/1", "v")
+        await with_users(client)
+        await browser.click("Cluster")
+        await browser.until_true(says("Sign in as a user with the role root"))
+        await browser.click("Sign in")
+        await sign_in(browser, "ann", "pw")
+        await browser.until_true(says("Sign out ann"))
+        await browser.click("Keys")
+        await browser.until_true(rows("a/: read", "b: read", "w/: read and write"))
+        await browser.evaluate("window.isOld = true")
+        await browser.call("Page.reload")
+        await browser.until_true(f"!window.isOld && {says('Sign out ann')}")
+        await browser.click("Cluster")
+        await browser.until_true(says("Sign in as a user with the role root"))
+        assert not await browser.evaluate(says("a/<i>/"))
+        await browser.click("Sign out")
+        await browser.click("Sign in")
+        await sign_in(browser, "root", "pw")
+        await browser.until_true(says("user ann"))
+        await browser.until_true(says("a/<i>/"))
+
+
+async def test_the_metrics_port_names_no_clients(tmp_path):
+    async with cluster_and_proxy() as (_, proxy), a_browser(tmp_path / "profile") as browser:
+        await browser.open(f"http://{proxy.monitoring_address}/status")
+        await browser.until_true(says("This port names no clients."))

@@ -1,0 +1,207 @@
+"""Ranges that a node finds too large for the shared stream go by a call of their own, and their replies pass
+in parts."""
+
+from functools import partial
+from unittest.mock import ANY
+
+import pytest
+import trio
+
+from proxyd.routing import split_ranges
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.etcd.token_format import CALLER_METADATA
+from raftd.shared.http2.chunks import Chunks
+from raftd.shared.metadata import MIN_REVISION, RANGE_PARTS
+from raftd.shared.pb.kv_pb2 import KeyValue
+from raftd.shared.pb.rpc_pb2 import RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest
+from raftd.shared.transport.local_calls import invoke
+from tests.support.waiting import until
+from tests.unit.proxyd.conftest import caller
+
+WHOLE = RangeRequest(key=b"a", range_end=b"b")
+
+
+@pytest.fixture
+def setting(setting):
+    for node in setting.cluster.nodes.values():
+        node.refusal_of_reads = errors.FETCH_SEPARATELY
+    return setting
+
+
+def answers(setting, reply):
+    """Have every node answer ranges with this."""
+    for node in setting.cluster.nodes.values():
+        node.unary_replies["Range"] = reply
+
+
+async def test_small_ranges_and_transactions_share_a_message_with_gets(setting):
+    for node in setting.cluster.nodes.values():
+        node.refusal_of_reads = None
+    kv, txn = setting.proxy.anonymous.kv, TxnRequest(success=[RequestOp(request_range=WHOLE)])
+    async with trio.open_nursery() as nursery:
+        for start, request in ((kv.range, RangeRequest(key=b"a")), (kv.range, WHOLE), (kv.txn, txn)):
+            nursery.start_soon(invoke, start, request.SerializeToString(), caller())
+    assert max(len(node.reads) for node in setting.cluster.nodes.values()) == 3
+    assert not any(node.unary_calls for node in setting.cluster.nodes.values())
+
+
+async def test_a_reply_passes_as_it_is_and_its_revision_is_noted(setting):
+    response = RangeResponse(header=ResponseHeader(revision=77), count=5).SerializeToString()
+    reply = Chunks([response[:3], response[3:], b"", b"", b"never parsed"])
+    answers(setting, lambda _: reply)
+    call = caller(peer="ipv4:127.0.0.1:5")
+    assert await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), call) is reply
+    assert setting.proxy.anonymous.backend._connections.of(call.peer).revision == 77
+    assert setting.proxy.counters()["reads_by_followers"] == 1
+
+
+async def test_followers_take_turns_and_a_node_that_fails_is_skipped(setting):
+    asked = []
+
+    def answer(member_id):
+        def reply(_):
+            asked.append(member_id)
+            if member_id == 2:
+                raise Status(errors.UNAVAILABLE, "lost")
+            return b""
+
+        return reply
+
+    for member_id, node in setting.cluster.nodes.items():
+        node.unary_replies["Range"] = answer(member_id)
+    for _ in range(6):
+        await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), caller())
+    assert asked.count(3) == 6
+    assert 0 < asked.count(2) < 6
+    assert 1 not in asked, "the leader"
+
+
+async def test_a_node_that_is_lost_while_another_is_asked_is_skipped(setting):
+    followers = [setting.cluster.nodes[2], setting.cluster.nodes[3]]
+
+    async def lose_both(*_):
+        for node in followers:
+            node.kill()
+        await until(lambda: len(setting.proxy.endpoints.links) == 1)
+        raise Status(errors.UNAVAILABLE, "lost")
+
+    answers(setting, lambda _: b"")
+    for node in followers:
+        node.unary = lose_both
+    assert await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), caller()) == b""
+    assert setting.proxy.counters()["reads_by_leader"] == 1
+
+
+async def test_a_refusal_is_passed_to_the_client(setting):
+    def refuse(_):
+        raise errors.COMPACTED.status()
+
+    answers(setting, refuse)
+    with pytest.raises(Status) as refused:
+        await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), caller())
+    assert (refused.value.code, refused.value.text) == errors.COMPACTED
+
+
+async def test_a_serializable_range_does_not_go_back_in_time(setting):
+    """It stays at one node, which is told what its client has seen."""
+    told = []
+    for member_id, node in setting.cluster.nodes.items():
+        node.unary_replies["Range"] = lambda _, member_id=member_id: told.append(member_id) or b""
+    request = RangeRequest(key=b"a", range_end=b"b", serializable=True).SerializeToString()
+    call = caller(peer="ipv4:127.0.0.1:5")
+    setting.proxy.anonymous.backend._connections.of(call.peer).revision = 88
+    for _ in range(5):
+        await invoke(setting.proxy.anonymous.kv.range, request, call)
+    assert len(set(told)) == 1
+    assert setting.cluster.nodes[told[0]].unary_metadata == {MIN_REVISION: "88", CALLER_METADATA: ANY}
+
+
+async def test_a_transaction_with_a_large_range_takes_the_same_path(setting):
+    for node in setting.cluster.nodes.values():
+        node.unary_replies["Txn"] = lambda _: b"reply"
+    nested = TxnRequest(success=[RequestOp(request_range=WHOLE)])
+    for request in (nested, TxnRequest(failure=[RequestOp(request_txn=nested)])):
+        assert await invoke(setting.proxy.anonymous.kv.txn, request.SerializeToString(), caller()) == b"reply"
+
+
+@pytest.mark.parametrize("serializable", [False, True])
+async def test_a_reply_that_is_too_large_for_the_stream_comes_by_a_call_of_its_own(setting, serializable):
+    """The request does not reveal how large the values are."""
+    whole = Chunks([RangeResponse(header=ResponseHeader(revision=99)).SerializeToString(), b"x" * 10])
+    for node in setting.cluster.nodes.values():
+        node.unary_replies["Range"] = lambda _: whole
+    request = RangeRequest(key=b"a", range_end=b"b", limit=5, serializable=serializable)
+    call = caller(peer="ipv4:127.0.0.1:5", deadline=trio.current_time() + 10)
+    assert await invoke(setting.proxy.anonymous.kv.range, request.SerializeToString(), call) is whole
+    assert setting.proxy.anonymous.backend._connections.of(call.peer).revision == 99
+
+
+def read_in_parts(setting, refusal=None):
+    """The nodes return a split point, and then one key for each part. `refusal` is the error for the first
+    part. Returns the calls as (member, request)."""
+    calls = []
+
+    def answer(member_id, data):
+        request = RangeRequest.FromString(data)
+        calls.append((member_id, request))
+        if setting.cluster.nodes[member_id].unary_metadata != {CALLER_METADATA: ANY}:
+            assert setting.cluster.nodes[member_id].unary_metadata == {RANGE_PARTS: "2", CALLER_METADATA: ANY}
+            return RangeResponse(header=ResponseHeader(revision=7), kvs=[KeyValue(key=b"am")], count=9)
+        if refusal is not None and len(calls) == 2:
+            raise Status(*refusal)
+        kv = KeyValue(key=request.key, value=b"v", mod_revision=5)
+        return RangeResponse(header=ResponseHeader(revision=8), kvs=[kv], count=1)
+
+    for member_id, node in setting.cluster.nodes.items():
+        node.unary_replies["Range"] = partial(
+            lambda it, data: answer(it, data).SerializeToString(), member_id
+        )
+    return calls
+
+
+async def test_followers_read_a_very_large_range_together(setting):
+    calls = read_in_parts(setting)
+    for _ in range(3):
+        calls.clear()
+        reply = await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), caller())
+        response = RangeResponse.FromString(bytes(reply))
+        assert [kv.key for kv in response.kvs] == [b"a", b"am"]
+        assert response.count == 9
+        assert response.header.revision == 7
+        parts = calls[1:]
+        assert {member_id for member_id, _ in parts} == {2, 3}
+        assert sorted((it.key, it.range_end, it.revision) for _, it in parts) == [
+            (b"a", b"am", 7),
+            (b"am", b"b", 7),
+        ]
+
+
+async def test_a_part_that_a_node_cannot_read_goes_to_another(setting):
+    calls = read_in_parts(setting, (errors.UNAVAILABLE, "lost"))
+    reply = await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), caller())
+    assert [kv.key for kv in RangeResponse.FromString(bytes(reply)).kvs] == [b"a", b"am"]
+    assert len(calls) == 4
+
+
+async def test_a_range_is_read_whole_if_its_revision_is_compacted_meanwhile(setting):
+    """Its client did not ask for a specific revision."""
+    calls = read_in_parts(setting, errors.COMPACTED)
+    reply = await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), caller())
+    assert [kv.key for kv in RangeResponse.FromString(bytes(reply)).kvs] == [b"a"]
+    assert calls[-1][1] == WHOLE
+
+
+async def test_a_refused_part_is_reported_to_the_client(setting):
+    read_in_parts(setting, errors.REPLY_TOO_LARGE)
+    with pytest.raises(Status) as refused:
+        await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), caller())
+    assert (refused.value.code, refused.value.text) == errors.REPLY_TOO_LARGE
+
+
+async def test_parts_together_have_the_limit_of_one_reply(setting, monkeypatch):
+    monkeypatch.setattr(split_ranges, "REPLY_BYTES_MAX", 30)
+    read_in_parts(setting)
+    with pytest.raises(Status) as refused:
+        await invoke(setting.proxy.anonymous.kv.range, WHOLE.SerializeToString(), caller())
+    assert (refused.value.code, refused.value.text) == errors.REPLY_TOO_LARGE
