@@ -40,7 +40,12 @@ _DEFLECTED_PATHS: Final = (
     *("/etcdserverpb.Cluster/", "/etcdserverpb.Maintenance/Alarm"),
 )
 """Unary calls with these prefixes are deflected. The others are about the member that is called."""
-_RESUMED_STREAMS: Final = ("/etcdserverpb.Watch/Watch", "/raftd.session.Session/Stream")
+_MOVED_PATHS: Final = (
+    *("/etcdserverpb.Watch/Watch", "/raftd.session.Session/Stream"),
+    *("/etcdserverpb.Lease/LeaseTimeToLive", "/etcdserverpb.Lease/LeaseLeases"),
+    "/etcdserverpb.Cluster/MemberList",
+)
+"""These streams and reads move even if they have begun. A range stays: the library hedges it."""
 
 
 class Deflection:
@@ -50,25 +55,26 @@ class Deflection:
         self._node = node
         self._watch = watch
         self._refusals: dict[Hashable, int] = {}
-        self._streams: dict[Call, None] = {}
-        """The open streams that are to move when this member next stands aside."""
+        self._movable: dict[Call, None] = {}
+        """The open calls that are to move when this member next stands aside."""
 
     def guarded(self, method: Method, start: Start) -> Start:
         """Return an implementation that runs `start` unless the call is deflected."""
-        if method.path in _RESUMED_STREAMS:
-            return partial(self._start_stream, start)
+        if method.path in _MOVED_PATHS:
+            return partial(self._start_movable, start)
         is_deflected = not method.is_stream and method.path.startswith(_DEFLECTED_PATHS)
         return partial(self._start, start) if is_deflected else start
 
     async def run(self) -> None:
-        """Move the streams each time that this member stands aside, until cancelled."""
+        """Move the open calls each time that this member stands aside, until cancelled."""
         while True:
             await self._until(is_standing_aside=True)
-            moving = dict(self._streams)
+            moving = dict(self._movable)
             with trio.move_on_after(ATTEMPT_S):
                 await self._watch.hand_over(moving)
             for call in moving:
-                call.end(self._refusal_of(call))
+                refusal = self._refusal_of(call)
+                call.end(refusal if call.method.is_stream else refusal.with_outcome(Outcome.NOT_DONE))
             await self._until(is_standing_aside=False)
             self._refusals.clear()
 
@@ -81,10 +87,10 @@ class Deflection:
             raise self._refusal_of(call).with_outcome(Outcome.NOT_DONE)
         start(request, call)
 
-    def _start_stream(self, start: Start, request: Any, call: Call) -> None:
+    def _start_movable(self, start: Start, request: Any, call: Call) -> None:
         if _retries(call):
-            self._streams[call] = None
-            call.at_end(partial(self._streams.__delitem__, call))
+            self._movable[call] = None
+            call.at_end(partial(self._movable.__delitem__, call))
         self._start(start, request, call)
 
     def _stays(self, call: Call) -> bool:

@@ -147,10 +147,13 @@ def _reboot(scene: Scene) -> None:
 FAULTS = (
     Fault(slow_disk, ANY_NODES, effect=Effect.SLOW_DISK, sync_s=SLOW_SYNC_US[1] / 1e6),
     Fault(very_slow_disk, ANY_NODES, effect=Effect.SLOW_DISK, sync_s=VERY_SLOW_SYNC_S),
-    Fault(hung_disk, ANY_NODES, effect=Effect.SLOW_DISK, sync_s=math.inf),
+    *(
+        Fault(act, ANY_NODES, effect=Effect.SLOW_DISK, sync_s=math.inf)
+        for act in (hung_disk, power_loss_after_hang)
+    ),
     Fault(nearly_full_disk, ANY_NODES, effect=Effect.FULL_DISK),
     Fault(exhausted_disk, ANY_NODES, effect=Effect.FULL_DISK, last_s=90),
     *(Fault(act, ANY_NODES) for act in (full_disk, failing_sync)),
-    *(Fault(act, ANY_NODES) for act in (power_loss, power_loss_after_hang, power_loss_in_recovery)),
+    *(Fault(act, ANY_NODES) for act in (power_loss, power_loss_in_recovery)),
     *(Fault(act, ONE_NODE, alone=True, recurs=True) for act in (lying_disk, old_image, truncated_file)),
 )

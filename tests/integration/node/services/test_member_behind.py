@@ -119,6 +119,20 @@ async def test_the_library_moves_to_its_other_endpoints(tmp_path, monkeypatch):
         assert (await client.lease_time_to_live(7)).header.member_id == leader.node.node_id
 
 
+@pytest.mark.parametrize(
+    "read", [partial(Client.lease_time_to_live, lease_id=7), Client.leases, Client.member_list]
+)
+async def test_a_read_that_already_waits_moves_too(tmp_path, monkeypatch, read):
+    async with (
+        leader_and_follower(tmp_path) as (leader, slow),
+        Client([slow.address, leader.address], timeout=BOUND_S) as client,
+    ):
+        stand_aside = slow.node.stand_aside
+        monkeypatch.setattr(slow.node, "stand_aside", lambda *_, **__: None)
+        monkeypatch.setattr(slow.node, "read", lambda *_: stand_aside(True, refuses_clients=False))
+        assert (await read(client)).header.member_id == leader.node.node_id
+
+
 async def test_an_operator_is_served_by_the_other_endpoints(tmp_path, monkeypatch):
     async with (
         leader_and_follower(tmp_path) as (leader, slow),
