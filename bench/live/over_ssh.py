@@ -14,10 +14,11 @@ from bench.live.observation import CUE
 from bench.trials.faults import spoken
 from clientctl.tools.certificates.authority import CertificatesRefused
 from clientctl.tools.certificates.issuing import CertificateDirectory
-from clientctl.tools.machines.checks import server_unit
-from clientctl.tools.machines.description import DescriptionFile, Machine
-from clientctl.tools.machines.operator_client import operator_client, refresh_operator
-from clientctl.tools.machines.preparation import MachineFolders
+from clientctl.tools.machines.describe.description import DescriptionFile
+from clientctl.tools.machines.describe.preparation import MachineFolders
+from clientctl.tools.machines.machine import Machine
+from clientctl.tools.machines.observe.operator_client import operator_client, refresh_operator
+from clientctl.tools.machines.observe.preflight import server_unit
 from clientctl.tools.machines.ssh.logins import Logins, logins
 from clientctl.tools.machines.system_python import faults
 from clientctl.tools.machines.system_python.host import Refused

@@ -16,7 +16,7 @@ from clientctl.tools.remedies import Place
 
 if TYPE_CHECKING:
     from clientctl.tools.certificates.issuing import CertificateDirectory
-    from clientctl.tools.machines.description import Description
+    from clientctl.tools.machines.describe.description import Description
     from clientctl.tools.machines.ssh.command import SshCommand
 
 
@@ -80,8 +80,8 @@ def _deliver(
     variable RAFTD_SSH replaces the command ssh.
     """
     from clientctl.tools.machines.delivery import Delivery
-    from clientctl.tools.machines.installation import Choice
-    from clientctl.tools.machines.planning import Options
+    from clientctl.tools.machines.observe.software import Choice
+    from clientctl.tools.machines.plan.planning import Options
     from clientctl.tools.machines.ssh.logins import logins
 
     plans.refuse_both(enable_auth=enable_auth, without_auth=without_auth)
@@ -116,7 +116,7 @@ def _deliver(
 def _next_commands(
     description: "Description", ssh: "SshCommand", directory: Path | None, *, has_users: bool
 ) -> Iterator[str]:
-    from clientctl.tools.machines.configuration import PROXY_METRICS_PORT
+    from clientctl.tools.machines.describe.configuration import PROXY_METRICS_PORT
     from raftd.shared.tls.identity import Role
 
     flag = f" --dir {shlex.quote(str(directory))}" if directory else ""

@@ -97,7 +97,7 @@ def _has_no_backup(found: "Survey", directory: Path | None, *, is_described: boo
         return True  # somebody is trying raftd out
     if not is_described:
         return False
-    from clientctl.tools.machines.examination import is_set_up_without_backup
+    from clientctl.tools.machines.verify.doctor import is_set_up_without_backup
 
     return is_set_up_without_backup(directory)
 
@@ -111,7 +111,7 @@ def _is_local(found: "Survey") -> bool:
 def _survey_over_ssh(directory: Path) -> "Survey":
     from clientctl.cli.admin.broken_paths import survey_with_paths
     from clientctl.tools.certificates.authority import CertificatesRefused
-    from clientctl.tools.machines.examination import examine
+    from clientctl.tools.machines.verify.doctor import examine
 
     try:
         return examine(directory, survey_with_paths, say)
@@ -125,7 +125,7 @@ def _survey_directly(settings: Settings) -> "Survey":
     # Without the user: signing in needs a quorum, or a long wait.
     found = with_client(settings._replace(user="", password=""), survey_with_paths)
     if not IS_WINDOWS:
-        from clientctl.tools.machines.examination import examine_protection, examine_this_machine
+        from clientctl.tools.machines.verify.doctor import examine_protection, examine_this_machine
 
         found.machine_problems = list(examine_this_machine())
         if not names_cluster(click.get_current_context()):

@@ -12,9 +12,9 @@ from clientctl.cli.output.streams import say, write_line
 
 if TYPE_CHECKING:
     from clientctl.tools.certificates.issuing import CertificateDirectory
-    from clientctl.tools.machines.outcomes import Outcomes
-    from clientctl.tools.machines.plan import Plan
-    from clientctl.tools.machines.preparation import MachineFolders
+    from clientctl.tools.machines.describe.preparation import MachineFolders
+    from clientctl.tools.machines.plan.outcomes import Outcomes
+    from clientctl.tools.machines.plan.steps import Plan
 
 DIRECTORIES: Final = ("certs", "/etc/raftd/certs")
 """Where a cluster's directory is looked for: on a laptop, and on a machine that administers the cluster."""
@@ -63,9 +63,9 @@ def refuse_both(*, enable_auth: bool, without_auth: bool) -> None:
 
 def folders_of(certificates: "CertificateDirectory") -> "MachineFolders":
     """Raises CertificatesRefused or OSError."""
-    from clientctl.tools.machines.description import DescriptionFile
+    from clientctl.tools.machines.describe.description import DescriptionFile
+    from clientctl.tools.machines.describe.preparation import MachineFolders
     from clientctl.tools.machines.errors import InvalidSetup
-    from clientctl.tools.machines.preparation import MachineFolders
     from clientctl.tools.machines.system_python.claim import EDITION_FILE
 
     file = DescriptionFile(certificates.directory)

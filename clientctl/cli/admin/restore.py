@@ -63,8 +63,8 @@ def _restore(
     Authentication stays on, even with the snapshot of another cluster or of an etcd.
     Exits with 3 if a machine failed. If it is interrupted, run it again to resume.
     """
-    from clientctl.tools.machines.installation import Choice
-    from clientctl.tools.machines.planning import Options
+    from clientctl.tools.machines.observe.software import Choice
+    from clientctl.tools.machines.plan.planning import Options
     from clientctl.tools.machines.restore.application import Restore
     from clientctl.tools.machines.ssh.logins import logins
 

@@ -16,7 +16,7 @@ from raftd.shared.settings.units import format_duration
 
 if TYPE_CHECKING:
     from clientctl.tools.certificates.issuing import CertificateDirectory, Holder
-    from clientctl.tools.machines.description import Description, DescriptionFile
+    from clientctl.tools.machines.describe.description import Description, DescriptionFile
 
 
 def add_commands(group: click.Group) -> None:
@@ -102,7 +102,7 @@ def _setup(
     The flags edit DIR/cluster.toml. New machines and people in that file get a folder, and those that have
     left are revoked. Machines are dialled at their first HOST. This changes no machine: run `deliver` next.
     """
-    from clientctl.tools.machines.preparation import MachineFolders, set_up
+    from clientctl.tools.machines.describe.preparation import MachineFolders, set_up
     from clientctl.tools.machines.rebuilding import rebuild
 
     values = {"cluster": cluster, "backup": backup, "ssh-user": ssh_user, "ssh-key": ssh_key}
@@ -194,9 +194,9 @@ def _edited(
 ) -> "DescriptionFile":
     """Return the directory's description with the flags' changes. Raises CertificatesRefused."""
     from clientctl.tools.certificates.issuing import check_holders
-    from clientctl.tools.machines.description import DescriptionFile
+    from clientctl.tools.machines.describe.description import DescriptionFile
+    from clientctl.tools.machines.describe.preparation import adopt
     from clientctl.tools.machines.errors import InvalidSetup
-    from clientctl.tools.machines.preparation import adopt
 
     check_holders(added)
     if both := sorted({machine.name for machine in added} & set(removed)):

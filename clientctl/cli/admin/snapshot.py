@@ -151,7 +151,7 @@ def _save_over_ssh(directory: Path, file: Path) -> int | None:
 
     from clientctl.tools.certificates.authority import CertificatesRefused
     from clientctl.tools.certificates.issuing import CertificateDirectory
-    from clientctl.tools.machines.operator_client import operator_client, refresh_operator
+    from clientctl.tools.machines.observe.operator_client import operator_client, refresh_operator
     from clientctl.tools.machines.ssh.logins import logins
 
     with ExitStack() as stack:
@@ -201,7 +201,7 @@ def _restore(
         said = ended.stderr.strip() if ended.returncode > 0 else ""
         say_error(said or f"the restore {describe_exit(ended.returncode)}; run it again")
         return settings.not_done
-    write_line(f"{data_dir} begins with {file}")
+    write_line(f"Restored {file} into {data_dir}")
     return DONE
 
 

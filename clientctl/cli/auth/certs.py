@@ -18,7 +18,7 @@ from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
     from clientctl.tools.certificates.issuing import CertificateDirectory, Holder
-    from clientctl.tools.machines.preparation import Change
+    from clientctl.tools.machines.describe.preparation import Change
 
 _Decorated = TypeVar("_Decorated", bound=Callable[..., Any])
 
@@ -127,8 +127,8 @@ def _issue(
     In a directory of `setup`, this also adds them to cluster.toml, and updates all folders.
     """
     from clientctl.tools.certificates.issuing import OPERATOR
-    from clientctl.tools.machines.description import DescriptionFile
-    from clientctl.tools.machines.preparation import MachineFolders, set_up
+    from clientctl.tools.machines.describe.description import DescriptionFile
+    from clientctl.tools.machines.describe.preparation import MachineFolders, set_up
 
     holders = _parse_holders(node, proxy, client, admin)
     if not holders:
@@ -193,7 +193,7 @@ def _revoke(settings: Settings, directory: Path, name: str) -> int:
     NAME also leaves cluster.toml. Unlike `setup --remove`, this revokes a node while it is still a member.
     """
     from clientctl.tools.certificates.issuing import OPERATOR, OPERATOR_FOLDER
-    from clientctl.tools.machines.description import DescriptionFile
+    from clientctl.tools.machines.describe.description import DescriptionFile
 
     def revoke(certificates: "CertificateDirectory") -> None:
         for path in certificates.revoke(name):

@@ -1,6 +1,6 @@
 """Compares the authorities and the revocation lists in PEM texts.
 
-`clientctl.tools.machines.remote` sends this module to machines with other releases, so it imports nothing of
+`machines.ssh.remote` sends this module to machines with other releases, so it imports nothing of
 ours.
 """
 

@@ -13,30 +13,35 @@ from typing import Final
 import trio
 
 from clientctl.connection.administration import Administration
-from clientctl.tools.machines import claims, editions, observation, remote, renewal, verification
-from clientctl.tools.machines.configuration import peer_url
-from clientctl.tools.machines.description import Machine
+from clientctl.tools.machines.apply import renewal
+from clientctl.tools.machines.apply.installation import STEP_TIMEOUT_S, Installation
+from clientctl.tools.machines.apply.users import enable_auth
+from clientctl.tools.machines.describe import editions
+from clientctl.tools.machines.describe.configuration import peer_url
+from clientctl.tools.machines.describe.last_seen import LastSeen
+from clientctl.tools.machines.describe.preparation import MachineFolders
+from clientctl.tools.machines.describe.renewal_files import files_to_renew
 from clientctl.tools.machines.errors import InvalidSetup
-from clientctl.tools.machines.installation import STEP_TIMEOUT_S, Installation
-from clientctl.tools.machines.last_seen import LastSeen
-from clientctl.tools.machines.operator_client import operator_client
-from clientctl.tools.machines.outcomes import CLUSTER
-from clientctl.tools.machines.plan import Plan
-from clientctl.tools.machines.planning import (
+from clientctl.tools.machines.machine import Machine
+from clientctl.tools.machines.observe import claims, observation
+from clientctl.tools.machines.observe.operator_client import operator_client
+from clientctl.tools.machines.plan.outcomes import CLUSTER
+from clientctl.tools.machines.plan.planning import (
     Options,
     Phase,
     missing_founders,
     plan_delivery,
     revoked_elsewhere,
 )
-from clientctl.tools.machines.preparation import MachineFolders
+from clientctl.tools.machines.plan.steps import Plan
 from clientctl.tools.machines.raftd_python.folder import read_folder
 from clientctl.tools.machines.raftd_python.receiver import LEFT_ALONE, Request
+from clientctl.tools.machines.ssh import remote
 from clientctl.tools.machines.ssh.logins import Logins
 from clientctl.tools.machines.system_python import claim, installer
 from clientctl.tools.machines.system_python.host import Refused, read_text
 from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT
-from clientctl.tools.machines.users import enable_auth
+from clientctl.tools.machines.verify import verification
 from clientctl.tools.members.reconciliation import (
     Action,
     Blocked,
@@ -245,7 +250,7 @@ class Delivery:
 
     def _arrange_renewal(self, machines: Sequence[Machine]) -> None:
         in_service = self._folders.in_service()
-        files = renewal.files_to_renew(in_service, self._directory, self._seen.inspection.facts)
+        files = files_to_renew(in_service, self._directory, self._seen.inspection.facts)
         staying = [machine for machine in self._remaining(machines) if machine in in_service.machines]
         renewal.arrange(staying, in_service, files, self._logins, self.outcomes)
 

@@ -9,11 +9,12 @@ from typing import Final
 
 from clientctl.arguments.output_file import write_output
 from clientctl.tools.certificates.issuing import EDITION_FILE, REGISTER_FILE, Holder
-from clientctl.tools.machines.description import HOST_KEYS_FILE, DescriptionFile, Machine, ssh_destination
-from clientctl.tools.machines.editions import BACKUP, RENEWAL, Edition
+from clientctl.tools.machines.describe.description import HOST_KEYS_FILE, DescriptionFile, ssh_destination
+from clientctl.tools.machines.describe.editions import BACKUP, RENEWAL, Edition
+from clientctl.tools.machines.describe.renewal_files import OTHER_HOLDERS
 from clientctl.tools.machines.errors import InvalidSetup
+from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.raftd_python.receiver import FOUNDED_FILE
-from clientctl.tools.machines.renewal import OTHER_HOLDERS
 from clientctl.tools.machines.ssh.logins import Logins, logins
 from clientctl.tools.machines.system_python import claim, renewer
 from clientctl.tools.machines.system_python.host import Refused, entries_of

@@ -5,12 +5,12 @@ from enum import IntEnum, auto
 from functools import partial
 from typing import Any, NamedTuple
 
-from clientctl.tools.machines import claims
-from clientctl.tools.machines.description import Machine
-from clientctl.tools.machines.editions import explain_conflicts
-from clientctl.tools.machines.installation import STEP_TIMEOUT_S
-from clientctl.tools.machines.plan import Plan, Step
-from clientctl.tools.machines.preparation import MachineFolders
+from clientctl.tools.machines.apply.installation import STEP_TIMEOUT_S
+from clientctl.tools.machines.describe.editions import explain_conflicts
+from clientctl.tools.machines.describe.preparation import MachineFolders
+from clientctl.tools.machines.machine import Machine
+from clientctl.tools.machines.observe import claims
+from clientctl.tools.machines.plan.steps import Plan, Step
 from clientctl.tools.machines.raftd_python.settings_files import backup_url
 from clientctl.tools.machines.ssh.logins import Logins
 from clientctl.tools.machines.system_python import removal

@@ -65,6 +65,13 @@ CLIENTCTL_LAYERS = (
     ("tools", "certificates"),
     ("cli", "main", "__main__"),
 )
+MACHINES = "clientctl.tools.machines"
+# From the bottom up: what runs on a machine, the way there, the steps of a delivery, and the commands.
+MACHINES_LAYERS = (
+    *("errors", "machine", "system_python", "raftd_python", "ssh"),
+    *("describe", "observe", "plan", "apply", "verify"),
+    *("delivery", "restore", "teardown", "rebuilding", "renewal"),
+)
 # From the bottom up. All other modules at the root of bench are commands, which only `main` imports.
 BENCH_LAYERS = (
     *("config", "model", "statistics", "tables", "signals", "flags"),
@@ -204,6 +211,21 @@ def test_clientctl_has_layers():
         for part in layer:
             for module, path in python_modules(f"clientctl.{part}"):
                 assert not [name for name in imports(path) if within(name, above)], module
+
+
+def test_the_code_for_machines_has_layers():
+    """None imports a later one, and every module belongs to one."""
+    layers = [f"{MACHINES}.{layer}" for layer in MACHINES_LAYERS]
+    assert [module for module, _ in python_modules(MACHINES) if not within(module, set(layers))] == [MACHINES]
+    for position, layer in enumerate(layers):
+        for module, path in python_modules(layer):
+            assert not [name for name in imports(path) if within(name, set(layers[position + 1 :]))], module
+
+
+def test_planning_reaches_no_machine():
+    for module, path in python_modules(f"{MACHINES}.plan"):
+        banned = {f"{MACHINES}.ssh.logins", f"{MACHINES}.ssh.connection", "trio", *CORE_BANNED}
+        assert not [name for name in imports(path) if within(name, banned)], module
 
 
 def test_bench_has_layers():

@@ -7,14 +7,14 @@ from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
 from clientctl.tools.certificates.issuing import OPERATOR
+from clientctl.tools.machines.apply.users import own_keys
+from clientctl.tools.machines.describe.last_seen import is_open
 from clientctl.tools.machines.errors import InvalidSetup
-from clientctl.tools.machines.last_seen import is_open
-from clientctl.tools.machines.observation import Observation
-from clientctl.tools.machines.planning import Options
+from clientctl.tools.machines.observe.observation import Observation
+from clientctl.tools.machines.plan.planning import Options
 from clientctl.tools.machines.raftd_python.contents import DataContents, HexBuckets, from_hex, in_hex
 from clientctl.tools.machines.restore.observation import Snapshot
 from clientctl.tools.machines.system_python.restorer import earlier_data, present_data
-from clientctl.tools.machines.users import own_keys
 from raftd.shared.encoding.msgpack_packer import pack
 from raftd.shared.lineage import ANCESTORS_MAX, SNAPSHOT_KEY, Fork, ancestors_in
 from raftd.shared.pb.auth_pb2 import StoredRole, StoredUser, UserAddOptions

@@ -14,22 +14,22 @@ from typing import Any, Final, NamedTuple
 
 import trio
 
-from clientctl.tools.machines import remote
-from clientctl.tools.machines.configuration import peer_url
+from clientctl.tools.machines.apply.users import list_users
 from clientctl.tools.machines.delivery import Delivery, Phases
-from clientctl.tools.machines.description import Machine
+from clientctl.tools.machines.describe.configuration import peer_url
+from clientctl.tools.machines.describe.preparation import MachineFolders
 from clientctl.tools.machines.errors import InvalidSetup
-from clientctl.tools.machines.observation import Observation
-from clientctl.tools.machines.outcomes import CLUSTER
-from clientctl.tools.machines.plan import Plan
-from clientctl.tools.machines.planning import ENABLE_AUTH, Options, Phase
-from clientctl.tools.machines.preparation import MachineFolders
+from clientctl.tools.machines.machine import Machine
+from clientctl.tools.machines.observe.observation import Observation
+from clientctl.tools.machines.plan.outcomes import CLUSTER
+from clientctl.tools.machines.plan.planning import ENABLE_AUTH, Options, Phase
+from clientctl.tools.machines.plan.steps import Plan
 from clientctl.tools.machines.raftd_python import contents
 from clientctl.tools.machines.restore import adoption, observation, planning
+from clientctl.tools.machines.ssh import remote
 from clientctl.tools.machines.ssh.logins import Logins
 from clientctl.tools.machines.system_python import removal, restorer
 from clientctl.tools.machines.system_python.host import Refused
-from clientctl.tools.machines.users import list_users
 from clientctl.tools.members.reconciliation import Blocked, until_healthy
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.settings.units import format_size

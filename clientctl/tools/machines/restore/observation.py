@@ -12,15 +12,14 @@ from typing import Any, Final, NamedTuple
 
 from google.protobuf.message import DecodeError
 
-from clientctl.tools.machines import remote
-from clientctl.tools.machines.description import Machine
 from clientctl.tools.machines.errors import InvalidSetup
-from clientctl.tools.machines.observation import Observation
+from clientctl.tools.machines.machine import Machine
+from clientctl.tools.machines.observe.observation import Observation
 from clientctl.tools.machines.raftd_python import contents
 from clientctl.tools.machines.raftd_python.settings_files import BACKUP_FILE, environment_of
-from clientctl.tools.machines.ssh import session
+from clientctl.tools.machines.ssh import remote
 from clientctl.tools.machines.ssh.connection import Connection, loader_of
-from clientctl.tools.machines.system_python import claim, restorer
+from clientctl.tools.machines.system_python import claim, restorer, session
 from clientctl.tools.machines.system_python.host import Refused, read_text
 from raftd.shared.bolt.reader import NotBolt
 from raftd.shared.process.exits import describe_exit

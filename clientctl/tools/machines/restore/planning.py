@@ -5,12 +5,12 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
-from clientctl.tools.machines.configuration import peer_url
+from clientctl.tools.machines.describe.configuration import peer_url
 from clientctl.tools.machines.errors import InvalidSetup
-from clientctl.tools.machines.observation import Observation
-from clientctl.tools.machines.outcomes import CLUSTER
-from clientctl.tools.machines.plan import Plan, Step
-from clientctl.tools.machines.planning import Phase
+from clientctl.tools.machines.observe.observation import Observation
+from clientctl.tools.machines.plan.outcomes import CLUSTER
+from clientctl.tools.machines.plan.planning import Phase
+from clientctl.tools.machines.plan.steps import Plan, Step
 from clientctl.tools.machines.raftd_python.contents import DataContents
 from clientctl.tools.machines.restore.observation import Snapshot
 from clientctl.tools.machines.system_python.restorer import (

@@ -15,8 +15,8 @@ from importlib import resources
 from itertools import count
 from typing import IO, Any, Final
 
-from clientctl.tools.machines.ssh import session
 from clientctl.tools.machines.ssh.command import AS_ROOT, SshCommand, explain
+from clientctl.tools.machines.system_python import session
 from clientctl.tools.machines.system_python.host import Refused
 
 SLOW_LOGIN_S: Final = 25.0
@@ -31,22 +31,12 @@ STILL_RUNNING_S: Final = 30.0
 """A call that has reported progress, and then is silent for this long, reports it again."""
 HEARTBEAT_S: Final = 5.0
 PRINTED_LINES: Final = 50
-SESSION_MODULES: Final = (
-    *(f"machines/system_python/{name}" for name in ("host", "systemd")),
-    "machines/ssh/session",
-    *(
-        f"machines/system_python/{name}"
-        for name in (
-            "inspection",
-            "installer",
-            "renewer",
-            "claim",
-            "removal",
-            "faults",
-            "uploader",
-            "restorer",
-        )
-    ),
+SESSION_MODULES: Final = tuple(
+    f"machines/system_python/{name}"
+    for name in (
+        *("host", "systemd", "session", "inspection", "installer", "renewer"),
+        *("claim", "removal", "faults", "uploader", "restorer"),
+    )
 )
 """The modules whose functions can be called on a machine, in the order of their imports."""
 _BOOTSTRAP: Final = "import sys; exec(bytes.fromhex(sys.stdin.buffer.readline()[1:].decode()))"

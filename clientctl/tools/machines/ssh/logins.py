@@ -10,7 +10,7 @@ import trio
 
 from clientctl.connection.link import Dial, Link
 from clientctl.tls import Credentials, Tls
-from clientctl.tools.machines.description import Machine, canonical
+from clientctl.tools.machines.machine import Machine, canonical
 from clientctl.tools.machines.ssh.command import CHANGED_HOST_KEY, UNKNOWN_HOST_KEY, SshCommand, ssh_command
 from clientctl.tools.machines.ssh.connection import Connection
 from clientctl.tools.machines.system_python.host import Refused

@@ -8,8 +8,8 @@ import time
 from pathlib import Path
 from typing import Final, TypedDict
 
-from clientctl.tools.machines.ssh.session import hang_up_after, hung_up, progress, root
 from clientctl.tools.machines.system_python.host import has_data, read_text, write_text
+from clientctl.tools.machines.system_python.session import hang_up_after, hung_up, progress, root
 
 EDITION_FILE: Final = "/etc/raftd/delivered/edition.json"
 LAST_SEEN_PATH: Final = "/etc/raftd/delivered/last-seen.json"

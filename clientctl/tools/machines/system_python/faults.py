@@ -8,8 +8,8 @@ import tempfile
 from contextlib import suppress
 from typing import Final
 
-from clientctl.tools.machines.ssh.session import at_hangup, progress
 from clientctl.tools.machines.system_python.host import Refused, run
+from clientctl.tools.machines.system_python.session import at_hangup, progress
 
 HEAL_AFTER_S: Final = 20
 """Longer than a trial, and shorter than the unit's watchdog, which would kill a frozen node."""

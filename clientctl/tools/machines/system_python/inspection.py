@@ -17,8 +17,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypedDict
 
-from clientctl.tools.machines.ssh.session import login_user, ssh_port
 from clientctl.tools.machines.system_python.host import STREAM_MODULES, Refused, memory_mib, read_text, run
+from clientctl.tools.machines.system_python.session import login_user, ssh_port
 from clientctl.tools.machines.system_python.systemd import NGINX_UNIT, Systemd
 
 CURRENT_RELEASE: Final = Path("/opt/raftd/venv")

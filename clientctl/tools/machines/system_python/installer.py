@@ -19,9 +19,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from clientctl.tools.machines.ssh.session import at_hangup, hung_up, progress
 from clientctl.tools.machines.system_python.host import Refused, run, write_text
 from clientctl.tools.machines.system_python.inspection import CURRENT_RELEASE, NGINX, SOURCE_FILE, has_nginx
+from clientctl.tools.machines.system_python.session import at_hangup, hung_up, progress
 
 WORKSPACE: Final = Path("/var/cache/raftd-delivery")
 """Not in /tmp, which may be in memory, or forbid running programs."""

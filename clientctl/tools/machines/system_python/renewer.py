@@ -15,9 +15,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypedDict
 
-from clientctl.tools.machines.ssh.session import login_user
 from clientctl.tools.machines.system_python.host import Refused, read_text, run, write_text
 from clientctl.tools.machines.system_python.inspection import RENEWAL_RESULT, RENEWAL_UNIT, renewal
+from clientctl.tools.machines.system_python.session import login_user
 from clientctl.tools.machines.system_python.systemd import Systemd
 
 DIRECTORY: Final = Path("/etc/raftd/renewal")

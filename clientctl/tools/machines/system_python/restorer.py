@@ -18,8 +18,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypedDict
 
-from clientctl.tools.machines.ssh.session import at_hangup, progress, root
 from clientctl.tools.machines.system_python.host import Refused, entries_of, has_data, run, write_text
+from clientctl.tools.machines.system_python.session import at_hangup, progress, root
 from clientctl.tools.machines.system_python.systemd import Systemd
 
 STAGED, STOPPING, EMPTYING, FILLING, SWITCHED, DONE = range(6)

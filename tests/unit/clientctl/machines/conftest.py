@@ -6,8 +6,10 @@ import pytest
 from cryptography import x509
 
 from clientctl.main import run
-from clientctl.tools.machines import observation, remote, renewal
-from clientctl.tools.machines.checks import Inspection
+from clientctl.tools.machines.apply import renewal
+from clientctl.tools.machines.observe import observation
+from clientctl.tools.machines.observe.preflight import Inspection
+from clientctl.tools.machines.ssh import remote
 from clientctl.tools.machines.ssh.command import ssh_command
 from clientctl.tools.machines.ssh.connection import Connection
 from clientctl.tools.members.survey import Survey

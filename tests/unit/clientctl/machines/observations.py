@@ -3,15 +3,15 @@
 from dataclasses import replace
 from pathlib import Path
 
-from clientctl.tools.machines.checks import Inspection, expected_units
-from clientctl.tools.machines.description import Description, Machine
-from clientctl.tools.machines.editions import Edition
-from clientctl.tools.machines.installation import Offer
-from clientctl.tools.machines.observation import Observation
-from clientctl.tools.machines.planning import Options, plan_delivery
+from clientctl.tools.machines.describe.description import Description
+from clientctl.tools.machines.describe.editions import Edition
+from clientctl.tools.machines.machine import Machine
+from clientctl.tools.machines.observe.observation import Observation
+from clientctl.tools.machines.observe.preflight import Inspection, expected_units
+from clientctl.tools.machines.observe.software import Offer, Software
+from clientctl.tools.machines.plan.planning import Options, plan_delivery
 from clientctl.tools.machines.raftd_python.receiver import EMPTY, MEMBER
-from clientctl.tools.machines.remote import Reply
-from clientctl.tools.machines.software import Software
+from clientctl.tools.machines.ssh.remote import Reply
 from clientctl.tools.members.survey import Survey
 from raftd.shared.pb.table_pb2 import ServerReport
 from raftd.shared.tls.identity import Role

@@ -5,7 +5,7 @@ import shutil
 from dataclasses import replace
 from pathlib import Path
 
-from clientctl.tools.machines.planning import Phase
+from clientctl.tools.machines.plan.planning import Phase
 from clientctl.tools.machines.restore import observation, planning
 from clientctl.tools.machines.system_python import restorer
 from clientctl.tools.machines.system_python.host import has_data, write_text

@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 
 from clientctl.tools.backup.snapshot_file import META, VERSIONS, SnapshotFile, rows_of, write_snapshot
+from clientctl.tools.machines.describe.last_seen import LastSeen
 from clientctl.tools.machines.errors import InvalidSetup
-from clientctl.tools.machines.last_seen import LastSeen
-from clientctl.tools.machines.planning import Options, Phase
+from clientctl.tools.machines.plan.planning import Options, Phase
 from clientctl.tools.machines.raftd_python import contents
 from clientctl.tools.machines.raftd_python.receiver import EMPTY
 from clientctl.tools.machines.restore import adoption, observation

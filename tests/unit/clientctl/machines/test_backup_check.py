@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from clientctl.tools.machines import verification
 from clientctl.tools.machines.system_python import uploader
 from clientctl.tools.machines.system_python.host import Refused
+from clientctl.tools.machines.verify import verification
 from tests.support.waiting import BOUND_S
 
 STARTING = {"age_s": None, "has_own_interval": False, "restarts": 0, "has_stopped": False}

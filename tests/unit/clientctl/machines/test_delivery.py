@@ -7,8 +7,9 @@ import pytest
 from cryptography import x509
 
 from clientctl.main import run
-from clientctl.tools.machines import delivery, renewal
-from clientctl.tools.machines.description import DescriptionFile
+from clientctl.tools.machines import delivery
+from clientctl.tools.machines.describe import renewal_files
+from clientctl.tools.machines.describe.description import DescriptionFile
 from clientctl.tools.machines.raftd_python import receiver
 from clientctl.tools.machines.system_python.host import write_text
 from clientctl.tools.members.survey import Survey
@@ -154,9 +155,9 @@ def test_a_lost_directory_is_rebuilt_and_changes_no_machine(made, tmp_path, deli
         file.write("AWS_REGION=mine\n")
     assert deliver()[0] == 0
     description, alice = DescriptionFile(made).description(), certificate(made / "alice/client.crt")
-    for name, text in renewal.files_to_renew(description, made, {}).items():
-        is_older = name == renewal.REGISTER_FILE and not knows_people
-        kept = json.dumps(json.loads(text) | {renewal.OTHER_HOLDERS: {}}) if is_older else text
+    for name, text in renewal_files.files_to_renew(description, made, {}).items():
+        is_older = name == renewal_files.REGISTER_FILE and not knows_people
+        kept = json.dumps(json.loads(text) | {renewal_files.OTHER_HOLDERS: {}}) if is_older else text
         write_text(tmp_path / "root@10.0.0.4/etc/raftd/renewal" / name, kept)
     assert run([*setup, "--rebuild-from=root@10.0.0.4"]) == 3
     shutil.rmtree(made)

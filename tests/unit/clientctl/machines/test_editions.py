@@ -9,9 +9,9 @@ import pytest
 
 from clientctl.main import run
 from clientctl.tools.certificates.issuing import EDITION_FILE, CertificateDirectory
-from clientctl.tools.machines import editions
-from clientctl.tools.machines.description import DescriptionFile
-from clientctl.tools.machines.editions import Conflict
+from clientctl.tools.machines.describe import editions
+from clientctl.tools.machines.describe.description import DescriptionFile
+from clientctl.tools.machines.describe.editions import Conflict
 from clientctl.tools.machines.ssh.command import ssh_command
 from clientctl.tools.machines.ssh.connection import Connection
 from clientctl.tools.machines.system_python import claim

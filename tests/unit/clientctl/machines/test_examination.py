@@ -8,8 +8,8 @@ import pytest
 from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.cli.admin.remedies import place_beside
 from clientctl.errors import NotDone
-from clientctl.tools.machines.examination import examine
 from clientctl.tools.machines.system_python.inspection import lost_python
+from clientctl.tools.machines.verify.doctor import examine
 from clientctl.tools.members.survey import Survey
 from clientctl.tools.remedies import DELIVER, Command
 from raftd.shared import errors

@@ -5,12 +5,12 @@ from dataclasses import replace
 import pytest
 
 from clientctl.tools.machines import teardown
-from clientctl.tools.machines.editions import Edition
-from clientctl.tools.machines.installation import SOFTWARE, Choice, offer_for
-from clientctl.tools.machines.outcomes import CLUSTER
-from clientctl.tools.machines.planning import Phase
+from clientctl.tools.machines.describe.editions import Edition
+from clientctl.tools.machines.observe.software import SOFTWARE, Choice, offer_for
+from clientctl.tools.machines.plan.outcomes import CLUSTER
+from clientctl.tools.machines.plan.planning import Phase
 from clientctl.tools.machines.raftd_python.receiver import EMPTY, JOINING, MEMBER
-from clientctl.tools.machines.remote import Reply
+from clientctl.tools.machines.ssh.remote import Reply
 from clientctl.tools.members.survey import Survey
 from tests.unit.clientctl.machines.observations import (
     DESCRIPTION,

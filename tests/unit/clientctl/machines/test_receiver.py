@@ -7,8 +7,8 @@ import tomllib
 import pytest
 
 from clientctl.main import run
-from clientctl.tools.machines import remote
 from clientctl.tools.machines.raftd_python import receiver
+from clientctl.tools.machines.ssh import remote
 
 
 @pytest.fixture

@@ -13,8 +13,8 @@ from clientctl.cli import application
 from clientctl.main import run
 from clientctl.tools.backup.snapshot_file import VERSIONS, rows_of, write_snapshot
 from clientctl.tools.machines.errors import InvalidSetup
-from clientctl.tools.machines.outcomes import CLUSTER
-from clientctl.tools.machines.planning import Phase
+from clientctl.tools.machines.plan.outcomes import CLUSTER
+from clientctl.tools.machines.plan.planning import Phase
 from clientctl.tools.machines.raftd_python import contents
 from clientctl.tools.machines.raftd_python.settings_files import environment_of
 from clientctl.tools.machines.restore import observation, planning

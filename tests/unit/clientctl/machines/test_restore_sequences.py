@@ -16,9 +16,9 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from clientctl.tools.machines.errors import InvalidSetup
-from clientctl.tools.machines.outcomes import CLUSTER
-from clientctl.tools.machines.planning import Phase
-from clientctl.tools.machines.remote import Reply
+from clientctl.tools.machines.plan.outcomes import CLUSTER
+from clientctl.tools.machines.plan.planning import Phase
+from clientctl.tools.machines.ssh.remote import Reply
 from clientctl.tools.machines.system_python import restorer
 from clientctl.tools.members.survey import Survey
 from raftd.shared.pb.table_pb2 import ServerReport

@@ -327,7 +327,7 @@ def test_a_member_is_not_revoked_because_nodes_without_ssh_are_silent(tmp_path, 
     async def nobody_answers(client, others=()):
         return Survey()
 
-    for module in ("machines.observation", "machines.delivery", "members.reconciliation"):
+    for module in ("machines.observe.observation", "machines.delivery", "members.reconciliation"):
         monkeypatch.setattr(f"clientctl.tools.{module}.survey", nobody_answers)
     certs = tmp_path / "certs"
     assert run(["certs", "init", f"--dir={certs}", *NODES]) == 0

@@ -6,9 +6,9 @@ import tarfile
 import pytest
 
 from clientctl.tools.certificates.authority import CertificatesRefused
-from clientctl.tools.machines.checks import unfitness
-from clientctl.tools.machines.description import Machine
-from clientctl.tools.machines.software import read_software
+from clientctl.tools.machines.machine import Machine
+from clientctl.tools.machines.observe.preflight import unfitness
+from clientctl.tools.machines.observe.software import read_software
 from raftd.shared.tls.identity import Role
 
 FIT = {"system": "debian 12", "processor": "aarch64", "systemd": 252, "python": "3.11"}

@@ -11,10 +11,9 @@ from importlib import resources
 
 import pytest
 
-from clientctl.tools.machines.ssh import session
 from clientctl.tools.machines.ssh.command import ssh_command
 from clientctl.tools.machines.ssh.connection import SESSION_MODULES, Connection
-from clientctl.tools.machines.system_python import claim, inspection, removal
+from clientctl.tools.machines.system_python import claim, inspection, removal, session
 from clientctl.tools.machines.system_python.host import Refused
 from tests.support.waiting import BOUND_S
 

@@ -4,8 +4,8 @@ import math
 
 import pytest
 
-from clientctl.tools.machines import verification
 from clientctl.tools.machines.system_python.host import Refused
+from clientctl.tools.machines.verify import verification
 
 WAIT_S = 120
 

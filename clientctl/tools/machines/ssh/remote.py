@@ -5,8 +5,8 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from clientctl.tools.machines.raftd_python.receiver import Request
-from clientctl.tools.machines.ssh import session
 from clientctl.tools.machines.ssh.connection import REQUEST_TIMEOUT_S, Connection, loader_of
+from clientctl.tools.machines.system_python import session
 from clientctl.tools.machines.system_python.host import Refused
 
 START_TIMEOUT_S: Final = 15 * 60

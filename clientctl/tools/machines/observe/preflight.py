@@ -7,8 +7,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from clientctl.tools.machines.configuration import CLIENT_PORT, PEER_PORT, PROXY_PORT, listening_host
-from clientctl.tools.machines.description import Description, Machine
+from clientctl.tools.machines.describe.configuration import CLIENT_PORT, PEER_PORT, PROXY_PORT, listening_host
+from clientctl.tools.machines.describe.description import Description
+from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.raftd_python.nginx import instances
 from clientctl.tools.machines.ssh.logins import Logins
 from clientctl.tools.machines.system_python import inspection, renewer

@@ -8,8 +8,8 @@ from clientctl.connection.administration import Administration
 from clientctl.tls import Tls
 from clientctl.tools.certificates.authority import CertificatesRefused
 from clientctl.tools.certificates.issuing import OPERATOR, CertificateDirectory
-from clientctl.tools.machines.configuration import operator_settings
-from clientctl.tools.machines.preparation import MachineFolders
+from clientctl.tools.machines.describe.configuration import operator_settings
+from clientctl.tools.machines.describe.preparation import MachineFolders
 from clientctl.tools.machines.ssh.logins import Logins
 from raftd.shared.tls.identity import Role
 

@@ -8,8 +8,7 @@ Each message is a line of JSON, with the `id` of the request that it belongs to:
     {"data": BASE64}                              likewise, in both directions; empty data ends the tunnel
     {}                                            none: it is a heartbeat
 
-Replies begin with `MARK`, which tells them from whatever else a login prints. `connection` sends this module
-to the system's Python, so it must run on Python 3.9, and import only what is sent too.
+Replies begin with `MARK`, which tells them from whatever else a login prints.
 """
 
 from __future__ import annotations

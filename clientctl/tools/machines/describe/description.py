@@ -1,11 +1,10 @@
 """The file `cluster.toml`, which describes a cluster's machines and people."""
 
-import ipaddress
 import os
 import re
 import tomllib
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,6 +18,7 @@ from clientctl.tools.certificates.issuing import (
     check_holders,
 )
 from clientctl.tools.machines.errors import InvalidSetup
+from clientctl.tools.machines.machine import Machine, canonical, is_address
 from clientctl.tools.machines.raftd_python.nginx import COUNTS
 from clientctl.tools.machines.raftd_python.toml_text import as_toml, with_value
 from clientctl.tools.machines.system_python.host import read_text
@@ -60,23 +60,6 @@ _RESERVED: Final = re.compile(r"clientctl|proxyd(-.*)?")
 """Names that would collide with another file in /etc/raftd."""
 _HIDDEN: Final = re.compile(r"/*(/home|/root|/run/user|/tmp|/var/tmp|/dev)(/|$)")
 """Directories that raftd-backup.service cannot reach, or of which it has a private copy."""
-
-
-@dataclass(frozen=True, slots=True)
-class Machine:
-    """A machine, which is dialled at its first host. `ssh` is empty if its folder is delivered by other
-    means."""
-
-    name: str
-    role: Role
-    hosts: tuple[str, ...]
-    ssh: str
-    host_keys: str = field(default="", compare=False)
-    """Its public SSH keys as of the last delivery, by which it is recognized at a new address."""
-
-    @property
-    def holder(self) -> Holder:
-        return Holder(self.name, self.role, self.hosts)
 
 
 @dataclass(frozen=True, slots=True)
@@ -219,19 +202,6 @@ class DescriptionFile:
 
 def host_keys_in(folder: Path) -> str:
     return (read_text(folder / HOST_KEYS_FILE) or "") if folder.is_dir() else ""
-
-
-def is_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
-
-
-def canonical(host: str) -> str:
-    """Return the same text for all spellings of an address or host name."""
-    return str(ipaddress.ip_address(host)) if is_address(host) else host.lower()
 
 
 def ssh_destination(given: str | None, hosts: Sequence[str], user: str) -> str:

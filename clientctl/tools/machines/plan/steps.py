@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple
 
-from clientctl.tools.machines.outcomes import CLUSTER, Outcomes
+from clientctl.tools.machines.plan.outcomes import CLUSTER, Outcomes
 
 
 class Step(NamedTuple):

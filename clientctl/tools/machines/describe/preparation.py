@@ -31,18 +31,17 @@ from clientctl.tools.certificates.issuing import (
     CertificateDirectory,
     Holder,
 )
-from clientctl.tools.machines import editions
-from clientctl.tools.machines.configuration import ADDRESS_SETTINGS, operator_settings, settings_of
-from clientctl.tools.machines.description import (
+from clientctl.tools.machines.describe import editions
+from clientctl.tools.machines.describe.configuration import ADDRESS_SETTINGS, operator_settings, settings_of
+from clientctl.tools.machines.describe.description import (
     HOST_KEYS_FILE,
     Description,
     DescriptionFile,
-    Machine,
-    canonical,
     host_keys_in,
 )
+from clientctl.tools.machines.describe.last_seen import LAST_SEEN_FILE, LastSeen
 from clientctl.tools.machines.errors import InvalidSetup
-from clientctl.tools.machines.last_seen import LAST_SEEN_FILE, LastSeen
+from clientctl.tools.machines.machine import Machine, canonical
 from clientctl.tools.machines.raftd_python.nginx import COUNT_FILE
 from clientctl.tools.machines.raftd_python.receiver import FOUNDED_FILE
 from clientctl.tools.machines.raftd_python.settings_files import BACKUP_FILE, backup_url, with_backup_url

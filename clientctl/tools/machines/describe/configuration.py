@@ -3,7 +3,8 @@
 from collections.abc import Sequence
 from typing import Final
 
-from clientctl.tools.machines.description import Description, Machine, is_address
+from clientctl.tools.machines.describe.description import Description
+from clientctl.tools.machines.machine import Machine, is_address
 from raftd.shared.tls.identity import Role
 
 CLIENT_PORT, PEER_PORT, PROXY_PORT = 2379, 2380, 5379

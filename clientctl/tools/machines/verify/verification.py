@@ -9,8 +9,8 @@ from typing import Final
 import trio
 
 from clientctl.connection.administration import Administration
-from clientctl.tools.machines.configuration import proxy_url
-from clientctl.tools.machines.description import Machine
+from clientctl.tools.machines.describe.configuration import proxy_url
+from clientctl.tools.machines.machine import Machine
 from clientctl.tools.machines.ssh.connection import Connection
 from clientctl.tools.machines.system_python import inspection, uploader
 from clientctl.tools.machines.system_python.host import Refused

@@ -17,7 +17,7 @@ from typing import Final
 from clientctl.arguments.output_file import write_output
 from clientctl.tools.certificates.issuing import EDITION_FILE, CertificateDirectory
 from clientctl.tools.certificates.revocation_lists import are_foreign
-from clientctl.tools.machines.description import Description
+from clientctl.tools.machines.describe.description import Description
 from clientctl.tools.machines.raftd_python.folder import read_folder
 from clientctl.tools.machines.raftd_python.settings_files import BACKUP_FILE
 from clientctl.tools.machines.system_python.claim import Claim

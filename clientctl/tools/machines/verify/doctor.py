@@ -14,14 +14,14 @@ import trio
 from clientctl.connection.administration import Administration
 from clientctl.tools.certificates.authority import CertificatesRefused
 from clientctl.tools.certificates.issuing import CertificateDirectory
-from clientctl.tools.machines import claims
-from clientctl.tools.machines.checks import THIS_COMPUTER, Inspection, inspect, server_unit
-from clientctl.tools.machines.description import Description, DescriptionFile
-from clientctl.tools.machines.editions import BACKUP, Edition, explain_conflicts
-from clientctl.tools.machines.last_seen import LastSeen, is_open
-from clientctl.tools.machines.observation import Observation, read_volumes
-from clientctl.tools.machines.operator_client import operator_client, refresh_operator
-from clientctl.tools.machines.preparation import MachineFolders
+from clientctl.tools.machines.describe.description import Description, DescriptionFile
+from clientctl.tools.machines.describe.editions import BACKUP, Edition, explain_conflicts
+from clientctl.tools.machines.describe.last_seen import LastSeen, is_open
+from clientctl.tools.machines.describe.preparation import MachineFolders
+from clientctl.tools.machines.observe import claims
+from clientctl.tools.machines.observe.observation import Observation, read_volumes
+from clientctl.tools.machines.observe.operator_client import operator_client, refresh_operator
+from clientctl.tools.machines.observe.preflight import THIS_COMPUTER, Inspection, inspect, server_unit
 from clientctl.tools.machines.raftd_python.folder import units_of
 from clientctl.tools.machines.raftd_python.nginx import COUNT_FILE
 from clientctl.tools.machines.ssh.logins import logins

@@ -4,20 +4,26 @@ import hashlib
 import io
 import json
 import tarfile
+from collections import Counter
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from importlib import metadata
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
+from clientctl.tools.certificates.authority import CertificatesRefused
 from clientctl.tools.machines.errors import InvalidSetup
+from clientctl.tools.machines.system_python.inspection import Facts
 
 SOURCES: Final = (
     *("proto", "raftd", "proxyd", "clientctl", "bench", "deploy", "docs"),
     *("setup.cfg", "setup.py", "pyproject.toml", "README.md", "LICENSE"),
 )
 """What `install.sh` takes from a checkout."""
+SOFTWARE: Final = ".software"
+"""In the certificates' directory: the installed software, so that a later machine gets the same release."""
 BYTES_MAX: Final = 256 * 1024 * 1024
 _DEBIAN_PACKAGE: Final = b"!<arch>\ndebian-binary"
 _INSTALLER: Final = "deploy/install.sh"
@@ -31,6 +37,45 @@ class Software:
     is_package: bool
     content: bytes
     digest: str
+
+
+class Choice(NamedTuple):
+    """What to install, and where."""
+
+    source: Path | None = None
+    """A checkout or a package; by default this program's own checkout."""
+    upgrades: bool = False
+    """Whether it replaces other software on the machines."""
+    is_pure: bool = False
+    """Whether to do without compiling."""
+
+
+class Offer(NamedTuple):
+    """The software for the machines that need any."""
+
+    software: Software | None = None
+    title: str = ""
+    obstacle: str = ""
+    """Why there is none, although it is needed."""
+
+
+def offer_for(choice: Choice, facts: Mapping[str, Facts], directory: Path) -> Offer:
+    """Unless the operator has chosen, take the release that most machines have, if the directory has kept
+    it. Raises CertificatesRefused or OSError for software that was asked for."""
+    if not choice.upgrades and all(own["is_installed"] for own in facts.values()):
+        return Offer()
+    is_chosen = choice.upgrades or choice.source is not None
+    sources = Counter(own["source"] for _, own in sorted(facts.items()) if own["source"].isalnum())
+    for digest, _ in [] if is_chosen else sources.most_common(1):
+        if kept := next((directory / SOFTWARE / digest).glob("[!.]*"), None):
+            return Offer(read_kept(kept, digest), "the release of the other machines")
+    try:
+        software = read_software(choice.source)
+    except CertificatesRefused as refused:
+        if is_chosen:
+            raise
+        return Offer(obstacle=str(refused))
+    return Offer(software, str(software.path))
 
 
 def read_software(path: Path | None) -> Software:
@@ -53,7 +98,7 @@ def read_kept(path: Path, digest: str) -> Software:
 
 
 def _own_checkout() -> Path:
-    candidates = [Path(__file__).resolve().parents[3]]
+    candidates = [Path(__file__).resolve().parents[4]]
     with suppress(metadata.PackageNotFoundError, ValueError, KeyError):
         origin = urlsplit(
             json.loads(metadata.distribution("raftd").read_text("direct_url.json") or "")["url"]

@@ -9,8 +9,8 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
-from clientctl.tools.machines.description import Machine, canonical
 from clientctl.tools.machines.errors import InvalidSetup
+from clientctl.tools.machines.machine import Machine, canonical
 from clientctl.tools.machines.ssh.connection import REQUEST_TIMEOUT_S
 from clientctl.tools.machines.ssh.logins import Logins
 from clientctl.tools.machines.system_python import claim

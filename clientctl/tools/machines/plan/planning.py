@@ -5,18 +5,19 @@ from collections.abc import Iterator, Sequence, Set
 from enum import IntEnum, auto
 from typing import Final, NamedTuple
 
-from clientctl.tools.machines.checks import expected_units, server_unit, shared_destinations
-from clientctl.tools.machines.configuration import PROXY_PORT, peer_url
-from clientctl.tools.machines.description import Machine
-from clientctl.tools.machines.editions import Edition, explain_conflicts
-from clientctl.tools.machines.installation import Choice, lacks_software, obstacles
-from clientctl.tools.machines.last_seen import is_open
-from clientctl.tools.machines.observation import Observation
-from clientctl.tools.machines.outcomes import CLUSTER
-from clientctl.tools.machines.plan import Plan, Step
+from clientctl.tools.machines.describe.configuration import PROXY_PORT, peer_url
+from clientctl.tools.machines.describe.editions import Edition, explain_conflicts
+from clientctl.tools.machines.describe.last_seen import is_open
+from clientctl.tools.machines.machine import Machine
+from clientctl.tools.machines.observe.observation import Observation
+from clientctl.tools.machines.observe.preflight import expected_units, server_unit, shared_destinations
+from clientctl.tools.machines.observe.software import Choice
+from clientctl.tools.machines.plan.installation import lacks_software, obstacles
+from clientctl.tools.machines.plan.outcomes import CLUSTER
+from clientctl.tools.machines.plan.steps import Plan, Step
 from clientctl.tools.machines.raftd_python.nginx import lack_of_memory
 from clientctl.tools.machines.raftd_python.receiver import EMPTY, JOINING, MEMBER
-from clientctl.tools.machines.remote import Reply
+from clientctl.tools.machines.ssh.remote import Reply
 from clientctl.tools.machines.system_python.inspection import Facts
 from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT
 from clientctl.tools.remedies import Place

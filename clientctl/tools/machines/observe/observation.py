@@ -6,17 +6,20 @@ from dataclasses import dataclass, field
 
 import trio
 
-from clientctl.tools.machines import claims, remote, renewal
-from clientctl.tools.machines.checks import Inspection, inspect
-from clientctl.tools.machines.description import Description, Machine
-from clientctl.tools.machines.editions import Edition
-from clientctl.tools.machines.installation import Choice, Offer, offer_for
-from clientctl.tools.machines.last_seen import LastSeen
-from clientctl.tools.machines.operator_client import operator_client
-from clientctl.tools.machines.preparation import MachineFolders
+from clientctl.tools.machines.describe.description import Description
+from clientctl.tools.machines.describe.editions import Edition
+from clientctl.tools.machines.describe.last_seen import LastSeen
+from clientctl.tools.machines.describe.preparation import MachineFolders
+from clientctl.tools.machines.describe.renewal_files import files_to_renew
+from clientctl.tools.machines.machine import Machine
+from clientctl.tools.machines.observe import claims
+from clientctl.tools.machines.observe.operator_client import operator_client
+from clientctl.tools.machines.observe.preflight import Inspection, inspect
+from clientctl.tools.machines.observe.software import Choice, Offer, offer_for
 from clientctl.tools.machines.raftd_python.contents import DataContents
 from clientctl.tools.machines.raftd_python.folder import read_folder, stray_files
 from clientctl.tools.machines.raftd_python.receiver import Request
+from clientctl.tools.machines.ssh import remote
 from clientctl.tools.machines.ssh.logins import Logins
 from clientctl.tools.machines.system_python import restorer
 from clientctl.tools.machines.system_python.claim import Claim
@@ -119,7 +122,7 @@ def observe(folders: MachineFolders, logins: Logins, choice: Choice) -> Observat
         stray_files=[
             str(path) for machine in in_service.machines for path in stray_files(directory / machine.name)
         ],
-        renewal_digest=digest_of(renewal.files_to_renew(in_service, directory, found.facts)),
+        renewal_digest=digest_of(files_to_renew(in_service, directory, found.facts)),
         software=offer_for(choice, found.facts, directory),
         inspection=found,
         claims=claimed,

@@ -1,0 +1,52 @@
+"""Sets up the daily renewal of certificates on one machine, and lets it log in to the others."""
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from clientctl.tools.machines.describe.description import Description
+from clientctl.tools.machines.machine import Machine
+from clientctl.tools.machines.plan.outcomes import Outcomes
+from clientctl.tools.machines.ssh.logins import Logins
+from clientctl.tools.machines.system_python import renewer
+
+FIRST_RENEWAL_TIMEOUT_S: Final = 10 * 60
+
+
+def arrange(
+    machines: Sequence[Machine],
+    description: Description,
+    files: Mapping[str, str],
+    logins: Logins,
+    outcomes: Outcomes,
+) -> None:
+    """Give these machines their parts: `renew_on` renews with the `files_to_renew`, and no other does."""
+    chosen = next((machine for machine in description.machines if machine.name == description.renew_on), None)
+    key = ""
+    if chosen is not None and chosen.name not in outcomes.dropped:
+        with outcomes.catching(chosen.name):
+            key = logins.to(chosen).call(renewer.create_key)
+
+    def prepare(machine: Machine) -> None:
+        with outcomes.catching(machine.name):
+            if machine != chosen:
+                _resign(machine, logins, outcomes)
+            # While the chosen machine cannot be asked, its key stays authorized.
+            if key or not description.renew_on:
+                logins.to(machine).call(renewer.authorize, key=key)
+
+    logins.each(prepare, machines)
+    if chosen is not None and chosen in machines and key:
+        with outcomes.catching(chosen.name):
+            if logins.to(chosen).call(renewer.take_over, timeout_s=FIRST_RENEWAL_TIMEOUT_S, files=files):
+                outcomes.note(chosen.name, "renews the certificates daily, with the authorities' keys")
+
+
+def withdraw(machine: Machine, logins: Logins, outcomes: Outcomes) -> None:
+    """Let a retired machine neither make nor take renewals. Raises Refused."""
+    _resign(machine, logins, outcomes)
+    logins.to(machine).call(renewer.authorize, key="")
+
+
+def _resign(machine: Machine, logins: Logins, outcomes: Outcomes) -> None:
+    if logins.to(machine).call(renewer.resign):
+        outcomes.note(machine.name, "stopped renewing, and deleted the authorities' keys")

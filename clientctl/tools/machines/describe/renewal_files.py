@@ -1,0 +1,46 @@
+"""The part of a cluster's directory that the renewing machine gets."""
+
+import json
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+from clientctl.tools.certificates.issuing import REGISTER_FILE
+from clientctl.tools.machines.describe.description import Description
+from clientctl.tools.machines.describe.preparation import SSH_FILE
+from clientctl.tools.machines.raftd_python.certificate_files import NAMES
+from clientctl.tools.machines.system_python import renewer
+from clientctl.tools.machines.system_python.host import read_text
+from clientctl.tools.machines.system_python.inspection import Facts
+
+OTHER_HOLDERS: Final = "others"
+"""In the renewing machine's register: those that it does not renew, for a rebuilt directory to revoke."""
+
+
+def files_to_renew(description: Description, directory: Path, facts: Mapping[str, Facts]) -> dict[str, str]:
+    """Return the renewing machine's certificate directory. It reaches the others at the cluster's addresses,
+    which outlast their SSH addresses. For one that has not been inspected, it keeps how it logs in."""
+    machines = [machine for machine in description.machines if machine.ssh]
+    paths = [*directory.glob("authorities/[!.]*.cr[tl]"), *directory.glob("authorities/[!.]*-ca.key")]
+    paths += [path for machine in machines for path in public_files(directory / machine.name)]
+    files = {path.relative_to(directory).as_posix(): read_text(path) or "" for path in paths}
+    register = json.loads((directory / REGISTER_FILE).read_text())
+    others = register[OTHER_HOLDERS] = register["holders"]
+    register["holders"] = {machine.name: others.pop(machine.name) for machine in machines}
+    files[REGISTER_FILE] = json.dumps(register)
+    for machine in (machine for machine in machines if machine.name in facts):
+        own, host = facts[machine.name], machine.hosts[0]
+        user, port = own["user"], own["ssh_port"]
+        address = f"[{host}]" if ":" in host else host
+        files[f"{machine.name}/{SSH_FILE}"] = (
+            f"{user}@{host}" if port == 22 else f"ssh://{user}@{address}:{port}"
+        )
+        known_as = host if port == 22 else f"[{host}]:{port}"
+        files[f"{machine.name}/{renewer.HOST_KEYS}"] = "".join(
+            f"{known_as} {key}" for key in own["host_keys"]
+        )
+    return files
+
+
+def public_files(folder: Path) -> list[Path]:
+    return [folder / name for name in NAMES if not name.endswith(".key") and (folder / name).exists()]
