@@ -77,7 +77,12 @@ async def check_history(client: Client, repository: Repository, timeline: Timeli
     """Raise Diverged unless a replay to this revision has the cluster's HashKV. Raises Overtaken if the
     revision is compacted, and another BackupError if it cannot be restored."""
     reply = await read_hash(client, revision)
-    check = Check(1, reply.hash, reply.compact_revision, timeline.chain(revision)[0].name)
+    check = Check(
+        format=1,
+        hash=reply.hash,
+        compacted_revision=reply.compact_revision,
+        snapshot=timeline.chain(revision)[0].name,
+    )
     try:
         await run_sync(compare, repository, timeline, revision, check)
     except Mismatch:

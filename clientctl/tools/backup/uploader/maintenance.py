@@ -33,15 +33,15 @@ class Maintenance:
         self._bytes_at_snapshot = 0
 
     async def run(self) -> Never:
-        activity, rested_at = "taking or verifying a snapshot", 0.0
+        activity, next_snapshot_at = "taking or verifying a snapshot", 0.0
         health, policy, clock = self._context.health, self._context.policy, self._context.clock
         while True:
             try:
                 began = trio.current_time()
-                if self._needs_snapshot() and (began >= rested_at or self._is_short_of_space()):
+                if self._needs_snapshot() and (began >= next_snapshot_at or self._is_short_of_space()):
                     await self._take_snapshot()
                     took_s = trio.current_time() - began
-                    rested_at = trio.current_time() + config.SNAPSHOT_REST_FACTOR * took_s
+                    next_snapshot_at = trio.current_time() + config.SNAPSHOT_REST_FACTOR * took_s
                 is_due = has_passed(policy.verify_interval_s, self._verified_ms, clock.now_ms())
                 if is_due and not self._recorder.chain.has_failed:
                     await self._verify(self._recorder.chain.base)
@@ -93,7 +93,9 @@ class Maintenance:
             if health.storage_failures > failures and self._is_short_of_space(base.size_bytes):
                 raise StorageError("the changes to verify cannot be stored")
             await health.changed.wait()
-        check = Check(1, reply.hash, reply.compact_revision, base.name)
+        check = Check(
+            format=1, hash=reply.hash, compacted_revision=reply.compact_revision, snapshot=base.name
+        )
         timeline = Timeline(base.timeline, await in_thread(repository.entries, base.timeline.folder))
         failure = None
         try:
