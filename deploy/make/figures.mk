@@ -15,8 +15,9 @@ COMPILED_BIN = $(INSTALLED)/opt/raftd/venv/bin
 COMPARE = bench compare --quick --peer-load build/etcdload --peer-load-only --warmup 0.3
 # A flush comes after ten seconds at the latest, so each run of the main set includes one.
 PRODUCTION = --production --sync-delay 2 --seconds 10
-IN_README = --task 'put, 64 clients' --task 'linearizable get, 64 clients' --task 'put, 200 per second'
-MAIN_ROWS = $(IN_README) --task 'put, 1 client' --task 'free lock' --task 'list of ten keys, 64' --task '20 kB' --task '100 kB'
+IN_README = --task 'put, 64 clients' --task 'put, 200 per second'
+MAIN_ROWS = $(IN_README) --task 'put, 1 client' --task 'free lock' --task 'list of ten keys, 64' --task '20 kB' --task '100 kB' \
+  --task 'linearizable get, 64 clients'
 PLAINTEXT_ROWS = --task 'put, 1' --task 'put, 64' --task 'put, 256' --task 'get, 1 client' \
   --task 'linearizable get, 256' --task '100 keys' --task 'contended lock' --task 'a watch'
 DISTANT = --rounds $(ROUNDS) --seconds 1 --task '1 client' --task 'put, 64 clients'

@@ -32,8 +32,7 @@ PRODUCTION_PATHS = ("stock-nodes", "stock")
 COMPARED = ("etcd", "stock")
 """The README's speeds are always those through a proxy, whichever path is faster."""
 FAULTS = {"kill": "killed", "pause": "silent", "term": "stopped gracefully"}
-BUSY_PUTS, BUSY_GETS, STEADY_PUTS = "put, 64 clients", "linearizable get, 64 clients", "put, 200 per second"
-LOCKS = "take and release a free lock, 1 client"
+BUSY_PUTS, STEADY_PUTS = "put, 64 clients", "put, 200 per second"
 FAILOVER_COLUMNS = {"etcd": "etcd", "stock-nodes": "raftd, at all nodes", "stock": "raftd, through a proxy"}
 FAILOVER_LABELS = {"proxy": "raftd, Python library", **dict(reversed(FAILOVER_COLUMNS.items()))}
 LINE_WIDTH = 130
@@ -75,6 +74,11 @@ def outages(document, fault, paths=COMPARED):
     """Return the cells for the time without a write."""
     results = document["failover"][fault]
     return compared([[trial["unavailable_ms"] for trial in results[path]["trials"]] for path in paths])
+
+
+def failed_writes(document, fault, paths=COMPARED):
+    """Return the cells for the writes that failed in all trials."""
+    return [f"{sum(document['failover'][fault][path]['errors'].values()):,}" for path in paths]
 
 
 def rounds_and_errors(document):
@@ -132,11 +136,11 @@ def failovers(document):
     for fault, how in FAULTS.items():
         results = [document["failover"][fault][path] for path in FAILOVER_COLUMNS]
         waits = [result["summary_ms"]["longest_wait"]["max"] for result in results]
-        errors = [sum(result["errors"].values()) for result in results]
+        errors = failed_writes(document, fault, FAILOVER_COLUMNS)
         rows += [
             [f"leader {how}: ms without a write", *outages(document, fault, FAILOVER_COLUMNS)],
             [f"leader {how}: longest wait of a call, in s", *(f"{ms / 1000:.1f}" for ms in waits)],
-            [f"leader {how}: failed writes in all trials", *(f"{count:,}" for count in errors)],
+            [f"leader {how}: failed writes in all trials", *errors],
         ]
     return table([f"in {trials} trials", *FAILOVER_COLUMNS.values()], rows)
 
@@ -169,25 +173,33 @@ def resources(document):
     return table(["all servers together", "etcd", "raftd, with a proxy"], rows)
 
 
-def headline(production, million, plaintext, equal_timeouts):
-    """Return the README's table."""
+def headline(production, default_timeouts, equal_timeouts):
+    """Return the README's table and its conditions. The table compares failovers at equal election timeouts,
+    because etcd's longer default would flatter raftd."""
     rows = [
-        ["puts/s, 64 clients", *medians(production, BUSY_PUTS, rate_of)],
-        ["puts/s, a million random keys, 3,000 IOPS", *medians(million, BUSY_PUTS, rate_of)],
-        ["linearizable gets/s, 64 clients", *medians(production, BUSY_GETS, rate_of)],
-        ["ms per put, light load", *medians(production, STEADY_PUTS, p50_of)],
-        ["locks/s, 1 client", *medians(production, LOCKS, rate_of)],
-        ["MiB allocated, light load", *medians(production, STEADY_PUTS, mebibytes)],
-        ["ms without writes after the leader crashes", *outages(plaintext, "kill")],
-        ["the same, with both election timeouts at 300 ms", *outages(equal_timeouts, "kill")],
-        ["ms without writes after its machine vanishes", *outages(plaintext, "pause")],
-        ["the same, with both election timeouts at 300 ms", *outages(equal_timeouts, "pause")],
+        ["write latency at 200 puts/s, ms", *medians(production, STEADY_PUTS, p50_of)],
+        ["write latency with 64 clients, ms", *medians(production, BUSY_PUTS, p50_of)],
+        ["throughput with 64 clients, puts/s", *medians(production, BUSY_PUTS, rate_of)],
+        ["failover after the leader crashes, ms", *outages(equal_timeouts, "kill")],
+        ["failover after its machine vanishes, ms", *outages(equal_timeouts, "pause")],
+        [
+            f"failed writes in {equal_timeouts['flags']['trials']} crashes",
+            *failed_writes(equal_timeouts, "kill"),
+        ],
     ]
-    return table(["", "etcd", "raftd"], rows)
+    (outage,) = outages(default_timeouts, "kill", ["etcd"])
+    (failed,) = failed_writes(default_timeouts, "kill", ["etcd"])
+    conditions = (
+        f"In these failovers, etcd has raftd's election timeout. With its longer default, etcd took {outage} "
+        f"ms after a crash, and failed {failed} writes. raftd runs behind its proxy, compiled by mypyc on "
+        f"Python {production['versions']['python']}. Except in failovers, both have TLS, a user and "
+        f"{production['flags']['sync_delay_ms']} ms added to each sync."
+    )
+    return f"{table(['', 'etcd', 'raftd'], rows)}\n\n{textwrap.fill(conditions, LINE_WIDTH)}"
 
 
 BLOCKS = {
-    (README, "headline"): (headline, "production", "million", "plaintext", "equal-timeouts"),
+    (README, "headline"): (headline, "production", "plaintext", "equal-timeouts"),
     (PAGE, "resources"): (resources, "production"),
     (PAGE, "machine"): (machine, "production"),
     (PAGE, "production"): (production_tables, "production"),

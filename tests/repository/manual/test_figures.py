@@ -99,10 +99,31 @@ def test_one_run_rewrites_every_block(documents, copy):
     before, after = blocks_in(ROOT), blocks_in(copy)
     assert after.keys() == BLOCKS.keys()
     assert not [block for block in after if after[block] == before[block]]
-    assert "election timeouts at 300 ms | 70 (60–90) | 70 (60–90) |" in after[README, "headline"]
-    assert "| locks/s, 1 client | 1,000 | 2,000 |" in after[README, "headline"]
-    assert "| ms per put, light load | 2.0 | 3.0 |" in after[README, "headline"]
     assert "| leader silent: failed writes in all trials | 4 | 4 | 4 |" in after[PAGE, "failovers"]
+
+
+def test_the_readme_shows_a_rate_with_its_latency_and_its_python(documents, copy):
+    production = documents["production"]
+    versions = production["versions"] | {"python": "3.99.1"}
+    fill_pages(copy, documents | {"production": production | {"versions": versions}})
+    block = blocks_in(copy)[README, "headline"]
+    assert "| throughput with 64 clients, puts/s | 1,000 | 2,000 |" in block
+    assert "| write latency with 64 clients, ms | 2.0 | 3.0 |" in block
+    assert "3.99.1" in block
+
+
+def test_the_readmes_table_compares_failovers_at_equal_timeouts(documents, copy):
+    slow = {"errors": {"a timeout": 1000, "no leader": 300}, "trials": [{"unavailable_ms": 1500}]}
+    failover = {
+        fault: results | {"etcd": results["etcd"] | slow}
+        for fault, results in documents["plaintext"]["failover"].items()
+    }
+    fill_pages(copy, documents | {"plaintext": documents["plaintext"] | {"failover": failover}})
+    block = " ".join(blocks_in(copy)[README, "headline"].split())
+    assert "| failover after the leader crashes, ms | 70 (60–90) | 70 (60–90) |" in block
+    assert "| failover after its machine vanishes, ms | 70 (60–90) | 70 (60–90) |" in block
+    assert "| failed writes in 5 crashes | 4 | 4 |" in block
+    assert "etcd took 1,500 ms after a crash, and failed 1,300 writes" in block
 
 
 def test_a_ratio_stands_beside_its_figures(documents, copy):
