@@ -62,6 +62,14 @@ Parameters:
     Description: >-
       Whether the client instance renews all certificates, with the secret PREFIX/authorities. With no, the authorities' keys
       can stay offline, and you renew.
+  EnableAuth:
+    # Not by default: an update would lock the applications of an existing stack out.
+    Type: String
+    Default: "no"
+    AllowedValues: ["yes", "no"]
+    Description: >-
+      Whether each new client instance turns authentication on. Give yes for a new stack. Without authentication, every
+      client certificate may read and write all keys. Changing it to no does not turn authentication off.
   AddressPrefix:
     Type: String
     Default: "10.80"
@@ -92,6 +100,7 @@ Rules:
 Conditions:
   NamesDataVolumeKey: !Not [!Equals [!Ref DataVolumeKey, ""]]
   HasSecondProxy: !Equals [!Ref SecondProxy, "yes"]
+  EnablesAuth: !Equals [!Ref EnableAuth, "yes"]
   RenewsCertificates: !Equals [!Ref RenewCertificates, "yes"]
 
 Resources:
@@ -815,9 +824,11 @@ Resources:
                 tar -xzf /root/release.tar.gz -C /opt/raftd-release
                 /opt/raftd-release/deploy/ec2/setup.sh client --name client \
                   --secret ${SecretPrefix}/client --signal '${Signal}' \
-                  --backup s3://${BackupBucket}/cluster --renew ${RenewCertificates} \
+                  --backup s3://${BackupBucket}/cluster --renew ${RenewCertificates} ${Auth} \
                   --proxies ${Proxies}
-            - Proxies: !If
+            # Left out with no, because the setup.sh of an earlier release refuses the flag.
+            - Auth: !If [EnablesAuth, "--auth yes", ""]
+              Proxies: !If
                 - HasSecondProxy
                 - !Sub "${AddressPrefix}.1.21:2379,${AddressPrefix}.2.22:2379"
                 - !Sub "${AddressPrefix}.1.21:2379"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Sets up one instance of the EC2 cluster at its first boot: software, certificates, data volume, configuration, services. The
-# user data of deploy/cloudformation.yaml runs it as root from the unpacked release. Running it again restores what is missing
-# and changes nothing else.
+# Sets up one instance of the EC2 cluster at its first boot: software, certificates and data volume. Settings and services are left
+# to the code that `clientctl deliver` uses. The user data of deploy/cloudformation.yaml runs this script as root from the unpacked
+# release. Running it again restores what is missing.
 #
 #   setup.sh node   --name n1 --secret raftd/n1 --volume vol-… --members n1=ADDRESS,n2=ADDRESS,n3=ADDRESS [--signal URL]
 #   setup.sh proxy  --name p1 --secret raftd/p1 --members n1=ADDRESS,…                                    [--signal URL]
@@ -11,32 +11,29 @@
 # --attach OWNER,ZONE,GIB: attach the volume, or its successor (attach-volume.sh). Without it, the stack attaches it.
 # --priority NUMBER: the node's --leader-priority.
 # --renew yes: the client renews all certificates.
+# --auth yes: the client turns authentication on, with a user for itself that has the role root.
 set -Eeuo pipefail
 # By default, the AWS CLI asks for the instance's credentials once, and waits one second.
 export AWS_METADATA_SERVICE_TIMEOUT=60 AWS_METADATA_SERVICE_NUM_ATTEMPTS=5
 release=$(cd "$(dirname "$0")/../.." && pwd)
 readonly release
 readonly configuration=/etc/raftd
-readonly tls=/etc/raftd/tls
-readonly client_port=2379
-readonly peer_port=2380
-# Instance names of the proxyds behind nginx, and their ports on loopback, as in deploy/nginx/passthrough.conf.
-readonly -A proxyd_ports=([1]=23791 [2]=23792)
 readonly volume_wait_s=300
 readonly package_attempts=10 package_pause_s=10
 # A volume has this tag from its first file system on.
 readonly formatted_tag=raftd-formatted
 readonly reason_characters=500
 
+readonly arguments=("$@")
 role=${1:-}
 shift || true
-name='' secret='' volume='' members='' proxies='' backup='' signal='' attach='' priority=0 renew=''
+name='' secret='' volume='' signal='' attach='' renew=''
 # Whether the data volume is the stack's own, and has never been used. Only then may the node found a cluster.
 is_first_volume=True
 is_untagged=False
 while (($#)); do
     case $1 in
-        --name | --secret | --volume | --members | --proxies | --backup | --signal | --attach | --priority | --renew)
+        --name | --secret | --volume | --members | --proxies | --backup | --signal | --attach | --priority | --renew | --auth)
             declare "${1#--}=${2:?"$1 needs a value"}"
             shift 2
             ;;
@@ -99,18 +96,6 @@ packages() {
     fi
 }
 
-# The address of member $1 in --members.
-address_of() {
-    local member
-    for member in ${members//,/ }; do
-        [[ $member != "$1="* ]] || echo "${member#*=}"
-    done
-}
-
-# "n1=https://ADDRESS:PORT,…" for raftd, "ADDRESS:PORT,…" for proxyd.
-initial_cluster() { sed -E "s/=([^,]+)/=https:\/\/\1:$peer_port/g" <<<"$members"; }
-endpoints() { sed -E "s/[^,=]+=([^,]+)/\1:$client_port/g" <<<"$members"; }
-
 # Formats the data volume, whose device is $1, if it has never held data.
 format_volume() {
     local facts is_blank=False flags=()
@@ -159,9 +144,9 @@ mount_volume() {
     resize2fs "$device" || echo "setup.sh: the file system on $device keeps its size" >&2
 }
 
-set_up_node() {
-    local address owner zone gib first=$volume state=/var/lib/raftd
-    address=$(address_of "$name")
+# Mounts the node's data volume, and marks a first, unused one as that of a new cluster.
+prepare_volume() {
+    local owner zone gib first=$volume state=/var/lib/raftd
     if [[ $attach ]]; then
         IFS=, read -r owner zone gib <<<"$attach"
         volume=$("$release/deploy/ec2/attach-volume.sh" "$volume" "$owner" "$zone" "$gib")
@@ -175,7 +160,6 @@ set_up_node() {
     fi
     # After that file, which a repeated first boot would not create any more, and before the volume gets any data.
     tag_volume
-    [[ ! -d $tls/operator ]] || calling "$(endpoints)" "$tls/operator" >"$configuration/clientctl.toml"
     install -d "/etc/systemd/system/raftd@$name.service.d"
     cat >"/etc/systemd/system/raftd@$name.service.d/volume.conf" <<END
 # Without its volume the node would start with an empty directory, and replace its member on the root volume.
@@ -183,84 +167,7 @@ set_up_node() {
 RequiresMountsFor=$state
 AssertPathIsMountPoint=$state
 END
-    cat >"$configuration/$name.toml" <<END
-listen-client-urls = "https://$address:$client_port"
-cert-file = "$tls/server.crt"
-key-file = "$tls/server.key"
-trusted-ca-file = "$tls/client-ca.crt"
-client-crl-file = "$tls/client.crl"
-
-listen-peer-urls = "https://$address:$peer_port"
-peer-cert-file = "$tls/peer.crt"
-peer-key-file = "$tls/peer.key"
-peer-trusted-ca-file = "$tls/peer-ca.crt"
-peer-crl-file = "$tls/peer.crl"
-
-initial-cluster = "$(initial_cluster)"
-initial-cluster-token = "${secret%/*}"
-initial-cluster-state = "existing"
-leader-priority = $priority
-auto-compaction-retention = "24h"
-listen-metrics-urls = "http://127.0.0.1:2381"
-END
     systemctl daemon-reload
-    systemctl enable "raftd@$name.service"
-    systemctl start "raftd@$name.service"
-}
-
-set_up_proxy() {
-    local instance
-    mkdir -p /etc/systemd/system/proxyd@.service.d
-    printf '[Service]\nEnvironment=RAFTD_MEMORY_SHARES=%d\n' "${#proxyd_ports[@]}" >/etc/systemd/system/proxyd@.service.d/siblings.conf
-    systemctl daemon-reload
-    for instance in "${!proxyd_ports[@]}"; do
-        cat >"$configuration/proxyd-$instance.toml" <<END
-listen-addr = "127.0.0.1:${proxyd_ports[$instance]}"
-proxy-protocol-networks = "127.0.79.0/24"
-siblings-dir = "/run/raftd-proxyd"
-cert-file = "$tls/server.crt"
-key-file = "$tls/server.key"
-trusted-ca-file = "$tls/client-ca.crt"
-client-crl-file = "$tls/client.crl"
-listen-metrics-urls = "http://127.0.0.1:$((proxyd_ports[$instance] + 10))"
-
-$(calling "$(endpoints)")
-END
-        systemctl enable "proxyd@$instance.service"
-        systemctl start "proxyd@$instance.service"
-    done
-    # upgrade.sh runs clientctl here, to check whether the nodes have caught up.
-    calling "$(endpoints)" >"$configuration/clientctl.toml"
-    install -m 644 "$release/deploy/nginx/passthrough.conf" /etc/nginx/nginx.conf
-    nginx -t -q
-    systemctl enable nginx.service
-    systemctl restart nginx.service
-}
-
-set_up_client() {
-    calling "$proxies" >"$configuration/clientctl.toml"
-    # For `sudo -i`: only root can read the client's key.
-    cat >/etc/profile.d/raftd.sh <<END
-export PATH=\$PATH:/opt/raftd/venv/bin
-export CLIENTCTL_CONFIG_FILE=$configuration/clientctl.toml
-END
-    [[ $backup ]] || return 0
-    [[ -e $configuration/backup.env ]] ||
-        (umask 077 && printf 'BACKUP_URL=%s\nAWS_DEFAULT_REGION=%s\n' "$backup" "$AWS_DEFAULT_REGION" >"$configuration/backup.env")
-    # It is restarted until the cluster serves.
-    systemctl enable raftd-backup.service
-    systemctl start raftd-backup.service
-}
-
-# Settings with which proxyd and clientctl connect to the endpoints $1, with the certificate in $2.
-calling() {
-    local folder=${2:-$tls}
-    cat <<END
-endpoints = "$1"
-cacert = "$folder/server-ca.crt"
-cert = "$folder/client.crt"
-key = "$folder/client.key"
-END
 }
 
 case $role in
@@ -279,9 +186,9 @@ set +e
     trap 'echo "setup.sh: line $LINENO failed" >&2' ERR
     packages
     "$release/deploy/ec2/install-release.sh"
-    install -d -m 755 "$configuration"
     "$release/deploy/ec2/certificates.sh" install "$secret" "$renew"
-    "set_up_$role"
+    [[ $role != node ]] || prepare_volume
+    /opt/raftd/venv/bin/python -I -m clientctl.tools.machines.ec2 boot "${arguments[@]}"
 ) 2>&1 >&3 | tee "$log" >&2
 if ((PIPESTATUS[0])); then
     # A rollback destroys this instance and its log, so the reason has to say why.

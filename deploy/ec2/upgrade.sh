@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Installs the software that `release.sh software` uploaded on all instances of a stack, then restarts one service after
-# another, so that no request is lost. Run it on your own machine, with the AWS CLI and credentials. If it fails, run it again.
+# Installs the software that `release.sh software` uploaded on all instances of a stack, then updates their settings and
+# restarts one service after another, so that no request is lost.
+# Run it on your own machine, with the AWS CLI and credentials. If it fails, run it again.
 #
 #   upgrade.sh STACK
 set -Eeuo pipefail
@@ -62,6 +63,7 @@ tar -xzf /root/release.tar.gz; deploy/ec2/install-release.sh"
 done
 # Runs on a proxy instance, which the security groups let connect to all nodes.
 readonly caught_up="/opt/raftd/venv/bin/clientctl --config-file /etc/raftd/clientctl.toml --timeout 5m endpoint caught-up --cluster"
+readonly upgrade="AWS_DEFAULT_REGION=$region /opt/raftd/venv/bin/python -I -m clientctl.tools.machines.ec2 upgrade"
 # The leader goes last, as with `clientctl deliver`.
 order=()
 for name in Node1 Node2 Node3; do
@@ -70,12 +72,11 @@ for name in Node1 Node2 Node3; do
 done
 for name in "${order[@]}"; do
     on "${instances[Proxy1]}" "$caught_up"
-    echo "upgrade.sh: restarting the service of $name"
-    on "${instances[$name]}" "systemctl restart 'raftd@*'"
+    echo "upgrade.sh: upgrading $name"
+    on "${instances[$name]}" "$upgrade"
 done
 on "${instances[Proxy1]}" "$caught_up"
-for name in Proxy1 Proxy2; do
-    [[ ! ${instances[$name]:-} ]] || on "${instances[$name]}" /opt/raftd/venv/share/raftd/rolling-restart.sh
+for name in Proxy1 Proxy2 Client; do
+    [[ ! ${instances[$name]:-} ]] || on "${instances[$name]}" "$upgrade"
 done
-on "${instances[Client]}" "systemctl try-restart raftd-backup"
 echo "upgrade.sh: $stack is upgraded"

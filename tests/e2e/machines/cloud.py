@@ -241,4 +241,6 @@ def serving(fleet, stack, releases):
         try:
             yield cloud
         finally:
+            for machine in fleet.machines.values():
+                machine.cut_power()
             server.shutdown()

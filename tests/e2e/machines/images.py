@@ -24,7 +24,7 @@ SOURCES = (
     *("proto", "raftd", "proxyd", "clientctl", "bench", "deploy"),
     *("setup.cfg", "setup.py", "pyproject.toml", "README.md", "LICENSE"),
 )
-EARLIER, BEFORE_EDITIONS, LAST = "7c876be1", "129ee3a3", "bc946fcd"
+EARLIER, BEFORE_EDITIONS, BEFORE_PROXY_HEADERS, LAST = "7c876be1", "129ee3a3", "bc946fcd", "815443fa"
 INSTALL = """
 mount -t overlay overlay -o "lowerdir=$1,upperdir=$2/upper,workdir=$2/work" "$2/root"
 mount --bind /dev "$2/root/dev"
@@ -77,7 +77,7 @@ class Images:
             (layer / "etc").mkdir(parents=True)
             (layer / "etc/pip.conf").write_text("[global]\nno-index = true\nfind-links = /srv/wheels\n")
             with TemporaryDirectory(dir=self._cache) as scratch:
-                for release in BEFORE_EDITIONS, LAST:
+                for release in BEFORE_EDITIONS, BEFORE_PROXY_HEADERS, LAST:
                     unpack_release(release, Path(scratch), ("deploy",))
                 own = {
                     it.read_text(): it for it in (*Path(scratch).glob("*/deploy/requirements*.txt"), *lists)
@@ -89,6 +89,9 @@ class Images:
 
     def present(self):
         return self._release("present", _sources(), lambda scratch: ROOT)
+
+    def last(self):
+        return self._release(LAST, [], lambda scratch: unpack_release(LAST, scratch, (*INSTALLABLE, "docs")))
 
     def next(self):
         """This tree with a higher version."""

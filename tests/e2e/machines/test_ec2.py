@@ -7,45 +7,44 @@ from dataclasses import replace
 
 import pytest
 
-from tests.e2e.machines import ON_MACHINES
 from tests.e2e.machines.cloud import LOGICAL, NOISE_BYTES, USER_DATA, VOLUME_BYTES, serving
 from tests.e2e.machines.commands import call
+from tests.e2e.machines.ec2 import (
+    GUIDE,
+    ON_EC2,
+    PAGE,
+    UNITS,
+    boot_operator,
+    check_that_all_is_well,
+    invocations,
+    is_auth_on,
+    launch_by_the_guide,
+    upgrade,
+)
 from tests.e2e.machines.load import Load
 from tests.e2e.machines.manual import NODES, follow
-from tests.repository.deploy.stack import REGION, created, needs_aws
-from tests.repository.manual.console import DOCS, Step, blocks, sections
+from tests.repository.deploy.stack import created
+from tests.repository.manual.console import blocks
 from tests.support.waiting import block_until
 
-pytestmark = [
-    *ON_MACHINES,
-    needs_aws,
-    pytest.mark.needs("flask", "nft"),
-    pytest.mark.filterwarnings("ignore:Tried to parse:UserWarning"),
-]
+pytestmark = ON_EC2
 
-GUIDE = sections("guides/ec2.md")
-BUCKET = "a-bucket"
-UNITS = {**{name: (f"raftd@{name}",) for name in NODES}, "p1": ("proxyd@1", "proxyd@2", "nginx")}
 RENEWALS = "secretsmanager.PutSecretValue"
-OPERATOR = {"AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b", "AWS_DEFAULT_REGION": REGION}
 
 
 @pytest.fixture(scope="module")
 def cloud(fleet, images):
-    with created("raftd") as stack, serving(fleet, stack, (images.present(), images.next())) as made:
+    (auth,) = re.findall(r"ParameterKey=EnableAuth,ParameterValue=(\w+)", PAGE)
+    with (
+        created("raftd", EnableAuth=auth) as stack,
+        serving(fleet, stack, (images.present(), images.next())) as made,
+    ):
         yield made
-        for machine in fleet.machines.values():
-            machine.cut_power()
 
 
 @pytest.fixture(scope="module")
 def operator(cloud):
-    machine = cloud.machine("operator", "10.80.0.3")
-    machine.environment |= OPERATOR
-    machine.path("/checkout").symlink_to("releases/present")
-    machine.boot()
-    machine.shell("deploy/ec2/install-release.sh")
-    return machine
+    return boot_operator(cloud, "present")
 
 
 @pytest.fixture(scope="module")
@@ -57,19 +56,6 @@ def load(fleet, tmp_path_factory):
     made.stop()
 
 
-def upload(operator, release):
-    """Do the last step of `release.sh software`, whose archive is part of the image."""
-    operator.shell(
-        f"aws s3 cp --only-show-errors /releases/{release}.tar.gz s3://{BUCKET}/raftd/release.tar.gz"
-    )
-
-
-def invocations(fleet):
-    return {
-        unit: fleet.machines[name].shown(unit, "InvocationID") for name, it in UNITS.items() for unit in it
-    }
-
-
 def first_volume(node):
     return re.search(r"--volume (\S+)", node.path(USER_DATA).read_text())[1]
 
@@ -79,26 +65,33 @@ def member_ids(fleet):
     return {it.get("name"): it["ID"] for it in listed["members"]}
 
 
-def check_that_all_is_well(fleet):
-    follow(fleet, [Step("client", "clientctl doctor", "All is well. 3 of 3 voters are healthy…")])
-
-
 def test_the_stack_comes_up(fleet, cloud, operator):
-    (commands,) = re.findall(r"^(aws s3 mb .+?)^```", (DOCS / "guides/ec2.md").read_text(), re.M | re.S)
-    for command in commands.replace("\\\n", "").replace("BUCKET", BUCKET).strip().splitlines():
-        if "release.sh software" in command:
-            upload(operator, "present")
-        else:
-            operator.shell(command)
-    cloud.launch(*LOGICAL)
-    assert sorted((it["UniqueId"], it["Status"]) for it in cloud.signals) == [
-        (it, "SUCCESS") for it in sorted(LOGICAL)
-    ]
+    launch_by_the_guide(cloud, operator, "present")
     for name, units in UNITS.items():
         assert fleet.machines[name].run("systemctl", "is-enabled", *units) == "enabled\n" * len(units)
         assert fleet.machines[name].path("/var/lib/dnf-has-installed").exists()
     check_that_all_is_well(fleet)
     assert fleet.machines["client"].shell("clientctl put hello world") == "OK\n"
+
+
+def test_a_certificate_without_a_user_may_not_read(fleet, operator):
+    assert is_auth_on(fleet)
+    client = fleet.machines["client"]
+    operator.shell("cp -a certs /root/copy && clientctl setup --dir /root/copy --client ann")
+    for file in ("client.crt", "client.key"):
+        client.write(f"/root/{file}", operator.path(f"/root/copy/ann/{file}").read_text(), 0o600)
+    get = "clientctl --cert /root/client.crt --key /root/client.key get hello"
+    assert client.attempt(get).returncode
+    client.shell("clientctl user add ann --no-password && clientctl user grant-role ann root")
+    assert client.shell(get) == "hello\nworld\n"
+
+
+def test_starting_proxyd_starts_those_behind_nginx(fleet):
+    p1 = fleet.machines["p1"]
+    p1.shell("systemctl stop proxyd@2 && systemctl start proxyd")
+    p1.wait_for("systemctl show -p SubState proxyd@2", "running")
+    assert p1.shown("proxyd", "ActiveState") == "inactive"
+    p1.wait_for("clientctl doctor", "All is well")
 
 
 def test_only_the_security_groups_ports_are_open(fleet):
@@ -126,7 +119,8 @@ def test_the_guide_finds_the_enlarged_volume(fleet, cloud):
 def test_another_first_boot_changes_nothing(fleet, cloud):
     """Nor does it store the certificates again, which would use up the secrets' versions."""
     before = invocations(fleet), cloud.calls[RENEWALS]
-    fleet.machines["client"].run(USER_DATA)
+    for name in ("client", "p1"):
+        assert f"{name}: up to date" in fleet.machines[name].run(USER_DATA)
     # The user data of an earlier template.
     fleet.machines["n2"].shell(f"sed -E 's/ --attach \\S+//' {USER_DATA} | bash")
     assert (invocations(fleet), cloud.calls[RENEWALS]) == before
@@ -231,12 +225,8 @@ def test_half_a_secret_changes_nothing(fleet, operator):
 
 
 def test_an_upgrade_loses_no_request(fleet, operator, images, load):
-    upload(operator, "next")
-    assert operator.shell("deploy/ec2/upgrade.sh raftd").endswith("upgrade.sh: raftd is upgraded\n")
-    (release,) = (images.next().layer / "opt/raftd/releases").iterdir()
-    for name, units in UNITS.items():
-        for unit in set(units) - {"nginx"}:
-            assert release.name in fleet.machines[name].run("systemctl", "status", "--full", unit)
+    upgrade(fleet, operator, images.next())
+    assert is_auth_on(fleet)
     load.check()
 
 

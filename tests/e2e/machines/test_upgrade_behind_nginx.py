@@ -1,5 +1,5 @@
-"""A cluster that the last release has delivered with NGINX is upgraded, changed and rolled back, while a
-stock client writes."""
+"""A cluster with NGINX is upgraded, changed and rolled back, while a stock client writes. It begins with the
+last release that knew neither PROXY headers nor the change buffer, which both directions have to adapt to."""
 
 import re
 from collections import Counter
@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from tests.e2e.machines import ON_MACHINES
-from tests.e2e.machines.images import LAST
+from tests.e2e.machines.images import BEFORE_PROXY_HEADERS
 from tests.e2e.machines.load import Load
 from tests.e2e.machines.site import FIVE, HOME, INSTALL, Site
 from tests.e2e.machines.stock_writer import CONNECTIONS
@@ -41,7 +41,7 @@ def site(fleet, images, tmp_path_factory):
     made.pause_daily_renewal()
     made.trust_host_keys()
     made.follow([MAKE])
-    old = f"export PYTHONPATH={made.check_out_release(LAST)}"
+    old = f"export PYTHONPATH={made.check_out_release(BEFORE_PROXY_HEADERS)}"
     made.laptop.shell(f"{old}; {SETUP.command} --nginx && {DELIVER} --enable-auth")
     made.load = Load(made["app"], tmp_path_factory.mktemp("site"), "app/load/", "stock_writer.py")
     made.load.start()
@@ -114,7 +114,7 @@ def test_the_rollback_fails_no_call(site):
     site["n3"].shell(
         "systemctl stop raftd@n3 && runuser -u raftd /opt/raftd/venv/bin/python /run/buffer_rows.py"
     )
-    said = site.laptop.shell(f"{DELIVER} --upgrade --software {HOME}/{LAST}")
+    said = site.laptop.shell(f"{DELIVER} --upgrade --software {HOME}/{BEFORE_PROXY_HEADERS}")
     assert "reloaded raftd-nginx" in said
     assert "prepared its data for the earlier release" in said
     check_that_it_has_settled(site)

@@ -36,7 +36,12 @@ class Part(NamedTuple):
 
 
 CONTAINERS = PODS, IMAGE = "e2e/kubernetes/pods/", "repository/deploy/test_image.py"
-RECOVERIES = ("e2e/machines/test_runbook.py", "e2e/machines/test_restore.py", "e2e/machines/test_ec2.py")
+RECOVERIES = (
+    "e2e/machines/test_runbook.py",
+    "e2e/machines/test_restore.py",
+    "e2e/machines/test_ec2.py",
+    "e2e/machines/test_ec2_upgrade.py",
+)
 UPGRADES = (
     "e2e/machines/test_cluster_life.py",
     "e2e/machines/test_later_deliveries.py",

@@ -110,7 +110,7 @@ class Stack:
 
 
 @contextmanager
-def created(name: str, **parameters: str) -> Iterator[Stack]:
+def created(name: str, file: Path = TEMPLATE, /, **parameters: str) -> Iterator[Stack]:
     """Create a stack with these parameters on moto."""
     import boto3
     from moto import mock_aws
@@ -123,7 +123,7 @@ def created(name: str, **parameters: str) -> Iterator[Stack]:
         cloudformation = boto3.client("cloudformation", REGION)
         cloudformation.create_stack(
             StackName=name,
-            TemplateBody=TEMPLATE.read_text(),
+            TemplateBody=file.read_text(),
             Capabilities=["CAPABILITY_IAM"],
             Parameters=[{"ParameterKey": key, "ParameterValue": value} for key, value in given.items()],
         )

@@ -151,6 +151,10 @@ def test_five_without_a_second_proxy() -> None:
         assert "--proxies 172.16.1.21:2379\n" in stack.user_data(instances["Client"])
 
 
+def test_an_update_does_not_turn_authentication_on(stack: Stack) -> None:
+    assert "auth" not in stack.user_data(stack.instances()["Client"]).lower()
+
+
 def test_who_may_talk_to_whom(stack: Stack, resources: Mapping[str, Any]) -> None:
     allowed = {
         ("ClientGroup", 2379, 2379, "ProxyGroup"),

@@ -10,6 +10,7 @@ import click
 from bench.main import main as bench
 from clientctl.cli.application import root as clientctl
 from clientctl.cli.options import Quantity
+from clientctl.tools.machines.raftd_python.nginx import example_configuration
 from proxyd.main import ABOUT as ABOUT_PROXYD
 from proxyd.options import ProxyConfiguration
 from raftd.main import ABOUT as ABOUT_RAFTD
@@ -226,3 +227,4 @@ def pages():
 if __name__ == "__main__":
     for name, content in pages().items():
         (FOLDER / name).write_text(content)
+    (ROOT / "deploy/nginx/passthrough.conf").write_text(example_configuration())

@@ -70,7 +70,7 @@ MACHINES = "clientctl.tools.machines"
 MACHINES_LAYERS = (
     *("errors", "machine", "system_python", "raftd_python", "ssh"),
     *("describe", "observe", "plan", "apply", "verify"),
-    *("delivery", "restore", "teardown", "rebuilding", "renewal"),
+    *("delivery", "restore", "teardown", "rebuilding", "renewal", "ec2"),
 )
 # From the bottom up. All other modules at the root of bench are commands, which only `main` imports.
 BENCH_LAYERS = (

@@ -130,7 +130,8 @@ def test_units_and_scripts_of_earlier_releases_find_their_modules(tmp_path):
 def test_units_and_scripts_name_no_module_that_a_rollback_would_lack():
     deploy = Path(__file__).parents[3] / "deploy"
     files = [*deploy.rglob("*.sh"), *deploy.glob("*.service")]
-    # install.sh supplies this one to an older wheel, and the EC2 stack's scripts come with their own wheel.
+    files = [file for file in files if file.parent.name != "ec2"]  # these come with their own wheel
+    # install.sh supplies this one to an older wheel.
     supplied = "clientctl.tools.machines.raftd_python.certificate_files"
     assert not [file for file in files if "clientctl.tools" in file.read_text().replace(supplied, "")]
 

@@ -30,13 +30,16 @@ async def list_users(client: Administration) -> list[str]:
         return []
 
 
-async def enable_auth(client: Administration, names: Sequence[str], timeout_s: float) -> list[str]:
-    """Give each name a user who may read and write the keys below NAME/, unless it has one with a role. All
-    sign in by their certificates. Returns what has changed. Raises Blocked."""
+async def enable_auth(
+    client: Administration, names: Sequence[str], timeout_s: float, *, admins: Sequence[str] = ()
+) -> list[str]:
+    """Give each name a user who may read and write the keys below NAME/, and each of the `admins` one with
+    the role root. A user who has a role stays as it is. All sign in by their certificates. Returns what has
+    changed. Raises Blocked."""
     deadline, changes = trio.current_time() + timeout_s, list[str]()
     while True:
         try:
-            await _complete(client, names, changes)
+            await _complete(client, (OPERATOR, *admins), names, changes)
             return changes
         except KeyValueError as error:
             if isinstance(error, InvalidRequest) or trio.current_time() >= deadline:
@@ -44,7 +47,9 @@ async def enable_auth(client: Administration, names: Sequence[str], timeout_s: f
         await trio.sleep(POLL_S)
 
 
-async def _complete(client: Administration, names: Sequence[str], changes: list[str]) -> None:
+async def _complete(
+    client: Administration, admins: Sequence[str], names: Sequence[str], changes: list[str]
+) -> None:
     """Each user gets its role last, so one without is taken to be left over from an interruption."""
 
     async def call(method: str, **fields: object) -> Any:
@@ -56,15 +61,16 @@ async def _complete(client: Administration, names: Sequence[str], changes: list[
             return None
 
     existing = (await call("UserList")).users
-    for name in (OPERATOR, *names):
+    for name in (*admins, *names):
         if name in existing and (await call("UserGet", name=name)).roles:
             continue
-        await call("RoleAdd", name=name)
-        if name != OPERATOR:
+        role = OPERATOR if name in admins else name
+        await call("RoleAdd", name=role)
+        if name not in admins:
             await call("RoleGrantPermission", name=name, perm=own_keys(name))
         await call("UserAdd", name=name, options={"no_password": True})
-        await call("UserGrantRole", user=name, role=name)
-        changes.append(f"created the user {name}{'' if name == OPERATOR else f' for the keys below {name}/'}")
+        await call("UserGrantRole", user=name, role=role)
+        changes.append(f"created the user {name}{'' if name in admins else f' for the keys below {name}/'}")
     if not (await call("AuthStatus")).enabled:
         await call("AuthEnable")
         changes.append("enabled authentication")

@@ -14,7 +14,7 @@ ADDRESS_SETTINGS: Final = (
     *("listen-addr", "initial-cluster", "endpoints"),
 )
 """The settings that follow from the description. The others are defaults, which the operator may edit."""
-_TLS: Final = "/etc/raftd/tls"
+TLS_DIRECTORY: Final = "/etc/raftd/tls"
 
 
 def settings_of(machine: Machine, description: Description) -> dict[str, dict[str, str]]:
@@ -22,17 +22,18 @@ def settings_of(machine: Machine, description: Description) -> dict[str, dict[st
     nodes, proxies = description.of(Role.NODE), description.of(Role.PROXY)
     if machine.role is Role.CLIENT:
         endpoints = _urls(proxies, PROXY_PORT) or _urls(nodes, CLIENT_PORT)
-        return {"clientctl.toml": _calling(endpoints, _TLS)}
+        return {"clientctl.toml": client_settings(endpoints, TLS_DIRECTORY)}
     files = {"clientctl.toml": operator_settings(description, "/etc/raftd/operator")}
     if machine.role is Role.NODE:
-        return files | {f"{machine.name}.toml": _node(description, machine)}
-    return files | {"proxyd.toml": _proxy(nodes, machine)}
+        return files | {f"{machine.name}.toml": node_settings(description, machine)}
+    address = _url(listening_host(machine), PROXY_PORT).removeprefix("https://")
+    return files | {"proxyd.toml": proxy_settings(description, address, PROXY_METRICS_PORT)}
 
 
 def operator_settings(description: Description, folder: str) -> dict[str, str]:
     """Return the settings of `clientctl` for the operator's certificate in `folder`."""
     # The nodes too, so that the operator's commands work while no proxy does.
-    return _calling(
+    return client_settings(
         _urls(description.of(Role.PROXY), PROXY_PORT) + _urls(description.of(Role.NODE), CLIENT_PORT), folder
     )
 
@@ -45,7 +46,7 @@ def proxy_url(proxy: Machine) -> str:
     return _url(proxy.hosts[0], PROXY_PORT)
 
 
-def _node(description: Description, node: Machine) -> dict[str, str]:
+def node_settings(description: Description, node: Machine) -> dict[str, str]:
     return {
         "listen-client-urls": _url(listening_host(node), CLIENT_PORT),
         "advertise-client-urls": _url(node.hosts[0], CLIENT_PORT),
@@ -56,32 +57,32 @@ def _node(description: Description, node: Machine) -> dict[str, str]:
         "auto-compaction-retention": "24h",
         "listen-metrics-urls": "http://127.0.0.1:2381",
         **_serving(),
-        "peer-cert-file": f"{_TLS}/peer.crt",
-        "peer-key-file": f"{_TLS}/peer.key",
-        "peer-trusted-ca-file": f"{_TLS}/peer-ca.crt",
-        "peer-crl-file": f"{_TLS}/peer.crl",
+        "peer-cert-file": f"{TLS_DIRECTORY}/peer.crt",
+        "peer-key-file": f"{TLS_DIRECTORY}/peer.key",
+        "peer-trusted-ca-file": f"{TLS_DIRECTORY}/peer-ca.crt",
+        "peer-crl-file": f"{TLS_DIRECTORY}/peer.crl",
     }
 
 
-def _proxy(nodes: Sequence[Machine], proxy: Machine) -> dict[str, str]:
+def proxy_settings(description: Description, address: str, metrics_port: int) -> dict[str, str]:
     return {
-        "listen-addr": _url(listening_host(proxy), PROXY_PORT).removeprefix("https://"),
-        "listen-metrics-urls": f"http://127.0.0.1:{PROXY_METRICS_PORT}",
+        "listen-addr": address,
+        "listen-metrics-urls": f"http://127.0.0.1:{metrics_port}",
         **_serving(),
-        **_calling(_urls(nodes, CLIENT_PORT), _TLS),
+        **client_settings(_urls(description.of(Role.NODE), CLIENT_PORT), TLS_DIRECTORY),
     }
 
 
 def _serving() -> dict[str, str]:
     return {
-        "cert-file": f"{_TLS}/server.crt",
-        "key-file": f"{_TLS}/server.key",
-        "trusted-ca-file": f"{_TLS}/client-ca.crt",
-        "client-crl-file": f"{_TLS}/client.crl",
+        "cert-file": f"{TLS_DIRECTORY}/server.crt",
+        "key-file": f"{TLS_DIRECTORY}/server.key",
+        "trusted-ca-file": f"{TLS_DIRECTORY}/client-ca.crt",
+        "client-crl-file": f"{TLS_DIRECTORY}/client.crl",
     }
 
 
-def _calling(endpoints: Sequence[str], folder: str) -> dict[str, str]:
+def client_settings(endpoints: Sequence[str], folder: str) -> dict[str, str]:
     files = {"cacert": "server-ca.crt", "cert": "client.crt", "key": "client.key"}
     return {"endpoints": ",".join(endpoints)} | {key: f"{folder}/{file}" for key, file in files.items()}
 

@@ -8,17 +8,18 @@ from typing import Final
 from cryptography import x509
 
 from clientctl.tools.machines.raftd_python.certificate_files import NAMES
-from clientctl.tools.machines.raftd_python.nginx import CONFIGURATION_FILE, COUNT_FILE, COUNTS, instances
+from clientctl.tools.machines.raftd_python.nginx import COUNT_FILE, COUNTS, OWN_NGINX, Layout, instances
 from clientctl.tools.machines.raftd_python.settings_files import BACKUP_FILE
 from clientctl.tools.machines.system_python.host import PEM_SUFFIXES, Refused, read_text
-from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT
+from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT
 
+CLIENT_FILE: Final = "clientctl.toml"
 PROXY_FILE: Final = "proxyd.toml"
 
 
 def read_folder(folder: Path) -> dict[str, str]:
     """Return the files that a machine gets of its folder, by relative path. It gets no other names."""
-    names = [*NAMES, "clientctl.toml"]
+    names = [*NAMES, CLIENT_FILE]
     if (folder / "peer.crt").exists():
         names += [f"{_node_of(folder)}.toml", BACKUP_FILE]
     elif (folder / "server.crt").exists():
@@ -36,7 +37,7 @@ def stray_files(folder: Path) -> list[Path]:
 
 def unit_of(file: str) -> str:
     """Return the service that a file of the folder configures, if any."""
-    units = {"clientctl.toml": "", PROXY_FILE: "proxyd", BACKUP_FILE: BACKUP_UNIT}
+    units = {CLIENT_FILE: "", PROXY_FILE: "proxyd", BACKUP_FILE: BACKUP_UNIT}
     return units.get(file, f"raftd@{file.removesuffix('.toml')}" if file.endswith(".toml") else "")
 
 
@@ -48,14 +49,14 @@ def proxyd_count(files: Mapping[str, str]) -> int:
     return int(text)
 
 
-def units_of(files: Mapping[str, str]) -> dict[str, str]:
+def units_of(files: Mapping[str, str], layout: Layout = OWN_NGINX) -> dict[str, str]:
     """Return a folder's services in the order of their start, by their files on the machine. Raises
     Refused."""
     units = {name: unit for name in files if (unit := unit_of(name))}
     if not (count := proxyd_count(files)):
         return units
     units.pop(PROXY_FILE, None)
-    return {**instances(count), CONFIGURATION_FILE: NGINX_UNIT, **units}
+    return {**instances(count, layout), layout.file: layout.unit, **units}
 
 
 def _node_of(folder: Path) -> str:

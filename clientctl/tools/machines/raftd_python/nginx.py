@@ -1,23 +1,25 @@
 """The files that put NGINX in front of several proxyd on one machine.
 
-The distribution's program runs as a service of its own, so another site's configuration, and its reloads,
-concern neither. The settings are those that `deploy/nginx/passthrough.conf` explains.
+They are the same for a delivery and for the EC2 stack, but for their `Layout`. `make reference` generates
+`deploy/nginx/passthrough.conf` from them too.
 """
 
 import os
 import re
+import sys
 import tomllib
+from collections.abc import Sequence
 from importlib.util import find_spec
 from pathlib import Path, PurePosixPath
-from typing import Final
+from typing import Final, NamedTuple
 
 from clientctl.tools.machines.raftd_python.toml_text import with_value
 from clientctl.tools.machines.system_python.host import STREAM_MODULES, read_text
+from clientctl.tools.machines.system_python.systemd import NGINX_UNIT
 
 COUNT_FILE: Final = "proxyd-count"
 """In a proxy's folder: how many proxyd run behind NGINX. Without it, one proxyd has the clients' port."""
 COUNTS: Final = range(2, 17)
-FIRST_PORT: Final = 5401
 CONFIGURATION_FILE: Final = "raftd-nginx.conf"
 HEADER: Final = "# Written by `clientctl deliver`, which overwrites any changes.\n"
 DROP_IN: Final = "proxyd@.service.d/siblings.conf"
@@ -65,22 +67,28 @@ SystemCallErrorNumber=EPERM
 WantedBy=multi-user.target
 """
 _CONFIGURATION: Final = """\
-{modules}
-worker_processes {workers};
-pid /run/raftd-nginx/nginx.pid;
+{process}
 error_log stderr warn;
+# One for every two proxyd.
+worker_processes {workers};
+# No worker_shutdown_timeout: after a reload, it would cut the connections that former workers still serve.
 
 events {{
+    # A full worker refuses everybody, whereas a full proxyd closes connections of the client that has the
+    # most. So one worker must be able to carry all: two for each client that is admitted or waiting. The
+    # proxyd admit 65,536 clients each, and together 8,192 per GiB of memory. Each connection takes 430 bytes.
     worker_connections {connections};
 }}
 
 stream {{
     upstream proxyd {{
+        # One line per proxyd. They take turns: least_conn would prefer a hung one, because its clients leave.
         zone proxyd 1m;
         # A proxyd that has just restarted must be used at once, because the next one restarts then.
 {servers}
     }}
 
+    # The addresses that NGINX connects from. One has ports for only 28,000 connections to each proxyd.
     split_clients $remote_port $source {{
         25% 127.0.79.1;
         25% 127.0.79.2;
@@ -88,24 +96,88 @@ stream {{
         * 127.0.79.4;
     }}
 
-    log_format connections '$remote_addr:$remote_port -> $upstream_addr $status '
+    log_format connections '{layout.log_prefix}$remote_addr:$remote_port -> $upstream_addr $status '
                            '$bytes_received/$bytes_sent bytes $session_time s';
-    access_log syslog:server=unix:/dev/log,nohostname connections;
+    access_log {layout.access_log} connections;
 
     server {{
+        # TCP finds the clients whose machines are gone.
 {listeners}
+
         proxy_pass proxyd;
 {addressing}\
+        # Then the next proxyd is tried.
         proxy_connect_timeout 1s;
+        # In effect none: a JSON watch or a waiting lock may be silent for any time.
         proxy_timeout 3650d;
         proxy_socket_keepalive on;
     }}
 }}
 """
-_ADDRESSING: Final = """\
+_ADDRESSING: Final = f"""\
+        # Tells proxyd the client's address. Each proxyd needs --proxy-protocol-networks {SOURCE_NETWORK}.
         proxy_protocol on;
         proxy_bind $source;
 """
+_EXAMPLE_HEADER: Final = """\
+# NGINX in front of several proxyd, passing TLS through: a complete nginx.conf for NGINX >= 1.22 with the
+# stream module (Debian, Ubuntu: libnginx-mod-stream; Amazon Linux: nginx-mod-stream). docs/guides/proxy.md
+# says when to use grpc.conf instead. In raftd's source, `make reference` generates this file.
+#
+# TLS and HTTP/2 are end-to-end between client and proxyd, so NGINX needs no certificate, and proxyd sees the
+# client's certificate, pings, flow control and cancellations. NGINX never sends a request twice: it retries
+# only connections that could not be established.
+
+"""
+
+
+class Layout(NamedTuple):
+    """The names, ports and paths of an NGINX and its proxyd."""
+
+    unit: str
+    file: str
+    """NGINX's configuration, relative to /etc/raftd."""
+    header: str
+    """The first line of each generated file."""
+    first_instance: int
+    """The first proxyd's unit is proxyd@ with this number."""
+    first_port: int
+    process: Sequence[str]
+    """The directives that depend on the unit. They may refer to {connections}."""
+    access_log: str
+    log_prefix: str
+    has_ipv6: bool
+
+
+OWN_NGINX: Final = Layout(
+    unit=NGINX_UNIT,
+    file=CONFIGURATION_FILE,
+    header=HEADER,
+    first_instance=5401,
+    first_port=5401,
+    process=(*(f"include {pattern};" for pattern in STREAM_MODULES), "pid /run/raftd-nginx/nginx.pid;"),
+    access_log="syslog:server=unix:/dev/log,nohostname",
+    log_prefix="",
+    has_ipv6=True,
+)
+"""A delivery runs NGINX as `UNIT`, apart from any other site's configuration and reloads."""
+SYSTEM_NGINX: Final = Layout(
+    unit="nginx",
+    file="../nginx/nginx.conf",
+    header="# Written by raftd's EC2 stack. An upgrade overwrites any changes.\n",
+    first_instance=1,
+    first_port=23791,
+    process=(
+        "include /etc/nginx/modules-enabled/*.conf;",
+        "include /usr/share/nginx/modules/*.conf;",
+        "worker_rlimit_nofile {connections};",
+        "pid /run/nginx.pid;",
+    ),
+    access_log="/var/log/nginx/connections.log",
+    log_prefix="$time_iso8601 ",
+    has_ipv6=False,
+)
+"""The EC2 stack uses the distribution's service."""
 
 
 def release_reads_headers() -> bool:
@@ -130,9 +202,9 @@ def lack_of_memory(count: int, memory_mib: int) -> str:
     )
 
 
-def unit_settings(settings: str, count: int) -> str:
+def unit_settings(settings: str, count: int, layout: Layout) -> str:
     """Return what the unit of each proxyd needs in addition, given proxyd.toml. Raises ValueError."""
-    text = f"{HEADER}[Service]\nEnvironment=RAFTD_MEMORY_SHARES={count}\n"
+    text = f"{layout.header}[Service]\nEnvironment=RAFTD_MEMORY_SHARES={count}\n"
     values = tomllib.loads(settings)
     logs = PurePosixPath(str(values.get("audit-log") or values.get("audit_log"))).parent
     if re.fullmatch(r"/var/log/raftd(/[\w@-]+)*", str(logs)):
@@ -140,12 +212,13 @@ def unit_settings(settings: str, count: int) -> str:
     return text
 
 
-def instances(count: int) -> dict[str, str]:
-    """Return the unit of each proxyd by the name of its settings. They are named after their ports."""
-    return {f"proxyd-{port}.toml": f"proxyd@{port}" for port in range(FIRST_PORT, FIRST_PORT + count)}
+def instances(count: int, layout: Layout = OWN_NGINX) -> dict[str, str]:
+    """Return the unit of each proxyd by the name of its settings."""
+    numbers = range(layout.first_instance, layout.first_instance + count)
+    return {f"proxyd-{number}.toml": f"proxyd@{number}" for number in numbers}
 
 
-def instance_settings(settings: str, index: int) -> str:
+def instance_settings(settings: str, index: int, layout: Layout = OWN_NGINX) -> str:
     """Return the text of proxyd.toml with the ports of one of `instances`. Raises ValueError."""
     if "proxy-protocol-networks" in (key.replace("_", "-") for key in tomllib.loads(settings)):
         raise ValueError("proxy-protocol-networks cannot be set behind NGINX, which expects no PROXY header")
@@ -162,12 +235,12 @@ def instance_settings(settings: str, index: int) -> str:
 
     for key, value in own.items():
         settings = with_value(settings, (key,), shifted(value))
-    fixed = {"listen-addr": f"127.0.0.1:{FIRST_PORT + index}"}
+    fixed = {"listen-addr": f"127.0.0.1:{layout.first_port + index}"}
     if release_reads_headers():
         fixed |= {"proxy-protocol-networks": SOURCE_NETWORK, "siblings-dir": SIBLINGS_DIRECTORY}
     for key, value in fixed.items():
         settings = with_value(with_value(settings, (key.replace("-", "_"),), None), (key,), value)
-    return HEADER + settings
+    return layout.header + settings
 
 
 def _stride(ports: set[int]) -> int:
@@ -185,16 +258,30 @@ def worker_connections(count: int, memory_bytes: int) -> int:
     return min(2 * (clients + BACKLOG), NGINX_FILES)
 
 
-def configuration(address: str, count: int, *, with_headers: bool = True) -> str:
-    """Return the configuration of an NGINX that listens where a single proxyd would."""
+def configuration(address: str, count: int, layout: Layout = OWN_NGINX, *, with_headers: bool = True) -> str:
+    """Return the configuration of an NGINX on this machine that listens where a single proxyd would."""
     addresses = [address]
-    if address.startswith("0.0.0.0:") and read_text(Path("/proc/net/if_inet6")):
+    if layout.has_ipv6 and address.startswith("0.0.0.0:") and read_text(Path("/proc/net/if_inet6")):
         addresses.append(address.replace("0.0.0.0", "[::]"))
-    ports = range(FIRST_PORT, FIRST_PORT + count)
-    return HEADER + _CONFIGURATION.format(
-        modules="\n".join(f"include {pattern};" for pattern in STREAM_MODULES),
+    memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+    return layout.header + _render(addresses, count, layout, memory_bytes, with_headers=with_headers)
+
+
+def example_configuration() -> str:
+    """Return deploy/nginx/passthrough.conf, which suits two proxyd with any amount of memory."""
+    return _EXAMPLE_HEADER + _render(["2379"], 2, SYSTEM_NGINX, sys.maxsize, with_headers=True)
+
+
+def _render(
+    addresses: Sequence[str], count: int, layout: Layout, memory_bytes: int, *, with_headers: bool
+) -> str:
+    ports = range(layout.first_port, layout.first_port + count)
+    connections = worker_connections(count, memory_bytes)
+    return _CONFIGURATION.format(
+        layout=layout,
+        process="\n".join(layout.process).format(connections=connections),
         workers=(count + 1) // 2,
-        connections=worker_connections(count, os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")),
+        connections=connections,
         addressing=_ADDRESSING if with_headers else "",
         servers="\n".join(f"        server 127.0.0.1:{port} max_fails=0;" for port in ports),
         listeners="\n".join(

@@ -21,16 +21,16 @@ from typing import Any, Final, NamedTuple
 
 from clientctl.tools.certificates.revocation_lists import drops_revocations as drops_revocations
 from clientctl.tools.machines.raftd_python.certificate_files import NAMES, CertificateFiles
-from clientctl.tools.machines.raftd_python.folder import PROXY_FILE, proxyd_count, units_of
+from clientctl.tools.machines.raftd_python.folder import CLIENT_FILE, PROXY_FILE, proxyd_count, units_of
 from clientctl.tools.machines.raftd_python.folder import read_folder as read_folder
 from clientctl.tools.machines.raftd_python.folder import unit_of as unit_of
 from clientctl.tools.machines.raftd_python.nginx import (
-    CONFIGURATION_FILE,
     COUNT_FILE,
     COUNTS,
     DROP_IN,
-    HEADER,
+    OWN_NGINX,
     UNIT,
+    Layout,
     configuration,
     instance_settings,
     instances,
@@ -58,7 +58,7 @@ from clientctl.tools.machines.system_python.host import (
     run,
     write_text,
 )
-from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, NGINX_UNIT, Systemd
+from clientctl.tools.machines.system_python.systemd import BACKUP_UNIT, Systemd
 
 EMPTY, FORMING, JOINING, MEMBER = "empty", "forming", "joining", "member"
 """The states of a node. The middle ones begin its status text in systemd."""
@@ -102,24 +102,33 @@ class _Edit(NamedTuple):
 
 class Receiver:
     """This machine. Below a `root` other than "", only files change. `changes` says what has been done.
+    `records` names the directory in /etc/raftd that remembers the last delivery.
 
     Methods may raise Refused or OSError.
     """
 
-    def __init__(self, files: Mapping[str, str], root: str = "") -> None:
+    def __init__(
+        self,
+        files: Mapping[str, str],
+        root: str = "",
+        *,
+        layout: Layout = OWN_NGINX,
+        records: str = "delivered",
+    ) -> None:
         self.changes: list[str] = []
         self._files = files
         self._root = root
+        self._layout = layout
         self._systemd = Systemd(root)
         self._configuration = Path(f"{root}/etc/raftd")
-        self._delivered = self._configuration / "delivered"
+        self._delivered = self._configuration / records
         """The folder's settings as of the last delivery, by which local edits are recognized."""
-        self._units = units_of(files)
+        self._units = units_of(files, layout)
         self._node = next((unit for unit in self._units.values() if unit.startswith("raftd@")), "")
         self._data = Path(f"{root}/var/lib/raftd/{self._node.removeprefix('raftd@')}")
-        self._nginx_unit = Path(f"{root}/etc/systemd/system/{NGINX_UNIT}.service")
+        self._nginx_unit = Path(f"{root}/etc/systemd/system/{OWN_NGINX.unit}.service")
         self._drop_in = self._nginx_unit.parent / DROP_IN
-        self._instances = list(instances(proxyd_count(files)).values())
+        self._instances = list(instances(proxyd_count(files), layout).values())
         self._certificates = CertificateFiles(
             files, self._configuration / "tls", self._configuration / "operator"
         )
@@ -168,7 +177,7 @@ class Receiver:
         units = self._units.values() if systemd.is_present else ()
         stale = {*self._stale(), *(unit for edit in edits for unit in edit.outdates)}
         if self._must_reload_later(stale):
-            stale.add(NGINX_UNIT)
+            stale.add(self._layout.unit)
         return {
             "error": error,
             "node": self._node_state(),
@@ -188,8 +197,9 @@ class Receiver:
         is_rollback = self._sends_headers() and not release_reads_headers()
         for edit in self._edits(updates=updates):
             self._apply(edit)
-        if is_rollback and self._systemd.is_running(NGINX_UNIT):
-            self._systemd.control("reload", NGINX_UNIT)  # any proxyd that starts from now on refuses headers
+        if is_rollback and self._systemd.is_running(self._layout.unit):
+            # Any proxyd that starts from now on refuses headers.
+            self._systemd.control("reload", self._layout.unit)
         if updates and self._ends_backup():
             self._systemd.control("disable", "--now", BACKUP_UNIT)
             (self._delivered / BACKUP_FILE).unlink()
@@ -200,13 +210,13 @@ class Receiver:
         whose place they take."""
         surplus = self._surplus_proxies()
         # The first proxyd behind NGINX has the metrics port of the single one, so the others serve meanwhile.
-        first, *others = instances(proxyd_count(self._files) or 1).values()
+        first, *others = instances(proxyd_count(self._files) or 1, self._layout).values()
         if "proxyd" in surplus.values():
             for unit in others:
                 self._start(unit)
-            self._hand_ports_over(["proxyd"], NGINX_UNIT)
-        elif NGINX_UNIT in surplus.values():
-            self._hand_ports_over([first, NGINX_UNIT], "proxyd")
+            self._hand_ports_over(["proxyd"], self._layout.unit)
+        elif self._layout.unit in surplus.values():
+            self._hand_ports_over([first, self._layout.unit], "proxyd")
         for unit in self._units.values():
             self._start(unit)
         self._remove_proxies(surplus)
@@ -232,12 +242,12 @@ class Receiver:
         if self._must_reload_later(self._stale()):
             self._restart_instances()
             self._apply(self._nginx_edit(with_headers=True))
-        if NGINX_UNIT in self._stale():
+        if self._layout.unit in self._stale():
             for unit in self._instances:
                 self._systemd.mark_stale(unit)
-            self._systemd.raise_file_limit(NGINX_UNIT)
-            self._systemd.reload(NGINX_UNIT)
-            self.changes.append(f"reloaded {NGINX_UNIT}")
+            self._systemd.raise_file_limit(self._layout.unit)
+            self._systemd.reload(self._layout.unit)
+            self.changes.append(f"reloaded {self._layout.unit}")
             self._restart_instances()
             self._stand_in_for_proxyd()
 
@@ -339,7 +349,8 @@ class Receiver:
     def _edits(self, *, updates: bool) -> list[_Edit]:
         """Return the settings to write, without changing any."""
         profile = Path(f"{self._root}/etc/profile.d/raftd-clientctl.sh")
-        edits = [_Edit(profile, "export CLIENTCTL_CONFIG_FILE=/etc/raftd/clientctl.toml\n")]
+        export = f"export CLIENTCTL_CONFIG_FILE=/etc/raftd/{CLIENT_FILE}\n"
+        edits = [_Edit(profile, export)] if CLIENT_FILE in self._files else []
         for name in (file for file in self._files if file.endswith((".toml", ".env"))):
             try:
                 edits += self._edits_of(name, updates=updates)
@@ -371,13 +382,17 @@ class Receiver:
         if is_growing and total_mib and (lack := lack_of_memory(count, total_mib)):
             raise Refused(lack)
         running = list(filter(self._systemd.is_running, self._instances))
-        edits = [self._edit(file, instance_settings(settings, n)) for n, file in enumerate(instances(count))]
-        yield _Edit(self._drop_in, unit_settings(settings, count), outdates=running)
+        edits = [
+            self._edit(file, instance_settings(settings, n, self._layout))
+            for n, file in enumerate(instances(count, self._layout))
+        ]
+        yield _Edit(self._drop_in, unit_settings(settings, count, self._layout), outdates=running)
         yield from edits
-        yield _Edit(self._nginx_unit, UNIT)
+        if self._layout is OWN_NGINX:
+            yield _Edit(self._nginx_unit, UNIT)
         if not self._must_reload_later([*self._stale(), *(unit for edit in edits for unit in edit.outdates)]):
             yield self._nginx_edit(with_headers=release_reads_headers())
-        elif not self._systemd.is_running(NGINX_UNIT):
+        elif not self._systemd.is_running(self._layout.unit):
             yield self._nginx_edit(with_headers=False)
         yield _Edit(self._delivered / COUNT_FILE, self._files[COUNT_FILE])
 
@@ -390,11 +405,12 @@ class Receiver:
         )
 
     def _sends_headers(self) -> bool:
-        return sends_headers(read_text(self._configuration / CONFIGURATION_FILE) or "")
+        return sends_headers(read_text(self._configuration / self._layout.file) or "")
 
     def _nginx_edit(self, *, with_headers: bool) -> _Edit:
         address, count = tomllib.loads(self._files[PROXY_FILE])["listen-addr"], len(self._instances)
-        return self._edit(CONFIGURATION_FILE, configuration(address, count, with_headers=with_headers))
+        text = configuration(address, count, self._layout, with_headers=with_headers)
+        return self._edit(self._layout.file, text)
 
     def _apply(self, edit: _Edit) -> None:
         for unit in edit.outdates:
@@ -411,8 +427,9 @@ class Receiver:
         unit = self._outdated_by(name, installed, text) if text != installed else ""
         outdates = [unit] if unit else []
         if installed is None:
-            return _Edit(target, text, 0o600 if name == BACKUP_FILE else 0o644, f"wrote {name}", outdates)
-        return _Edit(target, text, None, f"updated {name}", outdates)
+            mode = 0o600 if name == BACKUP_FILE else 0o644
+            return _Edit(target, text, mode, f"wrote {target.name}", outdates)
+        return _Edit(target, text, None, f"updated {target.name}", outdates)
 
     def _wanted(self, name: str) -> str:
         """Return a file of the folder as this machine is to have it."""
@@ -438,11 +455,11 @@ class Receiver:
 
     def _outdated_by(self, name: str, installed: str | None, text: str) -> str:
         """Return the running service that needs a restart for the new text of the file `name`, if any."""
-        unit = self._units.get(BACKUP_FILE if name == "clientctl.toml" else name)
+        unit = self._units.get(BACKUP_FILE if name == CLIENT_FILE else name)
         if not unit or not self._systemd.is_running(unit):
             return ""
         if (
-            unit in (BACKUP_UNIT, NGINX_UNIT)
+            unit in (BACKUP_UNIT, self._layout.unit)
             or installed is None
             or not differs_only_in_machines(installed, text)
         ):
@@ -459,7 +476,7 @@ class Receiver:
         release, outdated = os.path.realpath(f"{self._root}/opt/raftd/venv"), []
         for unit in filter(self._systemd.is_running, self._units.values()):
             command = read_text(Path(f"/proc/{self._systemd.show(unit, 'MainPID')}/cmdline")) or ""
-            if unit != NGINX_UNIT and f"{release}/" not in command:
+            if unit != self._layout.unit and f"{release}/" not in command:
                 outdated.append(unit)
         return outdated
 
@@ -484,7 +501,7 @@ class Receiver:
     def _stand_in_for_proxyd(self) -> None:
         """Let `systemctl start proxyd` start NGINX and its proxyd. Disabling them undoes this."""
         if self._instances:
-            self._systemd.control("add-wants", "proxyd.service", *self._instances, NGINX_UNIT)
+            self._systemd.control("add-wants", "proxyd.service", *self._instances, self._layout.unit)
 
     def _hand_ports_over(self, former: list[str], unit: str) -> None:
         """Start `unit` in the place of the `former` services, which return if that fails."""
@@ -502,9 +519,9 @@ class Receiver:
 
     def _nginx_setup(self) -> dict[str, str]:
         """Return the NGINX that a delivery has set up here and its proxyd, by their files."""
-        units = {CONFIGURATION_FILE: NGINX_UNIT, **instances(max(COUNTS))}
+        units = {self._layout.file: self._layout.unit, **instances(max(COUNTS), self._layout)}
         texts = {name: read_text(self._configuration / name) or "" for name in units}
-        return {name: unit for name, unit in units.items() if texts[name].startswith(HEADER)}
+        return {name: unit for name, unit in units.items() if texts[name].startswith(self._layout.header)}
 
     def _surplus_proxies(self) -> dict[str, str]:
         """Return the services that this proxy's folder no longer has, by their files."""
@@ -518,9 +535,9 @@ class Receiver:
 
     def _remove_proxies(self, units: Mapping[str, str]) -> None:
         for name, unit in units.items():
-            if unit != NGINX_UNIT or self._nginx_unit.exists():
+            if unit != self._layout.unit or self._nginx_unit.exists():
                 self._systemd.control("disable", "--now", unit)
-            if unit == NGINX_UNIT:
+            if unit == self._layout.unit:
                 self._nginx_unit.unlink(missing_ok=True)
                 self._drop_in.unlink(missing_ok=True)
                 with suppress(OSError):  # it may have the operator's files too

@@ -32,6 +32,7 @@ def directives(text):
 
 def test_deliver_writes_what_is_shipped():
     shipped = (CONFIGURATIONS / "passthrough.conf").read_text()
+    assert shipped == nginx.example_configuration(), "run: make reference"
     assert directives(nginx.configuration("2379", 2)) == directives(shipped)
     assert "limit_conn" not in directives(shipped)
 
