@@ -54,6 +54,7 @@ nav:
       - Misbehaving clients: guides/misbehaving-clients.md
       - Security: guides/security.md
       - Backup: guides/backup.md
+      - Upgrade notes: guides/upgrade-notes.md
   - Replace an etcd:
       - Migration: guides/migrate.md
       - Kubernetes' etcd: guides/kubernetes.md
