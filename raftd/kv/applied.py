@@ -11,7 +11,7 @@ from raftd.kv.schema.write_set import GroupResults
 
 @dataclass(slots=True)
 class Applied:
-    """The effects of one entry: the results of each group, in order, and what the node needs to know.
+    """The effects of an entry or a batch: the results of each group, in order, and what the node needs.
 
     A result is the same on every node. Its `body` is the serialized etcd response, with only the revision in
     its header; the answering node prepends the rest (`raftd.shared.session.fast_codec.header_prefix`).

@@ -77,7 +77,8 @@ are local to one node: they propagate, and stop it."""
 
 
 class EntryApplier:
-    """Applies the commands of one entry. Call `run` once, then save `state`."""
+    """Applies one entry, or a batch of entries that have only write sets. Call `run` once, then save
+    `state`."""
 
     def __init__(
         self, transaction: Transaction, state: State, policy: Policy, limits: Limits, entry: Entry
@@ -117,25 +118,35 @@ class EntryApplier:
         """The key range of the entry's lazy deletion, if it has one."""
         return self._store.deleted
 
-    def run(self, payload: Payload) -> list[GroupResults]:
-        """Apply the payload and return the results of each group, those of the write sets first.
+    def run(self, payloads: Sequence[Payload]) -> list[GroupResults]:
+        """Apply the payloads and return the results of each group, those of a payload's write sets first.
 
         A divergence does not stop the entry. It is only reported, at the end, because a deletion of a key
         that this member lacks shows only when the batch is written.
         """
+        results: list[GroupResults] = []
+        for payload in payloads:
+            assert len(payloads) == 1 or not payload.groups, "commands depend on their entry's index"
+            results += self._apply_payload(payload)
+        self._write_batch()
+        if self._store.missed_deletes and self.divergence is None:
+            self.divergence = Divergence("the leader deleted keys that this member lacks", is_ahead=False)
+        return results
+
+    def _apply_payload(self, payload: Payload) -> list[GroupResults]:
+        """Members batch entries differently, and their tables must be equal. So sessions expire and are saved
+        entry by entry."""
+        self._state.cluster_time_ms = max(self._state.cluster_time_ms, payload.cluster_time_ms)
         self._sessions.expire()
-        revision = self._state.revision
+        revision = self._state.revision + self._batch.revisions
+        if payload.write_sets and payload.revision != revision:
+            reason = f"the leader was at revision {payload.revision}, this member at {revision}"
+            self.divergence = Divergence(reason, is_ahead=revision > payload.revision)
         results = [self._apply_write_set(group) for group in payload.write_sets]
         for group, user in zip(payload.groups, payload.users or repeat(""), strict=False):
             self._user = user
             results.append(self._in_session(group) if group.session else self._without_session(group))
-        self._write_batch()
         self._sessions.save()
-        if payload.write_sets and payload.revision != revision:
-            reason = f"the leader was at revision {payload.revision}, this member at {revision}"
-            self.divergence = Divergence(reason, is_ahead=revision > payload.revision)
-        elif self._store.missed_deletes:
-            self.divergence = Divergence("the leader deleted keys that this member lacks", is_ahead=False)
         return results
 
     def _apply_write_set(self, group: WriteSet) -> GroupResults:

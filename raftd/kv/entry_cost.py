@@ -1,5 +1,7 @@
-"""Which entries take long to apply even if they touch few rows. A transaction can bound the rows itself."""
+"""Which entries can share a batch, and which take long to apply even if they touch few rows. A transaction
+can bound the rows itself."""
 
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from raftd.core.messages import Entry, EntryKind
@@ -14,12 +16,32 @@ COMPACTION_STEPS_MAX: Final = 2
 _TXN: Final = int(Kind.TXN)
 PARSED_BYTES_MAX: Final = SMALL_BYTES
 """Transactions of this size may have two thousand operations, which take 10 µs each to parse and check."""
+BATCH_KEYS_MAX: Final = 64
+BATCH_BYTES_MAX: Final = SMALL_BYTES
+"""Beyond these sizes, the fixed cost of applying hardly counts."""
 
 
 class EntryCost(NamedTuple):
     is_slow: bool
     compaction_steps: int
     """The command that begins a compaction takes its first step."""
+
+
+def leading_batch(entries: Iterable[Entry]) -> list[Entry]:
+    """Return the leading entries that have only write sets, as far as they fit into one batch. Raises
+    NewerFormat."""
+    batch: list[Entry] = []
+    keys = size_bytes = 0
+    for entry in entries:
+        size_bytes += len(entry.payload)
+        if entry.kind is not EntryKind.COMMANDS or size_bytes > BATCH_BYTES_MAX:
+            break
+        payload = decode_payload(entry.payload)
+        keys += sum([len(write_set.keys) for write_set in payload.write_sets])
+        if payload.groups or keys > BATCH_KEYS_MAX:
+            break
+        batch.append(entry)
+    return batch
 
 
 def cost_of(entry: Entry) -> EntryCost:

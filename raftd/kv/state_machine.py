@@ -4,7 +4,7 @@
 seed. It can fail for two reasons only: `NewerFormat`, which stops the node, and a storage error, which fences
 it. An invalid request or a bug becomes a `Result` (`raftd.kv.apply`).
 
-`raftd.node.applier` applies one entry at a time. Reads may run on any thread.
+`raftd.node.applier` applies entries from one thread at a time. Reads may run on any thread.
 """
 
 import math
@@ -58,8 +58,9 @@ class StateMachine:
         self._versions = VersionCache()
         self._policies = Policies()
 
-    def apply(self, transaction: Transaction, entry: Entry) -> Applied:
-        """Apply an entry. After NewerFormat, the transaction must be discarded."""
+    def apply(self, transaction: Transaction, entry: Entry, *following: Entry) -> Applied:
+        """Apply an entry, or a batch of entries that have only write sets. A batch leaves the same tables as
+        its entries would one by one. After NewerFormat, the transaction must be discarded."""
         state = State.load(transaction)
         first_revision = state.revision + 1
         results: list[GroupResults] = []
@@ -72,12 +73,11 @@ class StateMachine:
         policy = None
         divergence = None
         if entry.kind is EntryKind.COMMANDS:
-            payload = decode_payload(entry.payload)
-            state.cluster_time_ms = max(state.cluster_time_ms, payload.cluster_time_ms)
+            payloads = [decode_payload(each.payload) for each in (entry, *following)]
             applier = EntryApplier(
                 transaction, state, self._policies.of(transaction, state), self.limits, entry
             )
-            results = applier.run(payload)
+            results = applier.run(payloads)
             lease_changes, bugs = applier.lease_changes, applier.bugs
             highest_numbers, new_versions = applier.highest_numbers, applier.new_versions
             policy, divergence, renewed_tokens = applier.policy, applier.divergence, applier.renewed_tokens

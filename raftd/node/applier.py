@@ -3,6 +3,8 @@
 Under one GIL, a thread for applying would add no parallelism, and every read would have to visit it. So the
 event loop owns the applied state, and applies entries in slices between its other work.
 
+Small entries that have only write sets are applied in *batches*, which share most of the cost.
+
 It cannot know beforehand what an entry costs: one short command may delete a million keys. So it *attempts*
 each entry within a budget of rows. If that runs out, the attempt is undone, and the state is *lent* to a
 worker thread, which applies the entry while the loop keeps up its heartbeats. The same goes for all other
@@ -31,7 +33,7 @@ import trio
 from raftd.core.messages import Entry
 from raftd.kv import StateMachine
 from raftd.kv.applied import Applied
-from raftd.kv.entry_cost import cost_of
+from raftd.kv.entry_cost import cost_of, leading_batch
 from raftd.kv.schema.log_entry import compacts
 from raftd.kv.schema.tables import Reader
 from raftd.node.page_cache import PageCache
@@ -75,7 +77,8 @@ class Applier:
         submit_flush: Callable[[FlushJob], None],
         turn: Callable[[], None],
     ) -> None:
-        """`on_applied` is called within a turn, in log order. `turn` runs one now."""
+        """`on_applied` is called within a turn, in log order; for a batch, once with its last entry. `turn`
+        runs a turn now."""
         self._store = store
         self._state_machine = state_machine
         self._slow_work = slow_work
@@ -91,7 +94,7 @@ class Applier:
         self.before_compaction: list[Callable[[WriteTransaction, Entry], None]] = []
         """Called before each attempt at an entry that begins a compaction. They must not write."""
         self.after_apply: list[Callable[[WriteTransaction, Applied], None]] = []
-        """Called after each entry, on the thread that has applied it. They must not write."""
+        """Called after each entry or batch, on the thread that has applied it. They must not write."""
         self.last_index = store.state.applied_index
         """The last committed entry that has been added."""
         self.compaction_step_s = 0.0
@@ -233,22 +236,26 @@ class Applier:
             if not self.is_in_memory:
                 return False
             try:
-                entry, applied = self._apply_next(self._apply_within_budget)
+                entry, applied = self._apply_within_budget()
             except NeedsWorker:
                 return False
             self._slice_rows += self.tables.rows_touched
             self._report(entry, applied)
         return True
 
-    def _apply_within_budget(self, entry: Entry) -> Applied:
-        cost = cost_of(entry)
-        if cost.is_slow:
-            raise NeedsWorker
-        rows_max = ENTRY_ROWS_MAX + cost.compaction_steps * COMPACTION_STEP_ROWS
-        return self.tables.attempt(rows_max, partial(self._attempt, entry))
+    def _apply_within_budget(self) -> tuple[Entry, Applied]:
+        entries, rows_max = leading_batch(self._entries), ENTRY_ROWS_MAX
+        if not entries:
+            entries, cost = [self._entries[0]], cost_of(self._entries[0])
+            if cost.is_slow:
+                raise NeedsWorker
+            rows_max += cost.compaction_steps * COMPACTION_STEP_ROWS
+        return self._apply_next(
+            entries, partial(self.tables.attempt, rows_max, partial(self._attempt, entries))
+        )
 
-    def _attempt(self, entry: Entry) -> Applied:
-        applied = self._apply(entry)
+    def _attempt(self, entries: list[Entry]) -> Applied:
+        applied = self._apply(entries)
         # A divergence raises an alarm, which is synced to disk before anything can read the entry's effects.
         if applied.divergence is not None:
             raise NeedsWorker
@@ -292,28 +299,29 @@ class Applier:
 
     # On either thread.
 
-    def _apply(self, entry: Entry) -> Applied:
-        if compacts(entry.payload):
+    def _apply(self, entries: list[Entry]) -> Applied:
+        if compacts(entries[0].payload):
             for prepare in self.before_compaction:
-                prepare(self.tables, entry)
-        return self._state_machine.apply(self.tables, entry)
+                prepare(self.tables, entries[0])
+        return self._state_machine.apply(self.tables, *entries)
 
-    def _apply_next(self, apply: Callable[[Entry], Applied]) -> tuple[Entry, Applied]:
-        entry, tables = self._entries[0], self.tables
+    def _apply_next(self, entries: list[Entry], apply: Callable[[], Applied]) -> tuple[Entry, Applied]:
+        """Call `apply`, which applies these leading entries of the queue."""
         try:
             with self._store.storage_errors:
                 began = time.monotonic()
-                applied = apply(entry)
-                self._slow_work.note(entry, time.monotonic() - began)
-                self._state.note_applied(entry)
+                applied = apply()
+                self._slow_work.note(entries[-1], time.monotonic() - began)
+                for _ in entries:
+                    self._state.note_applied(self._entries.popleft())
                 for follow in self.after_apply:
-                    follow(tables, applied)
+                    follow(self.tables, applied)
         except NeedsWorker:
             raise
         except BaseException:
             self._has_failed = True
             raise
-        return self._entries.popleft(), applied
+        return entries[-1], applied
 
     # On a worker thread.
 
@@ -332,13 +340,17 @@ class Applier:
                 self._has_failed = True
                 raise
 
+    def _apply_unbounded(self) -> tuple[Entry, Applied]:
+        entries = [self._entries[0]]
+        return self._apply_next(entries, partial(self._apply, entries))
+
     def _apply_on_worker(self, count: int) -> None:
         deadline = time.monotonic() + LOAN_S
         with self._store.scattered_reads():
             for _ in range(count):
                 if not self._state.is_stalled:
                     entry, began = self._entries[0], time.monotonic()
-                    self._results.append(self._apply_next(self._apply))
+                    self._results.append(self._apply_unbounded())
                     if cost_of(entry).compaction_steps:
                         self.compaction_step_s = time.monotonic() - began
                 if time.monotonic() >= deadline:
@@ -352,7 +364,7 @@ class Applier:
             self._is_closed = True
             try:
                 while self._entries and not (self._has_failed or self._state.is_stalled):
-                    self._apply_next(self._apply)
+                    self._apply_unbounded()
             except Exception as error:  # the next start meets this entry again, and reports it
                 log.warning("an entry could not be applied during the stop", reason=str(error))
             last = self._state.close()

@@ -88,7 +88,8 @@ class Node:
     policy: Policy
     """Users, roles and permissions, as of the last applied entry."""
     applied: list[OnApplied]
-    """Called on the Trio thread after each entry is applied. Use `follow` for one that keeps state."""
+    """Called on the Trio thread after each entry, or the last one of a batch. Use `follow` for one that keeps
+    state."""
     on_snapshot_needed: Callable[[int], None]
     """Called repeatedly with the leader's id while its log no longer has the entries that this node lacks."""
     leader_changes = 0
@@ -653,7 +654,7 @@ class Node:
         return self.applier.tables.rows_touched
 
     def _on_applied(self, entry: Entry, applied: Applied) -> None:
-        """Tell the rest of the node that an entry has been applied.
+        """Tell the rest of the node that an entry, or the batch that ends with it, has been applied.
 
         The node's own state is updated first, because the callbacks in `applied` read it. They in turn run
         before the entry's deferred commands are answered, so a client that has been granted a lease, for

@@ -115,6 +115,7 @@ class Proposals:
         self._evaluator = evaluator
         self.answered_index, self.answered_revision = index, revision
         """The last entry whose results may have been delivered, and the store's revision after it."""
+        self._applied_index = index
         self._awaited_index = self._last_index = 0
         self.waiting: deque[Submission] = deque()
         """The submissions that are not proposed yet."""
@@ -286,11 +287,16 @@ class Proposals:
     def on_applied(self, entry: Entry, applied: Applied, *, is_trusted: bool = True) -> None:
         """Answer the remaining commands that were proposed at this entry's index: with their results, or as
         overwritten by another entry. Untrusted results are dropped; their clients retry at the next leader,
-        or time out with an unknown outcome."""
-        pending = self._in_log.pop(entry.index, {})
-        proposed = pending.pop(entry.term, None)
-        for overwritten in pending.values():
-            self._end(overwritten.submissions, Refusal.OVERWRITTEN)
+        or time out with an unknown outcome.
+
+        `entry` may end a batch. Its other entries have the same term, and no deferred commands."""
+        proposed: _Proposed | None = None
+        while self._applied_index < entry.index:
+            self._applied_index += 1
+            pending = self._in_log.pop(self._applied_index, {})
+            proposed = pending.pop(entry.term, None)
+            for overwritten in pending.values():
+                self._end(overwritten.submissions, Refusal.OVERWRITTEN)
         if applied.divergence is not None:
             # The evaluator has counted writes that the tables lack. Entries that it based on them would raise
             # the alarm again as soon as an operator has cleared it.

@@ -4,8 +4,9 @@ everywhere, and a new history must begin with the keys that its parent had at th
 Replicas get different cache histories, so that a result that depends on a cache differs between them.
 """
 
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from itertools import cycle
+from itertools import cycle, islice
 from random import Random
 from typing import NamedTuple
 
@@ -14,6 +15,7 @@ from raftd.kv import StateMachine
 from raftd.kv.applied import Applied
 from raftd.kv.fork import read_lineage
 from raftd.kv.mvcc.events import changes_of, read_changes
+from raftd.kv.schema.log_entry import decode_payload
 from raftd.kv.schema.tables import Transaction
 from raftd.kv.schema.write_set import ResultFields, one_by_one
 from raftd.shared.lineage import Fork
@@ -67,23 +69,23 @@ class Replicas:
         apply, random = StateMachine.apply, cluster.world.random("caches")
         rates = dict(zip(NODE_NAMES, cycle(random.sample(FLUSH_RATES, len(FLUSH_RATES)))))
 
-        def apply_and_compare(machine: StateMachine, transaction: Transaction, entry: Entry) -> Applied:
+        def apply_and_compare(machine: StateMachine, transaction: Transaction, *entries: Entry) -> Applied:
             name = name_of(cluster.world.running.host)
             if cluster.servers[name].is_stray:
-                return apply(machine, transaction, entry)
+                return apply(machine, transaction, *entries)
             if random.random() < rates[name]:
                 machine.__init__(machine.limits)
             membership = cluster.servers[name].membership
             if membership is not None and membership.cluster_id not in self.timelines:
                 self._begin(membership.cluster_id, machine, transaction)
-            applied = apply(machine, transaction, entry)
-            effect = _effect_of(transaction, entry, applied)
-            if membership is None:
-                self._replay(effect)
-            elif effect != (
-                first := self.timelines[membership.cluster_id].effects.setdefault(entry.index, effect)
-            ):
-                self._story.fail("replicas differ", f"{effect} here, {first} before")
+            applied = apply(machine, transaction, *entries)
+            for effect in _effects_of(transaction, entries, applied):
+                if membership is None:
+                    self._replay(effect)
+                    continue
+                first = self.timelines[membership.cluster_id].effects.setdefault(effect.entry.index, effect)
+                if effect != first:
+                    self._story.fail("replicas differ", f"{effect} here, {first} before")
             return applied
 
         StateMachine.apply = apply_and_compare
@@ -131,8 +133,20 @@ def _shrink_budgets(random: Random) -> None:
     WriteTransaction.attempt = attempt_with_less
 
 
-def _effect_of(transaction: Transaction, entry: Entry, applied: Applied) -> _Effect:
+def _effects_of(transaction: Transaction, entries: Sequence[Entry], applied: Applied) -> Iterator[_Effect]:
+    """Divide the effects of a batch among its entries."""
     changes = changes_of(transaction, applied, wants_prev=False)
-    changes = changes or read_changes(transaction, applied.first_revision)
-    results = [tuple(result) for group in applied.results for result in one_by_one(group)]
+    changes, groups = (
+        iter(changes or read_changes(transaction, applied.first_revision)),
+        iter(applied.results),
+    )
+    for entry in entries[:-1]:
+        write_sets = decode_payload(entry.payload).write_sets
+        keys = sum(len(write_set.keys) for write_set in write_sets)
+        yield _effect_of(entry, islice(changes, keys), islice(groups, len(write_sets)))
+    yield _effect_of(entries[-1], changes, groups)
+
+
+def _effect_of(entry: Entry, changes, groups) -> _Effect:
+    results = [tuple(result) for group in groups for result in one_by_one(group)]
     return _Effect(entry, [change.event for change in changes], results)

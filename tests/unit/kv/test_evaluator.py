@@ -13,6 +13,7 @@ from raftd.core.proposal import NotLeader, Overloaded, Proposed
 from raftd.core.raft import Raft
 from raftd.core.ready import Role
 from raftd.kv import TABLES, StateMachine
+from raftd.kv.entry_cost import leading_batch
 from raftd.kv.evaluate.evaluator import Evaluator
 from raftd.kv.evaluate.on_leader import COPIED_BYTES_MAX
 from raftd.kv.evaluate.proposed_state import SHORT_RANGE_KEYS_MAX, TURN_READ_BYTES_MAX, ProposedState
@@ -310,6 +311,29 @@ def test_evaluating_ahead_equals_executing_at_apply_time(seed: int, logs_write_s
     assert not leader.evaluator.bugs
     assert leader.evaluated > 100
     assert leader.executed > 100
+
+
+@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.sample(first=1)
+def test_a_batch_leaves_the_same_rows_as_its_entries_one_by_one(seed):
+    leader = Leader(seed, logs_write_sets=True)
+    leader.lead_again()
+    for _ in range(500):
+        leader.time_ms += leader.random.choice((0, 0, 1, leader.random.randrange(40)))
+        for step in (leader.submit, leader.propose, *[leader.commit, leader.apply] * 2):
+            step()
+    batched, singly = Replica(LIMITS), Replica(LIMITS)
+    log, shared = leader.log.entries, 0
+    while log:
+        batch = leading_batch(log) or log[:1]
+        del log[: len(batch)]
+        shared += len(batch) - 1
+        applied = batched.machine.apply(batched.transaction, *batch)
+        each = [singly.machine.apply(singly.transaction, entry) for entry in batch]
+        assert applied.divergence is None
+        assert applied.results == [results for one in each for results in one.results]
+        assert batched.tables() == singly.tables()
+    assert shared > 20
 
 
 def test_an_outcome_is_written_once() -> None:

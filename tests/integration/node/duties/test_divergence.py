@@ -16,6 +16,7 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import auth_pb2, peer_pb2, rpc_pb2
+from raftd.store import NeedsWorker
 from tests.support.archives import unpack
 from tests.support.methods import KV, MAINTENANCE
 from tests.support.nodes.calls import read_until_served, refused
@@ -38,7 +39,9 @@ def skip_entries_with(member, text):
     machine = member.node.state_machine
     apply = machine.apply
 
-    def buggy(transaction, entry):
+    def buggy(transaction, entry, *following):
+        if following:
+            raise NeedsWorker  # which applies them one by one
         if text in entry.payload:
             entry = entry._replace(kind=EntryKind.NOOP)
         return apply(transaction, entry)
@@ -182,6 +185,7 @@ async def test_disarming_covers_the_entries_that_are_not_applied_yet(tmp_path, m
                 (may_finish if is_diverged(leader) else all_are_logged).wait(BOUND_S)
             return apply(transaction, entry)
 
+        monkeypatch.setattr("raftd.node.applier.leading_batch", lambda entries: [])
         monkeypatch.setattr("raftd.node.applier.cost_of", lambda entry: EntryCost(True, 0))
         leader.node.state_machine.apply = hold_back
         for _ in range(2):
