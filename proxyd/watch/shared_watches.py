@@ -5,7 +5,7 @@ long as a watch is on it or about to join it.
 """
 
 import random
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Protocol
 
 import trio
@@ -96,8 +96,9 @@ class SharedWatches:
         self._answered = trio.Event()
         self._has_feeds = trio.Event()
         self._is_lookup_wanted = trio.Event()
-        self._next_lookup = trio.Event()
-        """Set when the next lookup of the revision, which has not begun yet, has ended."""
+        self._awaiting_lookup: list[Callable[[], None]] = []
+        """Called when the next lookup of the revision, which has not begun yet, has ended. A stream adds one
+        at a time."""
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -115,28 +116,28 @@ class SharedWatches:
     def saw_revision(self, revision: int) -> None:
         self._seen_revision = max(self._seen_revision, revision)
 
-    async def current_revision(self) -> int:
-        """Return the store's revision, at least as of this call. If no leader answers within `ATTEMPT_S`,
-        return the highest known one, which may lack a write that was acknowledged just before an election."""
+    def refresh_revision(self, done: Callable[[], None]) -> None:
+        """Call `done` when `known_revision` is the store's, at least as of this call. If no leader answers
+        within `ATTEMPT_S`, it may lack a write that was acknowledged just before an election."""
+        self._awaiting_lookup.append(done)
         self._is_lookup_wanted.set()
-        await self._next_lookup.wait()
-        return self.known_revision
 
     async def _look_up_revisions(self) -> None:
-        """Ask a node for the revision, once for all callers of `current_revision` that are waiting.
+        """Ask a node for the revision, once for all callers of `refresh_revision` that are waiting.
 
         As with ReadIndex, a caller never joins the lookup in flight: that may have been answered before a
         write that the caller's client has already seen acknowledged.
         """
         while True:
             await self._is_lookup_wanted.wait()
-            lookup, self._next_lookup, self._is_lookup_wanted = self._next_lookup, trio.Event(), trio.Event()
+            waiting, self._awaiting_lookup, self._is_lookup_wanted = self._awaiting_lookup, [], trio.Event()
             try:
                 result = await self._reads.execute(_ANY_READ, trio.current_time() + ATTEMPT_S, txn=True)
                 if result.code == errors.OK:
                     self.saw_revision(revision_of(result.body))
             finally:
-                lookup.set()
+                for done in waiting:
+                    done()
 
     async def refusal(self, key_range: KeyRange) -> str:
         """Return why this user may not watch a range; empty if they may, or if no node answers in time.

@@ -4,7 +4,8 @@ A watch that must catch up gets its own task.
 """
 
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Final
 
 import trio
@@ -56,7 +57,10 @@ class WatchStream(WatchFrontend):
         self._refusal = ""
         """Why the user may not create the current watch; empty if they may."""
         self._outbox = Outbox(self._wake_writer, self._send_at_once, self.backlog)
-        self._lookup = _StoreLookup(shared_watches)
+        self._store_revision = 0
+        self._oldest_available = math.inf
+        """What was looked up for the requests that arrived together: the store's revision, and the oldest
+        revision that is not compacted."""
         self._catch_up_limit = trio.CapacityLimiter(config.MAX_CATCH_UPS)
         """Keeps this stream's backlog of catch-ups out of the queue that all streams share."""
 
@@ -79,23 +83,48 @@ class WatchStream(WatchFrontend):
         return FEED_WATCHES * self._shared.common.feeds
 
     def _on_requests(self) -> None:
-        self._lookup = _StoreLookup(self._shared)
+        self._store_revision, self._oldest_available = 0, math.inf
 
-    async def _read_store_state(self, request: WatchCreateRequest) -> None:
+    def _read_store_state(self, request: WatchCreateRequest, done: Callable[[], None]) -> None:
         if self._shared.is_per_user:
-            self._refusal = await self._shared.refusal(_key_range(request))
-        if request.start_revision > 0:
-            await self._lookup.check_compaction(request.start_revision, request.key or b"\0")
-        if not request.start_revision or self._is_ahead(request):
-            await self._lookup.load_revision()
+            self._after(partial(self._check_permission, request), partial(self._check_start, request, done))
+        else:
+            self._check_start(request, done)
+
+    async def _check_permission(self, request: WatchCreateRequest) -> None:
+        self._refusal = await self._shared.refusal(_key_range(request))
+
+    def _check_start(self, request: WatchCreateRequest, done: Callable[[], None]) -> None:
+        start = request.start_revision
+        if not self._store_revision and (not start or self._is_ahead(request)):
+            self._shared.refresh_revision(partial(self._on_revision, request, done))
+        else:
+            self._check_compaction(request, done)
+
+    @ends_its_call
+    def _on_revision(self, request: WatchCreateRequest, done: Callable[[], None]) -> None:
+        self._store_revision = self._shared.known_revision
+        self._check_compaction(request, done)
+
+    def _check_compaction(self, request: WatchCreateRequest, done: Callable[[], None]) -> None:
+        """A feed, or a node that is behind, may still have events that have just been compacted."""
+        if 0 < request.start_revision < self._oldest_available:
+            self._after(partial(self._look_up_compaction, request), done)
+        else:
+            done()
+
+    async def _look_up_compaction(self, request: WatchCreateRequest) -> None:
+        if await self._shared.has_all_since(request.start_revision, request.key or b"\0"):
+            self._oldest_available = float(request.start_revision)
 
     def _is_ahead(self, request: WatchCreateRequest) -> bool:
         """True if the watch starts later than the next known revision."""
         return request.start_revision > self._shared.known_revision + 1
 
-    async def _ask_progress(self) -> None:
+    def _ask_progress(self, done: Callable[[], None]) -> None:
         self._owed_progress = min(self._owed_progress + 1, 2)
         self._ask_if_synced()
+        done()
 
     def _cancel_watch(self, watch_id: int) -> None:
         self._cancel(self._watches[watch_id])
@@ -106,7 +135,7 @@ class WatchStream(WatchFrontend):
         return self._refusal
 
     def _create(self, watch_id: int, request: WatchCreateRequest) -> None:
-        header = self._current_header() if request.start_revision else self._header(self._lookup.revision)
+        header = self._current_header() if request.start_revision else self._header(self._store_revision)
         watch = ClientWatch(
             sink=self,
             watch_id=watch_id,
@@ -273,25 +302,6 @@ class WatchStream(WatchFrontend):
             self._attach(watch)
         if paused:
             self._ask_if_synced()
-
-
-class _StoreLookup:
-    """Caches lookups of the store's state for requests that arrived together."""
-
-    def __init__(self, shared_watches: SharedWatches) -> None:
-        self._shared = shared_watches
-        self.revision = 0
-        self._oldest_available = math.inf
-        """The oldest revision found not to be compacted."""
-
-    async def load_revision(self) -> None:
-        """Set `revision` to the store's, at least as of the requests' arrival."""
-        self.revision = self.revision or await self._shared.current_revision()
-
-    async def check_compaction(self, revision: int, key: bytes) -> None:
-        """Check whether `revision` has been compacted, even very recently, and update the shared watches."""
-        if revision < self._oldest_available and await self._shared.has_all_since(revision, key):
-            self._oldest_available = float(revision)
 
 
 def _key_range(request: WatchCreateRequest) -> KeyRange:

@@ -1,15 +1,15 @@
 """The Watch service of a node, leader or follower: connects each frontend stream to the hub."""
 
-import math
 import random
 from collections.abc import Callable, Container, Iterable
+from functools import partial
 from typing import Final
 
 import trio
 
 from raftd import config
 from raftd.kv.auth.policy import Access
-from raftd.node.node import Node, void
+from raftd.node.node import Node
 from raftd.node.read import Read, read_nothing, run_read
 from raftd.services.response_header import Headers
 from raftd.shared import errors, limits
@@ -24,10 +24,9 @@ from raftd.shared.lineage import check_lineage
 from raftd.shared.metadata import CLIENT_API_VERSION
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.fast_codec import header_only
-from raftd.shared.tasks.future import Future
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
-from raftd.shared.transport.stream import ServedStream
+from raftd.shared.transport.stream import ServedStream, ends_its_call
 from raftd.watch.hub import Watcher, WatchersOutbox
 from raftd.watch.publisher import Publisher
 from raftd.watch.range_index import KeyRange, key_range
@@ -85,40 +84,6 @@ class Watch:
         for stream in streams:
             await stream.wait_flushed()
 
-    async def catch_up(self, *, is_patient: bool) -> bool:
-        """Wait until this node has applied every write acknowledged before this call. Return False if no
-        leader answers promptly or, unless `is_patient`, if this node is too far behind.
-
-        Followers apply an entry a few milliseconds after the leader has replied. A watch starting at their
-        current revision would report writes that precede it, and could miss the latest compaction. Without a
-        leader, the watch starts from this node's state, as in etcd. Raises Status if the node is overloaded.
-        """
-        answer: Future[bytes | Exception] = Future()
-        barrier = _barrier(answer.set)
-        self.node.read(barrier)
-        # A barrier never queues for execution, so the node fails it at its deadline, and no timer is needed.
-        result = await answer.wait()
-        if isinstance(result, Status) and errors.TOO_MANY_REQUESTS.matches(result):
-            raise result
-        if isinstance(result, Exception) and is_patient and barrier.min_applied_index:
-            barrier.linearizable, barrier.deadline = False, math.inf  # it has its read index
-            result = await run_read(self.node.read, barrier)
-        return not isinstance(result, Exception)
-
-    async def latest_revision(self) -> int:
-        """Return the revision of the latest write that any member acknowledged before this call, or 0 if
-        there is no leader."""
-        try:
-            await run_read(self.node.read, _barrier())
-            return self.node.revision
-        except Status:
-            return 0
-
-
-def _barrier(done: Callable[[bytes | Exception], None] = void) -> Read[bytes]:
-    deadline = trio.current_time() + ATTEMPT_S
-    return Read(read_nothing, done, internal=True, deadline=deadline)
-
 
 class WatchStream(WatchFrontend):
     """One client's stream and its watchers."""
@@ -132,6 +97,7 @@ class WatchStream(WatchFrontend):
         self._outbox = WatchersOutbox(self._wake_writer, self._send_at_once, self.backlog)
         self._is_caught_up: bool | None = None
         self._latest_revision: int | None = None
+        self._barrier: Read[bytes] | None = None
         self._is_notifying = False
         stream.permissions_changed = self._cancel_forbidden
 
@@ -141,6 +107,8 @@ class WatchStream(WatchFrontend):
             await self._serve(self._outbox, self._outbox.watchers)
         finally:
             self._hub.leave(self._outbox)
+            if self._barrier is not None:
+                self._barrier.is_abandoned = True
 
     # Requests.
 
@@ -150,18 +118,57 @@ class WatchStream(WatchFrontend):
     def _on_requests(self) -> None:
         self._is_caught_up = self._latest_revision = None
 
-    async def _read_store_state(self, request: rpc_pb2.WatchCreateRequest) -> None:
+    def _catch_up(self, done: Callable[[bytes | Exception], None]) -> None:
+        """Call `done` once this node has applied every write acknowledged so far, or with an error if that
+        does not happen promptly."""
+        # A barrier never queues for execution, so the node fails it at its deadline, and no timer is needed.
+        self._barrier = Read(read_nothing, done, internal=True, deadline=trio.current_time() + ATTEMPT_S)
+        self._service.node.read(self._barrier)
+
+    def _read_store_state(self, request: rpc_pb2.WatchCreateRequest, done: Callable[[], None]) -> None:
+        """Followers apply an entry a few milliseconds after the leader has replied. A watch starting at their
+        current revision would report writes that precede it, and any watch could miss the latest compaction
+        or revocation. Without a leader, the watch starts from this node's state, as in etcd."""
         starts_now = not request.start_revision
         if self._is_caught_up is None or (
             starts_now and not self._is_caught_up and self._service.node.has_leader
         ):
-            self._is_caught_up = await self._service.catch_up(is_patient=starts_now)
+            self._catch_up(partial(self._on_barrier_ended, starts_now, done))
+        else:
+            done()
 
-    async def _ask_progress(self) -> None:
+    @ends_its_call
+    def _on_barrier_ended(
+        self, starts_now: bool, done: Callable[[], None], result: bytes | Exception
+    ) -> None:
+        if isinstance(result, Status) and errors.TOO_MANY_REQUESTS.matches(result):
+            raise result
+        barrier, self._barrier = self._barrier, None
+        self._is_caught_up = not isinstance(result, Exception)
+        if not self._is_caught_up and starts_now and barrier is not None and barrier.min_applied_index:
+            # The leader has answered, so this node is only behind.
+            self._after(partial(self._await_applied, barrier.min_applied_index), done)
+        else:
+            done()
+
+    async def _await_applied(self, index: int) -> None:
+        barrier = Read(read_nothing, linearizable=False, internal=True, min_applied_index=index)
+        await run_read(self._service.node.read, barrier)
+        self._is_caught_up = True
+
+    def _ask_progress(self, done: Callable[[], None]) -> None:
         # A client that has read a revision, on any node, may be waiting for its watch to reach it.
         if self._latest_revision is None:
-            self._latest_revision = await self._service.latest_revision()
-        self._hub.ask_progress(self._outbox, self._latest_revision)
+            self._catch_up(partial(self._on_latest_revision, done))
+        else:
+            self._hub.ask_progress(self._outbox, self._latest_revision)
+            done()
+
+    @ends_its_call
+    def _on_latest_revision(self, done: Callable[[], None], result: bytes | Exception) -> None:
+        self._barrier = None
+        self._latest_revision = 0 if isinstance(result, Exception) else self._service.node.revision
+        self._ask_progress(done)
 
     def _cancel_watch(self, watch_id: int) -> None:
         self._hub.cancel(self._outbox.watchers[watch_id])

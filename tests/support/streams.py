@@ -20,6 +20,7 @@ class InMemoryStream:
     user = peer = ""
     ticket: Any = None
     permissions_changed: Callable[[], None] | None = None
+    on_ready: Callable[[], None] | None = None
 
     def __init__(self, metadata: Mapping[str, str], message_limit: int) -> None:
         self.metadata: Mapping[str, str] = dict(metadata)
@@ -40,6 +41,9 @@ class InMemoryStream:
             if self._half_closed or self._over:
                 raise self._end()
             await self._arrival.park()
+        return self.take_all()
+
+    def take_all(self) -> list[Any]:
         messages, self._arrived = self._arrived, []
         self.received_bytes += len(messages)
         self._room.unpark_all()
@@ -75,6 +79,8 @@ class InMemoryStream:
             return False
         other._arrived.append(message)
         other._arrival.unpark_all()
+        if other.on_ready is not None:
+            trio.lowlevel.current_trio_token().run_sync_soon(other.on_ready)
         return True
 
     def close_sending(self) -> None:

@@ -1,12 +1,15 @@
 """Serves one stream of etcd's Watch service.
 
-One task handles requests, and another sends the messages in the outbox; `SendPacing` paces the writers of all
-streams. Messages stay serialized, because one event may go to very many streams.
+Callbacks handle the requests, because a lock or a short-lived watch would otherwise wake a task three times.
+The stream's task sends the messages that had to wait in the outbox, and `SendPacing` paces those tasks.
+Messages stay serialized, because one event may go to very many streams.
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Container, Iterable
+from collections import deque
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import trio
@@ -55,7 +58,11 @@ class WatchFrontend(ABC):
         self._counted = 0
         self._is_in_burst = False
         self._filled = trio.Event()
-        self._capacity_freed = trio.Event()
+        self._requests: deque[bytes] = deque()
+        """The rest of the requests that arrived together. Later ones stay in the stream (backpressure)."""
+        self._is_busy = False
+        """True while a request waits for the store. Requests are answered in order."""
+        self._is_advancing = False
         self._served: Outbox | None = None
         """The outbox, while the stream is served."""
         self._outbox_shrank = trio.lowlevel.ParkingLot()
@@ -68,10 +75,19 @@ class WatchFrontend(ABC):
         client.watched_keys[self] = self._watched_keys
         self._served = outbox
         try:
-            await self._serve_requests(outbox, ids)
+            async with trio.open_nursery() as self._nursery:
+                if wants_leader(self._stream.metadata):
+                    self._nursery.start_soon(fail_without_leader, self._leadership, self._election_timeout_s)
+                self._stream.on_ready = self._advance
+                try:
+                    self._advance()
+                    # As in etcd, a client that half-closes keeps receiving events until it ends the call.
+                    await self._write(outbox)
+                finally:
+                    self._stream.on_ready = self._served = None
         finally:
             del client.watched_keys[self]
-            self._watch_ids, self._served = (), None
+            self._watch_ids = ()
             self.backlog.close()
             self._outbox_shrank.unpark_all()
             self._count_watches()
@@ -89,51 +105,67 @@ class WatchFrontend(ABC):
             self._ticket.client.watches += change
             self._ticket.account.admission.watches += change
 
-    async def _serve_requests(self, outbox: Outbox, ids: Container[int]) -> None:
-        async with trio.open_nursery() as self._nursery:
-            self._nursery.start_soon(self._write, outbox)
-            if wants_leader(self._stream.metadata):
-                self._nursery.start_soon(fail_without_leader, self._leadership, self._election_timeout_s)
-            # As in etcd, a client that half-closes keeps receiving events until it ends the call.
-            with suppress(StreamEnded):
-                while True:
-                    messages = await self._stream.receive_all()
-                    self._on_requests()
-                    self._is_in_burst = len(messages) >= BURST_REQUESTS_MIN
-                    for number, message in enumerate(messages, 1):
-                        if number % REQUESTS_PER_STEP == 0:
-                            await trio.lowlevel.checkpoint()
-                        if not self.has_capacity:
-                            await self._wait_for_capacity()
-                        await self._take(parse(WatchRequest, message), outbox, ids)
-                        self._count_watches()
-                    self._is_in_burst = False
+    @ends_its_call
+    def _advance(self) -> None:
+        """Handle requests until none is left, one has to wait, or the client is not reading its responses."""
+        if self._is_advancing or self._served is None:
+            return
+        self._is_advancing, handled = True, 0
+        while not self._is_busy and self._has_request() and self.has_capacity:
+            self._is_busy = True
+            if handled == REQUESTS_PER_STEP:
+                self._after(trio.lowlevel.checkpoint, self._on_handled)
+            else:
+                handled += 1
+                self._handle(parse(WatchRequest, self._requests.popleft()))
+        self._is_advancing = False  # not after an error, which ends the call
 
-    async def _wait_for_capacity(self) -> None:
-        while not self.has_capacity:  # backpressure: the client is not reading its responses
-            self._capacity_freed = trio.Event()
-            await self._capacity_freed.wait()
+    def _has_request(self) -> bool:
+        if not self._requests:
+            messages = self._stream.take_all()
+            self._is_in_burst = len(messages) >= BURST_REQUESTS_MIN
+            if messages:
+                self._requests.extend(messages)
+                self._on_requests()
+        return bool(self._requests)
 
-    async def _take(self, request: WatchRequest, outbox: Outbox, ids: Container[int]) -> None:
-        match request.WhichOneof("request_union"):
-            case "create_request":
-                create = request.create_request
-                await self._read_store_state(create)
-                self._count_watches()  # the server may have cancelled some
-                if reason := reason_to_refuse(create, ids) or self._refusal_of(request):
-                    header = self._current_header()
-                    outbox.put(
-                        control_response(
-                            header, INVALID_WATCH_ID, created=True, canceled=True, cancel_reason=reason
-                        )
-                    )
-                else:
-                    self._create(self._ids.choose(create.watch_id, ids), create)
-            case "cancel_request":
-                if request.cancel_request.watch_id in ids:  # etcd ignores unknown ids; clients rely on it
-                    self._cancel_watch(request.cancel_request.watch_id)
-            case "progress_request":
-                await self._ask_progress()
+    def _handle(self, request: WatchRequest) -> None:
+        kind = request.WhichOneof("request_union")
+        if kind == "create_request":
+            self._read_store_state(request.create_request, partial(self._create_or_refuse, request))
+        elif kind == "progress_request":
+            self._ask_progress(self._on_handled)
+        else:
+            # etcd ignores unknown ids, and clients rely on it.
+            if kind == "cancel_request" and request.cancel_request.watch_id in self._watch_ids:
+                self._cancel_watch(request.cancel_request.watch_id)
+            self._on_handled()
+
+    @ends_its_call
+    def _create_or_refuse(self, request: WatchRequest) -> None:
+        outbox, create = self._served, request.create_request
+        if outbox is None:
+            return
+        self._count_watches()  # the server may have cancelled some
+        if reason := reason_to_refuse(create, self._watch_ids) or self._refusal_of(request):
+            header = self._current_header()
+            outbox.put(
+                control_response(header, INVALID_WATCH_ID, created=True, canceled=True, cancel_reason=reason)
+            )
+        else:
+            self._create(self._ids.choose(create.watch_id, self._watch_ids), create)
+        self._on_handled()
+
+    def _on_handled(self) -> None:
+        self._is_busy = False
+        self._count_watches()
+        if not self._is_advancing:
+            self._advance()
+
+    def _after(self, step: Callable[[], Awaitable[None]], then: Callable[[], None]) -> None:
+        """Run `step` in a task, and then call `then`, unless the stream has ended."""
+        if self._served is not None:
+            self._nursery.start_soon(_run_in_order, step, then)
 
     def _refusal_of(self, request: WatchRequest) -> str:
         reason = self._reached_limit() or self._reason_to_refuse(request.create_request)
@@ -170,9 +202,9 @@ class WatchFrontend(ABC):
                     await self._stream.send_all(messages)
                     for _ in messages:  # only now, or `_send_at_once` could overtake them
                         outbox.take()
-                    self._capacity_freed.set()
                     self._outbox_shrank.unpark_all()
                     self._on_sent()
+                    self._advance()
         self._nursery.cancel_scope.cancel()  # the client has disconnected
 
     async def wait_flushed(self) -> None:
@@ -200,8 +232,8 @@ class WatchFrontend(ABC):
         """Discard cached reads of the store: only requests that arrive together may share one."""
 
     @abstractmethod
-    async def _read_store_state(self, request: WatchCreateRequest) -> None:
-        """Read whatever current state is needed to create this watch."""
+    def _read_store_state(self, request: WatchCreateRequest, done: Callable[[], None]) -> None:
+        """Read whatever current state is needed to create this watch. Call `done`, at once or later."""
 
     @abstractmethod
     def _reason_to_refuse(self, request: WatchCreateRequest) -> str:
@@ -220,9 +252,15 @@ class WatchFrontend(ABC):
         """Cancel a watch, and notify the client."""
 
     @abstractmethod
-    async def _ask_progress(self) -> None:
-        """Send a progress notification once all of the stream's watches have caught up."""
+    def _ask_progress(self, done: Callable[[], None]) -> None:
+        """Send a progress notification once all of the stream's watches have caught up. Call `done` when the
+        next request may follow."""
 
     @abstractmethod
     def _on_sent(self) -> None:
         """Resume the watches that were paused by backpressure, if there is capacity again."""
+
+
+async def _run_in_order(step: Callable[[], Awaitable[None]], then: Callable[[], None]) -> None:
+    await step()
+    then()

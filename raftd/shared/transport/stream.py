@@ -80,6 +80,10 @@ class ServedStream(MessageStream, Protocol):
     user: str
     ticket: object
     permissions_changed: Callable[[], None] | None
+    on_ready: Callable[[], None] | None
+
+    def take_all(self) -> list[Any]:
+        """Return the messages that have arrived, if any, without waiting."""
 
     def fail(self, error: Exception) -> None:
         """End the call with `status_of(error)`."""

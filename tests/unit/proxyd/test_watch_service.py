@@ -190,9 +190,10 @@ async def test_a_watch_may_be_cancelled_at_any_step_of_its_catch_up(
     await client.until_revision(setting.cluster.write(b"other"), 1)
 
 
-async def test_a_compaction_that_is_not_in_the_leader_table_yet(autojump_clock, setting):
+@pytest.mark.parametrize("watched", [b"a", b"another key"])
+async def test_a_compaction_that_is_not_in_the_leader_table_yet(autojump_clock, setting, watched):
     """The proxy keeps the events of a range that is watched; it shows none that are compacted."""
-    await WatchClient(setting).create(b"a")
+    await WatchClient(setting).create(watched)
     revisions = [setting.cluster.write(b"a") for _ in range(10)]
     await trio.sleep(1)
     for node in setting.cluster.nodes.values():
@@ -407,9 +408,8 @@ async def test_a_lone_client_may_use_the_whole_limit(
 async def test_malformed_requests_end_the_stream(autojump_clock: MockClock, setting: Setting) -> None:
     client = WatchClient(setting)
     await client._ours.send(b"\xff\xff")
-    with pytest.raises(Status) as raised:
-        await client.handler.wait()
-    assert raised.value.code == errors.INTERNAL
+    await until(lambda: client.error is not None)
+    assert client.error.code == errors.INTERNAL
 
 
 async def test_a_slow_client_is_bounded_and_gets_all_later(
