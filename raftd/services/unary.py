@@ -40,6 +40,10 @@ class Unary:
         """The limits on the requests that this node admits to the log."""
         return self._writes.limits
 
+    def deadline(self, deadline: float) -> float:
+        """Return when a request times out, given its caller's deadline."""
+        return self._writes.deadline(deadline)
+
     async def write(self, kind: Kind, request: bytes, deadline: float = math.inf, user: str = "") -> bytes:
         """Execute a command of `user`. `deadline` is on Trio's clock."""
         return bytes(

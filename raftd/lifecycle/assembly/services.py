@@ -92,7 +92,7 @@ def build_services(core: Core, duties: Duties, security: Security) -> Services:
         auth.service(),
     ]
     guarded = [
-        service.wrapped(gate.guarded).wrapped(authenticator.guarded).wrapped(deflection.guarded)
+        service.wrapped(authenticator.guarded).wrapped(gate.guarded).wrapped(deflection.guarded)
         for service in unguarded
     ]
     health = Health(node, guarded, lambda: node.is_leaving or node.is_standing_aside)

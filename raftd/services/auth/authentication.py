@@ -224,10 +224,11 @@ class Authenticator:
         to be. Raises Status."""
         replay = self._node.replay
         if replay.is_pending:
+            deadline = self._unary.deadline(deadline)
             with trio.move_on_at(deadline), trio.CancelScope() as scope, self._node.quorum.cancelling(scope):
                 await replay.done.wait()
         if replay.lacks_policy or (replay.is_pending and not self._node.quorum.is_lost):
-            raise errors.NO_LEADER.not_done()
+            raise (errors.TIMEOUT_APPLIED_INDEX if self._node.has_leader else errors.NO_LEADER).not_done()
 
     async def _admit(self, call: Call, need: Need, *, linearizable: bool) -> Policy:
         """Set `call.user`, and return the policy that admits the call. Raises Status."""

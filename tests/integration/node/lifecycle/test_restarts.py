@@ -5,7 +5,7 @@ import trio
 
 from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.client import Client
-from clientctl.connection.link import KV, WATCH
+from clientctl.connection.link import KV, LEASE, REQUIRE_LEADER, WATCH
 from clientctl.tools.members.survey import survey
 from clientctl.user import AUTH
 from proxyd import server as proxyd
@@ -15,7 +15,7 @@ from raftd.core.messages import Entry, EntryKind
 from raftd.kv.schema.log_entry import Kind, encode_payload, single
 from raftd.node import clocks
 from raftd.node.log_replay import LogReplay
-from raftd.shared.errors import Status
+from raftd.shared.errors import NO_LEADER, TIMEOUT_APPLIED_INDEX, Status
 from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.process.daemon import Daemon
@@ -23,7 +23,8 @@ from raftd.shared.transport.client.channel import connect
 from raftd.store import AppliedState
 from tests.integration.node.lifecycle.recoveries import add_root, crash, sign_in, start
 from tests.support.nodes.serving import FAST, proxy_of, serving
-from tests.support.waiting import until
+from tests.support.nodes.users import error_of
+from tests.support.waiting import BOUND_S, until
 
 
 def never_flush(patch):
@@ -106,6 +107,43 @@ async def test_a_restart_undoes_no_write_while_there_is_a_quorum(tmp_path, monke
             await start(members, follower)
             nursery.start_soon(check)
             await until(lambda: follower.node.replay.done.statistics().tasks_waiting)
+
+
+@pytest.mark.interpreted
+async def test_a_long_replay_times_calls_out_and_does_not_blame_the_leader(tmp_path):
+    async with serving(tmp_path, 1) as members:
+        only = await members.leader()
+        payload = encode_payload(0, [single(Kind.PUT, b"")])
+        only.node.replay = LogReplay([Entry(1000, only.node.term, EntryKind.COMMANDS, payload)])
+        only.server.core.writes._timeout_s = 0.01
+        with trio.fail_after(BOUND_S):
+            for method, request in (
+                (KV["Range"], rpc.RangeRequest(key=b"k", serializable=True)),
+                (KV["Put"], rpc.PutRequest(key=b"k")),
+                (AUTH["Authenticate"], auth.AuthenticateRequest(name="root")),
+            ):
+                assert await error_of(only.channel.unary(method, request)) == TIMEOUT_APPLIED_INDEX
+            for method in (WATCH["Watch"], LEASE["LeaseKeepAlive"]):
+                async with only.channel.stream(method) as stream:
+                    assert await error_of(stream.receive_all()) == TIMEOUT_APPLIED_INDEX
+
+
+@pytest.mark.slow
+async def test_a_replay_holds_no_call_that_requires_a_missing_leader(tmp_path, monkeypatch):
+    monkeypatch.setattr(clocks, "LEADERLESS_TIMEOUTS", 1e6)
+    async with serving(tmp_path, 2) as members:
+        alone = await members.leader()
+        with monkeypatch.context() as patch:
+            never_flush(patch)
+            await alone.put(b"k", b"v")
+            await crash(*members.all)
+        await start(members, alone)
+        assert alone.node.replay.is_pending
+        alone.server.core.writes._timeout_s = 2 * BOUND_S
+        with trio.fail_after(BOUND_S):
+            assert await error_of(alone.get(b"k", metadata=REQUIRE_LEADER, timeout=2 * BOUND_S)) == NO_LEADER
+            async with alone.channel.stream(WATCH["Watch"], metadata=REQUIRE_LEADER) as stream:
+                assert await error_of(stream.receive_all()) == NO_LEADER
 
 
 async def test_a_change_of_users_is_flushed_at_once(tmp_path, monkeypatch):
