@@ -1,6 +1,7 @@
 """A member that is behind has one timeline, and its clients keep what they have."""
 
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -19,6 +20,7 @@ from raftd.shared.pb import rpc_pb2 as rpc
 from tests.support.methods import AUTH, KV, MAINTENANCE
 from tests.support.nodes.calls import refused
 from tests.support.nodes.every_call import CALLS, made
+from tests.support.nodes.growing import add, growing
 from tests.support.nodes.serving import serving
 from tests.support.nodes.sickness import hold_back
 from tests.support.nodes.users import error_of, responses_until, with_users
@@ -38,8 +40,8 @@ async def leader_and_follower(directory):
         yield await members.leader(), (await members.followers())[0]
 
 
-async def create_watch(stream, key):
-    await stream.send(rpc.WatchRequest(create_request={"key": key}))
+async def create_watch(stream, key, **options):
+    await stream.send(rpc.WatchRequest(create_request={"key": key, **options}))
     return (await responses_until(stream, lambda sent: sent.created))[0]
 
 
@@ -88,6 +90,126 @@ async def test_a_write_that_would_time_out_is_not_done(tmp_path, monkeypatch):
         await hold_back(slow, leader, monkeypatch)
         code, text, outcome = await refused(slow, KV["Put"], rpc.PutRequest(key=b"k"))
         assert (code, "stands aside" in text, outcome) == (errors.UNAVAILABLE, True, Outcome.NOT_DONE)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("catches_up", [True, False])
+async def test_a_stopping_member_acknowledges_a_held_write_only_if_it_applies_it(
+    tmp_path, monkeypatch, catches_up
+):
+    monkeypatch.setattr("raftd.lifecycle.client_ports.DRAIN_S", BOUND_S if catches_up else 0.1)
+    async with leader_and_follower(tmp_path) as (leader, slow), trio.open_nursery() as nursery:
+
+        async def put():
+            if catches_up:
+                await slow.put(b"k", b"v")
+            else:
+                code, _, outcome = await refused(slow, KV["Put"], rpc.PutRequest(key=b"k"))
+                assert code == errors.UNAVAILABLE
+                assert outcome != Outcome.NOT_DONE
+
+        node, step = slow.node, slow.node.applier.step
+        slow.server.core.writes._timeout_s = BOUND_S
+        node.applier.step = lambda **options: catches_up and node.is_leaving and step(**options)
+        nursery.start_soon(put)
+        await until(lambda: leader.node.revision == 2)
+        await slow.stop()
+
+
+@pytest.mark.slow
+async def test_hashes_cover_the_acknowledged_writes(tmp_path):
+    async with serving(tmp_path, 3) as members, address_of(members, "behind"):
+        slow = members.all[0]
+        for writer in (slow, await members.leader()):
+            for method, request_for in (
+                ("Hash", lambda _: rpc.HashRequest()),
+                ("HashKV", lambda _: rpc.HashKVRequest()),
+                ("HashKV", lambda revision: rpc.HashKVRequest(revision=revision)),
+            ):
+                revision = (await writer.put(b"k", b"v")).header.revision
+                assert (
+                    await slow.call(MAINTENANCE[method], request_for(revision))
+                ).header.revision == revision
+
+
+@pytest.mark.slow
+async def test_watches_get_each_event_once(tmp_path, monkeypatch):
+    async with (
+        leader_and_follower(tmp_path) as (leader, slow),
+        slow.channel.stream(WATCH["Watch"]) as early,
+        slow.channel.stream(WATCH["Watch"]) as resumed,
+    ):
+        await create_watch(early, b"k")
+        with monkeypatch.context() as patch:
+            await hold_back(slow, leader, patch)
+            await leader.put(b"k", b"1")
+            await create_watch(resumed, b"k", start_revision=(await leader.put(b"k", b"2")).header.revision)
+        await slow.put(b"k", b"3")
+        for stream, values in ((early, [b"1", b"2", b"3"]), (resumed, [b"2", b"3"])):
+            sent = await responses_until(
+                stream, lambda last: last.events and last.events[-1].kv.value == b"3"
+            )
+            assert [event.kv.value for response in sent for event in response.events] == values
+
+
+@pytest.mark.slow
+async def test_a_revoked_user_sees_no_later_write(tmp_path, monkeypatch, cheap_hashes):
+    async with with_users(tmp_path, "node", 3) as (call, channel, tokens), trio.open_nursery() as nursery:
+        leader, (_, slow) = await channel.members.leader(), await channel.members.followers()
+        ann = {"token": tokens["ann"]}
+
+        async def check_denied(range_end):
+            read = slow.call(KV["Range"], rpc.RangeRequest(key=b"a/k", range_end=range_end), metadata=ann)
+            assert await error_of(read) == errors.PERMISSION_DENIED_ERROR
+
+        async with slow.channel.stream(WATCH["Watch"], metadata=ann) as watch:
+            await create_watch(watch, b"a/k")
+            with monkeypatch.context() as patch:
+                await hold_back(slow, leader, patch)
+                await call("root", auth.AuthUserRevokeRoleRequest(name="ann", role="a"))
+                await call("root", rpc.PutRequest(key=b"a/k", value=b"secret"))
+                for range_end in (b"", b"a0"):
+                    nursery.start_soon(check_denied, range_end)
+                await until(lambda: sum(not read.internal for read in slow.node.reads._waiting) == 2)
+            assert not any(sent.events for sent in await responses_until(watch, lambda sent: sent.canceled))
+
+
+@pytest.mark.slow
+async def test_a_member_that_lacks_the_token_key_refuses_nobody(tmp_path, monkeypatch, cheap_hashes):
+    """The key follows in an entry of its own, which leaves the policy's revision as it is."""
+    async with with_users(tmp_path, "node", 3) as (_, channel, tokens), trio.open_nursery() as nursery:
+        leader, (_, slow) = await channel.members.leader(), await channel.members.followers()
+        await until(lambda: slow.node.policy.token_key)
+        with monkeypatch.context() as patch:
+            await hold_back(slow, leader, patch)
+            patch.setattr(slow.node, "policy", replace(slow.node.policy, token_key=b""))
+            sign_in = auth.AuthenticateRequest(name="ann", password="of ann")
+            nursery.start_soon(slow.call, AUTH["Authenticate"], sign_in)
+            nursery.start_soon(partial(slow.get, b"a/k", metadata={"token": tokens["ann"]}))
+            await until(lambda: len(slow.node.reads._waiting) >= 2)
+
+
+@pytest.mark.slow
+async def test_a_learner_holds_its_replies_and_sends_the_library_elsewhere(tmp_path, monkeypatch):
+    async with growing(tmp_path, 2) as members, trio.open_nursery() as nursery:
+        leader, learner = members.all
+        await add(leader, learner, is_learner=True)
+        members.start(learner)
+        await learner.process.is_ready.wait()
+        await learner.put(b"k", b"old")
+        learner.server.core.writes._timeout_s = BOUND_S
+        monkeypatch.setattr("raftd.services.session_writes.FAR_BEHIND_S", BOUND_S)
+
+        async def put():
+            assert (await learner.put(b"k", b"new")).header.revision == learner.node.tables.applied_revision
+
+        with monkeypatch.context() as patch:
+            await hold_back(learner, leader, patch)
+            nursery.start_soon(put)
+            await until(lambda: leader.node.revision == 3)
+            assert await learner.get(b"k", serializable=True) == b"old"
+            async with Client([learner.address, leader.address], timeout=BOUND_S) as client:
+                assert (await client.leases()).header.member_id == leader.node.node_id
 
 
 async def test_a_user_keeps_a_lease_and_signs_in_elsewhere(tmp_path, monkeypatch, cheap_hashes):
