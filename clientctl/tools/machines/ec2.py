@@ -159,12 +159,15 @@ class Instance:
         generated = [self._configuration / name for name in instances(PROXYD_COUNT, SYSTEM_NGINX)]
         if (self._configuration / PROXY_FILE).exists() or not self._installed(generated[0].name):
             return
+        text = read_text(generated[0]) or ""
+        if text.startswith(SYSTEM_NGINX.header):
+            return  # the operator has deleted proxyd.toml to get the defaults
         for path in filter(Path.exists, [*generated, self._configuration / SYSTEM_NGINX.file]):
             shutil.copy(path, f"{path}.before")
-        text = with_value(read_text(generated[0]) or "", ("listen-addr",), PROXY_ADDRESS)
+        text = with_value(text, ("listen-addr",), PROXY_ADDRESS)
         for key in ("proxy-protocol-networks", "siblings-dir"):
             text = with_value(text, (key,), None)
-        write_text(self._configuration / PROXY_FILE, text.removeprefix(SYSTEM_NGINX.header))
+        write_text(self._configuration / PROXY_FILE, text)
 
     def _enable_auth(self) -> None:
         """The client instance runs the backup and the operator's commands, so its user gets the role root."""

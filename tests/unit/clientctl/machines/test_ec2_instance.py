@@ -84,6 +84,17 @@ def test_an_earlier_nginx_sends_headers_only_once_its_proxyd_expect_them(tmp_pat
     assert file.with_name("nginx.conf.before").read_text() == "least_conn;\n"
 
 
+def test_deleting_a_proxys_settings_resets_them_and_keeps_the_former_files(tmp_path):
+    names = ("nginx/nginx.conf", "raftd/proxyd-1.toml", "raftd/proxyd-2.toml")
+    for name in names:
+        write_text(tmp_path / "etc" / name, edit := 'log-level = "wrong"\n')
+    assert upgrade(tmp_path, PROXY) == 0
+    (tmp_path / "etc/raftd/proxyd.toml").unlink()
+    assert upgrade(tmp_path, PROXY) == 0
+    assert {(tmp_path / f"etc/{name}.before").read_text() for name in names} == {edit}
+    assert "log-level" not in settings(tmp_path, "proxyd-1")
+
+
 @pytest.mark.parametrize(("arguments", "name"), [(NODE, "n1"), (PROXY, "proxyd-1"), (CLIENT, "clientctl")])
 def test_a_damaged_file_is_named(tmp_path, capsys, arguments, name):
     write_text(file := tmp_path / f"etc/raftd/{name}.toml", "half")
