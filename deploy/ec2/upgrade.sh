@@ -61,8 +61,10 @@ export AWS_METADATA_SERVICE_TIMEOUT=60 AWS_METADATA_SERVICE_NUM_ATTEMPTS=5; \
 aws s3 cp --only-show-errors s3://$bucket/raftd/release.tar.gz /root/release.tar.gz; \
 tar -xzf /root/release.tar.gz; deploy/ec2/install-release.sh"
 done
-# Runs on a proxy instance, which the security groups let connect to all nodes.
-readonly caught_up="/opt/raftd/venv/bin/clientctl --config-file /etc/raftd/clientctl.toml --timeout 5m endpoint caught-up --cluster"
+# Runs on a proxy instance, which the security groups let connect to all nodes. It uses the proxy's own certificate, because
+# the stack does not renew an operator's certificate that the servers share.
+readonly caught_up="/opt/raftd/venv/bin/clientctl --config-file /etc/raftd/clientctl.toml \
+--cert /etc/raftd/tls/client.crt --key /etc/raftd/tls/client.key --timeout 5m endpoint caught-up --cluster"
 readonly upgrade="AWS_DEFAULT_REGION=$region /opt/raftd/venv/bin/python -I -m clientctl.tools.machines.ec2 upgrade"
 # The leader goes last, as with `clientctl deliver`.
 order=()

@@ -87,6 +87,6 @@ def test_the_guide_turns_authentication_on(fleet, operator):
     follow(fleet, GUIDE["Users"])
     assert is_auth_on(fleet)
     check_that_all_is_well(fleet)
-    # upgrade.sh asks with this certificate on the proxies of such a stack.
+    # upgrade.sh asks with this certificate.
     own = "--cert /etc/raftd/tls/client.crt --key /etc/raftd/tls/client.key"
     fleet.machines["p1"].shell(f"clientctl {own} --timeout 5m endpoint caught-up --cluster")
