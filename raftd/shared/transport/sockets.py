@@ -28,6 +28,7 @@ this size, a leader missed its heartbeats."""
 REPLIES_READ_BYTES: Final = 1024 * 1024
 """What a client reads in one round. With the server's smaller limit, a reply of several megabytes would take
 dozens of a busy proxy's rounds."""
+_LINGER_S: Final = 1.0
 _RECORD_HEADER: Final = Struct(">3xH")
 """The header of a TLS record, which ends with the size of the rest."""
 _TCP_INFO: Final = Struct("24xI92xQ16xI")
@@ -321,6 +322,16 @@ async def handshake(
             body_bytes -= len(received)
         elif len(header := header + received) == _RECORD_HEADER.size:
             header, (body_bytes,) = b"", _RECORD_HEADER.unpack(header)
+
+
+async def linger(connected: socket.socket) -> None:
+    """End the output, and discard input until the other side closes, for at most `_LINGER_S`.
+
+    Closing a socket with unread input resets the connection, and a balancer may then drop the last output."""
+    with suppress(OSError), trio.move_on_after(_LINGER_S):
+        connected.shutdown(socket.SHUT_WR)
+        while await _receive_some(connected, _READ_BYTES):
+            await trio.lowlevel.checkpoint()
 
 
 async def _send_all(connected: socket.socket, data: bytes) -> None:

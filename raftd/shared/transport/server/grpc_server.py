@@ -37,7 +37,7 @@ from raftd.shared.transport.server.listener import Listener, listen, serve_conne
 from raftd.shared.transport.server.port import Port
 from raftd.shared.transport.server.proxy_protocol import PREFIX_BYTES, begins_header, read_header
 from raftd.shared.transport.service import Service
-from raftd.shared.transport.sockets import Socket, detach_socket, handshake
+from raftd.shared.transport.sockets import Socket, detach_socket, handshake, linger
 from raftd.shared.transport.tls import TlsSession
 
 if TYPE_CHECKING:  # it imports the certificate library, which a plaintext client does not need
@@ -195,6 +195,7 @@ class GrpcServer:
                 is_served = True
             except ssl.SSLError as error:
                 self._port.on_handshake_failed(explained(error), peer)
+                await linger(connected)  # the client needs the alert to tell its user why
             except OSError:
                 pass  # the client has disconnected
             finally:

@@ -41,6 +41,8 @@ from raftd.shared.tls.method_roles import ALLOWED_ROLES
 from raftd.shared.tls.refusal_log import RefusalLog
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.method import path_of
+from raftd.shared.transport.sockets import detach_socket, handshake
+from raftd.shared.transport.tls import TlsSession
 from tests.support.tls.certificates import (
     CALLING,
     CLUSTER,
@@ -99,6 +101,20 @@ async def test_what_tls_does_not_trust_is_not_served(listener: Listener) -> None
             refusal = await refusal_of(listener, issued)
             assert (refusal.code, refusal.known_outcome) == (errors.UNAVAILABLE, Outcome.NOT_DONE)
         await listener.put(issue(listener.callers))
+
+
+async def test_the_alert_is_not_followed_by_a_reset(listener):
+    """NGINX may notice the reset first, and drop the alert."""
+    async with listener.running():
+        for issued in untrusted(listener).values():
+            tls = TlsSession(client_context(listener.credentials(issued)), "127.0.0.1")
+            raw = await trio.open_tcp_stream("127.0.0.1", int(listener.address.rpartition(":")[2]))
+            with detach_socket(raw, 60) as connected:
+                await handshake(connected, tls)
+                connected.send(tls.encrypt(b"the first request"))
+                async with trio.SocketStream(trio.socket.from_stdlib_socket(connected)) as stream:
+                    tls.decrypt(b"".join([data async for data in stream]))
+            assert "alert" in str(tls.failure)
 
 
 async def test_what_is_trusted_but_wrong_is_refused_with_its_reason(listener: Listener) -> None:
