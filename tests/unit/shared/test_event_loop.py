@@ -97,11 +97,14 @@ async def test_a_socket_that_is_always_readable_starves_nothing():
     rounds = []
     with watched(rounds.append) as writer:
         writer.send(b"x")
+        while not rounds:
+            await trio.lowlevel.checkpoint()
+        rounds.clear()
         left, right = trio.socket.socketpair()
         with left, right:
             await left.send(b"x")
             await trio.lowlevel.wait_readable(right)
-        assert 0 < len(rounds) <= 4 * event_loop.ROUNDS_PER_TURN
+        assert len(rounds) <= 4 * event_loop.ROUNDS_PER_TURN
         await trio.to_thread.run_sync(int)
 
 
