@@ -347,8 +347,10 @@ class Applier:
     def _apply_on_worker(self, count: int) -> None:
         deadline = time.monotonic() + LOAN_S
         with self._store.scattered_reads():
-            for _ in range(count):
-                if not self._state.is_stalled:
+            for number in range(count):
+                # The first entry had room before its attempt. Undoing that may have filled the memtables, and
+                # each further attempt would do so again.
+                if number == 0 or not self._state.is_stalled:
                     entry, began = self._entries[0], time.monotonic()
                     self._results.append(self._apply_unbounded())
                     if cost_of(entry).compaction_steps:

@@ -290,3 +290,16 @@ async def test_a_stop_applies_and_flushes_all_that_is_committed(tmp_path, monkey
         await fill(node, 2)
         assert node.tables.applied_index < node.answered_index
     assert nodes.stores[node.raft.node_id].state.applied_index == node.answered_index
+
+
+@pytest.mark.parametrize("budget", [150, 300])
+async def test_an_entry_is_applied_even_if_its_undone_attempt_has_filled_the_memtables(
+    tmp_path, autojump_clock, monkeypatch, budget
+):
+    async with running_nodes(tmp_path) as nodes:
+        leader = await nodes.leader()
+        await flush(leader)
+        monkeypatch.setattr("raftd.store.applied_state.MAX_UNFLUSHED_ROWS", 20)
+        monkeypatch.setattr(applier, "ENTRY_ROWS_MAX", budget)
+        await call(leader, txn(*[op_put(b"k%d" % number) for number in range(budget * 2 // 5)]))
+        await until(lambda: leader.tables.applied_revision == 2)
