@@ -26,7 +26,7 @@ _UNINSTALL: Final = (
 )
 _OF_BACKUP: Final = re.compile(r"\d{4,}-[0-9a-f]+|uploaders")
 """A backup's directory may hold other things too."""
-_CLAIM: Final = ("tls/*-ca.crt", "delivered/identity", "delivered/edition.json")
+_CLAIM: Final = ("tls/*-ca.crt", "delivered/identity", "delivered/edition.json", "delivered/last-seen.json")
 _SETTINGS: Final = (
     *(f"tls/{kind}.{suffix}" for kind in ("client", "peer", "server") for suffix in ("key", "cr[tl]")),
     *("operator", "clientctl.toml", "proxyd.toml", "proxyd-54??.toml", "raftd-nginx.conf", "backup.env"),
