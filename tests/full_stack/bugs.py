@@ -197,9 +197,7 @@ BUGS = {
         "clientctl", "if not differ(position.cluster_id, cluster_id):", "if True:"
     ),
     "proxy-stays-with-a-lost-history": Bug("proxyd", "self.is_replaced.set()", "pass"),
-    "restart-undoes-a-change-of-users": Bug(
-        "raftd.node", "self.is_pending = self._last != (0, 0)", "self.is_pending = False"
-    ),
+    "restart-undoes-a-change-of-users": Bug("raftd.node", "LogReplay(recovered.entries)", "LogReplay([])"),
     "journal-is-not-synced": Bug(
         "raftd.store", "sync_data(self._descriptor)\n        self.used_bytes", "\n        self.used_bytes"
     ),
