@@ -1,0 +1,23 @@
+"""A teardown finds every file that deliveries and the backup write, and no other."""
+
+from pathlib import Path
+
+from clientctl.tools.backup.objects import MARKS
+from clientctl.tools.backup.volume import CAPACITY_FILE
+from clientctl.tools.machines.system_python import claim, removal
+
+
+def test_the_inventory_has_all_records_of_the_cluster_and_its_backup(tmp_path, monkeypatch):
+    for name in ("_CONFIGURATION", "_DATA", "DIRECTORY"):
+        monkeypatch.setattr(removal, name, tmp_path)
+    monkeypatch.setattr(removal.Systemd, "services", lambda *_: [])
+    records = [
+        tmp_path / "delivered" / Path(path).name for path in (claim.EDITION_FILE, claim.LAST_SEEN_PATH)
+    ]
+    backup = [tmp_path / "backup" / name for name in (MARKS, CAPACITY_FILE)]
+    for path in (*records, *backup, tmp_path / "backup/notes"):
+        path.parent.mkdir(exist_ok=True)
+        path.touch()
+    found = removal.inventory("p1", str(tmp_path / "backup"))
+    assert set(map(Path, found["claim"])) == set(records)
+    assert set(map(Path, found["backup"])) == set(backup)
