@@ -1,4 +1,4 @@
-"""`python -m tests.harness.decoders --inputs 1000 --seed 1`: so many damaged inputs for each decoder."""
+"""`python -m tests.harness.decoders --inputs 1000 --seed 1`: gives each decoder 1,000 damaged inputs."""
 
 import argparse
 import sys
