@@ -79,6 +79,7 @@ class Http1Connection:
         self._queued_bytes = 0
         """The part of a large body that has not been passed to the socket yet."""
         self._counted_bytes = 0
+        self._unsent_headers = b""
         self._is_stopping = self._is_moving = False
         self._has_served = False
         self._serving = trio.CancelScope()
@@ -206,15 +207,21 @@ class Http1Connection:
 
     def begin(self, status: int, headers: Headers) -> None:
         farewell = [(b"connection", b"close")] if self._is_moving or self._is_stopping else []
-        self._write(h11.Response(status_code=status, headers=[*headers, *farewell]))
+        # They leave with the body, as from etcd: a probe may stop reading its socket once it has the status.
+        self._unsent_headers = self._http.send(
+            h11.Response(status_code=status, headers=[*headers, *farewell])
+        )
 
     async def write(self, body: Serialized, *, is_last: bool) -> None:
+        events: list[h11.Event] = []
         if isinstance(body, Chunks):
+            self._write()
             await self._write_in_pieces(body)
         elif body:
-            self._write(h11.Data(data=body))
+            events.append(h11.Data(data=body))
         if is_last:
-            self._write(h11.EndOfMessage())
+            events.append(h11.EndOfMessage())
+        self._write(*events)
         await self._drain(STREAM_BYTES)
 
     async def _write_in_pieces(self, body: Chunks) -> None:
@@ -236,8 +243,10 @@ class Http1Connection:
             self._queued_bytes = 0
             self._recount()
 
-    def _write(self, event: Any) -> None:
-        if data := self._http.send(event):
+    def _write(self, *events: Any) -> None:
+        """Send the unsent headers and these events in one write."""
+        headers, self._unsent_headers = self._unsent_headers, b""
+        if data := b"".join([headers, *[self._http.send(event) for event in events]]):
             self._socket.send(data)
             self._recount()
 
