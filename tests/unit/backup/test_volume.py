@@ -17,7 +17,7 @@ from clientctl.tools.backup.times import format_time
 from clientctl.tools.backup.volume import CAPACITY_FILE, Room, Volume, last_resorts, oldest_moments
 from clientctl.tools.members.survey import survey
 from raftd.shared.limits import MIB
-from tests.support.backup.uploading import Backup, problems, until_reported
+from tests.support.backup.uploading import QUICK, Backup, problems, until_reported
 from tests.support.volumes import mounted
 from tests.support.waiting import BOUND_S
 
@@ -220,7 +220,14 @@ def test_a_file_that_grows_slowly_does_not_wear_the_backup_down(backup, volume):
 
 
 @ON_A_VOLUME
-async def test_the_backup_of_another_cluster_loses_nothing(client, backup, volume):
+async def test_the_backup_of_another_cluster_loses_nothing(client, backup, volume, monkeypatch):
+    save_snapshot = client.save_snapshot
+
+    async def save_slowly(path):
+        await trio.sleep(3 * QUICK.audit_interval_s)
+        await save_snapshot(path)
+
+    monkeypatch.setattr(type(client), "save_snapshot", lambda _, path: save_slowly(path))
     store(backup, volume, timeline(1, *[VERIFIED] * 22).entries)
     before = backup.timeline().entries
     with pytest.raises(OtherCluster):

@@ -69,9 +69,8 @@ class Uploader:
         self._context.stored_at = trio.current_time()
         try:
             async with trio.open_nursery() as nursery:
-                for duty in (self._renew_mark, self._expire, self._report_age):
+                for duty in (self._renew_mark, self._expire, self._keep_room, self._report_age):
                     nursery.start_soon(duty)
-                nursery.start_soon(space.keep_room, self._context)
                 failure = await self._back_up()
                 nursery.cancel_scope.cancel()
         finally:
@@ -154,6 +153,14 @@ class Uploader:
                 except StorageError as error:
                     health.failed("deleting expired objects", error)
             await trio.sleep(context.policy.audit_interval_s)
+
+    async def _keep_room(self) -> None:
+        """Make room on the volume regularly, and less often for a backup that takes long to list."""
+        context, objects = self._context, 0
+        while context.volume:
+            await trio.sleep(context.policy.audit_interval_s * (1 + objects // config.LISTED_PER_AUDIT))
+            if self._attachment.timeline:  # until then, the backup may be another cluster's
+                objects = await space.make_room(context)
 
     async def _report_age(self) -> None:
         """Tell the endpoints how old the backup is, for `doctor` and the status pages of proxies."""

@@ -4,10 +4,7 @@ from contextlib import suppress
 from functools import partial
 from operator import attrgetter
 
-import trio
-
 from clientctl.errors import KeyValueError
-from clientctl.tools.backup import config
 from clientctl.tools.backup.errors import StorageError, VolumeFull
 from clientctl.tools.backup.lineage import is_related
 from clientctl.tools.backup.scratch import shares_volume
@@ -16,14 +13,6 @@ from clientctl.tools.backup.uploader.context import Context, in_thread
 from clientctl.tools.backup.uploader.source import Source
 from clientctl.tools.backup.volume import Volume
 from raftd.shared.settings.units import format_size
-
-
-async def keep_room(context: Context) -> None:
-    """Call `make_room` regularly, and less often for a backup that takes long to list."""
-    objects = 0
-    while context.volume:
-        await trio.sleep(context.policy.audit_interval_s * (1 + objects // config.LISTED_PER_AUDIT))
-        objects = await make_room(context)
 
 
 async def make_room(context: Context) -> int:
