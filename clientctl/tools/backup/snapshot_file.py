@@ -91,13 +91,16 @@ class SnapshotFile(BoltFile):
                 # The kernel would round a part of a page up, into rows that are still to be read.
                 first, last = first + -first % mmap.PAGESIZE, last - last % mmap.PAGESIZE
                 if first < last and hasattr(mmap, "MADV_REMOVE"):
-                    with suppress(OSError):  # not every file system can punch holes
+                    with (
+                        suppress(OSError),  # not every file system can map for writing, or punch holes
+                        self._path.open("r+b") as file,
+                        mmap.mmap(file.fileno(), 0) as pages,
+                    ):
                         pages.madvise(mmap.MADV_REMOVE, first, last - first)
                 first = begin
             last = end
 
-        with self._path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as pages:
-            yield from self.rows(VERSIONS, free)
+        yield from self.rows(VERSIONS, free)
 
     def leases(self) -> dict[int, int]:
         """Return the TTL of each lease, by id."""
