@@ -1,5 +1,6 @@
 """The `restore` command, which rolls a delivered cluster back to its backup or to a snapshot."""
 
+import os
 import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -115,12 +116,12 @@ def _source(
     from clientctl.tools.machines.restore.application import Source
     from clientctl.tools.machines.restore.planning import UNDO
 
-    if file and file.is_dir():
+    if file and os.path.isdir(file):
         raise click.UsageError(
             f"{file} is a directory; if it has a backup, make a snapshot with `clientctl backup restore "
             f"{shlex.quote(str(file))} FILE`, and name FILE instead"
         )
-    if not (file is None or file.exists()):
+    if not (file is None or os.path.exists(file)):
         raise click.UsageError(
             f"{file} does not exist; leave it out for the cluster's backup, or make a snapshot of another "
             "with `clientctl backup restore URL FILE`"

@@ -196,6 +196,12 @@ def test_a_backups_directory_is_refused_with_the_command_that_reads_it(tmp_path,
     assert f"`clientctl backup restore {tmp_path} FILE`" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("name", ["absent", "x" * 300], ids=["absent", "too long"])
+def test_a_file_that_cannot_be_looked_at_is_refused_in_one_line(name, tmp_path, capsys):
+    assert run(["restore", str(tmp_path / name)]) == 2
+    assert "does not exist" in capsys.readouterr().err
+
+
 def test_remedies_name_the_directory(nodes):
     nodes.restore("a.db", "first", finishes=False)
     seen = replace(nodes.seen(["n3"]), place=Place(directory=Path("other")))
