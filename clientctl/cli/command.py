@@ -87,8 +87,8 @@ def with_client(
     """Run `operate` with a client in a new Trio event loop, and return its result. If it `waits` for the
     cluster itself, it also runs when no server answers the sign-in; its calls then sign in.
 
-    If the fast start got no answer, the client resumes the session of its write. Raises `Interrupted`, or
-    click's UsageError if the settings conflict.
+    If the fast start got no answer, the client resumes the session of its write, or else tries the first
+    endpoint last. Raises `Interrupted`, or click's UsageError if the settings conflict.
     """
     import trio
 
@@ -97,6 +97,8 @@ def with_client(
     from raftd.shared.errors import PERMISSION_DENIED_ERROR, root_cause
 
     session = click.get_current_context().find_root().obj
+    if session == 0:  # a server that greets, but leaves the sign-in unanswered, would win the race again
+        settings = settings._replace(endpoints=(*settings.endpoints[1:], settings.endpoints[0]))
     client = CommandClient(settings)
     if session:
         client.continue_session(session)

@@ -2,7 +2,8 @@
 
 import io
 import socket
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -127,3 +128,23 @@ async def test_the_fast_start_writes_at_any_member_behind_silent_ones(endpoints,
                 flag = f"--endpoints={','.join(endpoints[:2])},{member.address}"
                 assert await in_time(put, [flag, *PATIENT, "put", "k", "v"], {}) == 0
                 assert (await client.get("k")).kvs[0].version == version
+
+
+async def greet_and_answer_only_pings(stream):
+    """Behave like NGINX before a frozen proxy."""
+    settings, ping = b"\0\0\0\4\0\0\0\0\0", b"\0\0\x08\6%c\0\0\0\0"
+    with suppress(trio.BrokenResourceError):
+        await stream.send_all(settings)
+        async for data in stream:
+            for rest in data.split(ping % 0)[1:]:
+                await stream.send_all(ping % 1 + rest[:8])
+
+
+@pytest.mark.parametrize("line", ["put k v", "get k --prefix", "del k -w json"])
+async def test_an_endpoint_that_leaves_the_sign_in_unanswered_is_tried_last(working, line):
+    async with trio.open_nursery() as nursery:
+        serve = partial(trio.serve_tcp, greet_and_answer_only_pings, 0, host="127.0.0.1")
+        (stalled,) = await nursery.start(serve)
+        flags = f"--endpoints=127.0.0.1:{stalled.socket.getsockname()[1]},{working}", "--user=ann:secret"
+        assert await in_time(run, [*flags, *PATIENT, *line.split()]) == 0
+        nursery.cancel_scope.cancel()
