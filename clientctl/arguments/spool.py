@@ -20,21 +20,22 @@ class Spool:
     After a failure the rest is dropped, and `write` and `drain` raise its OSError."""
 
     def __init__(self) -> None:
-        self._queue: deque[tuple[int, memoryview]] = deque()
+        self._queue: deque[tuple[int, memoryview, bool]] = deque()
         """The thread runs while this has entries, and is writing the first."""
         self._bytes = 0
         self._changed = threading.Condition()
         self._failure: OSError | None = None
         self._to_close: list[int] = []
 
-    def write(self, descriptor: int, content: bytes) -> None:
-        """Write or queue `content`. The descriptor must stay open until the spool is empty."""
+    def write(self, descriptor: int, content: bytes, *, is_optional: bool = False) -> None:
+        """Write or queue `content`. The descriptor must stay open until the spool is empty. If queued
+        content `is_optional`, a failure to write it affects nothing else."""
         with self._changed:
             self._changed.wait_for(lambda: self._bytes < SPOOL_BYTES_MAX)
             self._check()
             rest = memoryview(content)
             if rest := rest if self._queue else _write_at_once(descriptor, rest):
-                self._queue.append((descriptor, rest))
+                self._queue.append((descriptor, rest, is_optional))
                 self._bytes += len(rest) + _ENTRY_BYTES
                 if len(self._queue) == 1:
                     threading.Thread(target=self._run, name="spool", daemon=True).start()
@@ -62,10 +63,12 @@ class Spool:
     def _run(self) -> None:
         has_more = True
         while has_more:
+            descriptor, content, is_optional = self._queue[0]
             try:
-                _write_all(*self._queue[0])
+                _write_all(descriptor, content)
             except OSError as error:
-                self._failure = error
+                if not is_optional:
+                    self._failure = error
             with self._changed:
                 for _ in range(1 if self._failure is None else len(self._queue)):
                     self._bytes -= len(self._queue.popleft()[1]) + _ENTRY_BYTES

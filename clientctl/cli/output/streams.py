@@ -123,7 +123,7 @@ def _try_spool(stream: TextIO | None, data: bytes) -> bool:
         descriptor = stream.fileno()
     except ValueError:  # a program has replaced the stream by one in memory
         return False
-    spool.write(descriptor, data)
+    spool.write(descriptor, data, is_optional=stream is not sys.stdout)
     return True
 
 

@@ -15,6 +15,7 @@ import pytest
 
 from clientctl.arguments import spool
 from clientctl.arguments.output_file import OutputFile
+from clientctl.cli.output import streams
 from clientctl.client import Client as TrioClient
 from clientctl.main import run
 from clientctl.sync import Client
@@ -133,3 +134,16 @@ def test_a_snapshots_pipe_is_written_ahead_up_to_the_bound(tmp_path, monkeypatch
             assert len(written) <= number + 4
             assert reader.read(len(part)) == part
         assert not reader.read()
+
+
+def test_a_lost_message_changes_neither_the_output_nor_the_status(tmp_path, monkeypatch):
+    """`NotShown` would turn the failure of a lock's command into status 0."""
+    near, far = os.pipe()
+    with open(far, "w") as messages, open(tmp_path / "output", "w") as output:
+        monkeypatch.setattr(sys, "stderr", messages)
+        monkeypatch.setattr(sys, "stdout", output)
+        with streams.spooled():
+            streams.say("m" * (2 << 20))
+            streams.write(b"result")
+            os.close(near)
+    assert (tmp_path / "output").read_bytes() == b"result"
