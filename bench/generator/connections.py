@@ -12,7 +12,7 @@ from typing import Any, Protocol, cast
 import trio
 from google.protobuf.descriptor import MethodDescriptor
 
-from bench.config import PROBE_TIMEOUT_S
+from bench.config import HEAD_START_S, PROBE_TIMEOUT_S
 from bench.generator.keys import key_at
 from bench.generator.workload import Workload
 from clientctl.arguments.endpoints import parse_endpoint
@@ -197,7 +197,7 @@ def _dial_of(workload: Workload) -> Callable[[str], AbstractAsyncContextManager[
 
 
 def _race_of(workload: Workload) -> EndpointRace:
-    return EndpointRace(workload.endpoints, workload.credentials.dialling())
+    return EndpointRace(workload.endpoints, workload.credentials.dialling(), head_start_s=HEAD_START_S)
 
 
 @asynccontextmanager

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 import trio
 
 from bench.config import (
+    HEAD_START_S,
     KUBERNETES_CONNECTIONS,
     KUBERNETES_LAST_EVENTS_S,
     KUBERNETES_LEASE_BYTES,
@@ -110,7 +111,7 @@ class Simulation:
     async def connected(self) -> AsyncIterator[None]:
         """Keep the simulation's connections open for the block."""
         dial = self._credentials.dialling()
-        race = EndpointRace(self._endpoints, dial)
+        race = EndpointRace(self._endpoints, dial, head_start_s=HEAD_START_S)
         live = [
             endpoint for endpoint in self._endpoints if not await race.is_down(endpoint)
         ] or self._endpoints

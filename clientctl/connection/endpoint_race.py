@@ -27,12 +27,20 @@ DOUBLINGS_MAX: Final = 6
 class EndpointRace:
     """Shared by all connections of one client. `timeout_s` is the default timeout of its calls."""
 
-    def __init__(self, endpoints: Sequence[str], dial: Dial, timeout_s: float = math.inf) -> None:
+    def __init__(
+        self,
+        endpoints: Sequence[str],
+        dial: Dial,
+        timeout_s: float = math.inf,
+        *,
+        head_start_s: float = HEAD_START_S,
+    ) -> None:
         self.deadline = math.inf
         """The deadline of the latest call that has a timeout of its own, on Trio's clock."""
         self._endpoints = endpoints
         self._dial = dial
         self._timeout_s = timeout_s
+        self._full_head_start_s = head_start_s
         self._silent_until: dict[str, float] = {}
 
     def enter(self, link: Link, failed_rounds: int = 0) -> None:
@@ -73,7 +81,8 @@ class EndpointRace:
             deadline = min(
                 trio.current_effective_deadline(), self.deadline if self.deadline > now else math.inf
             )
-            seconds = max(seconds, min(HEAD_START_S, HEAD_START_SHARE * min(self._timeout_s, deadline - now)))
+            share_s = HEAD_START_SHARE * min(self._timeout_s, deadline - now)
+            seconds = max(seconds, min(self._full_head_start_s, share_s))
         return seconds * (1 << min(max(0, failed_rounds - 1), DOUBLINGS_MAX))
 
     async def _overtake(self, address: str, others: Sequence[str]) -> bool:

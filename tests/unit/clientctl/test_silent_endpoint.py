@@ -8,6 +8,8 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from bench.generator.connections import open_connections
+from bench.generator.workload import Workload
 from clientctl.arguments.default_timeouts import HEAD_START_S
 from clientctl.client import Client
 from clientctl.errors import NotDone
@@ -90,6 +92,14 @@ async def test_a_distant_first_endpoint_is_preferred(autojump_clock, network, op
     network.round_trips_s = 0.2, 0.001, 0.001
     async with Client(ENDPOINTS) as client:
         await operate(client)
+    assert network.called == [0]
+
+
+async def test_a_benchmark_loads_even_a_very_distant_endpoint(autojump_clock, network):
+    network.round_trips_s = 0.4, 0.001, 0.001
+    workload = Workload(endpoints=ENDPOINTS, operation="put", protocol="etcd", total=1, connections=1)
+    async with open_connections(workload) as (connection,):
+        await connection.put(b"k", b"v")
     assert network.called == [0]
 
 
