@@ -184,6 +184,10 @@ def _address_problems(node: NodeOptions) -> Iterator[str]:
         for url in client_urls:
             if url in peer_urls and not socket_path(url) and urlsplit(url).port:
                 yield f"{flags} are both {url}; give each its own port"
+    for url in node.plaintext_client_urls:
+        secure_url = url.replace("://", "s://", 1)
+        if secure_url in node.served_client_urls and (socket_path(url) or urlsplit(url).port):
+            yield f"clients cannot be served at both {url} and {secure_url}; give each its own address"
     if len(node.members) == 1:
         return  # nobody needs to be referred to a lone member, so it may advertise anything, as in etcd
     for flag, urls in (

@@ -178,6 +178,31 @@ def test_a_bad_option_is_reported_in_one_line(arguments: str, line: str) -> None
     assert str(refused.value) == line
 
 
+def with_tls(*flags: str):
+    return configured(*flags, *("--cert-file", "a", "--key-file", "b", "--trusted-ca-file", "c"))
+
+
+@pytest.mark.parametrize(
+    ("plain", "secure"),
+    [("http://localhost:2379", "https://localhost:2379"), ("unix://etcd.sock", "unixs://etcd.sock")],
+)
+def test_one_address_cannot_serve_both_tls_and_plaintext(plain: str, secure: str) -> None:
+    """etcd serves both. Without this refusal, the node would blame another process for the busy address."""
+    line = f"clients cannot be served at both {plain} and {secure}; give each its own address"
+    for flags in (
+        ("--listen-client-urls", f"{plain},{secure}"),
+        ("--listen-client-urls", secure, "--listen-client-http-urls", plain),
+    ):
+        with pytest.raises(ConfigurationError) as refused:
+            with_tls(*flags)
+        assert str(refused.value) == line
+
+
+def test_port_0_gives_tls_and_plaintext_a_port_each() -> None:
+    urls = ("http://localhost:0", "https://localhost:0")
+    assert with_tls("--listen-client-urls", ",".join(urls)).served_client_urls == urls
+
+
 def test_flag_before_environment_before_file(tmp_path: Path) -> None:
     file = tmp_path / "raftd.toml"
     file.write_text(
