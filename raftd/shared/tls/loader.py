@@ -7,6 +7,7 @@ Any problem raises `CertificateRefused`, with one line that names the file and s
 import itertools
 import os
 import ssl
+import warnings
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
@@ -31,6 +32,10 @@ from raftd.shared.tls.incompatibilities import ambiguity_in, flaws_of
 from raftd.shared.tls.options import CertificateFiles
 from raftd.shared.tls.pem import CERTIFICATE, REVOCATION_LIST, pem_blocks, plain_pem
 from raftd.shared.tls.self_test import try_credentials
+
+# Go and OpenSSL accept names such as C=USA. Each time we read one, the certificate library would print a
+# warning with a line of our source, amid JSON logs.
+warnings.filterwarnings("ignore", "Attribute's length must be", UserWarning, r"(raftd|clientctl)\.")
 
 
 class NotValidYet(CertificateRefused):

@@ -1,5 +1,6 @@
 """Ordinary etcd certificates from a private authority, as openssl, cfssl and kubeadm make them."""
 
+import warnings
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,7 +15,12 @@ from clientctl.tools.certificates.authority import general_name
 from tests.support.tls.certificates import CALLING, SERVING, period
 
 PEM = serialization.Encoding.PEM
-NAMES = {"CN": NameOID.COMMON_NAME, "O": NameOID.ORGANIZATION_NAME, "L": NameOID.LOCALITY_NAME}
+NAMES = {
+    "CN": NameOID.COMMON_NAME,
+    "O": NameOID.ORGANIZATION_NAME,
+    "L": NameOID.LOCALITY_NAME,
+    "C": NameOID.COUNTRY_NAME,
+}
 
 
 @dataclass(frozen=True)
@@ -108,4 +114,8 @@ class EtcdAuthority:
 
     @staticmethod
     def _subject(subject: dict[str, str]) -> x509.Name:
-        return x509.Name([x509.NameAttribute(NAMES[key], value) for key, value in subject.items()])
+        """Like cfssl, this does not check the lengths of the values."""
+        with warnings.catch_warnings(action="ignore"):
+            return x509.Name(
+                [x509.NameAttribute(NAMES[key], value, _validate=False) for key, value in subject.items()]
+            )

@@ -1,6 +1,8 @@
 """A listener whose certificate has no raftd identity: which clients it accepts, and how they are
 identified."""
 
+import subprocess
+import sys
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -25,6 +27,7 @@ from raftd.shared.tls.refusal_log import RefusalLog
 from raftd.shared.tls.reloader import Certificates
 from tests.support.tls.certificates import SERVING
 from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
+from tests.support.waiting import BOUND_S
 
 PUT, HASH = "/etcdserverpb.KV/Put", "/etcdserverpb.Maintenance/Hash"
 IDENTIFY = "/raftd.peer.Peer/Identify"
@@ -193,3 +196,16 @@ async def test_a_renewed_certificate_is_used(made: EtcdAuthority) -> None:
     await used.reload()
     assert used.material is after
     assert used.material.not_after > datetime.now(UTC)
+
+
+@pytest.mark.parametrize("subject", [{"CN": "alice", "C": "USA"}, {"CN": "a" * 65}])
+def test_a_name_of_irregular_length_is_read_without_a_warning(made: EtcdAuthority, subject) -> None:
+    """In another process, because pytest replaces the filters for warnings."""
+    made.issue("client", subject)
+    program = (
+        "import pathlib, sys; from raftd.shared.tls import loader; "
+        "print(loader.common_name_of(loader.parse_certificate(pathlib.Path(sys.argv[1]).read_bytes())))"
+    )
+    command = [sys.executable, "-c", program, made.directory / "client.crt"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=BOUND_S)
+    assert (done.stdout, done.stderr) == (f"{subject['CN']}\n", "")
