@@ -35,9 +35,10 @@ ERROR_TEXTS_MAX: Final = 50
 """The most distinct error texts that are counted separately; the rest count as OTHER_ERRORS."""
 OTHER_ERRORS: Final = "(other errors)"
 
-HEAD_START_S: Final = 0.9
+HEAD_START_S: Final = 0.6
 """An endpoint gets no load if it is silent for this long while another one answers. The library gives up
-sooner, but a benchmark must also load distant members. It is just below the timeout for connecting."""
+sooner, but a benchmark must also load distant members. The rest of the one-second timeout for connecting must
+suffice to reach another endpoint, or else every connection would wait for a dead one."""
 
 PROBE_TIMEOUT_S: Final = 5.0
 """Timeout of the check that a server is reachable, before a run."""

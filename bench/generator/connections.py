@@ -211,6 +211,7 @@ async def open_connections(workload: Workload) -> AsyncIterator[list[Connection]
                 client = await stack.enter_async_context(
                     workload.credentials.client(endpoints, workload.timeout_s)
                 )
+                client.race.head_start_s = HEAD_START_S
                 opened.append(SessionConnection(client, workload))
             else:
                 channels = [

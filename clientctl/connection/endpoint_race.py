@@ -37,10 +37,11 @@ class EndpointRace:
     ) -> None:
         self.deadline = math.inf
         """The deadline of the latest call that has a timeout of its own, on Trio's clock."""
+        self.head_start_s = head_start_s
+        """How long an endpoint may be silent before the others are dialled, if the timeout allows."""
         self._endpoints = endpoints
         self._dial = dial
         self._timeout_s = timeout_s
-        self._full_head_start_s = head_start_s
         self._silent_until: dict[str, float] = {}
 
     def enter(self, link: Link, failed_rounds: int = 0) -> None:
@@ -82,7 +83,7 @@ class EndpointRace:
                 trio.current_effective_deadline(), self.deadline if self.deadline > now else math.inf
             )
             share_s = HEAD_START_SHARE * min(self._timeout_s, deadline - now)
-            seconds = max(seconds, min(self._full_head_start_s, share_s))
+            seconds = max(seconds, min(self.head_start_s, share_s))
         return seconds * (1 << min(max(0, failed_rounds - 1), DOUBLINGS_MAX))
 
     async def _overtake(self, address: str, others: Sequence[str]) -> bool:

@@ -95,12 +95,24 @@ async def test_a_distant_first_endpoint_is_preferred(autojump_clock, network, op
     assert network.called == [0]
 
 
-async def test_a_benchmark_loads_even_a_very_distant_endpoint(autojump_clock, network):
+@pytest.mark.parametrize("protocol", ["etcd", "session"])
+async def test_a_benchmark_loads_even_a_very_distant_endpoint(autojump_clock, network, protocol):
     network.round_trips_s = 0.4, 0.001, 0.001
-    workload = Workload(endpoints=ENDPOINTS, operation="put", protocol="etcd", total=1, connections=1)
+    workload = Workload(endpoints=ENDPOINTS, operation="put", protocol=protocol, total=1, connections=1)
     async with open_connections(workload) as (connection,):
         await connection.put(b"k", b"v")
     assert network.called == [0]
+
+
+async def test_a_benchmark_waits_for_a_dead_endpoint_once_even_if_the_others_are_distant(
+    autojump_clock, network
+):
+    network.round_trips_s = math.inf, 0.07, 0.07
+    workload = Workload("put", ENDPOINTS, protocol="etcd", total=30, clients=30, connections=30)
+    began, connecting_s = trio.current_time(), 3 * 0.07
+    async with open_connections(workload):
+        # Ten connections begin at the dead endpoint, and connect once more to overtake it.
+        assert trio.current_time() - began < (30 + 10) * connecting_s + 2
 
 
 @OPERATIONS
