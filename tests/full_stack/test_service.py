@@ -118,6 +118,14 @@ def test_mild_trouble_fails_no_call(tmp_path, row):
     demand_service(tmp_path, target, Effect.MILD, faults, SMALL_STORED_REPLIES, later=later)
 
 
+@pytest.mark.slow
+def test_leases_expire_once_the_leader_stops_changing(tmp_path):
+    """Each term is too short for a lease to expire in it."""
+    handovers = [f"{2 + 1.4 * turn:.1f} administrator lets {NODES[(turn + 1) % 3]} lead" for turn in range(5)]
+    story = demand_service(tmp_path, "leader", Effect.MILD, [], SMALL_STORED_REPLIES, later=handovers)
+    assert story.index("leases expired") > story.rindex("leads in term")
+
+
 def demand_with_false_alarms(tmp_path, suspicions, seed):
     """Slower disks and links leave calls in flight for long enough to be struck. The answers to the other
     clients are checked as in any history."""

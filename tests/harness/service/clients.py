@@ -60,7 +60,8 @@ class SteadyClients:
     ) -> None:
         self.attempts: dict[Column, list[Attempt]] = {column: [] for column in columns(visited)}
         self.timeout_s = TIMEOUT_S
-        self.makes_slow_writes = False
+        self.is_mild = False
+        """True if nothing really fails. Only then do the clients make slow writes."""
         self.written = 0
         """The revision of the last acknowledged put, which all watches are to see."""
         self.leases: list[int] = []
@@ -90,8 +91,8 @@ class SteadyClients:
             task_status.started()
 
     def prepare_for(self, situation: Situation) -> None:
-        self.makes_slow_writes = situation.effect is Effect.MILD
-        if self.makes_slow_writes:
+        self.is_mild = situation.effect is Effect.MILD
+        if self.is_mild:
             self.timeout_s = FAILOVER_S
         else:
             self.timeout_s = TIMEOUT_S + (
@@ -118,14 +119,16 @@ class _Notes:
     def __init__(self, clients: SteadyClients, column: Column) -> None:
         self._clients, self._attempts = clients, clients.attempts[column]
         self._is_library = column.route == LIBRARY
+        self._timeout = trio.CancelScope()
 
     @contextmanager
     def attempt(self, *, is_patient: bool = False) -> Iterator[Attempt]:
         """A stock client gives up after a while and tries again. The library does its own retrying."""
         clients = self._clients
         self._attempts.append(attempt := Attempt(clients.now()))
+        timeout_s = SET_UP_S if is_patient or self._is_library else clients.timeout_s
         try:
-            with trio.fail_after(SET_UP_S if is_patient or self._is_library else clients.timeout_s):
+            with trio.fail_after(timeout_s) as self._timeout:
                 yield attempt
             attempt.outcome = SERVED
         except FAILURES as error:
@@ -133,6 +136,12 @@ class _Notes:
             raise
         finally:
             attempt.ended = clients.now()
+
+    def restart_clock(self) -> None:
+        """Count the current attempt, and its timeout, from now."""
+        attempt, now = self._attempts[-1], self._clients.now()
+        self._timeout.deadline += now - attempt.began
+        attempt.began = now
 
 
 def _outcome_of(error: Exception) -> str:
@@ -189,7 +198,7 @@ class _Stock:
 
     async def slow_write(self, notes):
         """Its reply is too large to be stored for a retry. It shares its connection with reads."""
-        if not self._clients.makes_slow_writes:
+        if not self._clients.is_mild:
             with notes.attempt():
                 return
         value = bytes(LIMITS.max_kept_result_bytes + 1)
@@ -205,10 +214,16 @@ class _Stock:
         await self._call(notes, rpc.LeaseKeepAliveRequest(ID=next(self._long)))
 
     async def expiry(self, notes):
-        lease = (await self._call(notes, rpc.LeaseGrantRequest(TTL=EXPIRING_TTL_S))).ID
-        await trio.sleep(2 * EXPIRING_TTL_S)  # a new leader gives it its full TTL again
+        """A new leader gives the lease its full TTL again. A real fault may cost that once. False alarms may
+        move the leadership any number of times, so there the wait counts from the last election."""
+        lease = await self._call(notes, rpc.LeaseGrantRequest(TTL=EXPIRING_TTL_S))
+        term = lease.header.raft_term
+        await trio.sleep(2 * EXPIRING_TTL_S)
         with notes.attempt():
-            while (await self._send(rpc.LeaseTimeToLiveRequest(ID=lease))).grantedTTL:
+            while (reply := await self._send(rpc.LeaseTimeToLiveRequest(ID=lease.ID))).grantedTTL:
+                if self._clients.is_mild and reply.header.raft_term > term:
+                    term = reply.header.raft_term
+                    notes.restart_clock()
                 await trio.sleep(RETRY_S)
 
     async def lock(self, notes):
@@ -262,7 +277,7 @@ class _Library(_Stock):
 
     async def get(self, notes):
         with notes.attempt():
-            await (self._client if self._clients.makes_slow_writes else self._link).get(PREFIX + "key")
+            await (self._client if self._clients.is_mild else self._link).get(PREFIX + "key")
 
     async def _send(self, request):
         client = self._client
