@@ -315,6 +315,7 @@ def test_evaluating_ahead_equals_executing_at_apply_time(seed: int, logs_write_s
 
 @pytest.mark.parametrize("seed", range(12))
 @pytest.mark.sample(first=1)
+@pytest.mark.interpreted
 def test_a_batch_leaves_the_same_rows_as_its_entries_one_by_one(seed):
     leader = Leader(seed, logs_write_sets=True)
     leader.lead_again()
