@@ -28,10 +28,11 @@ VALUE_BYTES: Final = 1000
 
 
 class Counts(NamedTuple):
-    """Of one server, for each put. `calls_before_reply` is the lowest decile, which leaves timers out."""
+    """Of one server, for each put. `calls_before_reply` is the lowest decile, which leaves timers out. It is
+    None for a compiled server, whose replies the recorder cannot see."""
 
     calls: float
-    calls_before_reply: float
+    calls_before_reply: float | None
     context_switches: float
 
 
@@ -79,7 +80,8 @@ def counts_of(recording: Recording, spans: Sequence[Span], switches: int) -> Cou
         for span in spans
     ]
     total = bisect(calls, spans[-1].answered_at) - bisect(calls, spans[0].sent_at)
-    return Counts(total / len(spans), quantiles(before_reply, n=10)[0], switches / len(spans))
+    lowest_decile = quantiles(before_reply, n=10)[0] if recording["sends"] else None
+    return Counts(total / len(spans), lowest_decile, switches / len(spans))
 
 
 async def _put_in_turn(link: Link) -> list[Span]:

@@ -34,6 +34,10 @@ async def test_a_lone_put_is_counted_at_each_server():
     assert done.status == 0, done.stderr
     rows = [row.replace(",", "").split() for row in done.stdout.split("\n\n")[1].splitlines()[2:]]
     assert sorted(row[0] for row in rows) == ["follower", "follower", "leader", "proxyd"]
-    calls, before_reply, switches = map(float, rows[0][2:])
-    assert calls > 0 < before_reply
-    assert switches >= 1
+    calls, before_reply, switches = rows[0][2:]
+    assert float(calls) > 0
+    assert float(switches) >= 1
+    if "(compiled)" in (await run_python("raftd", "--version")).stdout:
+        assert before_reply == "\N{EN DASH}"
+    else:
+        assert float(before_reply) > 0
