@@ -3,7 +3,7 @@
 NEWEST = $(firstword $(PYTHONS))
 MACHINES = installs upgrades recoveries
 test-slow: ; $(AGAIN) test PART=slow
-test-processes: ; $(AGAIN) test WITH=installed PART='clusters programs promises $(if $(ON_DEMAND),image $(MACHINES))'
+test-processes: ; $(AGAIN) test WITH=installed PART='clusters stalls programs promises $(if $(ON_DEMAND),image $(MACHINES))'
 test-machines: ; $(AGAIN) test WITH=installed PART='$(MACHINES)' WORKERS=2
 test-oldest: ; $(AGAIN) test WITH=oldest PART=versions
 test-python-%: ; $(AGAIN) test PY=$*

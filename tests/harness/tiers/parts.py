@@ -36,6 +36,8 @@ class Part(NamedTuple):
 
 
 CONTAINERS = PODS, IMAGE = "e2e/kubernetes/pods/", "repository/deploy/test_image.py"
+STALLS = "e2e/processes/test_long_steps.py"
+"""These run alone: while a busy server waits for a core, its monitor overestimates the longest step."""
 RECOVERIES = (
     "e2e/machines/test_runbook.py",
     "e2e/machines/test_restore.py",
@@ -50,7 +52,8 @@ UPGRADES = (
 PARTS = {
     "quick": Part(Kind.QUICK),
     "slow": Part(Kind.SLOW),
-    "clusters": Part(Kind.PROCESSES, ("e2e/processes/",)),
+    "clusters": Part(Kind.PROCESSES, ("e2e/processes/",), but=(STALLS,)),
+    "stalls": Part(Kind.PROCESSES, (STALLS,)),
     "programs": Part(Kind.PROCESSES, but=("e2e/processes/", "e2e/machines/", *CONTAINERS)),
     "installs": Part(Kind.PROCESSES, ("e2e/machines/",), but=(*RECOVERIES, *UPGRADES)),
     "upgrades": Part(Kind.PROCESSES, UPGRADES),

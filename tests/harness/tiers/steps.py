@@ -20,6 +20,7 @@ ALL = {
     "3.13": ("test", "PART=versions", "PY=3.13"),
     "compiled": ("test", "PART=compiled", *AS_SHIPPED),
     "clusters": ("test", "PART=clusters", *AS_SHIPPED),
+    "stalls": ("test", "PART=stalls", *AS_SHIPPED, "WORKERS=1"),
     "programs": ("test", "PART=programs", *AS_SHIPPED),
     "installs": ("test", "PART=installs", *ON_MACHINES),
     "upgrades": ("test", "PART=upgrades", *ON_MACHINES),
