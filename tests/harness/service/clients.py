@@ -137,11 +137,11 @@ class _Notes:
         finally:
             attempt.ended = clients.now()
 
-    def restart_clock(self) -> None:
-        """Count the current attempt, and its timeout, from now."""
-        attempt, now = self._attempts[-1], self._clients.now()
-        self._timeout.deadline += now - attempt.began
-        attempt.began = now
+    def count_from(self, began: float) -> None:
+        """Move the start of the current attempt, and its timeout with it."""
+        attempt = self._attempts[-1]
+        self._timeout.deadline += began - attempt.began
+        attempt.began = began
 
 
 def _outcome_of(error: Exception) -> str:
@@ -214,16 +214,20 @@ class _Stock:
         await self._call(notes, rpc.LeaseKeepAliveRequest(ID=next(self._long)))
 
     async def expiry(self, notes):
-        """A new leader gives the lease its full TTL again. A real fault may cost that once. False alarms may
-        move the leadership any number of times, so there the wait counts from the last election."""
+        """A new leader gives the lease its full TTL again. A real fault may cost that once. Mild trouble may
+        move the leadership often, so there the wait counts from the first call that finds the last term."""
         lease = await self._call(notes, rpc.LeaseGrantRequest(TTL=EXPIRING_TTL_S))
         term = lease.header.raft_term
         await trio.sleep(2 * EXPIRING_TTL_S)
         with notes.attempt():
-            while (reply := await self._send(rpc.LeaseTimeToLiveRequest(ID=lease.ID))).grantedTTL:
+            while True:
+                sent_at = self._clients.now()
+                reply = await self._send(rpc.LeaseTimeToLiveRequest(ID=lease.ID))
+                if not reply.grantedTTL:
+                    return
                 if self._clients.is_mild and reply.header.raft_term > term:
                     term = reply.header.raft_term
-                    notes.restart_clock()
+                    notes.count_from(sent_at)
                 await trio.sleep(RETRY_S)
 
     async def lock(self, notes):
