@@ -1,6 +1,7 @@
 """Measures for how long the event loop is blocked, and logs the cause if that exceeds the bound.
 
-Only CPU time counts, so a process that waits for a core, or is paused, is not blocked.
+No more counts than the CPU time of the whole sample, so a paused process is not blocked. A busy process that
+waits for a core can still overstate a step.
 """
 
 import time

@@ -37,7 +37,7 @@ class Part(NamedTuple):
 
 CONTAINERS = PODS, IMAGE = "e2e/kubernetes/pods/", "repository/deploy/test_image.py"
 STALLS = "e2e/processes/test_long_steps.py"
-"""These run alone: while a busy server waits for a core, its monitor overestimates the longest step."""
+"""`make test-all` runs these alone: while a busy server waits for a core, its monitor overstates steps."""
 RECOVERIES = (
     "e2e/machines/test_runbook.py",
     "e2e/machines/test_restore.py",
