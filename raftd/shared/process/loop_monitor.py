@@ -1,7 +1,7 @@
 """Measures for how long the event loop is blocked, and logs the cause if that exceeds the bound.
 
-No more counts than the CPU time of the whole sample, so a paused process is not blocked. A busy process that
-waits for a core can still overstate a step.
+A step's wall time is capped at the CPU time of its sample. So a pause of the process does not count, but a
+busy process that waits for a core can overstate a step.
 """
 
 import time
