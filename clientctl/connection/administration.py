@@ -61,7 +61,13 @@ from raftd.shared.pb.rpc_pb2 import (
     StatusRequest,
     StatusResponse,
 )
-from raftd.shared.pb.table_pb2 import CountersReply, CountersRequest, TableUpdate, WatchTableRequest
+from raftd.shared.pb.table_pb2 import (
+    BackupSpace,
+    CountersReply,
+    CountersRequest,
+    TableUpdate,
+    WatchTableRequest,
+)
 from raftd.shared.transport.options import CONNECT_S
 from raftd.shared.transport.stream import StreamEnded
 
@@ -252,14 +258,22 @@ class Administration:
         return reply
 
     async def report_backup_age(
-        self, endpoint: str, age_ms: int, *, oldest_ms: int = 0, missing_bytes: int = 0
+        self,
+        endpoint: str,
+        age_ms: int,
+        *,
+        oldest_ms: int = 0,
+        missing_bytes: int = 0,
+        space: BackupSpace | None = None,
     ) -> None:
         """Tell the server at `endpoint` how far the backup is behind, for `clientctl doctor` and a proxy's
-        status page, with the time of its oldest moment and the space that its volume lacks. Needs an
-        administrator's rights."""
+        status page, with the time of its oldest restore point, the space that its volume lacks, and its size.
+        Needs an administrator's rights."""
         from raftd.shared.pb import auth_pb2
 
-        report = usage_pb2.BackupAgeReport(age_ms=age_ms, oldest_ms=oldest_ms, missing_bytes=missing_bytes)
+        report = usage_pb2.BackupAgeReport(
+            age_ms=age_ms, oldest_ms=oldest_ms, missing_bytes=missing_bytes, space=space
+        )
         try:
             async with dial_endpoint(self._dial, endpoint) as link:
                 try:

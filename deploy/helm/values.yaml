@@ -69,6 +69,7 @@ backup:
   url: ""  # s3://BUCKET/PREFIX
   s3Endpoint: ""  # a server other than Amazon's
   credentialsSecret: ""  # with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and other variables
+  maxSize: ""  # above this, such as 20Gi, the oldest restore points go; by default half of the volume, and no limit for `url`
   volume:
     existingClaim: ""  # by default the chart creates NAME-backup, which outlives the release
     size: 32Gi

@@ -55,7 +55,7 @@ class UsageService:
         await self._nodes.ask_any(
             _USAGE.methods_by_name["ReportBackupAge"], request.SerializeToString(), call
         )
-        self._backup.record(request.age_ms, request.oldest_ms, request.missing_bytes)
+        self._backup.record(request.age_ms, request.oldest_ms, request.missing_bytes, request.space)
         return ReportResponse()
 
     async def top(self, request: TopRequest, call: Call) -> TopResponse:

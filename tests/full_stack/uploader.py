@@ -36,6 +36,8 @@ from tests.harness.histories.revisions import Revisions
 FEATURE = "continuous backup"
 POLICY = config.Policy(interval_s=0.4, snapshot_interval_s=3.0, verify_interval_s=2.0)
 SHORT_RETENTION = replace(POLICY, snapshot_interval_s=0.5, keep_s=0.3, keep_daily=0, keep_weekly=0)
+SMALL_LIMIT = replace(POLICY, snapshot_interval_s=0.5, max_size_bytes=40_000)
+STAGING_POLICY = replace(SHORT_RETENTION, max_size_bytes=1)
 BOUNDS = {"CLOCK_SETTLE_S": 0.8, "LIVE_S": 1.5, "AUDIT_S_MAX": 0.5}
 REPORT_S = 0.15
 """No more passes between an uploader's last look at the storage and its report."""
@@ -79,7 +81,7 @@ class BackupService(Actor):
     async def restart_with_short_retention(self):
         self._stop()
         self._expires = True
-        self._start(SHORT_RETENTION)
+        self._start(SHORT_RETENTION if self._processes % 2 else SMALL_LIMIT)
 
     @means("has its storage emptied", 0.7, FEATURE)
     async def empty(self):
@@ -124,7 +126,7 @@ class BackupService(Actor):
                 storage = Mount(self._volume, lambda entry: entry.timeline.cluster_id == own)
                 health = Health(lambda line: self._hear(f"of {STAGING}: {line}"))
                 with trio.move_on_after(seconds), suppress(BackupError):
-                    await Uploader(client, storage, SHORT_RETENTION, health, clock=self._now_ms).run()
+                    await Uploader(client, storage, STAGING_POLICY, health, clock=self._now_ms).run()
         self._has_copy = False
 
     async def _until_backed_up(self, accident):

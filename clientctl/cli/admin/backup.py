@@ -92,11 +92,20 @@ def add_commands(group: click.Group) -> None:
         duration(
             "--keep",
             default.keep_s,
-            "Keep every moment for this long, with a unit, such as 7d",
+            "Keep every restore point for this long, such as 7d, if --max-size allows",
             partial(described, parse_duration),
         ),
         count("--keep-daily", default.keep_daily, "Keep a snapshot for each of this many days"),
         count("--keep-weekly", default.keep_weekly, "Keep a snapshot for each of this many weeks"),
+        click.option(
+            "--max-size",
+            "max_size_bytes",
+            metavar="SIZE",
+            envvar=config.MAX_SIZE_VARIABLE,
+            callback=_parsed(config.parse_max_size),
+            help="Delete the oldest restore points above this size, such as 20GiB; default "
+            f"{config.MAX_SIZE_VARIABLE}, or else half of a directory's space, and no limit for a bucket.",
+        ),
         click.option(
             "--new-timeline", is_flag=True, help="Accept a cluster that is unrelated to the backup."
         ),

@@ -19,6 +19,7 @@ from raftd.shared.older_texts import kind_of_warning
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.table_pb2 import NodeReport, ServerReport, TableMember
 from raftd.shared.reasons import Reason, WarningKind
+from raftd.shared.settings.units import format_size
 
 SLOW_SYNC_US: Final = 128_000
 """Above the 100 ms of the alert RaftdSlowDisk, at a bound of the nodes' histogram."""
@@ -112,13 +113,19 @@ def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
 
 
 def _latest_backup_report(survey: Survey) -> ServerReport:
-    reports = (report for _, report in survey.servers() if report.backup_oldest_ms)
+    reports = (it for _, it in survey.servers() if it.backup_oldest_ms or it.backup_space.is_paused)
     return min(reports, key=lambda report: report.backup_report_age_ms, default=ServerReport())
 
 
 def _reach(survey: Survey) -> str:
-    oldest_ms = _latest_backup_report(survey).backup_oldest_ms
-    return f" The backup reaches back to {format_time(oldest_ms)}." if oldest_ms else ""
+    report = _latest_backup_report(survey)
+    if not report.backup_oldest_ms:
+        return ""
+    text, space = f" The backup reaches back to {format_time(report.backup_oldest_ms)}.", report.backup_space
+    if space.limit_bytes:
+        text += f" It takes {format_size(space.size_bytes)} of its limit of {format_size(space.limit_bytes)}"
+        text += ", which has shortened its retention." if space.is_shortened else "."
+    return text
 
 
 def _plaintext(survey: Survey) -> str:
@@ -507,7 +514,22 @@ def _backup(survey: Survey) -> Iterator[Problem]:
         yield Problem("backup", "is lost or damaged, and not replaced yet", _READ_UPLOADERS_LOG)
     elif min(ages_ms) > BACKUP_AGE_MAX_MS:
         yield Problem("backup", f"is {min(ages_ms) // 60_000} minutes old", _READ_UPLOADERS_LOG)
-    if missing_bytes := _latest_backup_report(survey).backup_missing_bytes:
-        problem = f"its volume lacks {missing_bytes // MIB + 1} MiB to leave room for a restore"
-        remedy = 'enlarge it, or delete other files there; see "Size the volume" in the backup guide'
-        yield Problem("backup", problem, remedy)
+    yield from _backup_space(_latest_backup_report(survey))
+
+
+def _backup_space(report: ServerReport) -> Iterator[Problem]:
+    problems = ["has paused for lack of space"] if report.backup_space.is_paused else []
+    remedy = f"free space or inodes where its log says; {_READ_UPLOADERS_LOG}"
+    if missing_bytes := report.backup_missing_bytes:
+        problems.append(f"its volume lacks {missing_bytes // MIB + 1} MiB to leave room for a restore")
+        remedy = "enlarge the volume, or delete other files there"
+    if limit_bytes := report.backup_space.fitting_limit_bytes:
+        size = f"{limit_bytes // MIB}MiB" if limit_bytes > 100 * MIB else f"{limit_bytes // 1024 + 1}KiB"
+        # Appending to a short file needs no free block, unlike an editor or a delivery.
+        remedy += (
+            f"; or give up the oldest restore points with `--max-size {size}`: for the service, run "
+            f"`printf '\\nBACKUP_MAX_SIZE={size}\\n' | sudo tee -a /etc/raftd/backup.env && "
+            "sudo systemctl restart raftd-backup` on its machine"
+        )
+    if problems:
+        yield Problem("backup", ", and ".join(problems), remedy)

@@ -1,7 +1,14 @@
 """The settings and bounds of backups."""
 
+import sys
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
+
+from raftd.shared.settings.units import parse_size
+
+MAX_SIZE_VARIABLE: Final = "BACKUP_MAX_SIZE"
+"""Stands for --max-size. Unlike that flag, it does not stop an earlier release after a rollback."""
 
 DAY_S: Final = 24 * 3600
 
@@ -47,25 +54,29 @@ CLOCK_SKEW_S: Final = 60.0
 SNAPSHOT_AFTER_BYTES: Final = 256 << 20
 """This many bytes of changes, or the size of the last snapshot if that is more, cause a new snapshot."""
 EARLY_SNAPSHOT_BYTES_MIN: Final = 1 << 20
-"""Takes the place of that number while the backup's volume is short of space."""
+"""Takes the place of that number while the backup has outgrown its size limit."""
 SNAPSHOT_REST_FACTOR: Final = 4
 """After a snapshot, none is taken for this many times as long as it took."""
 HASH_TIMEOUT_S: Final = 600.0
 SNAPSHOT_TIMEOUT_S: Final = 3600.0
 
+DEFAULT_LIMIT_DIVISOR: Final = 2
+"""A directory's default size limit is this part of the most space, own plus free, that it has had."""
+FIRST_HEADROOM_DIVISOR: Final = 4
+"""The first default limit lets an existing backup grow by at least this part of the free space."""
+BYTES_PER_INODE_MAX: Final = 64 << 10
+"""The highest default of mkfs.ext4. Some network file systems report far fewer inodes than they have."""
 RESERVE_BYTES_MAX: Final = 1 << 30
 RESERVE_DIVISOR: Final = 8
-"""A backup in a directory leaves this much, or this part of a smaller volume, for other programs."""
+"""The uploader warns unless a restore would leave this much free, or this part of a smaller volume."""
 FLOOR_BYTES_MAX: Final = 16 << 20
 FLOOR_DIVISOR: Final = 128
-"""Even when it has nothing to give up, it stores nothing in this last part of the volume."""
+"""It stores nothing in this last part of the volume."""
 REPLAY_COPIES: Final = 3
 """A verification and a restore each have a temporary copy of the database. One more is for its growth."""
-SNAPSHOT_COPIES: Final = 3
-"""The peak space for storing and verifying a snapshot, as a multiple of its size."""
 BLOCK_BYTES: Final = 4096
 LISTED_PER_AUDIT: Final = 10_000
-"""The number of objects that adds one audit interval to the pause between measurements of the volume."""
+"""The number of objects that adds one audit interval to the pause between checks of the size limit."""
 RESTORE_ATTEMPTS: Final = 3
 """A restore starts over if the uploader has deleted objects meanwhile."""
 
@@ -95,7 +106,22 @@ class Policy:
     keep_s: float = 3 * DAY_S
     keep_daily: int = 14
     keep_weekly: int = 8
+    max_size_bytes: int | None = None
+    """The size limit. If it is None, a directory has a default limit, and a bucket has none."""
+
+    @property
+    def retention_s(self) -> float:
+        """How far back the oldest kept snapshot may be."""
+        return max(self.keep_s, self.keep_daily * DAY_S, self.keep_weekly * 7 * DAY_S)
 
     @property
     def audit_interval_s(self) -> float:
         return min(AUDIT_S_MAX, AUDIT_INTERVALS * self.interval_s)
+
+
+def parse_max_size(text: str) -> int:
+    """Raises ValueError. It requires a unit, because a limit of 20 bytes would delete nearly everything."""
+    with suppress(ValueError):
+        if text.strip()[-1:].isalpha() and (size_bytes := parse_size(text)) > 0:
+            return min(size_bytes, sys.maxsize)
+    raise ValueError(f"{text!r} is not a positive size with a unit, such as 500MB or 20GiB")

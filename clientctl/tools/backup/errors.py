@@ -14,11 +14,6 @@ class StorageError(BackupError):
 class VolumeFull(StorageError):
     """The directory's volume has no space for an object."""
 
-    def __init__(self, text: str, size_bytes: int = 0) -> None:
-        super().__init__(text)
-        self.size_bytes = size_bytes
-        """The object's size; 0 if unknown."""
-
 
 class Damaged(BackupError):
     """An object is missing, or does not hold what its name says."""

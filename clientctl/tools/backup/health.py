@@ -1,14 +1,15 @@
 """The uploader's successes and failures: its log lines, its metrics, and the pauses between retries."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 
 import trio
 from prometheus_client import Metric
 
 from clientctl.tools.backup.catalog import Timeline
 from clientctl.tools.backup.config import PAUSE_MAX_S, PAUSE_MIN_S
-from clientctl.tools.backup.errors import StorageError
+from clientctl.tools.backup.errors import StorageError, is_lack_of_space
 from clientctl.tools.backup.objects import TimelineId
+from raftd.shared.pb.table_pb2 import BackupSpace
 from raftd.shared.process.metrics import counter, gauge
 
 
@@ -24,6 +25,9 @@ class Health:
         """True from the discovery that the backup cannot be restored until it can be again."""
         self.missing_bytes = 0
         """What the backup's volume lacks to leave room for a restore."""
+        self.space = BackupSpace()
+        self.newest_ms = 0
+        """The time of the newest object in the last listing."""
         self._oldest_ms: dict[TimelineId, int] = {}
         self.failures = 0
         self.storage_failures = 0
@@ -33,13 +37,14 @@ class Health:
 
     @property
     def oldest_ms(self) -> int:
-        """The oldest moment that can be restored; 0 if none is known."""
+        """The time of the oldest restore point; 0 if none is known."""
         return min(self._oldest_ms.values(), default=0)
 
-    def listed(self, timelines: Iterable[Timeline], *, is_complete: bool) -> None:
+    def listed(self, timelines: Sequence[Timeline], *, is_complete: bool) -> None:
         """Record what the storage has. Unless that `is_complete`, other timelines are as before."""
         found = {timeline.id: timeline.snapshots[0].end_ms for timeline in timelines if timeline.snapshots}
         self._oldest_ms = found if is_complete else self._oldest_ms | found
+        self.newest_ms = max((timeline.last_ms for timeline in timelines), default=0)
 
     def notify(self) -> None:
         self.changed.set()
@@ -55,10 +60,22 @@ class Health:
         self.is_lost = True
         self.notify()
 
-    def failed(self, activity: str, error: Exception, pause_max_s: float = PAUSE_MAX_S) -> float:
-        """Count a failure, report it if it is the first in a row, and return the pause before the retry."""
+    def failed(
+        self,
+        activity: str,
+        error: Exception,
+        pause_max_s: float = PAUSE_MAX_S,
+        *,
+        blocks_backup: bool = False,
+    ) -> float:
+        """Count a failure, report it if it is the first in a row, and return the pause before the retry.
+        With `blocks_backup`, no changes are stored until the activity succeeds."""
         self.failures += 1
-        self.storage_failures += isinstance(error, StorageError)
+        self.storage_failures += isinstance(error, StorageError) or is_lack_of_space(error)
+        if blocks_backup:
+            if is_lack_of_space(error) and not self.space.is_paused:
+                self.say("the backup has paused for lack of space; `clientctl doctor` names the remedies")
+            self.space.is_paused = is_lack_of_space(error)
         if activity not in self._pauses_s:
             self.say(f"{activity} fails, trying again: {error}")
         self._pauses_s[activity] = min(2 * self._pauses_s.get(activity, PAUSE_MIN_S / 2), pause_max_s)
@@ -75,10 +92,14 @@ class Health:
         yield gauge("raftd_backup_complete_timestamp_seconds", about, self.complete_ms / 1000)
         about = "When a replay of the backup last had the cluster's HashKV, in seconds since 1970."
         yield gauge("raftd_backup_verified_timestamp_seconds", about, self.verified_ms / 1000)
-        about = "The oldest moment that can be restored, in seconds since 1970."
+        about = "The time of the oldest restore point, in seconds since 1970."
         yield gauge("raftd_backup_oldest_timestamp_seconds", about, self.oldest_ms / 1000)
         about = "The free space that the backup's volume lacks to leave room for a restore."
         yield gauge("raftd_backup_missing_bytes", about, self.missing_bytes)
+        about = "The backup's size, as it counts towards the limit; 0 for a bucket without a limit."
+        yield gauge("raftd_backup_size_bytes", about, self.space.size_bytes)
+        about = "The size above which the oldest restore points are deleted; 0 if there is none."
+        yield gauge("raftd_backup_size_limit_bytes", about, self.space.limit_bytes)
         yield gauge("raftd_backup_revision", "The newest revision in the backup.", self.revision)
         about = "Failed attempts to reach the cluster, to store or to verify."
         yield counter("raftd_backup_failures_total", about, self.failures)

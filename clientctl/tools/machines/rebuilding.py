@@ -112,6 +112,8 @@ def _described(edition: Edition, file: DescriptionFile) -> DescriptionFile:
             case [url, "on", machine] if name == BACKUP:
                 file.set("backup", url)
                 file.set("backup-on", machine)
+            case ["at", "most", size]:
+                file.set("backup-max-size", size)
             case ["on", machine]:
                 file.set("renew-on", machine)
             case [days, "days"]:

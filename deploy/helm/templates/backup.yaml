@@ -18,6 +18,9 @@ spec:
           args:
             {{- include "raftd.storageArgs" $backup | nindent 12 }}
             - --listen-metrics-url=http://0.0.0.0:2381
+            {{- with $backup.maxSize }}
+            - --max-size={{ . }}
+            {{- end }}
             {{- range $backup.extraArgs }}
             - {{ quote . }}
             {{- end }}

@@ -45,7 +45,7 @@ class Usage:
         return Service(descriptor, {"Top": self.top, "Sizes": self.sizes, **reports}, raw={"Sizes"})
 
     async def report_backup_age(self, request: BackupAgeReport, call: Call) -> ReportResponse:
-        self._backup.record(request.age_ms, request.oldest_ms, request.missing_bytes)
+        self._backup.record(request.age_ms, request.oldest_ms, request.missing_bytes, request.space)
         return ReportResponse()
 
     async def top(self, request: TopRequest, call: Call) -> TopResponse:

@@ -6,6 +6,7 @@ import trio
 
 from raftd.shared.etcd.token_format import BACKUP_AGE_METADATA
 from raftd.shared.limits import BACKUP_REPORT_LASTS_S
+from raftd.shared.pb.table_pb2 import BackupSpace
 
 _DIGITS_MAX = 15
 
@@ -15,11 +16,15 @@ class BackupAge:
         self._complete_at: float | None = None
         self._reported_at = 0.0
         self.oldest_ms = self.missing_bytes = 0
+        self.space = BackupSpace()
         """As in the last `BackupAgeReport`."""
 
-    def record(self, age_ms: int, oldest_ms: int = 0, missing_bytes: int = 0) -> None:
+    def record(
+        self, age_ms: int, oldest_ms: int = 0, missing_bytes: int = 0, space: BackupSpace | None = None
+    ) -> None:
         """The most current uploader counts, but one that finds its backup lost can retract its report."""
         self.oldest_ms, self.missing_bytes = oldest_ms, missing_bytes
+        self.space = space or BackupSpace()
         now = trio.current_time()
         complete_at = now - min(age_ms, 10**_DIGITS_MAX) / 1000
         is_outdated = now - self._reported_at > BACKUP_REPORT_LASTS_S

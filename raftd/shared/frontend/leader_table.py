@@ -104,6 +104,7 @@ class TableFrontend(ABC):
             own.backup_report_age_ms = int(self.backup_age.report_age_s() * 1000)
             own.backup_oldest_ms = self.backup_age.oldest_ms
             own.backup_missing_bytes = self.backup_age.missing_bytes
+            own.backup_space.CopyFrom(self.backup_age.space)
         return table_pb2.ReportReply(servers=[own])
 
     # Implemented by nodes and proxies.

@@ -411,6 +411,7 @@ class ServerReport(_message.Message):
     BACKUP_REPORT_AGE_MS_FIELD_NUMBER: _builtins.int
     BACKUP_OLDEST_MS_FIELD_NUMBER: _builtins.int
     BACKUP_MISSING_BYTES_FIELD_NUMBER: _builtins.int
+    BACKUP_SPACE_FIELD_NUMBER: _builtins.int
     TABLE_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
     REVOCATION_LISTS_FIELD_NUMBER: _builtins.int
@@ -446,6 +447,8 @@ class ServerReport(_message.Message):
     def warning_kinds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The kind of each warning: "not-reloaded", "authority-expires" or "renewal-due". None from earlier releases."""
 
+    @_builtins.property
+    def backup_space(self) -> Global___BackupSpace: ...
     @_builtins.property
     def table(self) -> Global___TableUpdate:
         """The server's leader table, with its members. `member_id` is 0 for a proxy."""
@@ -490,6 +493,7 @@ class ServerReport(_message.Message):
         backup_report_age_ms: _builtins.int = ...,
         backup_oldest_ms: _builtins.int = ...,
         backup_missing_bytes: _builtins.int = ...,
+        backup_space: Global___BackupSpace | None = ...,
         table: Global___TableUpdate | None = ...,
         node: Global___NodeReport | None = ...,
         revocation_lists: _abc.Iterable[Global___RevocationList] | None = ...,
@@ -503,9 +507,9 @@ class ServerReport(_message.Message):
         silent_siblings: _abc.Iterable[_builtins.str] | None = ...,
         balanced_connections: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "node", b"node", "resources", b"resources", "table", b"table"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_space", b"backup_space", "node", b"node", "resources", b"resources", "table", b"table"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_missing_bytes", b"backup_missing_bytes", "backup_oldest_ms", b"backup_oldest_ms", "backup_report_age_ms", b"backup_report_age_ms", "balanced_connections", b"balanced_connections", "broken_paths", b"broken_paths", "failing_tasks", b"failing_tasks", "listen_address", b"listen_address", "node", b"node", "plaintext_networks", b"plaintext_networks", "release", b"release", "resources", b"resources", "revocation_lists", b"revocation_lists", "siblings", b"siblings", "silent_siblings", b"silent_siblings", "table", b"table", "untested_trio", b"untested_trio", "warning_kinds", b"warning_kinds", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_missing_bytes", b"backup_missing_bytes", "backup_oldest_ms", b"backup_oldest_ms", "backup_report_age_ms", b"backup_report_age_ms", "backup_space", b"backup_space", "balanced_connections", b"balanced_connections", "broken_paths", b"broken_paths", "failing_tasks", b"failing_tasks", "listen_address", b"listen_address", "node", b"node", "plaintext_networks", b"plaintext_networks", "release", b"release", "resources", b"resources", "revocation_lists", b"revocation_lists", "siblings", b"siblings", "silent_siblings", b"silent_siblings", "table", b"table", "untested_trio", b"untested_trio", "warning_kinds", b"warning_kinds", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__backup_age_ms: _TypeAlias = _typing.Literal["backup_age_ms"]  # noqa: Y015
     _WhichOneofArgType__backup_age_ms: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms"]  # noqa: Y015
@@ -839,3 +843,41 @@ class NodeReport(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___NodeReport: _TypeAlias = NodeReport  # noqa: Y015
+
+@_typing.final
+class BackupSpace(_message.Message):
+    """The size of a continuous backup, as its uploader reports it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    LIMIT_BYTES_FIELD_NUMBER: _builtins.int
+    IS_SHORTENED_FIELD_NUMBER: _builtins.int
+    IS_PAUSED_FIELD_NUMBER: _builtins.int
+    FITTING_LIMIT_BYTES_FIELD_NUMBER: _builtins.int
+    size_bytes: _builtins.int
+    """What counts towards the limit."""
+    limit_bytes: _builtins.int
+    """0 if there is no limit."""
+    is_shortened: _builtins.bool
+    """The limit has deleted restore points that the retention would still keep."""
+    is_paused: _builtins.bool
+    """Changes cannot be stored, for lack of space."""
+    fitting_limit_bytes: _builtins.int
+    """A lower limit that would free the missing space; 0 if none would."""
+    def __init__(
+        self,
+        *,
+        size_bytes: _builtins.int = ...,
+        limit_bytes: _builtins.int = ...,
+        is_shortened: _builtins.bool = ...,
+        is_paused: _builtins.bool = ...,
+        fitting_limit_bytes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fitting_limit_bytes", b"fitting_limit_bytes", "is_paused", b"is_paused", "is_shortened", b"is_shortened", "limit_bytes", b"limit_bytes", "size_bytes", b"size_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupSpace: _TypeAlias = BackupSpace  # noqa: Y015

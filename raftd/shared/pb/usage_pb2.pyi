@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from raftd.shared.pb import table_pb2 as _table_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -25,21 +26,27 @@ class BackupAgeReport(_message.Message):
     AGE_MS_FIELD_NUMBER: _builtins.int
     OLDEST_MS_FIELD_NUMBER: _builtins.int
     MISSING_BYTES_FIELD_NUMBER: _builtins.int
+    SPACE_FIELD_NUMBER: _builtins.int
     age_ms: _builtins.int
     oldest_ms: _builtins.int
     """The oldest moment that can be restored, since 1970; 0 if unknown, and from earlier releases."""
     missing_bytes: _builtins.int
     """The free space that the backup's volume lacks to leave room for a restore."""
+    @_builtins.property
+    def space(self) -> _table_pb2.BackupSpace:
+        """Absent from earlier releases."""
+
     def __init__(
         self,
         *,
         age_ms: _builtins.int = ...,
         oldest_ms: _builtins.int = ...,
         missing_bytes: _builtins.int = ...,
+        space: _table_pb2.BackupSpace | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["space", b"space"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "missing_bytes", b"missing_bytes", "oldest_ms", b"oldest_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "missing_bytes", b"missing_bytes", "oldest_ms", b"oldest_ms", "space", b"space"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

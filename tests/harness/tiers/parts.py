@@ -85,7 +85,7 @@ PROMISES = {
         "integration/node/lifecycle/test_full_disk.py::test_members_serve_reads_and_resume_by_themselves[tmpfs]",
     ),
     "bad input stops no server": ("e2e/processes/faults/test_bad_input.py",),
-    "a backup can be restored": ("e2e/processes/test_backup.py",),
+    "a backup can be restored": ("e2e/processes/test_backup.py", "unit/backup/test_volume.py"),
     "earlier releases and their data keep working": (
         f"{MIXED}test_a_rolling_upgrade_with_authentication[815443fa]",
         "integration/node/lifecycle/test_releases.py",

@@ -118,6 +118,11 @@ def test_selectors_find_their_pods():
     assert sorted(found) == 2 * ["db-raftd"] + ["db-raftd-backup"] + 3 * ["db-raftd-proxy"]
 
 
+def test_the_uploader_gets_its_size_limit():
+    pod = pods(rendered("backup.enabled=true", "backup.maxSize=20Gi"))["db-raftd-backup"]
+    assert "--max-size=20Gi" in pod["spec"]["containers"][0]["args"]
+
+
 def test_scaling_restarts_no_proxy_and_no_stopping_pod_removes_a_member():
     three, five = pods(rendered()), pods(rendered("replicas=5"))
     assert three["db-raftd-proxy"] == five["db-raftd-proxy"]

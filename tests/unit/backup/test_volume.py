@@ -1,20 +1,21 @@
-"""A backup in a directory lives within its volume, which it may share with the temporary files."""
+"""A backup in a directory stays within its size limit, on a volume that it may share with temporary files."""
 
 import os
 import re
 import shutil
+from itertools import product
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
 
 from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.tools.backup import config
-from clientctl.tools.backup.catalog import Timeline
 from clientctl.tools.backup.errors import OtherCluster
-from clientctl.tools.backup.objects import FAILED, SEGMENT, SNAPSHOT, VERIFIED, Entry, Mark, TimelineId
+from clientctl.tools.backup.objects import SNAPSHOT, VERIFIED, Entry, TimelineId
 from clientctl.tools.backup.times import format_time
-from clientctl.tools.backup.volume import CAPACITY_FILE, Room, Volume, last_resorts, oldest_moments
+from clientctl.tools.backup.volume import LIMIT_FILE
 from clientctl.tools.members.survey import survey
 from raftd.shared.limits import MIB
 from tests.support.backup.uploading import QUICK, Backup, problems, until_reported
@@ -25,6 +26,18 @@ ON_A_VOLUME = pytest.mark.needs("root", "mount")
 VOLUME_MIB = 8
 
 
+@pytest.fixture(autouse=True)
+def without_pauses(monkeypatch):
+    monkeypatch.setattr(config, "CLOCK_SETTLE_S", 0)
+    monkeypatch.setattr(config, "SNAPSHOT_REST_FACTOR", 0)
+
+
+@pytest.fixture
+def roomy(tmp_path):
+    """A backup on an ordinary disk, which needs no root."""
+    return Backup(tmp_path)
+
+
 @pytest.fixture
 def volume(tmp_path, monkeypatch):
     with mounted(tmp_path, "tmpfs", VOLUME_MIB, inodes=10_000) as made:
@@ -33,9 +46,7 @@ def volume(tmp_path, monkeypatch):
 
 
 @pytest.fixture
-def backup(volume, monkeypatch):
-    monkeypatch.setattr(config, "CLOCK_SETTLE_S", 0)
-    monkeypatch.setattr(config, "SNAPSHOT_REST_FACTOR", 0)
+def backup(volume):
     return Backup(volume.path)
 
 
@@ -114,24 +125,35 @@ async def test_a_lack_of_room_is_reported_with_its_place_and_amount(client, back
 
 
 @ON_A_VOLUME
-@pytest.mark.slow
 @pytest.mark.parametrize("is_shared", [True, False])
-async def test_a_backup_that_has_filled_its_volume_with_changes_recovers(
+async def test_the_limit_that_doctor_names_resumes_a_backup_on_a_full_volume(
     client, backup, volume, tmp_path, monkeypatch, is_shared
 ):
     monkeypatch.setenv("TMPDIR", str(volume.path if is_shared else tmp_path))
-    with monkeypatch.context() as as_before:
-        as_before.setattr(Volume, "make_room", lambda _: Room([], 0, 0))
-        async with backup.running(client):
-            while shutil.disk_usage(volume.path).free > 0.6 * MIB:
-                await overwrite(client)
-                await backup.caught_up()
-    assert not (backup.path / CAPACITY_FILE).exists()
-    volume.leave("blocks")
     async with backup.running(client):
+        await pass_snapshots(backup, client, 8)
+    volume.leave("blocks")
+    await overwrite(client)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(backup.uploader(client).run)
+        await diagnosis_with(client, "has paused for lack of space")
+        size = re.search(r"--max-size (\w+)", str(await diagnosis_with(client, "--max-size")))[1]
+        nursery.cancel_scope.cancel()
+    async with backup.running(client, max_size_bytes=config.parse_max_size(size)) as health:
         await pass_snapshots(backup, client, 2)
+    assert not health.space.is_paused
     assert (len(backup.repository.timelines()), problems(backup)) == (1, [])
-    assert shutil.disk_usage(volume.path).free > 2 * MIB
+    await backup.assert_is_current(client)
+
+
+@ON_A_VOLUME
+async def test_objects_expire_on_a_full_volume(client, backup, volume):
+    async with backup.running(client):
+        await pass_snapshots(backup, client, 4)
+    volume.leave("blocks")
+    await overwrite(client)
+    async with backup.running(client, keep_s=0, keep_daily=0, keep_weekly=0) as health:
+        assert not health.space.is_shortened
     await backup.assert_is_current(client)
 
 
@@ -160,67 +182,41 @@ async def test_no_moment_is_given_up_for_temporary_files_on_another_volume(
     assert not health.missing_bytes
 
 
-@ON_A_VOLUME
-def test_a_new_snapshot_does_not_make_up_for_another_programs_files(backup, volume):
-    store(backup, volume, timeline(1, *[VERIFIED] * 22).entries)
-    keeper = Volume(backup.storage)
-    assert keeper.make_room().freed_bytes
-    before = backup.timeline().entries
-    volume.leave("blocks")
-    # With its indexes, a database may be several times as large as its snapshot.
-    keeper.make_room_for_snapshot(MIB, is_stored=False)
-    assert backup.timeline().entries == before
+@pytest.mark.parametrize("is_bucket", [False, True])
+async def test_a_chosen_limit_shortens_the_retention_and_doctor_says_so(client, roomy, is_bucket):
+    if is_bucket:
+        roomy.storage = Mock(wraps=roomy.storage)
+    async with roomy.running(client, max_size_bytes=MIB) as health:
+        await diagnosis_with(client, "of its limit of 1.0 MB.")
+        first = roomy.timeline().snapshots[0]
+        await pass_snapshots(roomy, client, 3)
+        await diagnosis_with(client, "of its limit of 1.0 MB, which has shortened its retention")
+        await until_reported(health, lambda: sum(it.size_bytes for it in roomy.timeline().entries) <= MIB)
+    assert first not in roomy.timeline().snapshots
+    assert (roomy.path / LIMIT_FILE).exists() != is_bucket
+    await roomy.assert_is_current(client)
 
 
-def timeline(number, *checks, is_live=False):
-    """Has a snapshot and a segment for each kind of check; "" is none."""
-    identity, entries = TimelineId(number, number), []
-    for at, check in enumerate(checks, 1):
-        entries.append(Entry(identity, SNAPSHOT, at, at, 10 * at, 10 * at))
-        entries += [Entry(identity, kind, at, at, 10 * at, 10 * at + 5) for kind in (SEGMENT, check) if kind]
-    return Timeline(identity, entries, [Mark(identity, 1, number, 0, "", is_live)])
+async def test_changes_that_exceed_the_limit_are_replaced_by_a_snapshot(client, roomy):
+    async with roomy.running(client, max_size_bytes=MIB) as health:
+        for _ in range(6):
+            await overwrite(client)
+            await roomy.caught_up()
+        await until_reported(health, lambda: health.space.is_shortened)
+    await roomy.assert_is_current(client)
 
 
-@pytest.mark.parametrize(
-    ("timelines", "ordinarily", "at_last"),
-    [
-        ([timeline(1, VERIFIED, VERIFIED, FAILED, "")], [(1, 10)], [(1, 10), (1, 30)]),
-        ([timeline(1, "", VERIFIED), timeline(2, "")], [(1, 10)], [(1, 10)]),
-        ([timeline(1, VERIFIED), timeline(2, "", VERIFIED)], [(2, 10)], [(1, 10), (2, 10)]),
-        ([timeline(1, VERIFIED, is_live=True), timeline(2, VERIFIED)], [], []),
-    ],
-)
-def test_the_last_verified_snapshot_is_never_given_up(timelines, ordinarily, at_last):
-    for rule, expected in ((oldest_moments, ordinarily), (last_resorts, at_last)):
-        entries = (entry for group in rule(timelines) for entry in group)
-        assert [(it.timeline.number, it.revision) for it in entries if it.kind == SNAPSHOT] == expected
+@pytest.mark.parametrize("record", [b"9000000000000000 4096 0\n", b"", b"1", b"\xff\xfe"])
+async def test_the_default_limit_outlasts_a_restart_and_a_damaged_one_is_replaced(client, roomy, record):
+    roomy.path.mkdir()
+    (roomy.path / LIMIT_FILE).write_bytes(record)
+    async with roomy.running(client) as health:
+        await until_reported(health, lambda: health.space.limit_bytes)
+    least_bytes = 9 * 10**15 if b"4096" in record else MIB
+    assert min(health.space.limit_bytes, int((roomy.path / LIMIT_FILE).read_text().split()[0])) >= least_bytes
 
 
-def store(backup, volume, entries, size_bytes=MIB // 10):
-    for entry in entries:
-        (path := volume.path / "object").write_bytes(os.urandom(size_bytes))
-        backup.repository.put_file(entry, path, deletes=True)
-
-
-@ON_A_VOLUME
-def test_a_file_that_grows_slowly_does_not_wear_the_backup_down(backup, volume):
-    """It takes what each deletion frees beyond the need."""
-    entries = sorted(timeline(1, *[VERIFIED] * 60).entries, key=lambda entry: entry.revision)
-    kept = []
-    for number in range(60):
-        store(backup, volume, entries[3 * number : 3 * number + 3], MIB // (9 + number % 7))
-        Volume(backup.storage).make_room()
-        if number >= 30:
-            (volume.path / f"log.{number}").write_bytes(bytes(MIB // 30))
-            Volume(backup.storage).make_room()
-            kept.append(len(backup.timeline().snapshots))
-    # The sizes repeat after seven snapshots.
-    assert kept[:7] == kept[21:28]
-    assert max(kept) < 30
-
-
-@ON_A_VOLUME
-async def test_the_backup_of_another_cluster_loses_nothing(client, backup, volume, monkeypatch):
+async def test_the_backup_of_another_cluster_loses_nothing(client, roomy, tmp_path, monkeypatch):
     save_snapshot = client.save_snapshot
 
     async def save_slowly(path):
@@ -228,8 +224,10 @@ async def test_the_backup_of_another_cluster_loses_nothing(client, backup, volum
         await save_snapshot(path)
 
     monkeypatch.setattr(type(client), "save_snapshot", lambda _, path: save_slowly(path))
-    store(backup, volume, timeline(1, *[VERIFIED] * 22).entries)
-    before = backup.timeline().entries
+    (path := tmp_path / "object").write_bytes(b"content")
+    for at, kind in product((1, 2), (SNAPSHOT, VERIFIED)):
+        roomy.repository.put_file(Entry(TimelineId(1, 1), kind, at, at, at, at), path)
+    before = roomy.timeline().entries
     with pytest.raises(OtherCluster):
-        await backup.uploader(client).run()
-    assert backup.timeline().entries == before
+        await roomy.uploader(client, max_size_bytes=1).run()
+    assert roomy.timeline().entries == before

@@ -88,8 +88,7 @@ class Directory:
         if size_bytes and disk.total and missing_bytes > 0:  # some network file systems report no size
             raise VolumeFull(
                 f"{self.path} needs {format_size(missing_bytes)} more of free space: enlarge its volume, or "
-                "delete other files there",
-                size_bytes,
+                "delete other files there"
             )
 
     def _create(self, folder: Path) -> None:

@@ -28,7 +28,6 @@ from clientctl.tools.backup.retention import delete_expired
 from clientctl.tools.backup.storage import Storage
 from clientctl.tools.backup.storage.directory import Directory
 from clientctl.tools.backup.times import now_ms
-from clientctl.tools.backup.uploader import space
 from clientctl.tools.backup.uploader.attachment import Attachment, Start
 from clientctl.tools.backup.uploader.clock import SteadyClock
 from clientctl.tools.backup.uploader.context import FAILURES, Context, in_thread
@@ -36,6 +35,7 @@ from clientctl.tools.backup.uploader.maintenance import Maintenance
 from clientctl.tools.backup.uploader.presence import Presence
 from clientctl.tools.backup.uploader.recorder import Recorder
 from clientctl.tools.backup.uploader.source import Source
+from clientctl.tools.backup.uploader.space import SizeLimit
 from clientctl.tools.backup.volume import Volume
 
 __all__ = ["OtherCluster", "Uploader"]
@@ -62,6 +62,7 @@ class Uploader:
         )
         self._context.volume = Volume(storage) if isinstance(storage, Directory) else None
         self._attachment = Attachment(self._context, new_timeline)
+        self._limit = SizeLimit(self._context, self._attachment)
 
     async def run(self) -> Never:
         """Back up until cancelled. Raises OtherCluster. Other failures are raised only until the cluster's
@@ -69,7 +70,7 @@ class Uploader:
         self._context.stored_at = trio.current_time()
         try:
             async with trio.open_nursery() as nursery:
-                for duty in (self._renew_mark, self._expire, self._keep_room, self._report_age):
+                for duty in (self._renew_mark, self._expire, self._limit.run, self._report_age):
                     nursery.start_soon(duty)
                 failure = await self._back_up()
                 nursery.cancel_scope.cancel()
@@ -90,15 +91,14 @@ class Uploader:
                     return error
                 # Without space, each attempt costs the cluster a snapshot.
                 pause_max_s = config.AUDIT_S_MAX if is_lack_of_space(error) else config.PAUSE_MAX_S
-                await trio.sleep(self._health.failed("resuming", error, pause_max_s))
+                await trio.sleep(self._health.failed("resuming", error, pause_max_s, blocks_backup=True))
 
     async def _follow(self, source: Source) -> None:
         """Record the source, until it may have been replaced."""
         ended: Exception | None = None
         while ended is None or isinstance(ended, Lost | Overtaken | Spliced):
             needs_snapshot = isinstance(ended, Overtaken | Spliced)
-            if await space.is_volume_of(self._context, source):
-                await space.make_room(self._context)
+            await self._limit.apply_before_attaching(source)
             start = await self._attachment.attach(source, needs_snapshot=needs_snapshot)
             self._health.succeeded("resuming")
             ended = await self._record(source, start)
@@ -113,7 +113,7 @@ class Uploader:
         self._health.say(f"backing up timeline {tip.timeline.number} from revision {tip.revision}")
         recorder = Recorder(self._context, source, start)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(Maintenance(self._context, source, recorder).run)
+            nursery.start_soon(Maintenance(self._context, source, recorder, self._limit).run)
             try:
                 await recorder.run()
             except FAILURES as error:
@@ -154,22 +154,22 @@ class Uploader:
                     health.failed("deleting expired objects", error)
             await trio.sleep(context.policy.audit_interval_s)
 
-    async def _keep_room(self) -> None:
-        """Make room on the volume regularly, and less often for a backup that takes long to list."""
-        context, objects = self._context, 0
-        while context.volume:
-            await trio.sleep(context.policy.audit_interval_s * (1 + objects // config.LISTED_PER_AUDIT))
-            if self._attachment.timeline:  # until then, the backup may be another cluster's
-                objects = await space.make_room(context)
-
     async def _report_age(self) -> None:
         """Tell the endpoints how old the backup is, for `doctor` and the status pages of proxies."""
         health = self._health
         while True:
             await trio.sleep(min(self._context.policy.interval_s, config.AGE_REPORT_S_MAX))
-            for endpoint in self._client.endpoints if health.complete_ms or health.is_lost else ():
+            for endpoint in self._client.endpoints:
+                complete_ms = health.complete_ms
+                if not complete_ms and not health.is_lost:
+                    if not health.space.is_paused:
+                        break
+                    complete_ms = health.newest_ms  # it has been paused since its start
                 with suppress(KeyValueError):
-                    age_ms = max(0, self._context.clock.now_ms() - health.complete_ms)
                     await self._client.report_backup_age(
-                        endpoint, age_ms, oldest_ms=health.oldest_ms, missing_bytes=health.missing_bytes
+                        endpoint,
+                        max(0, self._context.clock.now_ms() - complete_ms),
+                        oldest_ms=health.oldest_ms,
+                        missing_bytes=health.missing_bytes,
+                        space=health.space,
                     )

@@ -9,25 +9,25 @@ from trio.to_thread import run_sync
 from clientctl.errors import NotDone
 from clientctl.tools.backup import config
 from clientctl.tools.backup.catalog import Timeline
-from clientctl.tools.backup.errors import BackupError, StorageError, is_lack_of_space
+from clientctl.tools.backup.errors import BackupError, StorageError
 from clientctl.tools.backup.lineage import read_hash
 from clientctl.tools.backup.objects import FAILED, VERIFIED, Check, Entry
-from clientctl.tools.backup.uploader import space
 from clientctl.tools.backup.uploader.clock import has_passed
 from clientctl.tools.backup.uploader.context import FAILURES, Context, in_thread
 from clientctl.tools.backup.uploader.recorder import Recorder
 from clientctl.tools.backup.uploader.snapshots import fetch_snapshot, store_snapshot
 from clientctl.tools.backup.uploader.source import Source
+from clientctl.tools.backup.uploader.space import SizeLimit
 from clientctl.tools.backup.verification import compare
-from clientctl.tools.backup.volume import size_on_disk
 from raftd.shared import errors
 
 
 class Maintenance:
-    def __init__(self, context: Context, source: Source, recorder: Recorder) -> None:
+    def __init__(self, context: Context, source: Source, recorder: Recorder, limit: SizeLimit) -> None:
         self._context = context
         self._source = source
         self._recorder = recorder
+        self._limit = limit
         self._snapshot_ms = recorder.chain.base.end_ms
         self._verified_ms = 0
         self._bytes_at_snapshot = 0
@@ -38,7 +38,7 @@ class Maintenance:
         while True:
             try:
                 began = trio.current_time()
-                if self._needs_snapshot() and (began >= next_snapshot_at or self._is_short_of_space()):
+                if self._needs_snapshot() and (began >= next_snapshot_at or self._has_outgrown_limit()):
                     await self._take_snapshot()
                     took_s = trio.current_time() - began
                     next_snapshot_at = trio.current_time() + config.SNAPSHOT_REST_FACTOR * took_s
@@ -46,7 +46,7 @@ class Maintenance:
                 if is_due and not self._recorder.chain.has_failed:
                     await self._verify(self._recorder.chain.base)
                     health.succeeded(activity)
-                    await space.make_room(self._context)
+                    await self._limit.apply(self._recorder.tip.timeline)
             except FAILURES as error:
                 await trio.sleep(health.failed(activity, error, config.MAINTENANCE_PAUSE_MAX_S))
             await health.changed.wait()
@@ -60,16 +60,14 @@ class Maintenance:
             or has_passed(context.policy.snapshot_interval_s, self._snapshot_ms, context.clock.now_ms())
             or recorder.stored_bytes - self._bytes_at_snapshot
             >= max(config.SNAPSHOT_AFTER_BYTES, base.size_bytes)
-            or self._is_short_of_space(base.size_bytes)
+            or self._has_outgrown_limit(base.size_bytes)
         )
 
-    def _is_short_of_space(self, changes_bytes: int = 0) -> bool:
-        """True if only a new snapshot can free the space that the backup needs, and the changes since the
+    def _has_outgrown_limit(self, changes_bytes: int = 0) -> bool:
+        """True if only a new snapshot can bring the backup within its size limit, and the changes since the
         last one take more than this."""
-        volume, least_bytes = self._context.volume, max(changes_bytes, config.EARLY_SNAPSHOT_BYTES_MIN)
-        return (
-            bool(volume and volume.is_outgrown) and size_on_disk(self._recorder.chain.segments) > least_bytes
-        )
+        least_bytes = max(changes_bytes, config.EARLY_SNAPSHOT_BYTES_MIN)
+        return self._limit.excess_in(self._recorder.chain.segments) > least_bytes
 
     async def _take_snapshot(self) -> None:
         recorder = self._recorder
@@ -90,7 +88,7 @@ class Maintenance:
             raise NotDone(errors.UNAVAILABLE, "the member that gave its HashKV is behind the backup")
         failures = health.storage_failures
         while recorder.tip.revision < revision:
-            if health.storage_failures > failures and self._is_short_of_space(base.size_bytes):
+            if health.storage_failures > failures and self._has_outgrown_limit(base.size_bytes):
                 raise StorageError("the changes to verify cannot be stored")
             await health.changed.wait()
         check = Check(
@@ -100,9 +98,7 @@ class Maintenance:
         failure = None
         try:
             await run_sync(compare, repository, timeline, revision, check)
-        except (StorageError, OSError) as error:
-            if is_lack_of_space(error):
-                await space.make_room_for_snapshot(self._context, self._source, error, is_stored=True)
+        except StorageError:
             raise
         except BackupError as error:
             # A new snapshot makes later moments restorable.

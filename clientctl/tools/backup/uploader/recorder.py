@@ -214,7 +214,7 @@ class Recorder:
                     pending = None
                 return await self._report(complete_ms)
             except StorageError as error:
-                await trio.sleep(self._health.failed("storing changes", error))
+                await trio.sleep(self._health.failed("storing changes", error, blocks_backup=True))
             except Lost as error:
                 return self._lose(error)
 
@@ -262,4 +262,5 @@ class Recorder:
         # A restore fails while the timeline lacks revisions that it has had.
         if not has_failed and chain.base == self.chain.base and chain.revision >= reached:
             self._health.stored(tip.revision, complete_ms)
+        self._health.space.is_paused = False
         self._health.succeeded("storing changes")

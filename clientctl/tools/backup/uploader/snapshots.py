@@ -13,11 +13,10 @@ from trio.to_thread import run_sync
 
 from clientctl.errors import NotDone
 from clientctl.tools.backup import config
-from clientctl.tools.backup.errors import Diverged, StorageError, is_lack_of_space
+from clientctl.tools.backup.errors import Diverged
 from clientctl.tools.backup.objects import SNAPSHOT, Entry, Row, TimelineId
 from clientctl.tools.backup.scratch import scratch_directory
 from clientctl.tools.backup.snapshot_file import SnapshotFile
-from clientctl.tools.backup.uploader import space
 from clientctl.tools.backup.uploader.context import Context, in_thread
 from clientctl.tools.backup.uploader.observer import read_auth
 from clientctl.tools.backup.uploader.source import Source
@@ -38,19 +37,7 @@ class Snapshot:
 
 @asynccontextmanager
 async def fetch_snapshot(context: Context, source: Source) -> AsyncIterator[Snapshot]:
-    """Raises KeyValueError, Diverged, NotBolt or OSError. If the snapshot finds no space, here or in the
-    block, this makes room for the next attempt."""
-    try:
-        async with _fetched(context, source) as snapshot:
-            yield snapshot
-    except (StorageError, OSError) as error:
-        if is_lack_of_space(error):
-            await space.make_room_for_snapshot(context, source, error)
-        raise
-
-
-@asynccontextmanager
-async def _fetched(context: Context, source: Source) -> AsyncIterator[Snapshot]:
+    """Raises KeyValueError, Diverged, NotBolt or OSError."""
     directory = await run_sync(scratch_directory)
     try:
         path = Path(directory.name) / SNAPSHOT

@@ -1,68 +1,135 @@
-"""Applies `clientctl.tools.backup.volume` for an uploader. For a bucket, these functions do nothing."""
+"""Applies an uploader's size limit, and warns when its volume is short of space."""
 
+from collections.abc import Iterable
 from contextlib import suppress
-from functools import partial
 from operator import attrgetter
+from typing import Never
 
-from clientctl.errors import KeyValueError
-from clientctl.tools.backup.errors import StorageError, VolumeFull
+import trio
+
+from clientctl.tools.backup import config
+from clientctl.tools.backup.catalog import Timeline
+from clientctl.tools.backup.errors import StorageError
 from clientctl.tools.backup.lineage import is_related
-from clientctl.tools.backup.scratch import shares_volume
+from clientctl.tools.backup.objects import Entry, TimelineId
+from clientctl.tools.backup.size_limit import Plan, Record, plan_deletions, size_on_disk
+from clientctl.tools.backup.storage.directory import floor_bytes
 from clientctl.tools.backup.times import format_time
+from clientctl.tools.backup.uploader.attachment import Attachment
 from clientctl.tools.backup.uploader.context import Context, in_thread
+from clientctl.tools.backup.uploader.observer import read_members
 from clientctl.tools.backup.uploader.source import Source
 from clientctl.tools.backup.volume import Volume
 from raftd.shared.settings.units import format_size
 
 
-async def make_room(context: Context) -> int:
-    """Give up old moments if necessary, and report the result. Returns the number of objects."""
-    volume, health = context.volume, context.health
-    if volume is None:
-        return 0
-    try:
-        room = await in_thread(volume.make_room)
-    except (StorageError, OSError):
-        return 0  # storing meets the same failure, and reports it
-    health.listed(room.timelines, is_complete=True)
-    if room.freed_bytes:
-        health.say(f"to stay within its volume, the backup now begins at {format_time(health.oldest_ms)}")
-    if room.missing_bytes and not health.missing_bytes:
-        health.say(
-            f"{volume.path} needs {format_size(room.missing_bytes)} more of free space to leave room for a "
-            "restore: enlarge its volume, or delete other files there"
-        )
-    health.missing_bytes = room.missing_bytes
-    return sum(len(timeline.entries) for timeline in room.timelines)
+class SizeLimit:
+    """Does nothing for a bucket without a limit."""
 
+    def __init__(self, context: Context, attachment: Attachment) -> None:
+        self._context = context
+        self._attachment = attachment
+        self._is_needed = bool(context.volume or context.policy.max_size_bytes)
+        self._lock = trio.Lock()
+        self._record = Record()
+        self._is_outgrown = False
+        self._objects = 0
 
-async def make_room_for_snapshot(
-    context: Context, source: Source, failure: Exception, *, is_stored: bool = False
-) -> None:
-    """Call this when the source has sent a snapshot that there was no space to store, or else to verify."""
-    volume = context.volume
-    if volume is None or not await is_volume_of(context, source):
-        return
-    size_bytes = await _snapshot_bytes(volume, source, failure)
-    give_up = partial(volume.make_room_for_snapshot, is_stored=is_stored)
-    if size_bytes and (freed_bytes := await in_thread(give_up, size_bytes)):
-        context.health.say(f"gave up {format_size(freed_bytes)} of the backup for a new snapshot")
+    def excess_in(self, entries: Iterable[Entry]) -> int:
+        """Return what these objects count for if the backup has outgrown its limit, and otherwise 0."""
+        return size_on_disk(entries, self._record.file_bytes_min) if self._is_outgrown else 0
 
+    async def run(self) -> Never:
+        """Apply the limit regularly, and less often for a backup that takes long to list."""
+        while True:
+            intervals = 1 + self._objects // config.LISTED_PER_AUDIT
+            await trio.sleep(intervals * self._context.policy.audit_interval_s)
+            if self._attachment.timeline:  # until then, the backup may be another cluster's
+                await self.apply(self._attachment.timeline)
 
-async def is_volume_of(context: Context, source: Source) -> bool:
-    """True if the backup is in a directory, and its newest timeline is of this cluster or its predecessor."""
-    if context.volume is None or not (timelines := await in_thread(context.repository.timelines)):
-        return False
-    newest = max(timelines, key=attrgetter("recency"))
-    is_successor = source.lineage and is_related(source.lineage, newest) and not newest.is_live
-    return newest.id.cluster_id == source.cluster_id or bool(is_successor)
+    async def apply_before_attaching(self, source: Source) -> None:
+        """Apply the limit if the newest timeline is of this cluster or its predecessor. Attaching takes disk
+        space, which a lowered limit may have to free first."""
+        if not self._is_needed or not (timelines := await in_thread(self._context.repository.timelines)):
+            return
+        newest = max(timelines, key=attrgetter("recency"))
+        if newest.id.cluster_id == source.cluster_id:
+            members = await read_members(source.client)  # a clone has others
+            is_ours = all(mark.members in ("", members) for mark in newest.marks if mark.is_live)
+        else:
+            is_ours = bool(source.lineage and is_related(source.lineage, newest)) and not newest.is_live
+            is_ours &= all(timeline.id.cluster_id != source.cluster_id for timeline in timelines)
+        if is_ours:
+            await self.apply(newest.id)
 
+    async def apply(self, own: TimelineId) -> None:
+        """Delete what exceeds the limit, and report the result."""
+        if not self._is_needed:
+            return
+        context, activity = self._context, "applying the size limit"
+        async with self._lock:
+            try:
+                plan, left = await in_thread(self._delete, own, context.clock.now_ms())
+            except (StorageError, OSError) as error:
+                context.health.failed(activity, error)
+                return
+            self._record, self._is_outgrown = plan.record, plan.has_outgrown_limit
+            self._objects = sum(len(timeline.entries) for timeline in left)
+            context.health.listed(left, is_complete=True)
+            self._report(plan)
+            for timeline in left:
+                if context.volume and timeline.id == own:
+                    with suppress(StorageError, OSError):
+                        await self._warn(context.volume, timeline, plan)
+            context.health.succeeded(activity)
 
-async def _snapshot_bytes(volume: Volume, source: Source, failure: Exception) -> int:
-    """Return the size of a snapshot's largest file on this volume; 0 if unknown, or if another is full."""
-    if not await in_thread(shares_volume, volume.path):
-        return failure.size_bytes if isinstance(failure, VolumeFull) else 0
-    for endpoint in source.client.endpoints:
-        with suppress(KeyValueError):
-            return max((await source.client.status(endpoint)).dbSizeInUse, volume.snapshot_bytes)
-    return 0
+    def _delete(self, own: TimelineId, now_ms: int) -> tuple[Plan, list[Timeline]]:
+        """Return the plan that was carried out, and what is left. Blocks."""
+        repository, volume = self._context.repository, self._context.volume
+        usage, record = None, self._record
+        if volume:
+            usage = volume.usage()  # before the listing, or objects that expire meanwhile would count twice
+            # Another uploader may have raised the stored limit, and a full disk may have refused ours.
+            record = max(record, volume.read_record(), key=lambda it: it.default_limit_bytes or 0)
+        timelines = repository.timelines()
+        plan = plan_deletions(usage, record, timelines, own, self._context.policy, now_ms)
+        names = [entry.name for entry in plan.deletions]
+        for count, name in enumerate(names):
+            repository.progress("Deleting the oldest restore points", count, len(names))
+            repository.storage.delete(name)
+        if volume:
+            volume.write_record(plan.record)
+        return plan, [timeline.without(set(names)) for timeline in timelines]
+
+    def _report(self, plan: Plan) -> None:
+        context, health = self._context, self._context.health
+        limit = f"its size limit of {format_size(plan.limit_bytes or 0)}"
+        if plan.deletions:
+            health.say(f"to stay within {limit}, the backup now begins at {format_time(health.oldest_ms)}")
+        elif plan.limit_bytes and not health.space.limit_bytes:
+            health.say(f"the backup takes {format_size(plan.size_bytes)} of {limit}")
+        health.space.size_bytes, health.space.limit_bytes = plan.size_bytes, plan.limit_bytes or 0
+        retained_since_ms = max(0, context.clock.now_ms() - context.policy.retention_s * 1000)
+        health.space.is_shortened = plan.record.deleted_until_ms > retained_since_ms
+
+    async def _warn(self, volume: Volume, timeline: Timeline, plan: Plan) -> None:
+        """Report the space that a restore would lack, and a limit that would free it."""
+        health, work_bytes = self._context.health, await in_thread(volume.work_bytes, timeline)
+        if not (usage := await in_thread(volume.usage)):
+            return
+        reserve_bytes = min(config.RESERVE_BYTES_MAX, usage.total_bytes // config.RESERVE_DIVISOR)
+        # A verification or a restore may be using the space for the other copies just now.
+        is_short = usage.free_bytes < reserve_bytes + work_bytes // config.REPLAY_COPIES
+        missing_bytes = reserve_bytes + work_bytes - usage.free_bytes if is_short else 0
+        if missing_bytes and not health.missing_bytes:
+            health.say(
+                f"{volume.path} needs {format_size(missing_bytes)} more of free space to leave room for a "
+                "restore: enlarge its volume, or delete other files there"
+            )
+        health.missing_bytes = missing_bytes
+        limit_bytes = plan.limit_that_frees(missing_bytes)
+        if limit_bytes is None and health.space.is_paused:  # resuming needs no reserve
+            limit_bytes = plan.limit_that_frees(
+                missing_bytes - reserve_bytes + floor_bytes(usage.total_bytes)
+            )
+        health.space.fitting_limit_bytes = limit_bytes or 0

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from clientctl.arguments.output_file import write_output
+from clientctl.tools.backup.config import parse_max_size
 from clientctl.tools.certificates.authority import DAYS_MAX, CertificatesRefused
 from clientctl.tools.certificates.issuing import (
     CERTIFICATE_DAYS,
@@ -33,7 +34,10 @@ HOST_KEYS_FILE: Final = "known-host-keys"
 """In a machine's folder: its `host_keys`."""
 _TABLES: Final = {Role.NODE: "nodes", Role.PROXY: "proxies", Role.CLIENT: "clients"}
 _PEOPLE: Final = "people"
-_SETTINGS: Final = ("cluster", "backup", "backup-on", "ssh-user", "ssh-key", "renew-on", "lifetime", "nginx")
+_SETTINGS: Final = (
+    *("cluster", "backup", "backup-on", "backup-max-size"),
+    *("ssh-user", "ssh-key", "renew-on", "lifetime", "nginx"),
+)
 _TEMPLATE: Final = """\
 # The machines and people of a raftd cluster. After a change, run `clientctl setup` and `clientctl deliver`.
 #
@@ -78,6 +82,8 @@ class Description:
     lifetime_days: float = 0
     nginx: int = 0
     """How many proxyd run behind NGINX on each proxy's machine; 0 without NGINX."""
+    backup_max_size: str = ""
+    """The backup's size limit, such as 20GiB; empty for the default."""
 
     def of(self, role: Role) -> list[Machine]:
         return [machine for machine in self.machines if machine.role is role]
@@ -223,6 +229,15 @@ def _days(value: object) -> float:
     return days
 
 
+def _max_size(text: str) -> str:
+    try:
+        if text:
+            parse_max_size(text)
+    except ValueError as error:
+        raise InvalidSetup(f"backup-max-size: {error}") from None
+    return "".join(text.split())
+
+
 def _proxyd_count(value: object) -> int:
     text = str(min(COUNTS) if value is True else value or 0)
     if text not in map(str, (0, *COUNTS)):
@@ -263,6 +278,7 @@ def _parsed(document: Mapping[str, Any]) -> Description:
         renew_on=renew_on,
         lifetime_days=_days(document["lifetime"]) if "lifetime" in document else 0,
         nginx=_proxyd_count(document.get("nginx")),
+        backup_max_size=_max_size(document.get("backup-max-size", "")),
     )
 
 

@@ -97,6 +97,7 @@ def of_directory(certificates: CertificateDirectory, description: Description) -
             digests[f"{machine.name}/{name}"] = _digest([*salt.split(), *files[name].strip().splitlines()])
     settings = {
         BACKUP: description.backup and f"{description.backup} on {description.backup_on}",
+        "the backup's size": description.backup_max_size and f"at most {description.backup_max_size}",
         RENEWAL: description.renew_on and f"on {description.renew_on}",
         "the lifetime": description.lifetime_days and f"{description.lifetime_days:g} days",
         "the NGINX": description.nginx and f"in front of {description.nginx} proxyd",

@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from clientctl.arguments.output_file import write_output
+from clientctl.tools.backup.config import MAX_SIZE_VARIABLE
 from clientctl.tools.certificates.issuing import (
     HOLDINGS,
     OPERATOR,
@@ -44,7 +45,12 @@ from clientctl.tools.machines.errors import InvalidSetup
 from clientctl.tools.machines.machine import Machine, canonical
 from clientctl.tools.machines.raftd_python.nginx import COUNT_FILE
 from clientctl.tools.machines.raftd_python.receiver import FOUNDED_FILE
-from clientctl.tools.machines.raftd_python.settings_files import BACKUP_FILE, backup_url, with_backup_url
+from clientctl.tools.machines.raftd_python.settings_files import (
+    BACKUP_FILE,
+    backup_url,
+    with_backup_url,
+    with_variable,
+)
 from clientctl.tools.machines.raftd_python.toml_text import as_toml, with_value
 from clientctl.tools.machines.system_python.claim import Claim
 from clientctl.tools.machines.system_python.host import read_text
@@ -240,8 +246,10 @@ class MachineFolders:
             wanted[folder / COUNT_FILE] = f"{description.nginx}\n" if has_nginx else None
             wanted[folder / BACKUP_FILE] = None
             if description.backup and machine.name == description.backup_on:
-                text = _read(folder / BACKUP_FILE) or ""
-                wanted[folder / BACKUP_FILE] = with_backup_url(text, description.backup)
+                text = with_backup_url(_read(folder / BACKUP_FILE) or "", description.backup)
+                wanted[folder / BACKUP_FILE] = with_variable(
+                    text, MAX_SIZE_VARIABLE, description.backup_max_size
+                )
         wanted |= {path: _with_settings(path, content) for path, content in settings.items()}
         for path, content in wanted.items():
             if content is None and is_present(path):

@@ -41,6 +41,11 @@ def with_backup_url(text: str, url: str) -> str:
     return changed if count else f"BACKUP_URL={url}\n{text}"
 
 
+def with_variable(text: str, name: str, value: str) -> str:
+    """Return the text of a backup.env with this value, or without the variable if the value is empty."""
+    return _merged_variables(text, _variables(text).get(name, ""), value and f"{name}={value}")
+
+
 def without_founding(text: str) -> str:
     """Return a node's settings, changed so that an empty data directory founds no cluster, unless they have
     an initial-cluster-state of their own. Raises ValueError."""

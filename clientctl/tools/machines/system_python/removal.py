@@ -24,7 +24,7 @@ _FUNCTIONS: Final = CURRENT_RELEASE / "share/raftd/machine.sh"
 _UNINSTALL: Final = (
     f"program=teardown; source {_FUNCTIONS}; locate ''; remove_programs; remove_installer_files"
 )
-_OF_BACKUP: Final = re.compile(r"\d{4,}-[0-9a-f]+|uploaders|capacity")
+_OF_BACKUP: Final = re.compile(r"\d{4,}-[0-9a-f]+|uploaders|capacity|size-limit")
 """A backup's directory may hold other things too."""
 _CLAIM: Final = ("tls/*-ca.crt", "delivered/identity", "delivered/edition.json", "delivered/last-seen.json")
 _SETTINGS: Final = (

@@ -1,6 +1,7 @@
 """What a delivery does to a machine's files. Each machine is a directory; `tests/e2e/machines` has real
 ones."""
 
+import re
 import shutil
 import tomllib
 
@@ -55,6 +56,17 @@ def test_the_backups_credentials_survive_another_url(ask, made, etc):
     assert run(["setup", f"--dir={made}", "--backup=s3://bucket/two"]) == 0
     ask("p1")
     assert (etc / "backup.env").read_text() == "BACKUP_URL=s3://bucket/two\nAWS_PROFILE=ours\n"
+
+
+def test_the_backups_limit_follows_the_description(ask, made, etc):
+    ask("p1")
+    original = (made / "cluster.toml").read_text()
+    edit(etc / "backup.env", "\n", "\nBACKUP_MAX_SIZE=1MiB\n")  # as `doctor` advises
+    for size, status, installed in (("20", 3, ["1MiB"]), ("20 GiB", 0, ["20GiB"]), ("", 0, [])):
+        (made / "cluster.toml").write_text(f'backup-max-size = "{size}"\n{original}')
+        assert run(["setup", f"--dir={made}"]) == status
+        ask("p1")
+        assert re.findall("BACKUP_MAX_SIZE=(.*)", (etc / "backup.env").read_text()) == installed
 
 
 def test_a_node_with_other_ports_is_not_broken(ask, made, etc):
