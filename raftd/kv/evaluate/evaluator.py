@@ -75,6 +75,7 @@ class Evaluator:
         self._deferred_index = 0
         """The last entry that must be applied before the state is known."""
         self._sessions: dict[int, _Session] = {}
+        """The least recently used come first."""
         self._sessions_in_log: dict[int, int] = {}
         """Sessions whose state will be known once an entry is applied, with the index of that entry."""
         self._session_count_max = 0
@@ -133,6 +134,16 @@ class Evaluator:
             self._session_count_max = applied.session_count
         if self.revision is None and index >= self._deferred_index:
             self.revision = applied.revision
+        self._forget_expired(applied.cluster_time_ms)
+
+    def _forget_expired(self, cluster_time_ms: int) -> None:
+        expired = []
+        for session, known in self._sessions.items():
+            if cluster_time_ms - known.used_ms < self._limits.session_idle_ms:
+                break
+            expired.append(session)
+        for session in expired:
+            del self._sessions[session]
 
     def learn_sessions(
         self,

@@ -447,3 +447,17 @@ def test_an_entry_that_does_not_fit_the_tables_is_reported_and_applied(revision,
     entry = Entry(9, 1, EntryKind.COMMANDS, encode_payload(0, [], revision, [evaluated]))
     assert replica.machine.apply(replica.transaction, entry).divergence.is_ahead is is_ahead
     assert replica.call(rpc_pb2.RangeRequest(key=b"new")).kvs
+
+
+def test_the_leader_forgets_the_sessions_that_have_expired() -> None:
+    evaluator, replica = Evaluator(LIMITS, ProposedState(lambda: None)), Replica(LIMITS)
+    evaluator.on_elected()
+    busy = 1
+    for index in range(1, 50):
+        time_ms, groups = 100 * index, [Group.of(index, 0, [Command(Kind.PUT, 1, b"", b"k")])]
+        evaluator.on_proposed(index, groups)
+        entry = Entry(index, TERM, EntryKind.COMMANDS, encode_payload(time_ms, ()))
+        evaluator.on_applied(index, replica.machine.apply(replica.transaction, entry))
+        evaluator.learn_sessions(index, time_ms, groups, [""], [1])
+        assert evaluator.claim_numbers(time_ms, Group.of(busy, index, [Command(Kind.PUT, index + 1, b"")]))
+    assert evaluator._sessions.keys() == {busy, 47, 48, 49}
