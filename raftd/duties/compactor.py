@@ -55,6 +55,7 @@ class Compactor:
         self._wakeup = trio.Event()
         self._halving = trio.Lock()
         self._halved_at = 0
+        self._awaits_pruning = False
         node.follow(self._on_applied)
 
     async def run(self) -> None:
@@ -65,8 +66,14 @@ class Compactor:
                 nursery.start_soon(self._compact_by_retention, self._retention)
 
     def _on_applied(self, entry: Entry, applied: Applied) -> None:
-        if applied.compaction_pending:
+        # An election and a change of the format level each append an entry, so an idle cluster gets here too.
+        self._awaits_pruning = applied.awaits_pruning
+        if applied.compaction_pending or self._is_pruning_due:
             self._wakeup.set()
+
+    @property
+    def _is_pruning_due(self) -> bool:
+        return self._awaits_pruning and self._node.formats.knows_pruning
 
     async def _watch_leadership(self) -> None:
         """Make a new leader resume a compaction that its predecessor started."""
@@ -83,7 +90,7 @@ class Compactor:
             await self._wakeup.wait()
             self._wakeup = trio.Event()
             async with trio.open_nursery() as steps:
-                while node.is_leader and node.tables.compaction_pending:
+                while node.is_leader and (node.tables.compaction_pending or self._is_pruning_due):
                     await slots.acquire()
                     await node.reserve.wait_for_space()
                     steps.start_soon(self._propose_step, slots, has_ended := trio.Event())
@@ -103,7 +110,8 @@ class Compactor:
         await trio.sleep(COMPACTION_PAUSE_S)
 
     async def _propose_step(self, slots: trio.Semaphore, has_ended: trio.Event) -> None:
-        answer = await execute(self._node, single(Kind.COMPACT_STEP, b""))
+        kind = Kind.ENABLE_PRUNING if self._is_pruning_due else Kind.COMPACT_STEP
+        answer = await execute(self._node, single(kind, b""))
         if not isinstance(answer, Refusal) and answer.code != errors.OK:
             await trio.sleep(HOUSEKEEPING_S)  # back off
         slots.release()

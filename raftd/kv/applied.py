@@ -24,7 +24,7 @@ class Applied:
     """The store's revision after the entry."""
     compacted_revision: int
     compaction_pending: bool
-    """True if old versions remain to be removed; the leader then proposes COMPACT_STEP commands."""
+    """True if old versions or links remain to be removed; the leader then proposes COMPACT_STEP commands."""
     lease_changes: Sequence[LeaseChange]
     """In order: one entry may grant, revoke and grant the same lease again."""
     bugs: Sequence[str] = ()
@@ -49,3 +49,5 @@ class Applied:
     """The digests of the tokens that were in use (`raftd.kv.auth.token_renewals`)."""
     is_deleting: bool = False
     """True if a lazy deletion has rows left to remove in the background."""
+    awaits_pruning: bool = False
+    """See `State`."""

@@ -24,6 +24,7 @@ from raftd.kv.evaluate.on_apply import apply_txn, apply_write
 from raftd.kv.evaluate.operations import delete_of, put_of
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc.compaction import begin_compaction, step_compaction
+from raftd.kv.mvcc.pruning import enable_pruning
 from raftd.kv.mvcc.store import MvccStore
 from raftd.kv.requests.lessor import Lessor
 from raftd.kv.requests.validation import check_delete_request, check_lease_grant, check_put_request, check_txn
@@ -346,6 +347,10 @@ class EntryApplier:
         step_compaction(self._transaction, self._state, self._limits)
         return header_only(self._store.revision)
 
+    def _enable_pruning(self, data: bytes) -> bytes:
+        enable_pruning(self._state)
+        return header_only(self._store.revision)
+
 
 def _commands(group: Group) -> Iterator[tuple[int, int, bytes, bytes]]:
     """Yield the sequence number, kind, key and request of each command."""
@@ -371,6 +376,7 @@ _EXECUTORS: Final[dict[int, Callable[[EntryApplier, bytes], bytes]]] = {
     Kind.LEASE_EXPIRE: EntryApplier._lease_expire,
     Kind.LEASE_CHECKPOINT: EntryApplier._lease_checkpoint,
     Kind.COMPACT_STEP: EntryApplier._compact_step,
+    Kind.ENABLE_PRUNING: EntryApplier._enable_pruning,
     Kind.AUTH: EntryApplier._change_policy,
     Kind.RENEW_TOKENS: EntryApplier._renew_tokens,
     Kind.REGISTER: EntryApplier._refuse_for_session,

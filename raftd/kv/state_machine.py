@@ -102,6 +102,7 @@ class StateMachine:
             divergence=divergence,
             renewed_tokens=renewed_tokens,
             is_deleting=bool(state.deletions),
+            awaits_pruning=state.awaits_pruning,
         )
 
     def is_deleting(self, reader: Reader) -> bool:
@@ -259,8 +260,8 @@ class StateMachine:
         return State.load(reader).compacted_revision
 
     def compaction_pending(self, reader: Reader) -> bool:
-        """Return True if old versions remain to be removed. The leader proposes COMPACT_STEP until it is
-        False."""
+        """Return True if old versions or links remain to be removed. The leader proposes COMPACT_STEP until
+        it is False."""
         return compaction_pending(State.load(reader))
 
     def current_revision(self, reader: Reader) -> int:

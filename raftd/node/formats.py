@@ -3,7 +3,13 @@
 from collections.abc import Callable
 
 from raftd.kv.auth.policy import POLICY_VERSION, Policy
-from raftd.kv.schema.log_entry import CHECKPOINTS_FORMAT, RENEWALS_FORMAT, TOKEN_KEYS_FORMAT, USERS_FORMAT
+from raftd.kv.schema.log_entry import (
+    CHECKPOINTS_FORMAT,
+    PRUNING_FORMAT,
+    RENEWALS_FORMAT,
+    TOKEN_KEYS_FORMAT,
+    USERS_FORMAT,
+)
 
 
 class Formats:
@@ -34,3 +40,8 @@ class Formats:
     def knows_checkpoints(self) -> bool:
         """True if all members can read commands of kind LEASE_CHECKPOINT."""
         return self._payload_format() >= CHECKPOINTS_FORMAT
+
+    @property
+    def knows_pruning(self) -> bool:
+        """True if all members can read commands of kind ENABLE_PRUNING."""
+        return self._payload_format() >= PRUNING_FORMAT

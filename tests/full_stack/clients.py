@@ -10,6 +10,7 @@ from google.protobuf.message import Message
 
 from clientctl.errors import Compacted, KeyValueError, NotDone
 from clientctl.requests import compare, txn_request
+from raftd.kv.schema.key_encoding import CHUNK_BYTES
 from raftd.shared import errors
 from raftd.shared.limits import KIB
 from raftd.shared.pb import rpc_pb2 as rpc
@@ -125,6 +126,20 @@ class Client(Actor):
         request = self._put(key)
         request.value = request.value.ljust(kib * KIB, PADDING.encode())
         return await self._call(request)
+
+    @means("puts {count} long keys under {key}, deletes some and compacts", 0.7)
+    async def churn_long_keys(self, count: int, key: str) -> None:
+        """The keys share their first trie link, and some their second."""
+        chunk = PADDING * CHUNK_BYTES
+        for number in range(count):
+            await self.put(f"{key}{chunk}{number % 3}{chunk}{number}")
+        await self._call(
+            rpc.DeleteRangeRequest(
+                key=f"{key}{chunk}{count % 2}".encode(), range_end=f"{key}{chunk}3".encode()
+            )
+        )
+        await self.put(key)
+        await self.compact(0)
 
     @means("replaces {key}", 3)
     async def replace(self, key: str) -> None:

@@ -123,6 +123,11 @@ def test_a_wrong_answer_after_a_recovery_is_noticed(name, bug, failure):
 
 
 @pytest.mark.slow
+def test_members_prune_the_links_of_long_keys_alike():
+    simulate("--replay", STORIES / "long_keys.txt")
+
+
+@pytest.mark.slow
 def test_a_continuous_backup_survives_a_failover():
     assert "uploader: verified revision" in simulate("--replay", STORIES / "continuous_backup.txt")
 

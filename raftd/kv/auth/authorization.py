@@ -20,6 +20,7 @@ _FREE: Final = frozenset(
         Kind.LEASE_EXPIRE,
         Kind.LEASE_CHECKPOINT,
         Kind.COMPACT_STEP,
+        Kind.ENABLE_PRUNING,
         Kind.RENEW_TOKENS,
     }
 )

@@ -38,6 +38,7 @@ _KEEP_KEYS: Final = frozenset(
         Kind.LEASE_CHECKPOINT,
         Kind.COMPACT,
         Kind.COMPACT_STEP,
+        Kind.ENABLE_PRUNING,
         Kind.REGISTER,
         Kind.CLOSE,
         Kind.RENEW_TOKENS,

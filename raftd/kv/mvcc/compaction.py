@@ -12,6 +12,8 @@ was written since the last compaction, not on the size of the store.
 Invariant: before the cursor (`compaction_main`, `compaction_sub`), each key has at most one version below C,
 a put that is live at C. The compaction is finished once the cursor is beyond C.
 
+The steps also prune the key trie (`raftd.kv.mvcc.pruning`).
+
 A step takes 4 to 11 ms on a 2 GHz Xeon, and a large compaction halves the peak rate while it lasts.
 """
 
@@ -21,6 +23,7 @@ from typing import Any, Final, NamedTuple
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc.lazy_delete import advance_for_compaction
 from raftd.kv.mvcc.masked_view import masked
+from raftd.kv.mvcc.pruning import prune, step_sweep
 from raftd.kv.mvcc.store import has_anchor
 from raftd.kv.schema import key_encoding
 from raftd.kv.schema.key_encoding import HISTORY
@@ -50,12 +53,14 @@ def begin_compaction(state: State, revision: int) -> None:
 
 
 def compaction_pending(state: State) -> bool:
-    return state.compaction_main <= state.compacted_revision
+    """Return True if `step_compaction` has work."""
+    return state.compaction_main <= state.compacted_revision or bool(state.sweep_cursor)
 
 
 def step_compaction(transaction: Transaction, state: State, limits: Limits) -> None:
     """Run the next step of the pending compaction, if there is one."""
-    if not compaction_pending(state):
+    step_sweep(transaction, state, limits.compaction_step_links)
+    if state.compaction_main > state.compacted_revision:
         return
     start = revision_key_of(state.compaction_main, state.compaction_sub)
     advance_for_compaction(transaction, state, start, limits.compaction_step_rows + 1)
@@ -63,8 +68,10 @@ def step_compaction(transaction: Transaction, state: State, limits: Limits) -> N
     at_compacted = revision_key_of(state.compacted_revision, 0)
     dropped: dict[bytes, Any] = {}
     size = _SizeLimit(limits.compaction_step_bytes)
+    links: dict[bytes, bytes] = {}
+    is_pruning = state.has_links and state.prunes_links
     for row, old_versions in _with_old_versions(transaction, written, at_compacted):
-        if size.is_reached():
+        if size.is_reached() or len(links) >= limits.compaction_step_links:
             end = row.revision_key
             break
         if row.predecessor in old_versions and row.predecessor not in dropped:
@@ -72,7 +79,10 @@ def step_compaction(transaction: Transaction, state: State, limits: Limits) -> N
             size.add(old_versions[row.predecessor])
         if row.is_delete and row.revision_key in old_versions:
             dropped.setdefault(row.revision_key, old_versions[row.revision_key])
+            if is_pruning:
+                links.update(key_encoding.path_of(transaction, key_of(old_versions[row.revision_key])))
     _drop(transaction, masked(transaction, state), dropped)
+    prune(transaction, state, links)
     state.compaction_main, state.compaction_sub = main_and_sub(end)
 
 

@@ -120,15 +120,18 @@ class RangeScan:
         if self._keys is None:
             return iter(self._single)
         if backwards:
-            if self._strategy is _Strategy.CURRENT and not self._view.has_links:
+            if self._strategy is _Strategy.CURRENT and self._are_short():
                 return key_encoding.walk_back(self._view.reader, *self._keys)
             return bulk.backwards(self._rows())
         return self._rows()
 
+    def _are_short(self) -> bool:
+        return self._keys is not None and self._view.are_short(self._keys)
+
     def _rows(self) -> Iterator[Row]:
         if self._strategy is _Strategy.CURRENT:
             return self._view.live(self._key, self._range_end)
-        if self._strategy is _Strategy.ALL_VERSIONS or self._view.has_links:
+        if self._strategy is _Strategy.ALL_VERSIONS or not self._are_short():
             return self._rows_at(self._view.revision_keys(self._key, self._range_end, self._revision))
         return chain.from_iterable(starmap(zip, self._corrected(self._changed)))
 
@@ -136,7 +139,7 @@ class RangeScan:
         """Like `rows`, in batches."""
         if self._keys is not None and self._strategy is _Strategy.CURRENT:
             return key_encoding.columns(self._view.reader, *self._keys, self._view.has_links)
-        if self._strategy is _Strategy.CORRECTED and not self._view.has_links:
+        if self._strategy is _Strategy.CORRECTED and self._are_short():
             return self._corrected(self._changed)
         return in_columns(self.rows())
 

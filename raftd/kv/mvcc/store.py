@@ -137,6 +137,12 @@ class View:
     def compacted_revision(self) -> int:
         return self._state.compacted_revision
 
+    def are_short(self, keys: KeyRange) -> bool:
+        """Return True if the range has no trie link, and so no long key at any readable revision."""
+        if not self.has_links:
+            return True
+        return next(self.reader.scan(key_encoding.LINKS, *key_encoding.bounds(*keys)), None) is None
+
     def exists(self, key: bytes) -> bool:
         physical = key_encoding.find(self.reader, key)
         return physical is not None and self.reader.get(KEYS, physical) is not None
@@ -508,19 +514,13 @@ class MvccStore(View):
             found = key_encoding.columns(self.reader, *keys, self.has_links)
         most = DELETE_BATCH_KEYS if eager_max == math.inf else int(eager_max) + 1
         physicals, key_rows = next_rows(found, most)
-        if keys is not None and len(physicals) > eager_max and self._are_short(keys):
+        if keys is not None and len(physicals) > eager_max and self.are_short(keys):
             count = self._transaction.count_between(KEYS, *key_encoding.bounds(*keys))
             return self._delete_lazily(keys, count)
         while physicals:
             self._delete(physicals, key_rows)
             physicals, key_rows = next_rows(found, DELETE_BATCH_KEYS)
         return self._changes - before
-
-    def _are_short(self, keys: KeyRange) -> bool:
-        """Return True if the range has never held a long key."""
-        if not self.has_links:
-            return True
-        return next(self.reader.scan(key_encoding.LINKS, *key_encoding.bounds(*keys)), None) is None
 
     def _delete_lazily(self, keys: KeyRange, count: int, lease_id: int = 0) -> int:
         """Write a range tombstone for `count` keys: the whole range, or those of it that are attached to a
@@ -550,7 +550,7 @@ class MvccStore(View):
         ):
             start, last = key_encoding.short_keys([found.first, found.last])
             keys = KeyRange(start, last + b"\0")
-            if self._are_short(keys):
+            if self.are_short(keys):
                 # A plain range tombstone is faster, but counting is slow during other lazy deletions.
                 are_all = (
                     not self._state.deletions

@@ -10,7 +10,8 @@ becomes a path in a trie: each full chunk is a *link* to a node of the next leve
 Table `keys` has one row per live key under its physical key; `history` has rows under the physical key plus
 a revision key (`raftd.kv.mvcc.store`). Both also hold every link, where the longer keys sort, and a walk
 descends into it. Table `links` holds only the links, so that counts can exclude them. A link's value is an
-id as bytes; all other values in `keys` and `history` are tuples. Links are never deleted.
+id as bytes; all other values in `keys` and `history` are tuples. Compactions remove unused links
+(`raftd.kv.mvcc.pruning`).
 """
 
 import heapq
@@ -74,6 +75,22 @@ def find(reader: Reader, key: bytes) -> bytes | None:
             return None
         node = child
     return node + last + _END
+
+
+def path_of(reader: Reader, key: bytes) -> dict[bytes, bytes]:
+    """Return the links that lead to `key`, each with its child node. They must exist."""
+    path: dict[bytes, bytes] = {}
+    node = _ROOT
+    for chunk in _chunks(key)[:-1]:
+        link = node + chunk + _LINK
+        node = path[link] = reader.get(LINKS, link)
+    return path
+
+
+def is_empty(reader: Reader, node: bytes) -> bool:
+    """Return True if a trie node has no live key, anchor or link."""
+    low, high = _bounds(node, 0, None, None)
+    return all(next(reader.scan(table, low, high), None) is None for table in (KEYS, HISTORY))
 
 
 def row_before(bound: bytes) -> bytes:
@@ -189,7 +206,7 @@ def block_starts(reader: BlockReader, start: bytes, end: bytes | None) -> Sequen
 
 
 def walk_back(reader: Reader, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, Any]]:
-    """Like `walk` over table `keys`, in descending order. The table must have no links."""
+    """Like `walk` over table `keys`, in descending order. The range must have no links."""
     if end is not None and end <= start:
         return iter(())
     return reader.scan(KEYS, *bounds(start, end), reverse=True)

@@ -46,7 +46,9 @@ TOKEN_KEYS_FORMAT: Final = 8
 """The same shape, with users that name the key which signed their token."""
 CHECKPOINTS_FORMAT: Final = 9
 """The same shape, with commands of kind LEASE_CHECKPOINT."""
-PAYLOAD_FORMAT: Final = CHECKPOINTS_FORMAT
+PRUNING_FORMAT: Final = 10
+"""The same shape, with a command of kind ENABLE_PRUNING."""
+PAYLOAD_FORMAT: Final = PRUNING_FORMAT
 """The newest format."""
 FINGERPRINT_DIGITS: Final = 16
 """After a NUL, a user may have the fingerprint of a password, and then that of a token key."""
@@ -66,6 +68,7 @@ _COMPACTING: Final = tuple(
         (RENEWALS_FORMAT, (0, (), 0, (), ())),
         (TOKEN_KEYS_FORMAT, (0, (), 0, (), ())),
         (CHECKPOINTS_FORMAT, (0, (), 0, (), ())),
+        (PRUNING_FORMAT, (0, (), 0, (), ())),
     )
 )
 """The possible first bytes of a payload that contains a COMPACT command."""
@@ -129,6 +132,7 @@ _DECODERS: Final[Mapping[int, msgspec.msgpack.Decoder[tuple[Any, ...]]]] = {
     RENEWALS_FORMAT: _payload,
     TOKEN_KEYS_FORMAT: _payload,
     CHECKPOINTS_FORMAT: _payload,
+    PRUNING_FORMAT: _payload,
 }
 
 
@@ -159,6 +163,8 @@ def encode_payload(
     assert cluster_time_ms >= 0, cluster_time_ms
     fields = (Kind.COMPACT in kinds, cluster_time_ms, groups, revision, write_sets, users)
     # Use the oldest format that suffices, which members of earlier releases can read.
+    if Kind.ENABLE_PRUNING in kinds:
+        return pack((PRUNING_FORMAT, *fields))
     if Kind.LEASE_CHECKPOINT in kinds:
         return pack((CHECKPOINTS_FORMAT, *fields))
     if any(map(_names_token_key, users)):

@@ -16,6 +16,7 @@ MEMBERS_KEY: Final = b"members"
 FIELDS_OF_RANGE: Final = 4
 """The length of a range's element in `State.deletions`. A longer one is a lease's
 (`raftd.kv.mvcc.range_tombstone`)."""
+FIRST_NODE_ID: Final = 1
 _FORMAT: Final = 6
 """The format of all tables of the state machine. Format 5 had different rows in `revisions`
 (`raftd.kv.schema.migration`)."""
@@ -32,7 +33,9 @@ bump, and diverge."""
 _FORMAT_WITH_CHECKPOINTS: Final = 12
 """The format from the first lease checkpoint on. Earlier releases cannot read the rows of long leases, and
 would acknowledge renewals without recording them."""
-_KNOWN_FORMATS: Final = range(_FORMAT, _FORMAT_WITH_CHECKPOINTS + 1)
+_FORMAT_WITH_PRUNING: Final = 13
+"""The format from ENABLE_PRUNING on. Earlier releases would keep the links that other members remove."""
+_KNOWN_FORMATS: Final = range(_FORMAT, _FORMAT_WITH_PRUNING + 1)
 
 
 @dataclass(slots=True)
@@ -44,8 +47,8 @@ class State:
     value."""
     cluster_time_ms: int = 0
     """The highest time in any applied entry. It is the state machine's only clock, so that replicas agree."""
-    next_node_id: int = 1
-    """The next unused node id of the key trie."""
+    next_node_id: int = FIRST_NODE_ID
+    """The next unused node id of the key trie. The ids start over when the last link is removed."""
     session_count: int = 0
     next_expiry_ms: int = 0
     """No session expires before this cluster time."""
@@ -61,6 +64,9 @@ class State:
     """How often users, roles and permissions have changed; 0 if there have never been any."""
     first_checkpoint_ms: int = -1
     """The cluster time of the first LEASE_CHECKPOINT; -1 if there has been none."""
+    sweep_cursor: bytes | None = None
+    """The links before this key have yet to be swept (`raftd.kv.mvcc.pruning`). None until ENABLE_PRUNING,
+    and empty after the sweep."""
 
     @property
     def has_checkpoints(self) -> bool:
@@ -68,8 +74,18 @@ class State:
 
     @property
     def has_links(self) -> bool:
-        """True if the store has ever held a long key, one with a path in the key trie."""
-        return self.next_node_id > 1
+        """True if the store has the path of a long key in the key trie."""
+        return self.next_node_id > FIRST_NODE_ID
+
+    @property
+    def prunes_links(self) -> bool:
+        return self.sweep_cursor is not None
+
+    @property
+    def awaits_pruning(self) -> bool:
+        """True if the leader should propose ENABLE_PRUNING. A store without links does without it, so that
+        earlier releases can still open it."""
+        return self.has_links and not self.prunes_links
 
     @classmethod
     def load(cls, reader: Reader) -> "State":
@@ -86,18 +102,20 @@ class State:
 
     def row(self) -> tuple[Any, ...]:
         fields = self.fields()
+        if self.prunes_links:
+            return (_FORMAT_WITH_PRUNING, *fields)
         if self.has_checkpoints:
-            return (_FORMAT_WITH_CHECKPOINTS, *fields)
+            return (_FORMAT_WITH_CHECKPOINTS, *fields[:-1])
         if self.policy_changes:
-            return (_FORMAT_WITH_POLICY, *fields[:-1])
+            return (_FORMAT_WITH_POLICY, *fields[:-2])
         if not self.deletions:
-            return (_FORMAT, *fields[:-3])
+            return (_FORMAT, *fields[:-4])
         of_leases = any(len(deletion) > FIELDS_OF_RANGE for deletion in self.deletions)
-        return (_FORMAT_ENDING_LEASE if of_leases else _FORMAT_DELETING, *fields[:-2])
+        return (_FORMAT_ENDING_LEASE if of_leases else _FORMAT_DELETING, *fields[:-3])
 
     def row_before_bump(self) -> tuple[Any, ...]:
         """Return a row that earlier releases refuse. The bump's `save` replaces it with an ordinary one."""
-        return (_FORMAT_BEFORE_BUMP, *self.fields()[:-1])
+        return (_FORMAT_BEFORE_BUMP, *self.fields()[:-2])
 
     def fields(self) -> tuple[Any, ...]:
         """Return the values of all fields, in order."""

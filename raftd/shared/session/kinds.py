@@ -29,3 +29,6 @@ class Kind(IntEnum):
     LEASE_CHECKPOINT = 14
     """Proposed only by the leader. Records the cluster time, and that the long leases in the request were
     renewed (`raftd.kv.requests.lessor`)."""
+    ENABLE_PRUNING = 15
+    """Proposed only by the leader. Request: empty. From here on, compactions remove the unused links of long
+    keys (`raftd.kv.mvcc.pruning`)."""

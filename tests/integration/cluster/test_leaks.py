@@ -71,6 +71,10 @@ async def key(way, name):
     await way.client.delete(name)
 
 
+async def long_key(way, name):
+    await key(way, b"common" * 100 + name * 100)
+
+
 async def refused_write(way, name):
     with pytest.raises(KeyValueError, match="lease not found"):
         await way.client.put(name, "x", lease=1)
@@ -151,7 +155,7 @@ async def token(way, name):
 
 
 KINDS = (
-    *(key, refused_write, lease, keepalive_stream, expired_lease, watch, watch_stream),
+    *(key, long_key, refused_write, lease, keepalive_stream, expired_lease, watch, watch_stream),
     *(lock, stock_lock, election, job, client, json_connection, user, token),
 )
 

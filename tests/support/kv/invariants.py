@@ -62,6 +62,11 @@ def check_versions(transaction: MemoryTransaction) -> None:
         for table in (KEYS, HISTORY, LINKS)
     ]
     assert links[0] == links[1] == links[2]
+    assert state.has_links == bool(links[0])
+    assert len(set(links[0].values())) == len(links[0]), "two links share a node"
+    if state.sweep_cursor == b"":
+        used_nodes = {row[:8] for row in (*history, *links[0])} - {bytes(8)}
+        assert set(links[0].values()) == used_nodes, "a link leads to nothing"
     live = {}
     for physical, row in transaction.scan(KEYS, b"", None):
         if type(row) is tuple:

@@ -66,6 +66,9 @@ class Replica:
         """The commands that a leader proposes while they are due."""
         self.apply((Kind.COMPACT_STEP, 0, 0, b""))
 
+    def enable_pruning(self) -> None:
+        self.apply((Kind.ENABLE_PRUNING, 0, 0, b""))
+
     def tables(self) -> dict[str, dict[bytes, Any]]:
         return self.transaction.snapshot()
 

@@ -49,7 +49,7 @@ class Differential:
 
     def __init__(self, etcd: RealEtcd, seed: int) -> None:
         self._etcd = etcd
-        self._ours = Replica(Limits(compaction_step_rows=7))
+        self._ours = Replica(Limits(compaction_step_rows=7, compaction_step_links=2))
         self._seed = seed
         self._random = Random(seed)
         self._avoided: set[int] = set()
@@ -61,7 +61,9 @@ class Differential:
 
     def run(self, operations: int) -> None:
         random = self._random
-        for _ in range(operations):
+        for number in range(operations):
+            if number == operations // 4:
+                self._ours.enable_pruning()
             kind = random.random()
             if kind < 0.004:
                 self._compare_unless_avoided(random_compaction(random, self.revision, self.compacted))

@@ -32,6 +32,7 @@ keys = st.sampled_from(
     [
         *(b"a", b"a\x00", b"a\x01", b"b", b"b\xff", b"c", b"\x00", b"\xff"),
         *(b"d" * CHUNK_BYTES, b"d" * (CHUNK_BYTES + 1), b"d" * 2 * CHUNK_BYTES + b"e"),
+        *(b"d" * 2 * CHUNK_BYTES + b"f", b"d" * CHUNK_BYTES + b"e" * 2 * CHUNK_BYTES, b"e" * 2 * CHUNK_BYTES),
     ]
 )
 range_ends = st.one_of(st.just(b""), st.just(b"\x00"), keys)
@@ -46,7 +47,7 @@ def version_of(kv: kv_pb2.KeyValue) -> Version:
 class HistoryOfAStore(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
-        self.replica = Replica(Limits(compaction_step_rows=2))
+        self.replica = Replica(Limits(compaction_step_rows=2, compaction_step_links=2))
         self.model = EtcdModel()
 
     @rule(key=keys, value=values, lease=leases)
@@ -127,6 +128,10 @@ class HistoryOfAStore(RuleBasedStateMachine):
         if self.model.compacted < self.model.revision:
             self.model.compacted = data.draw(st.integers(self.model.compacted + 1, self.model.revision))
             self.replica.call(CompactionRequest(revision=self.model.compacted))
+
+    @rule()
+    def enable_pruning(self) -> None:
+        self.replica.enable_pruning()
 
     @rule()
     def step_compaction(self) -> None:

@@ -11,8 +11,10 @@ from typing import NamedTuple
 import bcrypt
 import pytest
 
+from raftd.duties.compactor import Compactor
 from raftd.kv import TABLES, StateMachine
 from raftd.kv.auth.policy import Access
+from raftd.kv.schema.key_encoding import LINKS
 from raftd.kv.schema.log_entry import Kind, decode_payload
 from raftd.kv.schema.migration import upgrade_step
 from raftd.shared.errors import Status
@@ -176,3 +178,17 @@ async def test_commands_of_users_with_a_token_key_are_there_again(tmp_path, auto
         with store.read() as reader:
             reply = StateMachine().range(reader, rpc_pb2.RangeRequest(key=b"/ann/k"), user="ann")
         assert rpc_pb2.RangeResponse.FromString(b"".join(reply)).kvs[0].value == b"4"
+
+
+@pytest.mark.parametrize(("archive", "links"), [("d6846621-links", 301), ("pruned-links", 2)])
+async def test_the_links_that_an_earlier_release_has_left_are_swept(tmp_path, autojump_clock, archive, links):
+    """Of 300 long keys, all but one were deleted and compacted. The second archive is already swept."""
+    unpack(RELEASES / f"{archive}.tar.xz", tmp_path)
+    store = Store.open(tmp_path / "n1", tables=TABLES)
+    before = stored(store, 0)
+    assert (before[0], store.row_count(LINKS)) == (2, links)
+    async with nodes_of([store]) as nodes:
+        nodes.start_soon(Compactor(nodes.all[0], None).run)
+        await nodes.leader()
+        await until(lambda: store.row_count(LINKS) == 2)
+        assert stored(store, 0) == before

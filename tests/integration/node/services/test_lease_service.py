@@ -117,7 +117,7 @@ async def test_a_lease_in_a_session(tmp_path: Path) -> None:
         bodies = [(await command(session, 1, Kind.LEASE_GRANT, wanted)).body for _ in range(2)]
         first, second = (rpc_pb2.LeaseGrantResponse.FromString(body).ID for body in bodies)
         assert first == second > 0
-        for kind in (Kind.LEASE_EXPIRE, Kind.LEASE_CHECKPOINT, Kind.COMPACT_STEP, 7):
+        for kind in (Kind.LEASE_EXPIRE, Kind.LEASE_CHECKPOINT, Kind.COMPACT_STEP, Kind.ENABLE_PRUNING, 7):
             assert (await command(session, 2, kind, b"")).code == errors.INVALID_ARGUMENT
         revoke = rpc_pb2.LeaseRevokeRequest(ID=first).SerializeToString()
         assert (await command(session, 3, Kind.LEASE_REVOKE, revoke)).code == errors.OK

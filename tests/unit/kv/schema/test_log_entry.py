@@ -50,6 +50,7 @@ def test_the_numbers_of_kinds_and_outcomes_are_fixed() -> None:
         "AUTH": 12,
         "RENEW_TOKENS": 13,
         "LEASE_CHECKPOINT": 14,
+        "ENABLE_PRUNING": 15,
     }
     assert {outcome.name: int(outcome) for outcome in Outcome} == {
         "DEFINITE": 0,
@@ -60,7 +61,14 @@ def test_the_numbers_of_kinds_and_outcomes_are_fixed() -> None:
 
 
 @pytest.mark.parametrize(
-    ("kind", "version"), [(Kind.PUT, 4), (Kind.AUTH, 6), (Kind.RENEW_TOKENS, 7), (Kind.LEASE_CHECKPOINT, 9)]
+    ("kind", "version"),
+    [
+        (Kind.PUT, 4),
+        (Kind.AUTH, 6),
+        (Kind.RENEW_TOKENS, 7),
+        (Kind.LEASE_CHECKPOINT, 9),
+        (Kind.ENABLE_PRUNING, 10),
+    ],
 )
 def test_an_entry_has_the_oldest_format_that_can_hold_it(kind: Kind, version: int) -> None:
     """Members of earlier releases read no other, and must not skip what they do not know."""

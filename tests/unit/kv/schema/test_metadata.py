@@ -20,7 +20,7 @@ def test_no_record_is_an_empty_store() -> None:
     assert State.load(MemoryTransaction([STATE])) == State(revision=1, compacted_revision=-1)
 
 
-@pytest.mark.parametrize("version", [5, 13])
+@pytest.mark.parametrize("version", [5, 14])
 def test_a_state_of_another_format_stops_the_node(version: int) -> None:
     """An older one too: the tables that it speaks of were laid out differently."""
     transaction = MemoryTransaction([STATE])
