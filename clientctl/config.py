@@ -276,7 +276,7 @@ LEADER_CHECK_S: Final = 0.25
 """While a server serves none of a client's operations, the client asks it for its leader this often."""
 
 LEADER_SEARCH_S: Final = 1.0
-"""If that server has no leader, the client waits this long for another endpoint to say that it has one."""
+"""If that server has no leader, the client waits this long for each round trip to another endpoint."""
 
 STALE_AFTER_S: Final = 10.0
 """A cache is stale if no server has confirmed it for this long. It checks three times per period."""

@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 import trio
 
 from clientctl.config import CLOCK_DRIFT_MAX, LEASE_MARGIN_S, LeaseLimits
-from clientctl.connection.link import LEASE, REFUSALS, REQUIRE_LEADER, Link
+from clientctl.connection.link import LEASE, REFUSALS, REQUIRE_HEALTH, Link
 from clientctl.connection.shared_link import SharedLink
 from clientctl.errors import LeaseLost, not_done
 from raftd.shared import errors
@@ -209,7 +209,7 @@ class LeaseKeeper:
         """Renew leases on one stream, and return why it ended."""
         try:
             async with (
-                link.stream(LEASE["LeaseKeepAlive"], metadata=REQUIRE_LEADER) as stream,
+                link.stream(LEASE["LeaseKeepAlive"], metadata=REQUIRE_HEALTH) as stream,
                 trio.open_nursery() as tasks,
             ):
                 ends: list[Status] = []
@@ -295,7 +295,7 @@ class LeaseKeeper:
 
 async def renew_once(link: Link, lease_id: int) -> LeaseKeepAliveResponse:
     """Renew a lease once, on a stream of its own. Raises `Status`."""
-    async with link.stream(LEASE["LeaseKeepAlive"], metadata=REQUIRE_LEADER) as stream:
+    async with link.stream(LEASE["LeaseKeepAlive"], metadata=REQUIRE_HEALTH) as stream:
         try:
             await stream.send(LeaseKeepAliveRequest(ID=lease_id))
             response = (await stream.receive_all())[0]

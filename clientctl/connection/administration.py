@@ -467,7 +467,7 @@ class Administration:
                 try:
                     async with dial_endpoint(self._dial, endpoint) as link:
                         if len(endpoints) > 1 and not (is_probed and endpoint == endpoints[0]):
-                            self.race.enter(link, failed_rounds)
+                            self.race.enter(link, failed_rounds, map(parse_endpoint, deflections.addresses))
                         remaining_s = max(0.0, deadline - trio.current_time())
                         return await operate(deflections.link_for(endpoint, link), remaining_s)
                 except Status as status:

@@ -5,7 +5,7 @@ so callers try their next endpoint by their usual rules.
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -14,9 +14,11 @@ import trio
 
 from clientctl.arguments.default_timeouts import HEAD_START_MIN_S, HEAD_START_S, HEAD_START_SHARE
 from clientctl.arguments.endpoints import parse_endpoint
-from clientctl.connection.link import Dial, Link, unwrapped
+from clientctl.connection.link import LEADER_TABLE, Dial, Link, unwrapped
 from raftd.shared.errors import Status
+from raftd.shared.pb.table_pb2 import WatchTableRequest
 from raftd.shared.transport.client.channel import Channel, Fallback
+from raftd.shared.transport.stream import StreamEnded
 
 SILENCE_REMEMBERED_S: Final = 10.0
 """A loser gets only the shortest head start for this long, so that a client's connections wait only once."""
@@ -44,11 +46,14 @@ class EndpointRace:
         self._timeout_s = timeout_s
         self._silent_until: dict[str, float] = {}
 
-    def enter(self, link: Link, failed_rounds: int = 0) -> None:
-        """Let `link` give way to the other endpoints whenever it connects. Its head start grows with each
-        round in which no endpoint has served, because the only one that can may be far away."""
-        channel = unwrapped(link)
-        if isinstance(channel, Channel) and (others := self._others(channel.address)):
+    def enter(self, link: Link, failed_rounds: int = 0, standing_aside: Iterable[str] = ()) -> None:
+        """Let `link` give way to the other endpoints whenever it connects, except to those `standing_aside`.
+        Its head start grows with each round in which no endpoint has served, because the only one that can
+        may be far away."""
+        channel, excluded = unwrapped(link), set(standing_aside)
+        if not isinstance(channel, Channel):
+            return
+        if others := [address for address in self._others(channel.address) if address not in excluded]:
             head_start_s = partial(self._head_start_s, channel.address, failed_rounds)
             channel.give_way_to(Fallback(head_start_s, partial(self._overtake, channel.address, others)))
 
@@ -87,13 +92,14 @@ class EndpointRace:
         return seconds * (1 << min(max(0, failed_rounds - 1), DOUBLINGS_MAX))
 
     async def _overtake(self, address: str, others: Sequence[str]) -> bool:
-        """Return True as soon as one of `others` has answered, and False once all have failed."""
+        """Return True as soon as one of `others` has answered and has a leader; False if all fail."""
 
         async def dial(position: int) -> None:
             await trio.sleep(position * HEAD_START_MIN_S)
             with suppress(Status):
                 async with self._dial(others[position]) as link:
                     await _connect(link)
+                    await _until_led(unwrapped(link))
                     self._remember(others[position], [address, *others[:position]])
                     dialling.cancel_scope.cancel()
 
@@ -114,3 +120,11 @@ async def _connect(link: Link) -> None:
     """Raises Status. A program's own kind of link is connected once it has been dialled."""
     if isinstance(channel := unwrapped(link), Channel):
         await channel.connect()
+
+
+async def _until_led(link: Link) -> None:
+    """Wait for as long as the server says that it knows no leader. etcd does not say."""
+    with suppress(Status, StreamEnded):
+        async with link.stream(LEADER_TABLE["Watch"], WatchTableRequest()) as stream:
+            while not (await stream.receive_all())[-1].leader:
+                pass

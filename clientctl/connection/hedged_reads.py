@@ -4,6 +4,8 @@
 """
 
 import math
+from collections.abc import Callable
+from functools import partial
 
 import trio
 from google.protobuf.message import DecodeError
@@ -51,12 +53,15 @@ class HedgedReads:
         pipeline, hedging = self._pipeline, self._hedging
         tried, began = {self._link.address}, trio.current_time()
         asked_at = began
+        # A hedge may be answered between two acknowledgements of an upload, so look at the whole wait.
+        move_to = partial(self._move_to, pipeline.moved_bytes(), pipeline.has_commands_in_flight)
         async with trio.open_nursery() as hedges:
             while True:
                 received, served = pipeline.received_bytes, pipeline.replies_served
                 await trio.sleep(hedging.overdue_after_s / 2)
                 if pipeline.oldest_read() != (number, read):
                     break
+                pipeline.moved_bytes()  # an upload counts only from a call that finds it in flight
                 now = trio.current_time()
                 # A large reply that is arriving would only share this machine's link with its copy.
                 is_arriving = pipeline.received_bytes > received and pipeline.replies_served == served
@@ -67,14 +72,15 @@ class HedgedReads:
                 if other and now - asked_at >= hedging.overdue_after_s:
                     tried.add(other)
                     asked_at = now
-                    hedges.start_soon(self._ask, other, number, read)
+                    hedges.start_soon(self._ask, other, number, read, move_to)
             hedges.cancel_scope.cancel()
         hedging.on_answered(trio.current_time() - began - hedging.overdue_after_s / 2)
 
-    async def _ask(self, address: str, number: int, read: WaitingRead) -> None:
+    async def _ask(
+        self, address: str, number: int, read: WaitingRead, move_to: Callable[[str], None]
+    ) -> None:
         method, kind = (KV["Txn"], TxnRequest) if read.txn else (KV["Range"], RangeRequest)
         metadata = {MIN_REVISION: str(read.min_revision)} if read.min_revision else None
-        moved_bytes = self._pipeline.moved_bytes()
         try:
             async with self._link.dial(address) as link:
                 timeout_s = None if read.deadline == math.inf else read.deadline - trio.current_time()
@@ -86,7 +92,7 @@ class HedgedReads:
             is_refusal = isinstance(error, Status) and error.code in REFUSALS - {PERMISSION_DENIED}
             if is_refusal and self._pipeline.oldest_read() == (number, read):
                 # The read is repeated there, after a check of the lineage.
-                self._move_to(address, moved_bytes)
+                move_to(address)
         else:
             # A proxy does not know what this client has seen.
             header = reply.header
@@ -94,12 +100,12 @@ class HedgedReads:
                 self._seen.cluster_id, header.cluster_id
             )
             if is_current and self._pipeline.settle_read(number, reply.SerializeToString()):
-                self._move_to(address, moved_bytes)
+                move_to(address)
 
-    def _move_to(self, address: str, moved_bytes: int) -> None:
+    def _move_to(self, moved_bytes: int, had_writes: bool, address: str) -> None:
         """A move repeats the writes in flight. That would only slow down those that are being transferred, or
-        that have a second attempt already."""
+        that have a second attempt already. The first two arguments are from when the read began to wait."""
         pipeline = self._pipeline
-        is_under_way = pipeline.is_draining or pipeline.moved_bytes() != moved_bytes
-        if not (pipeline.has_commands_in_flight and is_under_way):
+        is_progressing = pipeline.is_draining or pipeline.moved_bytes() != moved_bytes
+        if not ((had_writes or pipeline.has_commands_in_flight) and is_progressing):
             self._link.move_to(address)

@@ -1,4 +1,4 @@
-"""Returns to a member that stands aside if no other endpoint can be reached.
+"""Returns to a member that stands aside if no other endpoint can serve.
 
 Such a member refuses the calls of a client that says it has other endpoints (`raftd.services.deflection`).
 """
@@ -45,17 +45,17 @@ class Deflections:
     """The endpoints that have sent a caller away since another one was last reached."""
 
     def __init__(self) -> None:
-        self._addresses: set[str] = set()
+        self.addresses: set[str] = set()
 
     def on_failure(self, address: str, error: Status) -> None:
         if error.reason is Reason.STANDS_ASIDE:
-            self._addresses.add(address)
+            self.addresses.add(address)
         elif not never_sent(error):
             self.clear()
 
     def clear(self) -> None:
-        self._addresses.clear()
+        self.addresses.clear()
 
     def link_for(self, address: str, link: Link) -> Link:
         """Return the link on which to call `address`: a `LastResort` if the caller has come back there."""
-        return LastResort(link) if address in self._addresses else link
+        return LastResort(link) if address in self.addresses else link

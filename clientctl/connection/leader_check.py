@@ -24,6 +24,8 @@ from raftd.shared.pb.table_pb2 import WatchTableRequest
 from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.transport.stream import StreamEnded
 
+SEARCH_ROUND_TRIPS = 3
+"""Asking another server takes a round trip each for TCP, for TLS and for the question."""
 _Value = TypeVar("_Value")
 _LOCAL_REQUESTS = frozenset(
     {"AuthenticateRequest", "DefragmentRequest", "HashKVRequest", "HashRequest", "StatusRequest"}
@@ -117,7 +119,7 @@ async def find_leader(dial: Dial, addresses: Iterable[str]) -> NotLeader | None:
                     found.append(NotLeader(leader=leader, client_urls=[address]))
                     search.cancel()
 
-    with trio.move_on_after(LEADER_SEARCH_S) as search:
+    with trio.move_on_after(SEARCH_ROUND_TRIPS * LEADER_SEARCH_S) as search:
         async with trio.open_nursery() as tasks:
             for address in addresses:
                 tasks.start_soon(ask, address)

@@ -116,7 +116,7 @@ class SharedLink:
         try:
             async with dial_expected(self.dial, expected) if expected else self.dial(self.address) as link:
                 if not is_probed:
-                    self._race.enter(link, self._selector.failed_rounds)
+                    self._race.enter(link, self._selector.failed_rounds, self._deflections.addresses)
                 writes = self.writes = RunningCalls()
                 provided = self._deflections.link_for(self.address, link)
                 self._set(provided)
@@ -182,6 +182,11 @@ class SharedLink:
             self.served()
             self._hint, self._expected, self._is_probed = NotLeader(client_urls=[address]), None, True
             self._set(None)
+
+    def return_to(self, address: str) -> None:
+        """Go back to a member that stands aside, and ask it to serve nevertheless."""
+        self.move_to(address)
+        self._deflections.addresses.add(address)
 
     def served(self) -> None:
         """Record that a call was answered, which resets the backoff."""

@@ -65,4 +65,6 @@ class WatchPosition:
         # response is returned, but does not advance the watch.
         if response.watch_id != ALL_WATCHES:
             self.next_revision = response.header.revision + 1
+            if not self.request.progress_notify:
+                return None  # a resume point, which the program has not asked for
         return response

@@ -24,6 +24,7 @@ from raftd.shared.pb.rpc_pb2 import (
     WatchRequest,
     WatchResponse,
 )
+from raftd.shared.reasons import Reason
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 
@@ -48,6 +49,9 @@ class WatchStreams:
         self._live: dict[int, Watch] = {}
         self.starting: dict[Watch, trio.Event] = {}
         """The watches that start at a server's current revision, until a server has created them."""
+        # The member that has last sent the watches away, and those that it was serving then.
+        self._moved_from = ""
+        self._moved: set[Watch] = set()
         self._last_id = 0
         self._progress_wanted = False
         self._closed = False
@@ -94,6 +98,8 @@ class WatchStreams:
         link = await self._link.get()
         try:
             error = await self._run_stream(link)
+            if error.reason is Reason.STANDS_ASIDE and self._live:
+                self._moved_from, self._moved = self._link.address, set(self._live.values())
         finally:
             self._on_stream_lost()
         self._link.failed(link, error)
@@ -237,7 +243,7 @@ class WatchStreams:
                 self._send_cancel(watch)
                 self._end(watch, HistoryForked(response.header.revision))
         elif response.compact_revision:
-            self._end(watch, Compacted(response.compact_revision))
+            self._on_compacted(watch, response.compact_revision)
         elif response.cancel_reason.endswith(errors.INVALID_AUTH_TOKEN.text):
             raise errors.INVALID_AUTH_TOKEN.status()
         else:
@@ -269,13 +275,22 @@ class WatchStreams:
         del self._live[watch.id]
         watch.cancellations += 1
         if response.compact_revision:
-            self._end(watch, Compacted(response.compact_revision))
+            self._on_compacted(watch, response.compact_revision)
         elif watch.cancellations > self._limits.cancellations_max:
             reason = response.cancel_reason or errors.WATCH_CANCELED.text
             self._end(watch, WatchCanceled(errors.CANCELLED, reason))
         else:
             watch.position.lost()
             self._queue_creation(watch)
+
+    def _on_compacted(self, watch: Watch, revision: int) -> None:
+        """End the watch, unless the member that it has left may still have its history. Raises Status then,
+        to take the stream back there."""
+        if watch in self._moved and self._link.address != self._moved_from:
+            self._moved.clear()
+            self._link.return_to(self._moved_from)
+            raise Status(errors.UNAVAILABLE, "this server cannot resume the watch")
+        self._end(watch, Compacted(revision))
 
     # Bookkeeping
 
@@ -308,6 +323,7 @@ class WatchStreams:
 
     def _forget(self, watch: Watch) -> None:
         self._watches.pop(watch, None)
+        self._moved.discard(watch)
         self._to_create.pop(watch, None)
         self._settle(watch)
 

@@ -1,12 +1,13 @@
 """The single stream to a node on which all feeds are watched. When it ends, all feeds resume at another node.
 
 The nearest healthy follower is preferred, to leave the leader's CPU for writes. On a new stream each feed
-starts at its own `next_revision`, so clients notice only a delay.
+starts at its own `next_revision`, so clients notice only a delay. The feeds stay at a lagging node if
+the others have compacted that revision.
 """
 
 import random
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -14,7 +15,7 @@ import trio
 
 from proxyd import config
 from proxyd.cluster.dial import WATCH
-from proxyd.cluster.leader_table import LeaderTable, NodeView
+from proxyd.cluster.leader_table import LeaderTable, NodeHealth, NodeView
 from proxyd.cluster.node_link import NodeLink, redial_pause_s
 from proxyd.cluster.node_selection import NodeSelector, Rank
 from proxyd.cluster.permanent_errors import Refused, ignore, is_permanent
@@ -39,6 +40,8 @@ PATIENCE_MAX_S: Final = 30.0
 """The limit of the backoff for a node that serves no watch."""
 STABLE_AFTER_S: Final = 30.0
 """A stream that has lasted this long resets that backoff."""
+STAY_LAG_MAX_S: Final = 60.0
+"""Watches leave a node that lags by more than this, even if that cancels some of them as compacted."""
 
 
 class Sources:
@@ -65,6 +68,17 @@ class Sources:
         # Moving all watches is not worth it for a node that is cut off too.
         return any(own is None or rank < min(own, Rank.CUT_OFF) for rank in ranks.values())
 
+    def merely_lags(self, view: NodeView) -> bool:
+        """True if the node is behind, but can be expected to deliver its events in the end."""
+        is_behind = self._table.health(view, trio.current_time()) is NodeHealth.BEHIND
+        return is_behind and bool(view.leader) and view.lag_s < STAY_LAG_MAX_S
+
+    def _should_leave(self, view: NodeView, feeds: Iterable[Feed]) -> bool:
+        if not self.has_better_node(view.address):
+            return False
+        compacted_revision = self._table.compacted_revision
+        return not self.merely_lags(view) or all(feed.next_revision >= compacted_revision for feed in feeds)
+
     async def wait_change(self) -> None:
         await self._table.wait_change()
 
@@ -86,16 +100,18 @@ class Sources:
         patience_s: float = 0.0,
         *,
         wants_large_read: bool = False,
+        feeds: Iterable[Feed] = (),
     ) -> bool:
         """Drive a watch stream to the node until `drive` returns, the stream ends, or another node has ranked
-        better for `patience_s`. Return True if the node has died, and not just stopped or stalled. Raises
-        Status for a permanent refusal. For `wants_large_read`, see `ClientWatch`."""
+        better for `patience_s` and can resume the `feeds`. Return True if the node has died, and not just
+        stopped or stalled. Raises Status for a permanent refusal. For `wants_large_read`, see `ClientWatch`.
+        """
         link = self._links.get(view.address)
         if link is None:  # it was lost since the node was chosen
             return False
         failure: Status | None = None
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._leave_for_better_node, view.address, nursery.cancel_scope, patience_s)
+            nursery.start_soon(self._leave_for_better_node, view, feeds, nursery.cancel_scope, patience_s)
             try:
                 metadata = {CLIENT_API_VERSION: API_VERSION} if wants_large_read else None
                 async with link.stream(WATCH, metadata=metadata) as stream:
@@ -114,13 +130,15 @@ class Sources:
         # The leader table may learn of the loss before this stream does.
         return (failure is not None and failure.code == errors.UNAVAILABLE) or not view.live
 
-    async def _leave_for_better_node(self, address: str, scope: trio.CancelScope, patience_s: float) -> None:
+    async def _leave_for_better_node(
+        self, view: NodeView, feeds: Iterable[Feed], scope: trio.CancelScope, patience_s: float
+    ) -> None:
         is_over = False
         while not is_over:
-            while not self.has_better_node(address):
+            while not self._should_leave(view, feeds):
                 await self._table.wait_change()
             with trio.move_on_after(patience_s) as waiting:
-                while self.has_better_node(address):
+                while self._should_leave(view, feeds):
                     await self._table.wait_change()
             is_over = waiting.cancelled_caught
         scope.cancel()
@@ -152,6 +170,10 @@ class Upstream:
         self._asked = self._sent = self._answered = 0
         self._by_id: dict[int, tuple[Feed, Fragments]] = {}
         self._last_id = 0
+        self._previous: NodeView | None = None
+        self._moved: set[Feed] = set()
+        """The node of the last stream, and the feeds that it was serving."""
+        self._is_returning = False
         self._work = trio.Event()
         self.resumptions = 0
         self._served = 0
@@ -170,6 +192,7 @@ class Upstream:
         del self._feeds[feed]
         self._to_create.pop(feed, None)
         self._suspects.pop(feed, None)
+        self._moved.discard(feed)
         self._stop(feed)
 
     def renew(self, feed: Feed) -> None:
@@ -205,7 +228,8 @@ class Upstream:
             if any(feed.is_blamed for feed in self._feeds):
                 await self._judge_suspects()
                 continue
-            view = self._sources.choose(besides=failed)
+            view = self._previous if self._is_returning else self._sources.choose(besides=failed)
+            self._is_returning = False
             if view is None:
                 with trio.move_on_after(redial_pause_s()):
                     await self._sources.wait_change()
@@ -213,7 +237,7 @@ class Upstream:
             if view.address == failed:
                 await trio.sleep(redial_pause_s())
             served, began_at = self._served, trio.current_time()
-            if await self._sources.use(view, self._drive, self._patience_s):
+            if await self._sources.use(view, self._drive, self._patience_s, feeds=self._feeds):
                 self._note_loss(view.address)
                 if any(feed.expected and feed.lost_nodes for feed in self._feeds):
                     # A catch-up of the same range may have taken down another node at the same moment.
@@ -224,6 +248,9 @@ class Upstream:
                 self._patience_s = min(2 * self._patience_s + 1, PATIENCE_MAX_S)
             failed = "" if self._sources.has_better_node(view.address) else view.address
             self.resumptions += 1
+            self._moved = set()
+            if not self._is_returning:
+                self._previous, self._moved = view, {feed for feed in self._feeds if feed.is_confirmed}
 
     async def _drive(self, stream: MessageStream) -> None:
         self._begin()
@@ -369,6 +396,11 @@ class Upstream:
             return True
         served = self._by_id.get(response.watch_id)
         if served is not None:
+            # The leader table may have learned of the compaction only after the feeds had moved.
+            has_moved_too_late = response.compact_revision and served[0] in self._moved
+            if has_moved_too_late and self._previous and self._sources.merely_lags(self._previous):
+                self._is_returning = True
+                return False
             self._handle_for_feed(*served, response)
         return True
 

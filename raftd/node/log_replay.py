@@ -1,8 +1,8 @@
 """Keeps a restart from undoing what a node has shown to its clients.
 
-A node restarts from its last flush, and replays nothing until it hears from a leader. So calls wait for the
-replay. Without a quorum, the node serves the older state, unless that may lack a change of users or roles.
-Such changes are flushed at once.
+A node restarts from its last flush, and replays nothing until it hears from a leader. So the calls that
+show its state wait for the replay. Without a quorum, the node serves the older state, unless that may lack a
+change of users or roles. Such changes are flushed at once.
 """
 
 from collections.abc import Sequence
@@ -28,13 +28,15 @@ class LogReplay:
         self.is_pending = self._last != (0, 0)
         self.lacks_policy = self._last_policy_change != (0, 0)
         """True while a change of users or roles is among the pending entries."""
-        self.done = trio.Event()
+        self.done, self.policy_done = trio.Event(), trio.Event()
 
     def on_applied(self, entry: Entry) -> None:
         self.lacks_policy = self.lacks_policy and not _settles(entry, *self._last_policy_change)
         if _settles(entry, *self._last):
             self.is_pending = self.lacks_policy = False
             self.done.set()
+        if not self.lacks_policy:
+            self.policy_done.set()
 
 
 def _settles(applied: Entry, term: int, index: int) -> bool:

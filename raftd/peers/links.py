@@ -48,6 +48,8 @@ log = get_logger()
 
 Dial = Callable[..., AbstractAsyncContextManager[Channel]]
 """Connects like `raftd.shared.transport.client.channel.connect`, with TLS if the cluster uses it."""
+CONTROL_LEASES_MAX: Final = 100
+"""This many keepalives fit into one packet, and so delay no heartbeat."""
 
 _PROCESS_KEY = "raftd-process"
 _MEMBERS_KEY = "raftd-members"
@@ -150,6 +152,7 @@ class _Peer:
     """True while streams are open from two processes that have been seen to be alive at the same time."""
     channel: Channel | None = None
     """The data stream's channel. It also carries forwarded commands, which are bulk traffic."""
+    control_channel: Channel | None = None
     data_stream: MessageStream | None = None
     """The stream that carries entries to the peer."""
     appeared: trio.Event = field(default_factory=trio.Event)
@@ -452,6 +455,8 @@ class PeerLinks:
                         peer.reached_address = address
                         if plane is Plane.DATA:
                             peer.channel = channel
+                        else:
+                            peer.control_channel = channel
                             self._note_data_stream(peer)
                         await self._receive_replies(peer, stream, channel if plane is Plane.CONTROL else None)
             except (Status, StreamEnded) as ended:
@@ -460,6 +465,8 @@ class PeerLinks:
                 peer.dialled.pop(plane, None)
                 if plane is Plane.DATA:
                     peer.channel = None
+                else:
+                    peer.control_channel = None
                     self._note_data_stream(peer)
             has_answered = stream is not None and stream.received_bytes > 0
             delay_s = POLL_S if has_answered else min(2 * delay_s, CHECK_S)
@@ -672,7 +679,9 @@ class PeerLinks:
         self, leader: int, request: peer_pb2.LeasesRequest, deadline: float
     ) -> peer_pb2.LeasesReply:
         """Send keepalives or TTL queries to the leader. Raises Status."""
-        reply: peer_pb2.LeasesReply = await self._call(leader, "Leases", request, deadline)
+        # Until the leader has redialled a restarted member, its entries fill that member's data connection.
+        plane = Plane.CONTROL if len(request.ids) <= CONTROL_LEASES_MAX else Plane.DATA
+        reply: peer_pb2.LeasesReply = await self._call(leader, "Leases", request, deadline, plane)
         return reply
 
     async def change_members(
@@ -721,12 +730,15 @@ class PeerLinks:
         addresses = {peer.node_id: peer.reached_address or peer.address for peer in self._peers.values()}
         return await broken_paths(addresses, self.probe, self.reaches)
 
-    async def _call(self, member: int, method: str, request: Any, deadline: float) -> Any:
+    async def _call(
+        self, member: int, method: str, request: Any, deadline: float, plane: Plane = Plane.DATA
+    ) -> Any:
         peer = self._peers.get(member)
         if peer is None or peer.channel is None:
             raise NotConnected(*errors.LEADER_CHANGED, Outcome.NOT_DONE)
         timeout = None if math.isinf(deadline) else max(0.0, deadline - trio.current_time())
-        return await peer.channel.unary(
+        channel = peer.control_channel if plane is Plane.CONTROL else None
+        return await (channel or peer.channel).unary(
             _PEER[method], request, timeout=timeout, metadata=self._metadata(peer)
         )
 

@@ -135,8 +135,8 @@ class NodeBackend(Backend):
 
     def _forward(self, leases: list[int], call: Call, deadline: float, done: OnRenewed) -> None:
         # Take the revision first: a lease that was alive at one revision must not be reported alive at a
-        # later one.
-        header = self._headers.header(self._node.revision)
+        # later one. During the replay, it may be older than one that this node has shown before.
+        header = self._headers.header(0 if self._node.replay.is_pending else self._node.revision)
         self._renewals.add(leases, call, deadline, partial(_respond, header, leases, done))
 
     def waiting_deadline(self, deadline: float) -> float:

@@ -5,7 +5,8 @@ the client repeats that call by itself, so that a wrong suspicion fails nothing:
 
 - Our library says when it has other endpoints, and comes back if it reaches none of them.
 - etcd's library for Go does not say, but retries at each of its endpoints in turn. A call that keeps coming
-  back has nowhere else to go, and is served.
+  back has nowhere else to go, and is served. Its streams always stay: the others may have compacted what a
+  watch needs, and a client with a password would have to sign in again.
 """
 
 import math
@@ -21,6 +22,7 @@ from raftd.shared import errors
 from raftd.shared.budgets import OPERATIONS
 from raftd.shared.etcd.transactions import is_serializable
 from raftd.shared.frontend.parsing import is_slow_to_check, parse
+from raftd.shared.frontend.watch_rules import METHOD as WATCH_METHOD
 from raftd.shared.limits import ATTEMPT_S, REQUEST_TIMEOUT_S, RETRY_S
 from raftd.shared.metadata import CLIENT_API_VERSION, HAS_OTHER_ENDPOINTS, PROXY_METADATA
 from raftd.shared.outcomes import Outcome
@@ -41,9 +43,9 @@ _DEFLECTED_PATHS: Final = (
 )
 """Unary calls with these prefixes are deflected. The others are about the member that is called."""
 _MOVED_PATHS: Final = (
-    *("/etcdserverpb.Watch/Watch", "/raftd.session.Session/Stream"),
+    *(WATCH_METHOD, "/raftd.session.Session/Stream"),
     *("/etcdserverpb.Lease/LeaseTimeToLive", "/etcdserverpb.Lease/LeaseLeases"),
-    "/etcdserverpb.Cluster/MemberList",
+    *("/etcdserverpb.Cluster/MemberList", "/etcdserverpb.Auth/Authenticate"),
 )
 """These streams and reads move even if they have begun. A range stays: the library hedges it."""
 
@@ -88,7 +90,9 @@ class Deflection:
         start(request, call)
 
     def _start_movable(self, start: Start, request: Any, call: Call) -> None:
-        if _retries(call):
+        # A watch that has had to come back may be able to move the next time.
+        has_come_back = call.method.path == WATCH_METHOD and call.metadata.get(HAS_OTHER_ENDPOINTS) == "false"
+        if _retries(call) or has_come_back:
             self._movable[call] = None
             call.at_end(partial(self._movable.__delitem__, call))
         self._start(start, request, call)
@@ -117,7 +121,7 @@ class Deflection:
 def _retries(call: Call) -> bool:
     metadata = call.metadata
     return metadata.get(HAS_OTHER_ENDPOINTS) == "true" or (
-        CLIENT_API_VERSION in metadata and PROXY_METADATA not in metadata
+        CLIENT_API_VERSION in metadata and PROXY_METADATA not in metadata and not call.method.is_stream
     )
 
 

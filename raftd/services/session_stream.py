@@ -27,6 +27,7 @@ from raftd.node.read import Budget, Read, Replies
 from raftd.peers.links import PeerLinks
 from raftd.services.leader_link import OWN_SESSIONS, LeaderLink
 from raftd.services.reads import range_read, txn_read
+from raftd.services.replay_wait import until_replayed
 from raftd.services.request_decoding import (
     Get,
     ReadGroup,
@@ -46,6 +47,7 @@ from raftd.shared.frontend.parsing import is_slow_to_check, off_trio_if_large, p
 from raftd.shared.frontend.relayed_commands import RelayedCommands
 from raftd.shared.frontend.session_stream import SessionFrontend
 from raftd.shared.http2.chunks import Serialized
+from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.lineage import check_lineage
 from raftd.shared.metadata import RELAY_COMMANDS, SMALL_REPLIES
 from raftd.shared.pb import rpc_pb2, session_pb2
@@ -252,14 +254,21 @@ class SessionStream(SessionFrontend):
 
     def _start_reads(self, reads: Sequence[ReadRequest]) -> None:
         gets, others = plain_gets(reads)
-        if any(is_slow_to_check(read.request) for read in others):
+        if self._needs_replay(gets, others) or any(is_slow_to_check(read.request) for read in others):
             self._slow_step = partial(self._check_and_read, gets, others)
         else:
             self._read(gets, others, self._decode_reads(others, self._service.writes.limits))
 
+    def _needs_replay(self, gets: Mapping[ReadGroup, Sequence[Get]], others: Sequence[ReadRequest]) -> bool:
+        """True if one of the reads might show an older state than this node had before its restart."""
+        return self._node.replay.is_pending and (
+            bool(others) or any(serializable for serializable, _, _ in gets)
+        )
+
     async def _check_and_read(
         self, gets: Mapping[ReadGroup, Sequence[Get]], others: Sequence[ReadRequest]
     ) -> None:
+        await until_replayed(self._node, trio.current_time() + ATTEMPT_S)
         limits = self._service.writes.limits
         self._read(gets, others, await trio.to_thread.run_sync(self._decode_reads, others, limits))
 

@@ -21,7 +21,7 @@ from raftd.shared.frontend.watch_rules import PERMISSION_DENIED_REASON, event_op
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.lineage import check_lineage
-from raftd.shared.metadata import CLIENT_API_VERSION
+from raftd.shared.metadata import CLIENT_API_VERSION, HAS_OTHER_ENDPOINTS
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.fast_codec import header_only
 from raftd.shared.transport.call import Call
@@ -80,7 +80,7 @@ class Watch:
         """Before the streams are ended: tell their clients where to resume, and wait until that is sent."""
         streams = [stream for call, stream in self._streams.items() if only is None or call in only]
         for stream in streams:
-            stream.notify_resume_points()
+            stream.notify_resume_points(is_behind=only is not None)
         for stream in streams:
             await stream.wait_flushed()
 
@@ -130,12 +130,22 @@ class WatchStream(WatchFrontend):
         current revision would report writes that precede it, and any watch could miss the latest compaction
         or revocation. Without a leader, the watch starts from this node's state, as in etcd."""
         starts_now = not request.start_revision
-        if self._is_caught_up is None or (
+        if not starts_now and self._has_come_back(request):
+            done()  # catching up would apply the very compaction that has sent it back
+        elif self._is_caught_up is None or (
             starts_now and not self._is_caught_up and self._service.node.has_leader
         ):
             self._catch_up(partial(self._on_barrier_ended, starts_now, done))
         else:
             done()
+
+    def _has_come_back(self, request: rpc_pb2.WatchCreateRequest) -> bool:
+        """True for a permitted watch that no other member could serve while this one stands aside."""
+        return (
+            self._service.node.is_standing_aside
+            and self._stream.metadata.get(HAS_OTHER_ENDPOINTS) == "false"
+            and self._may_watch(key_range(request.key, request.range_end))
+        )
 
     @ends_its_call
     def _on_barrier_ended(
@@ -223,10 +233,10 @@ class WatchStream(WatchFrontend):
             raise errors.WRONG_DATA.status()
         return self._service.headers.complete_any(message)
 
-    def notify_resume_points(self) -> None:
+    def notify_resume_points(self, *, is_behind: bool = False) -> None:
         """Tell the client from which revision it can resume its watches, because the stream is about to
         end."""
-        self._hub.notify_resume_points(self._outbox)
+        self._hub.notify_resume_points(self._outbox, is_behind=is_behind)
 
     async def _notify_progress(self) -> None:
         while True:

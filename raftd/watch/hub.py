@@ -437,10 +437,11 @@ class Hub:
                     outbox.put(control_response(header_only(self.complete_revision), watcher.id))
                 watcher.is_quiet = True
 
-    def notify_resume_points(self, outbox: WatchersOutbox) -> None:
+    def notify_resume_points(self, outbox: WatchersOutbox, *, is_behind: bool = False) -> None:
         """Send a progress notification to each watcher that a compaction may have overtaken, whether it asked
-        for any or not. Its client can then resume it, although the stream is about to end."""
-        compacted_revision = self._compacted_revision()
+        for any or not. Its client can then resume it, although the stream is about to end. A
+        member that `is_behind` may not have heard of the compaction."""
+        compacted_revision = self.complete_revision + 1 if is_behind else self._compacted_revision()
         for watcher in outbox.watchers.values():
             if watcher.start_revision < compacted_revision and watcher.group is not None:
                 revision = max(self.complete_revision, watcher.next_revision - 1)  # `publish` may be running

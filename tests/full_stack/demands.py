@@ -9,8 +9,8 @@ from clientctl.user import User
 from raftd.shared import errors
 from raftd.shared.pb import rpc_pb2 as rpc
 from tests.full_stack.addresses import endpoint_of
+from tests.full_stack.holders import HoldingClient
 from tests.full_stack.json_link import Request
-from tests.full_stack.long_leases import LongLeaseClient
 from tests.full_stack.vocabulary import SCRIPTED, means
 from tests.harness.service.clients import SteadyClients
 from tests.harness.service.table import RESTART_S, Effect, Situation
@@ -27,7 +27,7 @@ async def _is_ready(endpoint: str) -> bool:
         return await request.status() == 200
 
 
-class DemandingClient(LongLeaseClient):
+class DemandingClient(HoldingClient):
     is_demanding = False
 
     @means("demands service while {others} is {effect} for {seconds} s", feature=SCRIPTED)

@@ -8,6 +8,7 @@ from itertools import product
 from pathlib import Path
 
 from raftd.duties.lease_countdown import LeaseCountdown
+from raftd.node.applier import Applier
 from raftd.watch.publisher import Publisher
 from tests.full_stack.addresses import CLIENTS, MACHINES, NODE_NAMES, UPLOADER, host_of, peer_url_of
 from tests.full_stack.cluster import Cluster, Server
@@ -164,6 +165,14 @@ class Faults:
             real = getattr(kind, name)
             setattr(kind, name, lambda *arguments, real=real: fail_there(real, *arguments))
             self._cure_after(seconds, partial(setattr, kind, name, real))
+
+    @means("applies nothing for {seconds} s", feature=SCRIPTED)
+    def hold_applier(self, server: Server, seconds: float) -> None:
+        world, step = self._cluster.world, Applier.step
+        Applier.step = lambda applier, **options: (
+            world.running.host != server.host and step(applier, **options)
+        )
+        self._cure_after(seconds, partial(setattr, Applier, "step", step))
 
     @means("spreads the false alarms {suspicions} for {seconds} s", feature=SCRIPTED)
     def spread_false_alarms(self, server: Server, suspicions: str, seconds: float) -> None:

@@ -3,6 +3,8 @@
 A call carries a token, or a client certificate whose common name is a user name. Permissions on keys are
 checked where the keys are read and written (`raftd.kv.auth.authorization`). With authentication disabled,
 only certificate roles restrict what may be called.
+
+After a crash, this is also where calls wait for the replay of the log, since that may change the users.
 """
 
 from collections.abc import Callable, Mapping
@@ -23,6 +25,7 @@ from raftd.node.node import Node
 from raftd.node.read import Budget, Read
 from raftd.services.auth.token_renewals import TokenRenewals
 from raftd.services.auth.tokens import verified
+from raftd.services.replay_wait import until_replayed
 from raftd.services.unary import Unary
 from raftd.shared import errors
 from raftd.shared.admission.admission import client_of, identify_again
@@ -31,6 +34,8 @@ from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import token_in
 from raftd.shared.frontend.watch_rules import METHOD as WATCH_METHOD
 from raftd.shared.frontend.watch_rules import refuse_watches
+from raftd.shared.limits import ATTEMPT_S
+from raftd.shared.metadata import HAS_OTHER_ENDPOINTS
 from raftd.shared.outcomes import Outcome
 from raftd.shared.tasks.containment import Contained
 from raftd.shared.transport.call import Call, Start
@@ -101,6 +106,9 @@ _PARTLY_ROOT_ONLY: Final = frozenset(
     {"/etcdserverpb.Auth/UserGet", "/etcdserverpb.Auth/RoleGet", "/etcdserverpb.Maintenance/Alarm"}
 )
 """Methods whose handlers restrict some requests to root."""
+_SESSION_STREAM: Final = "/raftd.session.Session/Stream"
+_NEED_ONLY_POLICY: Final = frozenset({_SESSION_STREAM, "/etcdserverpb.Lease/LeaseKeepAlive"})
+"""The leader answers these, so they begin during the replay. A session stream holds its own reads."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,7 +217,7 @@ class Authenticator:
             found.append((self._state_machine.policy(reader), renewed_until_s(reader, token) if token else 0))
             return b""
 
-        await self._until_replayed(deadline)
+        await until_replayed(self._node, self._unary.deadline(deadline))
         await self._unary.read_latest(Read(load, internal=True), deadline)
         policy, renewed_s = found[-1]
         if not policy.enabled:
@@ -219,20 +227,18 @@ class Authenticator:
             known.expires_s = max(known.expires_s, self._renewals.renewed_until_s(token, renewed_s))
         return policy
 
-    async def _until_replayed(self, deadline: float) -> None:
-        """Wait until this node's state is as new as before its restart. Without a quorum, only its policy has
-        to be. Raises Status."""
-        replay = self._node.replay
-        if replay.is_pending:
-            deadline = self._unary.deadline(deadline)
-            with trio.move_on_at(deadline), trio.CancelScope() as scope, self._node.quorum.cancelling(scope):
-                await replay.done.wait()
-        if replay.lacks_policy or (replay.is_pending and not self._node.quorum.is_lost):
-            raise (errors.TIMEOUT_APPLIED_INDEX if self._node.has_leader else errors.NO_LEADER).not_done()
+    async def _until_replayed(self, call: Call) -> None:
+        """Wait for as much of the replay as the call needs. Raises Status."""
+        path, deadline = call.method.path, self._unary.deadline(call.deadline)
+        if path == _SESSION_STREAM or (
+            call.method.is_stream and call.metadata.get(HAS_OTHER_ENDPOINTS) == "true"
+        ):
+            deadline = min(deadline, trio.current_time() + ATTEMPT_S)  # the client then tries the others
+        await until_replayed(self._node, deadline, only_policy=path in _NEED_ONLY_POLICY)
 
     async def _admit(self, call: Call, need: Need, *, linearizable: bool) -> Policy:
         """Set `call.user`, and return the policy that admits the call. Raises Status."""
-        await self._until_replayed(call.deadline)
+        await self._until_replayed(call)
         policy = self._node.policy
         if not (linearizable and self._node.has_leader) and self._refusal(call, need, policy) is None:
             return policy

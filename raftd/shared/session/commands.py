@@ -157,6 +157,10 @@ class PendingCommands:
         self.take(0, 0, [(number, Kind.REGISTER, b"", deadline)], self._finish_registrations)
         return number
 
+    @property
+    def is_registering(self) -> bool:
+        return bool(self._registering)
+
     def _finish_registrations(self, results: Results) -> None:
         for result in each_of(results):
             finish, _ = self._registering.pop(result.sequence)

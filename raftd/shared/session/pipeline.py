@@ -16,18 +16,18 @@ import trio
 
 from raftd.shared import errors
 from raftd.shared.errors import Status, never_sent
+from raftd.shared.limits import POLL_S
 from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
 from raftd.shared.session.batching import CommandBatching
 from raftd.shared.session.commands import Finish, PendingCommand
 from raftd.shared.session.deadlines import due_at
 from raftd.shared.session.draining import Drain
 from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD, READ_BATCH_MIN, PipelineLimits
-from raftd.shared.session.messages import ReadResult, Result
+from raftd.shared.session.messages import ReadResult, Result, encode_reply, results_of
 from raftd.shared.session.pending import PendingOperations
 from raftd.shared.session.queues import CommandQueue, CommandQueues
 from raftd.shared.session.reads import FinishReads, WaitingRead
 from raftd.shared.tasks.future import result_of
-from raftd.shared.transport.client.connection import DialedStream
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 
@@ -134,8 +134,9 @@ class Pipeline:
 
     def moved_bytes(self) -> int:
         """Return a total that grows between two calls while data move on the stream, in either direction."""
-        stream = self._stream
-        return self.received_bytes + (stream.drained_bytes() if isinstance(stream, DialedStream) else 0)
+        # A dialled stream may be wrapped, as it is for a user with a password.
+        drained_bytes: Callable[[], int] | None = getattr(self._stream, "drained_bytes", None)
+        return self.received_bytes + (drained_bytes() if drained_bytes else 0)
 
     @property
     def unavailable_reason(self) -> str:
@@ -449,7 +450,7 @@ class Pipeline:
             while not ends:
                 await stream.pass_all(handle_single)
                 while unread:
-                    await self._gate.wait(unread[0])
+                    await self._wait_at_gate(stream, unread, take)
                     take(unread.popleft())
                     if ends:
                         break
@@ -460,6 +461,25 @@ class Pipeline:
         except Status as error:
             return DriveResult(error=error, served=served)
         return ends[0]
+
+    async def _wait_at_gate(
+        self, stream: MessageStream, unread: deque[Reply], take: Callable[[Reply], None]
+    ) -> None:
+        """Wait until the gate admits the first unread reply. Successful registrations pass meanwhile, even
+        from later replies: they show no state, and a session's first write would otherwise wait twice."""
+        commands, searched = self._pending.commands, 0
+        while not self._gate.admits(unread[0]):
+            while commands.is_registering and searched < len(unread):
+                results = results_of(unread[searched])
+                if registered := [it for it in results if not it.session and it.code == errors.OK]:
+                    take(encode_reply(registered))
+                searched += 1
+            with trio.move_on_after(POLL_S):  # a registration may begin at any time
+                if commands.is_registering:
+                    with suppress(StreamEnded, Status):  # the caller gets it after the unread replies
+                        unread.extend(await stream.receive_all())
+                        continue
+                await self._gate.wait(unread[0])
 
     # Waking
 

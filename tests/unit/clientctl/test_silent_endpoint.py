@@ -3,6 +3,7 @@ endpoints, it waits only for a head start."""
 
 import math
 import socket
+from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
 import pytest
@@ -15,7 +16,8 @@ from clientctl.client import Client
 from clientctl.errors import NotDone
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.transport.client.channel import Server
+from raftd.shared.pb.table_pb2 import TableUpdate
+from raftd.shared.transport.client.channel import Channel, Server
 
 
 @pytest.mark.parametrize(
@@ -38,7 +40,7 @@ ENDPOINTS = [f"127.0.0.1:{number}" for number in (1, 2, 3)]
 def network(monkeypatch):
     """Servers without sockets. Connecting takes three of a server's `round_trips_s`. `called` has the
     position of each call's server."""
-    state = SimpleNamespace(round_trips_s=(), leaderless=(), called=[])
+    state = SimpleNamespace(round_trips_s=(), leaderless=(), standing_aside=(), called=[])
 
     async def open_connection(server, hosts, on_progress):
         position = ENDPOINTS.index(server.address)
@@ -49,6 +51,8 @@ def network(monkeypatch):
         async def unary(*_):
             if position in state.leaderless:
                 raise errors.NO_LEADER.not_done()
+            if position in state.standing_aside:
+                raise errors.stands_aside("lags")
             state.called.append(position)
             return b""
 
@@ -123,3 +127,31 @@ async def test_near_endpoints_without_a_leader_do_not_shut_out_a_very_distant_on
     async with Client(ENDPOINTS) as client:
         await operate(client)
     assert network.called == [0]
+
+
+@pytest.mark.parametrize("near", range(3))
+async def test_a_snapshot_comes_from_a_distant_endpoint_if_the_near_one_has_no_leader(
+    autojump_clock, network, monkeypatch, near
+):
+    network.round_trips_s = [0.001 if position == near else 0.4 for position in range(3)]
+
+    @asynccontextmanager
+    async def watch_table(channel, *_):
+        async def receive_all():
+            await trio.sleep(0.1)
+            return [TableUpdate(leader=int(channel.address != ENDPOINTS[near]))]
+
+        await channel.connect()
+        yield SimpleNamespace(receive_all=receive_all)
+
+    monkeypatch.setattr(Channel, "stream", watch_table)
+    async with Client(ENDPOINTS) as client:
+        assert await client.race.live_first(ENDPOINTS) == tuple(ENDPOINTS)
+        assert (await client._led_endpoint_first())[0] != ENDPOINTS[near]
+
+
+async def test_a_near_endpoint_that_stands_aside_does_not_shut_out_distant_ones(autojump_clock, network):
+    network.round_trips_s, network.standing_aside = (0.001, 0.4, 0.4), (0,)
+    async with Client(ENDPOINTS, timeout=1.5) as client:
+        await client.leases()
+    assert network.called == [1]

@@ -5,7 +5,8 @@ import trio
 
 from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.client import Client
-from clientctl.connection.link import KV, LEASE, REQUIRE_LEADER, WATCH
+from clientctl.connection.link import KV, REQUIRE_LEADER, WATCH
+from clientctl.leases import renew_once
 from clientctl.tools.members.survey import survey
 from clientctl.user import AUTH
 from proxyd import server as proxyd
@@ -19,6 +20,8 @@ from raftd.shared.errors import NO_LEADER, TIMEOUT_APPLIED_INDEX, Status
 from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.process.daemon import Daemon
+from raftd.shared.session.driver import SESSION_STREAM
+from raftd.shared.session.messages import Read, encode_request
 from raftd.shared.transport.client.channel import connect
 from raftd.store import AppliedState
 from tests.integration.node.lifecycle.recoveries import add_root, crash, sign_in, start
@@ -110,10 +113,12 @@ async def test_a_restart_undoes_no_write_while_there_is_a_quorum(tmp_path, monke
 
 
 @pytest.mark.interpreted
-async def test_a_long_replay_times_calls_out_and_does_not_blame_the_leader(tmp_path):
+@pytest.mark.parametrize("kind", [Kind.PUT, Kind.AUTH])
+async def test_a_long_replay_times_out_the_calls_that_depend_on_it(tmp_path, monkeypatch, kind):
+    monkeypatch.setattr("raftd.services.session_stream.ATTEMPT_S", 0.01)
     async with serving(tmp_path, 1) as members:
         only = await members.leader()
-        payload = encode_payload(0, [single(Kind.PUT, b"")])
+        payload = encode_payload(0, [single(kind, b"")])
         only.node.replay = LogReplay([Entry(1000, only.node.term, EntryKind.COMMANDS, payload)])
         only.server.core.writes._timeout_s = 0.01
         with trio.fail_after(BOUND_S):
@@ -123,9 +128,19 @@ async def test_a_long_replay_times_calls_out_and_does_not_blame_the_leader(tmp_p
                 (AUTH["Authenticate"], auth.AuthenticateRequest(name="root")),
             ):
                 assert await error_of(only.channel.unary(method, request)) == TIMEOUT_APPLIED_INDEX
-            for method in (WATCH["Watch"], LEASE["LeaseKeepAlive"]):
+            reads = [rpc.RangeRequest(key=b"k", range_end=end, serializable=True) for end in (b"", b"z")]
+            for method, request in (
+                (WATCH["Watch"], rpc.WatchRequest()),
+                *((SESSION_STREAM, encode_request(reads=[Read(1, it.SerializeToString())])) for it in reads),
+            ):
                 async with only.channel.stream(method) as stream:
+                    await stream.send(request)
                     assert await error_of(stream.receive_all()) == TIMEOUT_APPLIED_INDEX
+            if kind is Kind.AUTH:
+                assert await error_of(renew_once(only.channel, 7)) == TIMEOUT_APPLIED_INDEX
+            else:
+                only.server.core.writes._timeout_s = BOUND_S
+                assert (await renew_once(only.channel, 7)).header.revision == 0
 
 
 @pytest.mark.slow

@@ -8,15 +8,19 @@ import pytest
 import trio
 
 from clientctl.client import Client
-from clientctl.connection.link import CLUSTER, WATCH, dial
+from clientctl.connection.link import CLUSTER, LEASE, WATCH, dial
 from clientctl.leases import renew_once
 from clientctl.user import User
-from raftd.services.deflection import NO_CONNECTION, REFUSALS_PER_CALL
+from raftd.core.messages import Entry, EntryKind
+from raftd.kv.schema.log_entry import encode_payload, single
+from raftd.node.log_replay import LogReplay
+from raftd.services.deflection import NO_CONNECTION
 from raftd.shared import errors
-from raftd.shared.metadata import CLIENT_API_VERSION
+from raftd.shared.metadata import CLIENT_API_VERSION, PROXY_METADATA
 from raftd.shared.outcomes import Outcome
 from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import rpc_pb2 as rpc
+from raftd.shared.session.messages import Kind
 from tests.support.methods import AUTH, KV, MAINTENANCE
 from tests.support.nodes.calls import refused
 from tests.support.nodes.every_call import CALLS, made
@@ -25,7 +29,7 @@ from tests.support.nodes.serving import serving
 from tests.support.nodes.sickness import hold_back
 from tests.support.nodes.users import error_of, responses_until, with_users
 from tests.support.nodes.via import address_of
-from tests.support.processes.commands import run
+from tests.support.processes.commands import run, run_python
 from tests.support.processes.etcdctl import TIMEOUTS
 from tests.support.waiting import BOUND_S, until
 
@@ -270,23 +274,45 @@ async def test_an_operator_is_served_by_the_other_endpoints(tmp_path, monkeypatc
             assert (await call()).header.member_id == leader.node.node_id
 
 
+async def test_only_unary_calls_of_go_are_deflected_and_none_of_a_proxy(tmp_path, monkeypatch):
+    async with leader_and_follower(tmp_path) as (_, suspect):
+        suspect.node.stand_aside(True, refuses_clients=False)
+        monkeypatch.setattr(suspect.node, "stand_aside", lambda *_, **__: None)
+        assert await error_of(suspect.get(b"k", metadata=OF_GO)) == NO_CONNECTION
+        assert await suspect.get(b"k", metadata=OF_GO | {PROXY_METADATA: "true"}) is None
+        async with suspect.channel.stream(WATCH["Watch"], metadata=OF_GO) as stream:
+            assert (await create_watch(stream, b"k")).created
+
+
+async def test_a_first_write_is_executed_while_another_users_reply_is_held(
+    tmp_path, monkeypatch, cheap_hashes
+):
+    monkeypatch.setattr("raftd.services.session_writes.FAR_BEHIND_S", BOUND_S)
+    async with with_users(tmp_path, "node", 3) as (_, channel, tokens), trio.open_nursery() as nursery:
+        leader, (_, slow) = await channel.members.leader(), await channel.members.followers()
+        await until(lambda: slow.node.policy.token_key)
+        slow.server.core.writes._timeout_s = BOUND_S
+        with monkeypatch.context() as patch:
+            await hold_back(slow, leader, patch)
+            for revision, token in enumerate(tokens.values(), 2):
+                nursery.start_soon(partial(slow.put, b"a/k", b"v", metadata={"token": token}))
+                await until(lambda revision=revision: leader.node.revision == revision)
+            assert len(nursery.child_tasks) == 2
+
+
 @pytest.mark.slow
-async def test_a_watch_of_go_is_asked_to_move_and_stays_if_it_insists(tmp_path, monkeypatch):
-    monkeypatch.setattr("raftd.services.deflection.REQUEST_TIMEOUT_S", 1e12)
-    async with leader_and_follower(tmp_path) as (leader, slow):
-        async with slow.channel.stream(WATCH["Watch"], metadata=OF_GO) as stream:
-            await create_watch(stream, b"k")
-            await hold_back(slow, leader, monkeypatch)
-            assert await error_of(stream.receive_all()) == NO_CONNECTION
-
-        async def resume():
-            async with slow.channel.stream(WATCH["Watch"], metadata=OF_GO) as stream:
-                await stream.send(rpc.WatchRequest(create_request={"key": b"k", "start_revision": 2}))
-                return (await stream.receive_all())[0]
-
-        for _ in range(REFUSALS_PER_CALL):
-            assert await error_of(resume()) == NO_CONNECTION
-        assert (await resume()).created
+@pytest.mark.parametrize("kind", [Kind.PUT, Kind.AUTH])
+async def test_clientctl_is_served_while_its_first_endpoint_replays(tmp_path, kind):
+    async with leader_and_follower(tmp_path) as (leader, crashed):
+        pending = Entry(1000, crashed.node.term, EntryKind.COMMANDS, encode_payload(0, [single(kind, b"")]))
+        crashed.node.replay = LogReplay([pending])
+        crashed.server.core.writes._timeout_s = 2 * BOUND_S
+        await leader.call(LEASE["LeaseGrant"], rpc.LeaseGrantRequest(ID=1, TTL=600))
+        for command in ("put k v", "lease keep-alive --once 1"):
+            ended = await run_python(
+                "clientctl", f"--endpoints={crashed.address},{leader.address}", *command.split()
+            )
+            assert ended.status == 0, ended
 
 
 @pytest.mark.needs("etcdctl")

@@ -56,12 +56,13 @@ def test_fragments_come_in_one_piece_or_again() -> None:
 
 def test_progress_moves_an_idle_watch() -> None:
     position = WatchPosition(WatchCreateRequest(start_revision=5))
-    assert position.take(answer(revision=20)) is not None
+    assert position.take(answer(revision=20)) is None, "the program has not asked for it"
     assert position.create_request(1).start_revision == 21
 
 
 def test_progress_never_goes_back() -> None:
     """A server may be behind the last one (hazard 40)."""
+    position.request.progress_notify = True
     position = WatchPosition(WatchCreateRequest(start_revision=5))
     position.take(answer(event(9)))
     assert position.take(answer(revision=8)) is None
