@@ -62,8 +62,7 @@ def test_progress_moves_an_idle_watch() -> None:
 
 def test_progress_never_goes_back() -> None:
     """A server may be behind the last one (hazard 40)."""
-    position.request.progress_notify = True
-    position = WatchPosition(WatchCreateRequest(start_revision=5))
+    position = WatchPosition(WatchCreateRequest(start_revision=5, progress_notify=True))
     position.take(answer(event(9)))
     assert position.take(answer(revision=8)) is None
     assert position.take(answer(revision=9)) is not None
