@@ -10,12 +10,15 @@ Nodes keep a *log* of entries. An entry is *committed* when a majority has it on
 in order, by each node. Time is divided into *terms*; each term has at most one *leader*, and only the leader
 appends.
 
-Elections (§5.2). A follower that receives nothing from a leader for a random time between one and two
-election timeouts first asks whether it would win (PreVote, thesis §9.6). Only if a majority agrees does it
-increment its term, vote for itself, persist both and request votes. A voter rejects candidates while it has a
-live leader, votes once per term, and only for a log at least as up-to-date as its own (§5.4.1). When its
-stream from the leader breaks, a follower starts a PreVote within milliseconds, and voters whose own stream
-broke agree at once. This rules out leader leases: a new leader may arise within an election timeout.
+Elections (§5.2). The followers of a silent leader campaign after one election timeout, each in its own slot,
+the highest id first. The first election and all retries use the paper's random timers. A node first asks
+whether it would win (PreVote, thesis §9.6); of two equal first attempts, the lower id yields. Only if a
+majority agrees does it increment its term, vote for itself, persist both and request votes.
+
+A voter rejects candidates while it has a live leader, votes once per term, and only for a log at least as up-
+to-date as its own (§5.4.1). When its stream from the leader breaks, a follower starts a PreVote within
+milliseconds, and voters whose own stream broke agree at once. This rules out leader leases: a new leader may
+arise within an election timeout.
 
 Replication (§5.3). Each AppendEntries identifies the entry that precedes it. A follower whose log differs
 there rejects it and reports where its conflicting term begins, so the leader backs up by whole terms. Once
@@ -51,7 +54,7 @@ A WRITE, STEP BY STEP
                  entries ──▶ disk                        ready() ── entries ──▶ disk
                                                                    messages_after_write: AppendEntriesReply
     step()    ◀───────────────────────────────────────────────────────┘
-    written() ── advance_commit: a majority holds it
+    on_written() ── advance_commit: a majority holds it
     ready()   ── committed ──▶ apply
                  messages: Heartbeat (commit) ────────▶ step() ── ready() ── committed ──▶ apply
 

@@ -77,6 +77,8 @@ class Raft:
         )
         self._lost_elections = 0
         """Consecutive elections lost since a leader was last known. Each doubles the wait before the next."""
+        self._pre_votes = 0
+        """The PreVotes that this node has begun since it last followed a leader or stood for election."""
         wait = self._replica.election_timeout() if self._replica.peers else 1
         role = Follower(self._replica, None, wait, self._forwarded)
         self._role: Follower | PreCandidate | Candidate | Leader = role
@@ -461,6 +463,7 @@ class Raft:
         election = role.election if isinstance(role, PreCandidate) else None
         candidate = PreCandidate(self._replica, role if isinstance(role, Candidate) else election)
         self._role = candidate
+        self._pre_votes += 1
         if candidate.has_won():
             self._become_candidate(leadership_transfer=False)
         else:
@@ -471,6 +474,7 @@ class Raft:
         assert not isinstance(self._role, Leader), f"leader of term {replica.term} seeks votes"
         self._leave_role()
         replica.set_term_and_vote(replica.term + 1, replica.node_id)
+        self._pre_votes = 0
         candidate = self._role = Candidate(replica)
         if candidate.has_won():
             self._become_leader(candidate)
@@ -581,8 +585,9 @@ class Raft:
         """Reply whether this node would grant the vote. This is no promise."""
         granted = self._would_vote(sender, message)
         match self._role:
-            case PreCandidate() as rival if granted and rival.is_equal(message):
-                # Of two equal pre-candidates the lower id waits.
+            case PreCandidate() as rival if granted and self._pre_votes == 1 and rival.is_equal(message):
+                # Of two equal pre-candidates the lower id waits, but only at their first attempt: it may be
+                # the only one that reaches a majority.
                 if sender > self.node_id:
                     self._become_follower(self._replica.term, None, self._short_wait())
                 else:
@@ -677,7 +682,7 @@ class Raft:
             # Another node has won this term, or still leads it (§5.2).
             self._become_follower(self._replica.term, sender)
         assert isinstance(self._role, Follower), f"{self.role} follows {sender}"
-        self._lost_elections, self._has_deferred = 0, False
+        self._lost_elections, self._pre_votes, self._has_deferred = 0, 0, False
         self._role.follow(sender)
         return self._role
 
