@@ -4,6 +4,12 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
+    inputs:
+      target:
+        description: A target of make, to run instead of the usual steps
+        type: string
+        required: true
 
 permissions:
   contents: read
@@ -15,7 +21,7 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: ${{ inputs.target && 360 || 60 }}
     # The tests need Debian 12's packages, and root for namespaces, mounts and containers with systemd.
     container:
       image: debian:12
@@ -36,4 +42,4 @@ jobs:
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: .ci/run
+      - run: .ci/run ${{ inputs.target }}

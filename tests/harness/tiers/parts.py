@@ -144,6 +144,13 @@ SAMPLES = {
             "unit/store/",
         ),
     ),
+    "seeds": Part(
+        Kind.CAMPAIGN,
+        (
+            "full_stack/test_full_stack.py::test_new_histories",
+            "raft/simulation/test_campaigns.py::test_new_histories[",
+        ),
+    ),
     "further": Part(Kind.SLOW | Kind.PROCESSES, but=CONTAINERS),
 }
 """Selections across the parts. `make check` narrows `further` down to the paths that a change calls for."""

@@ -15,6 +15,7 @@ ALL = {
     "lint": ("lint",),
     "quick": ("test", NEWEST),
     "slow": ("test", "PART=slow"),
+    "seeds": ("test", "PART=seeds", "WORKERS=4", "ARGS=--minutes=15"),
     "oldest": ("test", "PART=versions", "WITH=oldest", "PY=3.11"),
     "3.12": ("test", "PART=versions", "PY=3.12"),
     "3.13": ("test", "PART=versions", "PY=3.13"),
