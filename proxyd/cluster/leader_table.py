@@ -22,7 +22,7 @@ import trio
 from proxyd.cluster.dial import address_of_url
 from proxyd.cluster.nearest import AUTO, nearest
 from proxyd.cluster.node_view import NodeView as NodeView
-from proxyd.cluster.succession import ServedCluster, Sightings, judge_foreign, sightings_after
+from proxyd.cluster.succession import ServedCluster, Sighting, Sightings, judge_foreign, sightings_after
 from raftd.shared.backlog import Backlog
 from raftd.shared.limits import LEADERLESS_TIMEOUTS, TABLE_HEARTBEAT_S
 from raftd.shared.lineage import Lineage
@@ -105,6 +105,10 @@ class LeaderTable:
         """Start over with the cluster whose update at `address` made the previous table raise Replaced."""
         self.observe(address, update, now)
         self.on_lost(address)
+        for other, sighting in previous._sightings.foreign.items():
+            # These may all be gone before they are dialled again, and another cluster may take their place.
+            if sighting.cluster_id == update.cluster_id and other in self.endpoints:
+                self._views.setdefault(other, NodeView(other, sighting.member_id))
         self._sightings = sightings_after(previous._served_cluster(), address, self._sightings.led_at)
 
     def _served_cluster(self) -> ServedCluster:
@@ -126,8 +130,8 @@ class LeaderTable:
         foreign = self._sightings.foreign
         if update.cluster_id:
             if self.cluster_id not in (0, update.cluster_id):
-                if address not in foreign or foreign[address][0] != update.cluster_id:
-                    foreign[address] = update.cluster_id, now
+                if address not in foreign or foreign[address].cluster_id != update.cluster_id:
+                    foreign[address] = Sighting(update.cluster_id, update.member_id, now)
                 raise judge_foreign(self._served_cluster(), address, update)
             self.cluster_id = update.cluster_id
             if update.HasField("history"):
@@ -186,7 +190,9 @@ class LeaderTable:
 
     def on_path_checked(self, address: str, *, is_broken: bool) -> None:
         """Record whether calls get through to this address."""
-        view = self._views[address]
+        view = self._views.get(address)
+        if view is None or not view.live:
+            return  # the check has ended with the node's watch, and would never clear its verdict
         view.is_path_broken = is_broken
         view.was_usable = self.is_usable(view, view.heard_at)
         self._recompute(True)

@@ -20,6 +20,14 @@ class Replaced(ForeignCluster):
     place."""
 
 
+class Sighting(NamedTuple):
+    """A member of another cluster, and when that cluster first answered at its address."""
+
+    cluster_id: int
+    member_id: int
+    since: float
+
+
 @dataclass(slots=True)
 class Sightings:
     """Which clusters a proxy has seen, where and when."""
@@ -28,8 +36,8 @@ class Sightings:
     """The clusters that it has served before, the most recent first."""
     found_at: str = ""
     """The address at which it found the current cluster as a successor, until a watch of it has ended."""
-    foreign: dict[str, tuple[int, float]] = field(default_factory=dict)
-    """The other cluster that last answered at an address, and when it first did."""
+    foreign: dict[str, Sighting] = field(default_factory=dict)
+    """The other cluster that last answered at each address."""
     led_at: float = 0.0
     """When a leader of the current cluster last reported."""
 
@@ -118,7 +126,7 @@ def _is_related(served: ServedCluster, update: TableUpdate) -> bool:
 def _is_displaced_by(served: ServedCluster, cluster_id: int) -> bool:
     """True if that cluster has answered in the place of so many members that the rest are no majority. The
     served cluster is then gone, and not merely away."""
-    taken = {address for address, (found, _) in served.sightings.foreign.items() if found == cluster_id}
+    taken = {address for address, seen in served.sightings.foreign.items() if seen.cluster_id == cluster_id}
     places = {
         member.id: {address_of_url(url) for url in member.client_urls}
         for member in served.members
@@ -133,5 +141,5 @@ def _is_displaced_by(served: ServedCluster, cluster_id: int) -> bool:
 
 def _has_coexisted(served: ServedCluster, address: str) -> bool:
     """True if the served cluster still had a leader well after the foreign one first answered there."""
-    _, since = served.sightings.foreign[address]
+    since = served.sightings.foreign[address].since
     return served.sightings.led_at > since + served.election_timeout_s

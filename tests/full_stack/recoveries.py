@@ -106,7 +106,8 @@ class Recoveries:
         {"restore": self._restore, "force": self._force, "refound": self._refound, "undo": undo}[kind]()
         stage.expect("a recovered cluster does not form", lambda: self.cluster_id in timelines)
         stage.faults.heal()
-        if kind in ("undo", "refound") and self._has_moved:
+        has_lost_users = kind == "refound" and self._cluster.has_users
+        if has_lost_users or (kind in ("undo", "refound") and self._has_moved):
             self._restart_proxies()
         if (self.cluster_id in before) != (kind == "undo"):
             self._story.fail("a recovery has the wrong identity", f"{kind}: {self.cluster_id:x}")
@@ -117,7 +118,8 @@ class Recoveries:
     # The disasters, and what the operator does.
 
     def _restart_proxies(self) -> None:
-        """A proxy follows an abandoned or empty history by itself only at its own members' addresses."""
+        """A proxy follows an abandoned or empty history by itself only at its own members' addresses,
+        and never from a cluster with users to an unrelated one without."""
         self._story.tell("the proxies are restarted")
         for proxy in map(self._cluster.servers.get, self._cluster.proxies):
             proxy.kill()

@@ -285,7 +285,8 @@ def test_a_script_shrinks_to_what_its_failure_needs() -> None:
 
 
 @pytest.mark.campaign
-def test_new_histories(campaign_seconds: float, record_property: Record) -> None:
+@pytest.mark.parametrize("worker", range(2))
+def test_new_histories(worker: int, campaign_seconds: float, record_property: Record) -> None:
     seeds = f"{SystemRandom().randrange(SEEDS)}:{2 * SEEDS}"
     record_property("full stack", json.loads(simulate("--seeds", seeds, "--seconds", campaign_seconds)))
 
@@ -320,3 +321,9 @@ def test_another_cluster_at_the_advertised_addresses_gets_no_call():
     simulate(*replay)
     story = simulate(*replay, "--bug", "advertised-address-is-trusted", status=1)
     assert "FAILED: a call reaches another cluster" in story
+
+
+@pytest.mark.slow
+def test_a_restarted_proxy_serves_a_new_cluster_without_users():
+    story = simulate("--replay", STORIES / "refounded_without_users.txt")
+    assert re.search(r"they found a new cluster.*the proxies are restarted", story, re.DOTALL)

@@ -64,6 +64,8 @@ def image_of(core: Raft, oldest: int) -> object:
         return kind, tuple(
             min(max(getattr(value, name) - replica.now, -oldest), oldest)
             if name in TICKS
+            else min(value._pre_votes, 2)  # the core tells only its first attempt from the others
+            if name == "_pre_votes"
             else image(getattr(value, name))
             for name in _fields_of(value)
             if name not in left_out

@@ -62,7 +62,8 @@ def check(size, cut, leader, are_logs_equal, seed):
     run(cluster, ELECTED_WITHIN_TIMEOUTS)
     # The old leader may have passed its entries on to a member whose vote was needed.
     if any(map(can_win, cluster.voters)):
-        assert (elected := working_leaders()), f"no leader: {case}"
+        elected = working_leaders()
+        assert elected, f"no leader: {case}"
         cluster.put(elected[0][0])
         run(cluster, STAYS_FOR_TIMEOUTS)
         assert working_leaders() == elected, f"the leader does not stay: {case}"

@@ -163,3 +163,25 @@ def test_an_advertised_address_shows_a_successor_only_in_a_members_place(lineage
         table.observe(address, update_of(FIRST, ADDED), 0.0)
         table.on_lost(address)
     assert follows(table, ADDED, lineage) == is_followed
+
+
+def test_the_places_of_a_successor_are_remembered_even_if_it_is_gone_before_the_switch():
+    """Its members advertise addresses that lead elsewhere."""
+    first, advertised = LeaderTable(endpoints=ENDPOINTS), [f"10.0.0.1:237{it}" for it in (1, 2, 3)]
+    first.observe(N1, update_of(FIRST, N1, N2, ADDED), 0.0)
+    first.on_lost(N1)
+    assert follows(first, N2, RESTORED)
+    table = LeaderTable(endpoints=ENDPOINTS)
+    table.start_from_successor(first, N1, update_of(RESTORED, *advertised), 0.0)
+    table.on_lost(N1)
+    assert [follows(table, address, STRANGER) for address in ENDPOINTS] == [False, True]
+
+
+@pytest.mark.parametrize("end", [LeaderTable.on_lost, LeaderTable.forget])
+def test_a_path_that_breaks_as_its_node_stops_is_not_broken_after_the_restart(end):
+    table = LeaderTable(endpoints=ENDPOINTS)
+    table.observe(N1, update_of(FIRST, N1), 0.0)
+    end(table, N1)
+    table.on_path_checked(N1, is_broken=True)
+    table.observe(N1, update_of(FIRST, N1), 1.0)
+    assert table.reaches_leader
