@@ -5,6 +5,7 @@ lost, repeated and reordered.
 `make test` and of `make campaign`. After each step the properties of the paper's Figure 3 must hold.
 
     scope.py        the bounds: terms, entries, heartbeats, the logs at the start
+    subjects.py     the scopes for reads, learned commits, transfers and member changes
     node.py         all states of one node; computes each of its steps once, by the core
     images.py       tells when two cores are in the same state
     messages.py     the set of all messages that were sent
@@ -21,6 +22,5 @@ A state is left out only if another one that is visited allows all that it does:
 
 Two nodes are never taken for each other: the core prefers the greater id of two equal candidates.
 
-The members do not change here, no log is trimmed, and nobody reads or hands over: `tests/raft/simulation`
-does that.
+No log is trimmed here: `tests/raft/simulation` does that.
 """

@@ -14,6 +14,7 @@ from raftd.core.raft import Raft
 from tests.raft.exhaustive.scope import Scope
 from tests.raft.exhaustive.search import STATES_MAX, Search
 from tests.raft.exhaustive.story import story_of
+from tests.raft.exhaustive.subjects import SUBJECTS
 from tests.raft.simulation.disk import Disk
 from tests.raft.simulation.mutants import MUTANTS
 from tests.support.arguments import count, positive
@@ -35,6 +36,7 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--rounds", type=count, default=1, help="heartbeats of one leader to all")
     parser.add_argument("--slow-disks", action="store_true", help="writes end later, and a crash loses them")
     parser.add_argument("--logs", type=_logs, default=(), metavar="1,2/1/1,3", help="the disks at the start")
+    parser.add_argument("--subject", choices=SUBJECTS, help="a scope of subjects.py, in place of the above")
     parser.add_argument("--states", type=positive, default=STATES_MAX, help="end after so many")
     parser.add_argument(
         "--mutant",
@@ -60,6 +62,8 @@ def main() -> int:
         slow_disks=arguments.slow_disks,
         logs=arguments.logs,
     )
+    if arguments.subject:
+        scope = SUBJECTS[arguments.subject].scope
     mutants = {mutant.__name__: mutant for mutant in MUTANTS}
     make_raft, make_disk = Raft, Disk
     if arguments.mutant:

@@ -9,21 +9,22 @@ from collections import deque
 from enum import Enum
 from typing import Any
 
+from raftd.core.leader import _Transfer
 from raftd.core.messages import Envelope, HardState
 from raftd.core.raft import Raft
 
-CONSTANT = {"config", "node_id", "random", "members", "peers"}
-"""Equal in all states of one node, because the members do not change."""
+CONSTANT = {"config", "node_id", "random", "_read"}
+"""Equal in all states of one node."""
 TOLD = {"ignored", "resignation", "_soft_state", "_is_flushed"}
 """Only told to others, or settled whenever a Ready has been taken."""
 READS = {
     *("_forwarded", "forwarded", "_verified_index", "confirmed_round", "is_awaited"),
     *("reads", "log_reads", "snapshot_from"),
 }
-"""Nobody reads, and no log is trimmed."""
+"""Left out if nobody reads. No log is trimmed."""
 TWICE = {"_replica", "_voters", "_send_delay", "_timeout_ticks"}
 """Stands elsewhere too, or follows from the settings."""
-LEFT_OUT = CONSTANT | TOLD | READS | TWICE
+LEFT_OUT = CONSTANT | TOLD | TWICE
 
 WAITS = {"deadline", "_lost_elections", "last_sync_ticks"}
 """How long a node that does not lead waits. A search lets any time pass before any step, so this matters only
@@ -33,16 +34,18 @@ SYNC = {"_sync_started_tick"}
 TICKS = {
     *("deadline", "last_contact", "last_progress_tick", "due_tick"),
     *("_heartbeat_tick", "_proposed_tick", "_sync_started_tick"),
+    *("arrival_tick", "retry_tick", "expiry_tick"),
 }
 """Moments, which count by their distance from now."""
 
 _fields: dict[type, tuple[str, ...]] = {}
 
 
-def image_of(core: Raft, oldest: int) -> object:
+def image_of(core: Raft, oldest: int, *, has_reads: bool) -> object:
     """`oldest` is the age in ticks from which on all ages are alike."""
     replica = core._replica
     left_out = LEFT_OUT if replica._writes else LEFT_OUT | WAITS | SYNC
+    left_out = left_out if has_reads else left_out | READS
 
     def image(value: Any) -> object:
         kind = type(value)
@@ -68,7 +71,7 @@ def image_of(core: Raft, oldest: int) -> object:
             if name == "_pre_votes"
             else image(getattr(value, name))
             for name in _fields_of(value)
-            if name not in left_out
+            if name not in left_out or kind is _Transfer  # a leader's time passes only with its rounds
         )
 
     return image(core)

@@ -21,10 +21,23 @@ from raftd.core.messages import (
 from raftd.core.ready import Role
 
 
+class Committed(NamedTuple):
+    """No message of Raft: the leader's reply to a forwarded write names a committed entry."""
+
+    index: int
+    term: int
+
+
+class ClientRead(NamedTuple):
+    """No message of Raft: a client reads, after a leader has acknowledged the entry `index` to it."""
+
+    index: int
+
+
 class Sent(NamedTuple):
     sender: int
     to: int
-    message: Message
+    message: Message | Committed | ClientRead
 
 
 class Messages:

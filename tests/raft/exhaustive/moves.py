@@ -1,10 +1,11 @@
 """The steps that each node can take with the messages available to it, and paths through these steps."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from tests.raft.exhaustive.messages import Messages, members
-from tests.raft.exhaustive.node import Kind, Move, NodeStates, Step
+from tests.raft.exhaustive.node import Broken, Kind, Move, NodeStates, Step
 
 
 class ClusterStep(NamedTuple):
@@ -72,9 +73,10 @@ def with_answers(changes: Sequence[ClusterStep], nodes: Sequence[NodeMoves]) -> 
         while before != sent:
             before = sent
             for node, state in zip(nodes, states, strict=True):
-                for answer in node.moves(state, sent).repeats:
-                    taken.append((ClusterStep(node.states.node_id, answer.step), answer.sent & ~sent))
-                    sent |= answer.sent
+                with suppress(Broken):  # the fault to which the path leads
+                    for answer in node.moves(state, sent).repeats:
+                        taken.append((ClusterStep(node.states.node_id, answer.step), answer.sent & ~sent))
+                        sent |= answer.sent
     way = [changes[-1]]
     needed = 1 << changes[-1].step.message if changes[-1].step.kind is Kind.DELIVER else 0
     kept = {id(change) for change in changes}

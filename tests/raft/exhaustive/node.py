@@ -7,20 +7,23 @@ that node, and a search of clusters only looks it up.
 import pickle
 from collections.abc import Callable
 from enum import Enum
+from itertools import pairwise
 from random import Random
 from typing import Any, NamedTuple
 
 from raftd.core.config import RaftConfig
 from raftd.core.leader import Leader
+from raftd.core.members import Members
 from raftd.core.messages import Entry, EntryKind, Envelope, HardState
 from raftd.core.raft import Raft
 from raftd.core.ready import LogRead, Ready
 from tests.raft.exhaustive.images import image_of
-from tests.raft.exhaustive.messages import Messages
+from tests.raft.exhaustive.messages import ClientRead, Committed, Messages, Sent
 from tests.raft.exhaustive.properties import View, broken_within
 from tests.raft.exhaustive.scope import Scope
 from tests.raft.simulation.checker import Checker
 from tests.raft.simulation.disk import Disk
+from tests.raft.simulation.members import Membership, payload_of
 from tests.raft.simulation.node import MakeRaft, Node
 
 TURNS_MAX = 20
@@ -31,7 +34,9 @@ class Kind(Enum):
     DELIVER = "a message arrives"
     SLEEP = "the node sleeps until it has something to do"
     PROPOSE = "a leader takes a proposal"
-    SYNC = "all writes under way end"
+    TRANSFER = "a leader begins to transfer its leadership"
+    CHANGE = "a leader makes the next change of the members"
+    SYNC = "all writes in flight end"
     RESTART = "the node crashes, and starts from its disk"
 
 
@@ -39,6 +44,7 @@ class Step(NamedTuple):
     kind: Kind
     message: int = -1
     """The number of the message that arrives."""
+    successor: int = 0
 
 
 class Move(NamedTuple):
@@ -49,7 +55,7 @@ class Move(NamedTuple):
     sent: int
 
 
-OWN_STEPS = tuple(Step(kind) for kind in Kind if kind is not Kind.DELIVER)
+OWN_STEPS = tuple(Step(kind) for kind in Kind if kind not in (Kind.DELIVER, Kind.TRANSFER))
 
 
 class Broken(Exception):
@@ -117,6 +123,9 @@ class NodeStates:
 
         checker = _Unwatched(scope.voters, {})
         self._node = Node(scope.config(node_id), "", make, make_disk(), checker, self, ())
+        config = self._node.config
+        self._node.disk.membership = Membership(Members(config.voters, config.learners))
+        self._has_read = False
         if scope.logs:
             terms = scope.logs[node_id - 1]
             self._node.disk.hard_state = HardState(scope.first_term, None)
@@ -137,10 +146,14 @@ class NodeStates:
         raise AssertionError(f"{node} has trimmed its log: {log_read}")
 
     def took(self, node: Node, ready: Ready) -> None:
-        pass
+        for read in ready.reads:  # a read's token is the index that its client has seen
+            assert read.index is None or read.index >= read.token, f"Linearizable Reads: {node} has {read}"
 
     def applied(self, node: Node, entry: Entry) -> None:
-        pass
+        if isinstance(node.core._role, Leader) and entry.index == node.core.commit_index:
+            followers = node.core._replica.peers if self._scope.learns_commits else ()
+            self._sent += [Envelope(to, Committed(entry.index, entry.term)) for to in followers]
+            self._sent += [Envelope(to, ClientRead(entry.index)) for to in self._scope.readers]
 
     def read_done(self, node: Node, token: int, index: int | None) -> None:
         pass
@@ -156,7 +169,8 @@ class NodeStates:
             job.after = list({_typed(envelope): envelope for envelope in job.after}.values())
         oldest = self._scope.TICKS["election_timeout_ticks"]
         key = (
-            image_of(core, oldest),
+            image_of(core, oldest, has_reads=bool(self._scope.readers)),
+            self._has_read,
             disk.hard_state,
             tuple(disk.log),
             disk.applied_index,
@@ -171,21 +185,25 @@ class NodeStates:
             log = core._replica.log
             entries = tuple(log.entries_after(0))
             self.views.append(View(core.role, core.term, disk.hard_state.term, entries, log.commit_index))
-            kept = core, disk, node.applied_index, node.digest
+            kept = core, disk, node.applied_index, node.digest, self._has_read
             del core._replica.config  # the same in all states, and large; `_load` gives it back
             self._copies.append(pickle.dumps(kept, pickle.HIGHEST_PROTOCOL))
         return number
 
     def _load(self, state: int) -> None:
         node = self._node
-        node._raft, node.disk, node.applied_index, node.digest = pickle.loads(self._copies[state])
+        node._raft, node.disk, node.applied_index, node.digest, self._has_read = pickle.loads(
+            self._copies[state]
+        )
         node.core._replica.config = self._config
+        node._waiting_reads.clear()
 
     # Steps.
 
     def own_moves(self, state: int) -> list[Move]:
         """Return the steps that this node can take without receiving a message."""
-        return [move for step in OWN_STEPS if (move := self.move(state, step)) is not None]
+        steps = (*OWN_STEPS, *(Step(Kind.TRANSFER, successor=to) for to in self._scope.successors))
+        return [move for step in steps if (move := self.move(state, step)) is not None]
 
     def move(self, state: int, step: Step) -> Move | None:
         """Return where a step leads, or None if it is not possible in this state, leaves the scope, or
@@ -196,8 +214,14 @@ class NodeStates:
             if not self._take(step):
                 return None
             self._settle()
+            if self._scope.is_led:  # the node would stop, which hides the fault from the other properties
+                assert not self._node.core.may_have_contradiction, "Contradiction: a member seems to be wrong"
         except AssertionError as error:
             raise Broken(self.node_id, step, str(error)) from error
+        role = self._node.core._role
+        rounds = 1 if self._scope.is_later_leader(self._node.core) else self._scope.rounds
+        if isinstance(role, Leader) and role._rounds.last_round > rounds:
+            return None
         sent = 0
         for envelope in self._sent:
             sent |= 1 << self._messages.number(self._node.node_id, envelope)
@@ -211,17 +235,22 @@ class NodeStates:
         node, core, scope = self._node, self._node.core, self._scope
         match step.kind:
             case Kind.DELIVER:
-                sent = self._messages.all[step.message]
-                node.receive(sent.sender, sent.message)
+                self._deliver(self._messages.all[step.message])
             case Kind.SLEEP:
                 if not scope.allows_campaign(core):
                     return False
                 node.tick(core.ticks_until_due())
-                role = core._role
-                return not isinstance(role, Leader) or role._rounds.last_round <= scope.rounds
+            case Kind.TRANSFER:
+                return scope.allows_next_term(core) and node.transfer(step.successor)
+            case Kind.CHANGE:
+                members = dict(pairwise(scope.memberships)).get(core._replica.members.current)
+                return bool(
+                    members and self.node_id in members.voters and node.change(payload_of(members, 0))
+                )
             case Kind.PROPOSE:
                 entries = core._replica.log.entries_after(0)
-                if sum(entry.kind is EntryKind.COMMANDS for entry in entries) >= scope.entries:
+                proposals = sum(entry.kind is EntryKind.COMMANDS for entry in entries)
+                if proposals >= scope.entries or scope.is_later_leader(core):
                     return False
                 return node.propose(b"%d.%d" % (core.last_index + 1, core.term)) is not None
             case Kind.SYNC:
@@ -233,6 +262,17 @@ class NodeStates:
                 node.crash()
                 node.start()
         return True
+
+    def _deliver(self, sent: Sent) -> None:
+        match sent.message:
+            case Committed(index, term):
+                self._node.core.learn_commit(index, term)
+            case ClientRead(index):
+                if not self._has_read:
+                    self._has_read = True
+                    self._node.read(index)
+            case message:
+                self._node.receive(sent.sender, message)
 
     def _settle(self) -> None:
         node = self._node

@@ -5,9 +5,9 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from raftd.core.raft import Raft
-from tests.raft.exhaustive.messages import Messages
+from tests.raft.exhaustive.messages import ClientRead, Messages, members
 from tests.raft.exhaustive.moves import ClusterStep, NodeMoves, with_answers
-from tests.raft.exhaustive.node import Broken, NodeStates
+from tests.raft.exhaustive.node import Broken, Kind, NodeStates, Step
 from tests.raft.exhaustive.properties import broken_by
 from tests.raft.exhaustive.scope import Scope
 from tests.raft.simulation.disk import Disk
@@ -59,6 +59,22 @@ class Search:
         """The step to each state but the first."""
         self._sound: set[int] = set()
         """Pairs of nodes' states between which all properties hold."""
+        if scope.is_led:
+            self._elect_first_leader()
+
+    def _elect_first_leader(self) -> None:
+        """Let n1 campaign, deliver all of Raft's messages in order, and begin the search there."""
+        steps = [ClusterStep(1, Step(Kind.SLEEP))]
+        for node_id, step in steps:  # it grows
+            states = self.nodes[node_id - 1].states
+            if move := states.move(states.first, step):
+                states.first = move.state
+                for number in members(move.sent):
+                    _, to, message = self.messages.all[number]
+                    if not isinstance(message, ClientRead):
+                        steps.append(ClusterStep(to, Step(Kind.DELIVER, number)))
+        leader = self.nodes[0].states
+        assert leader.views[leader.first].commit_index, "n1 has not been elected"
 
     @property
     def states(self) -> int:

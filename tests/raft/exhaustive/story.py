@@ -5,7 +5,7 @@ from collections.abc import Callable
 from raftd.core.raft import Raft
 from tests.raft.exhaustive.messages import Sent
 from tests.raft.exhaustive.moves import ClusterStep
-from tests.raft.exhaustive.node import Kind
+from tests.raft.exhaustive.node import Kind, Step
 from tests.raft.exhaustive.search import Search
 from tests.raft.scripts.runner import Script
 from tests.raft.scripts.stage import Stage
@@ -16,7 +16,10 @@ from tests.raft.simulation.node import MakeRaft
 def story_of(
     way: list[ClusterStep], search: Search, make_raft: MakeRaft = Raft, make_disk: Callable[[], Disk] = Disk
 ) -> str:
-    """The script ends where its own checker, which knows more properties, finds the fault."""
+    """The script ends where its own checker, which knows more properties, finds the fault. For a scope that
+    begins with a leader, the steps are only listed."""
+    if search.scope.is_led:
+        return "".join(f"n{node_id}: {_in_words(step, search.messages.all)}\n" for node_id, step in way)
     script = Script(make_raft, make_disk)
     scope = search.scope
     settings = " ".join(f"{name}={ticks}" for name, ticks in scope.TICKS.items())
@@ -38,6 +41,12 @@ def story_of(
         trace = "".join(f"{line}\n" for line in script.stage.trace)
         text += f"> {command}\n{trace}# {type(error).__name__}: {error}\n"
     return text
+
+
+def _in_words(step: Step, messages: list[Sent]) -> str:
+    if step.kind is Kind.DELIVER:
+        return f"from n{messages[step.message].sender}: {messages[step.message].message}"
+    return step.kind.value + (f" to n{step.successor}" if step.successor else "")
 
 
 def _commands(taken: ClusterStep, messages: list[Sent], stage: Stage) -> list[str]:

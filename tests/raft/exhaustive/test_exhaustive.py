@@ -3,6 +3,7 @@
 `make campaign` searches the larger scopes.
 """
 
+import re
 from collections.abc import Callable
 
 import pytest
@@ -11,6 +12,7 @@ from tests.raft.exhaustive.node import Kind, Step
 from tests.raft.exhaustive.scope import Scope
 from tests.raft.exhaustive.search import Search
 from tests.raft.exhaustive.story import story_of
+from tests.raft.exhaustive.subjects import SUBJECTS
 from tests.raft.simulation.mutant import Mutant
 from tests.raft.simulation.mutants import (
     DoesNotPersistItsVote,
@@ -56,6 +58,22 @@ def test_the_nearest_states_with_slow_disks(record_property: Callable[[str, obje
     assert found is None, f"{found.broken}\n{story_of(found.way, search)}"
     assert search.depth >= NEAR_DEPTH
     record_property("search", {"scopes": 1, "states": search.states, "steps": search.steps})
+
+
+@pytest.mark.sample("removals")
+@pytest.mark.parametrize("name", SUBJECTS)
+def test_every_state_of_a_subject(name: str, record_property: Callable[[str, object], None]) -> None:
+    searched(SUBJECTS[name].scope, record_property)
+
+
+@pytest.mark.sample("leader-reads", "learner-reads", "learned-commits", "removals")
+@pytest.mark.parametrize("name", SUBJECTS)
+def test_each_subject_finds_its_bug(name: str) -> None:
+    scope, mutant, broken = SUBJECTS[name]
+    search = Search(scope, make_raft=mutant)
+    found = search.run()
+    assert re.match(broken, found.broken)
+    assert "RequestVote" in story_of(found.way, search, mutant)
 
 
 def test_nothing_is_lost_by_leaving_states_out() -> None:
