@@ -16,8 +16,9 @@ help:
 	@echo '  make venv                 install the programs and the development tools into $(VENV)'
 	@echo '  make clean                remove $(VENV) and all caches'
 	@echo
-	@echo 'Search for bugs (all but the first as root):'
+	@echo 'Search for bugs (all but the first two as root):'
 	@echo '  make campaign MINUTES=30  new random simulations, exhaustive searches, comparisons with etcd'
+	@echo '  make mutants SINCE=main   which wrong lines the tests miss; or PATHS=raftd/core'
 	@echo '  make test-pods            the image, the Helm chart and kubeadm on a real Kubernetes (12 minutes)'
 	@echo '  make torture MINUTES=30   real clusters on links and disks that fail, and power losses'
 	@echo '  make service              how long each kind of call waits under each fault (30 minutes)'

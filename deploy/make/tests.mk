@@ -1,6 +1,6 @@
 # How `make test` selects and runs tests, and the searches for bugs.
 
-.PHONY: test-pods campaign torture service
+.PHONY: test-pods campaign mutants torture service
 
 # PART names sets of tests (tests/harness/tiers/parts.py). WITH=installed starts the programs of an installation instead of this
 # checkout's, and WITH=oldest takes the oldest dependencies.
@@ -26,6 +26,10 @@ MINUTES ?= 10
 campaign: $(READY)
 	@echo 'make campaign: random simulations, examples and comparisons with etcd, each for MINUTES=$(MINUTES)'
 	@$(PYTEST) --numprocesses auto --minutes $(MINUTES) --part campaign $(ARGS)
+
+# PATHS names files or folders; without it, the lines that have changed since the commit SINCE.
+mutants: $(READY)
+	@$(BIN)/python -m tests.harness.mutation $(or $(PATHS),--since $(SINCE)) $(ARGS)
 
 STATES ?= 10000
 torture: $(READY) installed
