@@ -1,5 +1,7 @@
 """`raftd-bench`, which is also installed as `bench`: measures clusters, and runs some on this machine."""
 
+from typing import Any
+
 import click
 
 from raftd.shared.crashes import log_stacks_on_crash
@@ -21,6 +23,7 @@ from bench.load import get, mixed, put, watch
 from bench.measure import measure
 from bench.profile import profile
 from bench.report import report
+from clientctl.arguments.standard_streams import replace_standard_streams
 from clientctl.cli.parsing import summary
 from raftd.shared.settings.installed_version import installed_version
 
@@ -38,6 +41,10 @@ _EXAMPLES = (
 
 
 class _Commands(click.Group):
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        replace_standard_streams()
+        return super().__call__(*args, **kwargs)
+
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the examples, the commands by subject, and the options. The commands stay in one indented
         section, as scripts that read the help expect."""

@@ -13,6 +13,7 @@ import os
 import sys
 from collections.abc import Sequence
 
+from clientctl.arguments.standard_streams import replace_standard_streams
 from clientctl.cli.fast_start.unanswered import Unanswered
 from clientctl.cli.output.streams import (
     DONE,
@@ -104,6 +105,7 @@ def _start_fast(arguments: Sequence[str]) -> int | None:
 def main() -> None:
     """Run the command line of this process, and exit with its status."""
     log_stacks_on_crash()
+    replace_standard_streams()
     name = os.path.basename(sys.argv[0])
     sys.exit(run([ETCDCTL, *sys.argv[1:]] if name in (ETCDCTL, "etcdutl") else sys.argv[1:]))
 

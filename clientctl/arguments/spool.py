@@ -5,8 +5,10 @@ import select
 import stat
 import threading
 from collections import deque
+from contextlib import suppress
 from typing import Final
 
+from clientctl.arguments.standard_streams import write_all
 from raftd.shared.systems import IS_WINDOWS
 
 SPOOL_BYTES_MAX: Final = 128 << 20
@@ -65,7 +67,7 @@ class Spool:
         while has_more:
             descriptor, content, is_optional = self._queue[0]
             try:
-                _write_all(descriptor, content)
+                write_all(descriptor, content)
             except OSError as error:
                 if not is_optional:
                     self._failure = error
@@ -80,20 +82,13 @@ class Spool:
 def _write_at_once(descriptor: int, content: memoryview) -> memoryview:
     """Write as much as needs no reader, and return the rest. Raises OSError."""
     if stat.S_ISREG(os.fstat(descriptor).st_mode):
-        _write_all(descriptor, content)
+        write_all(descriptor, content)
         return content[:0]
     # O_NONBLOCK would affect all programs that share the pipe. A writable terminal may take only one byte.
     if not IS_WINDOWS and not os.isatty(descriptor):
         writable = select.poll()
         writable.register(descriptor, select.POLLOUT)
-        while content and writable.poll(0):
-            content = content[os.write(descriptor, content[: select.PIPE_BUF]) :]
+        with suppress(BlockingIOError):  # another writer has taken the room
+            while content and writable.poll(0):
+                content = content[os.write(descriptor, content[: select.PIPE_BUF]) :]
     return content
-
-
-def _write_all(descriptor: int, content: memoryview) -> None:
-    while content:
-        try:
-            content = content[os.write(descriptor, content) :]
-        except BlockingIOError:  # another program has made it non-blocking
-            select.select((), (descriptor,), ())

@@ -2,12 +2,11 @@
 
 import os
 import sys
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING
 
 import click
 
+from clientctl.arguments.standard_streams import input_so_far
 from clientctl.cli.command import execute_write, subcommand, try_fast_start, with_client
 from clientctl.cli.input_lines import InputLines
 from clientctl.cli.keys.kv import TXN_LINES
@@ -66,7 +65,7 @@ def _txn(settings: Settings, interactive: bool) -> int:
         # On Windows, Python 3.11 cannot look for more text in a pipe without waiting for it.
         may_hang = not hasattr(os, "set_blocking") and not sys.stdin.seekable()
         if not (interactive or settings.as_etcdctl or sys.stdin.isatty() or may_hang):
-            with _nonblocking_stdin():
+            with input_so_far():  # the calling program may keep its pipe open until it has the reply
                 check_end(lines.read)
         conditions = [parse_comparison(line) for line in sections[0]]
         success, failure = ([_operation(line) for line in section] for section in sections[1:])
@@ -76,17 +75,6 @@ def _txn(settings: Settings, interactive: bool) -> int:
     reply = _execute(settings, request)
     write_reply(settings, reply, lambda: replies.simple_txn(reply, replies.show_as(hex=settings.hex)))
     return DONE if reply.succeeded else settings.negative
-
-
-@contextmanager
-def _nonblocking_stdin() -> Iterator[None]:
-    """Make standard input non-blocking for the block: the calling program may keep its pipe open until it has
-    the reply."""
-    with ExitStack() as undo:
-        with suppress(OSError, AttributeError):  # not a file, or on Windows not a pipe
-            undo.callback(os.set_blocking, sys.stdin.fileno(), os.get_blocking(sys.stdin.fileno()))
-            os.set_blocking(sys.stdin.fileno(), False)
-        yield
 
 
 def _execute(settings: Settings, request: "TxnRequest") -> "TxnResponse":

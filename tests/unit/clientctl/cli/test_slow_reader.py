@@ -1,13 +1,10 @@
 """A slow reader of a command's output changes no result."""
 
 import os
-import pty
 import signal
-import socket
 import subprocess
 import sys
 import threading
-import tty
 from contextlib import contextmanager, suppress
 from itertools import pairwise
 
@@ -21,6 +18,7 @@ from clientctl.main import run
 from clientctl.sync import Client
 from raftd.testing import Cluster
 from tests.support.waiting import BOUND_S, block_until
+from tests.unit.clientctl.cli.descriptors import socket_pair, terminal
 
 KEYS = 150
 """More than one page."""
@@ -33,16 +31,6 @@ def client():
         for number in range(KEYS):
             client.put(f"k/{number}", VALUE)
         yield client
-
-
-def socket_pair():
-    return [end.detach() for end in socket.socketpair()]
-
-
-def terminal():
-    ends = pty.openpty()
-    tty.setraw(ends[1])
-    return ends
 
 
 @pytest.mark.parametrize("connect", [os.pipe, socket_pair, terminal])
