@@ -72,6 +72,8 @@ class LeaderTable:
     """There is no history below this revision."""
     has_users: bool = False
     """True if authentication is enabled, according to the node that has applied the most."""
+    policy: int = 0
+    """That node's `TableUpdate.policy`."""
     knows_users: bool = False
     """False from the proxy's start until `has_users` can be relied on."""
     no_endpoint: str = ""
@@ -393,7 +395,9 @@ class LeaderTable:
             self.leader = leader
             notable = True
         live = [view for view in self._views.values() if view.live]
-        if live and bool(max(live, key=lambda view: view.applied_index).policy) != self.has_users:
+        if live:
+            self.policy = max(live, key=lambda view: view.applied_index).policy
+        if live and bool(self.policy) != self.has_users:
             self.has_users = not self.has_users
             notable = True
         if self._update_nearest() or notable:

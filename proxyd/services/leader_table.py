@@ -128,6 +128,7 @@ class TableService(TableFrontend):
             revision=table.revision,
             election_timeout_ms=table.election_timeout_ms,
             compacted_revision=table.compacted_revision,
+            policy=table.policy,
             members=table.members if with_members else None,
             history=table.lineage.to_message() if with_members and table.lineage else None,
             alarms=table.alarms(trio.current_time()),

@@ -35,7 +35,7 @@ class LastSeen(NamedTuple):
         if not tables:
             return cls()
         ids = [tables[0].cluster_id, *(fork.parent for fork in tables[0].history.ancestors)]
-        has_auth = any(table.policy for table in tables)
+        has_auth = any(table.policy for table in tables if table.member_id)  # a proxy's may be outdated
         return cls(has_auth if has_auth or found.leader else None, [ids[0], ids[-1]])
 
     @classmethod
