@@ -62,6 +62,7 @@ nav:
       - Python: guides/python.md
       - Recipes: guides/recipes.md
       - Other clients: guides/clients.md
+      - Generated stubs: guides/stubs.md
   - Reference:
       - reference/guarantees.md
       - reference/etcd-api.md

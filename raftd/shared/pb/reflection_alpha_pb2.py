@@ -15,13 +15,14 @@ _sym_db = _symbol_database.Default()
 from raftd.shared.pb import reflection_pb2 as proto_dot_reflection__pb2
 
 
-DESCRIPTOR = _message_classes.POOL.AddSerializedFile(b'\n\x1cproto/reflection_alpha.proto\x12\x17grpc.reflection.v1alpha\x1a\x16proto/reflection.proto2\x89\x01\n\x10ServerReflection\x12u\n\x14ServerReflectionInfo\x12+.grpc.reflection.v1.ServerReflectionRequest\x1a,.grpc.reflection.v1.ServerReflectionResponse(\x01\x30\x01\x62\x06proto3')
+DESCRIPTOR = _message_classes.POOL.AddSerializedFile(b'\n\x1cproto/reflection_alpha.proto\x12\x17grpc.reflection.v1alpha\x1a\x16proto/reflection.proto2\x89\x01\n\x10ServerReflection\x12u\n\x14ServerReflectionInfo\x12+.grpc.reflection.v1.ServerReflectionRequest\x1a,.grpc.reflection.v1.ServerReflectionResponse(\x01\x30\x01\x42\x19Z\x17raftd/reflectionalphapbb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _message_classes.define(DESCRIPTOR, 'raftd.shared.pb.reflection_alpha_pb2', _globals)
 if _descriptor._USE_C_DESCRIPTORS == False:
-  DESCRIPTOR._options = None
+  _globals['DESCRIPTOR']._options = None
+  _globals['DESCRIPTOR']._serialized_options = b'Z\027raftd/reflectionalphapb'
   _globals['_SERVERREFLECTION']._serialized_start=82
   _globals['_SERVERREFLECTION']._serialized_end=219
 # @@protoc_insertion_point(module_scope)

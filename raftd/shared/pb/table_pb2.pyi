@@ -208,7 +208,7 @@ class TableUpdate(_message.Message):
     cluster_id: _builtins.int
     """The id of the cluster's history: founding, restoring and forcing each draw a new one."""
     member_id: _builtins.int
-    """The node that sent this update."""
+    """The node that sent this update; 0 from a proxy."""
     term: _builtins.int
     leader: _builtins.int
     """0 when this node knows no leader of `term`."""
@@ -221,12 +221,12 @@ class TableUpdate(_message.Message):
     compacted_revision: _builtins.int
     """No history below this revision can be read or watched; -1 if nothing was ever compacted."""
     members_index: _builtins.int
-    """The index of the log entry that set `members`; 0 for the initial membership."""
+    """The index of the log entry that set `members`; 0 for the initial membership, and from a proxy."""
     policy: _builtins.int
     """0 while authentication is disabled. Otherwise it increases with each change to users or roles."""
     quorum_round_trip_us: _builtins.int
     """The network's share of a read index on this node: its round trip to the leader or, on the leader, to a majority.
-    0 if unknown, and from earlier releases.
+    0 if unknown, from a proxy, and from earlier releases.
     """
     pause_ms: _builtins.int
     """The next heartbeat may come this much later than usual. A change is still sent at once."""

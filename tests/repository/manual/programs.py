@@ -16,5 +16,5 @@ def programs():
 
 
 PROGRAMS = dict(programs())
-WORKER, SERVICE = "recipes_11", "recipes_12"
-"""The worker that handles SIGTERM and the FastAPI service, which have tests of their own."""
+WORKER, SERVICE, FOLLOWER = "recipes_11", "recipes_12", "stubs_1"
+"""The worker that handles SIGTERM, the FastAPI service and the stubs' program have tests of their own."""

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from raftd.testing import Cluster
-from tests.repository.manual.programs import PROGRAMS, ROOT, SERVICE, WORKER
+from tests.repository.manual.programs import FOLLOWER, PROGRAMS, ROOT, SERVICE, WORKER
 from tests.support.tls.client_ports import MASTERS, serving
 from tests.support.tls.etcd_certificates import TOOLS, EtcdAuthority
 from tests.support.waiting import BOUND_S, block_until
@@ -42,7 +42,7 @@ WITH_TLS = "python_3"
 
 
 def test_every_program_is_run():
-    assert {*PRINTS, WITH_TLS, WORKER, SERVICE} == set(PROGRAMS)
+    assert {*PRINTS, WITH_TLS, WORKER, SERVICE, FOLLOWER} == set(PROGRAMS)
 
 
 @pytest.mark.parametrize("name", PRINTS)
