@@ -184,9 +184,8 @@ def compare(
     results, failed = _measure(flags, directory or Path(tempfile.gettempdir()))
     task, access_path = PRODUCTION_HEADLINE if flags["production"] else HEADLINE
     document: CompareDocument = {**results, **headline(results["runs"], task, access_path)}
-    publish(document, partial(tables, document), notes(document), json_path, markdown_path)
-    if plot_path is not None:
-        plot_compare(document, plot_path)
+    plot = partial(plot_compare, document, plot_path) if plot_path else None
+    publish(document, partial(tables, document), notes(document), json_path, markdown_path, plot)
     if failed or any(
         its["problems"] for access_paths in document["failover"].values() for its in access_paths.values()
     ):

@@ -112,6 +112,10 @@ PREFIX_BYTES_MAX: Final = 80
 """Keys stay below 128 bytes, whose length the generator encodes in one byte."""
 CLEANUP_S: Final = 30.0
 CLEANUP_PAUSE_S: Final = 0.2
+ENDING_S: Final = CLEANUP_S + 10
+"""For this long after a signal, further ones do not kill the run: `timeout` and a lost terminal send two."""
+TURNS_MIN: Final = 10
+"""A closed loop's rate gets a caveat if the run lasts for fewer operations of each client."""
 SPACE_SHARE: Final = 0.5
 """A run writes at most this fraction of the space that the fullest member has left."""
 SPACE_PER_BYTE: Final = 2

@@ -24,6 +24,7 @@ from bench.clusters.scratch import own_directory
 from bench.flags import ROUND_TRIP_OPTION, FiniteRange, directory_option, duration, first_error
 from bench.generator.connections import NoServer
 from bench.generator.workload import PROTOCOLS, Protocol, Workload
+from bench.live.conditions import described, take_reading
 from bench.live.leaders import check_survives_failure
 from bench.live.observation import OBSERVED, Observation
 from bench.live.options import (
@@ -39,10 +40,12 @@ from bench.live.options import (
     refuse,
 )
 from bench.live.over_ssh import Order, run_over_ssh
-from bench.live.workspace import announce_and_probe, choose_prefix, in_workspace
+from bench.live.workspace import announce_and_probe, choose_prefix, in_workspace, removed_afterwards
+from bench.model.cluster import Cluster
 from bench.model.common import Heading
 from bench.model.failover import FailoverDocument, FailoverFlags, PeerFailovers
 from bench.results.document import heading, write_document
+from bench.results.host import host
 from bench.results.plots import plot_failover
 from bench.results.publish import output_options, publish
 from bench.server_options import (
@@ -57,6 +60,7 @@ from bench.trials.faults import FAULTS, Fault, FaultName, Kill, Pause, Term, che
 from bench.trials.outages import failover_figures, notes, report_trial, tables, totals
 from bench.trials.trial import Trial, failover_run
 from clientctl.cli.options import combined
+from clientctl.tools.members.survey import Survey
 from raftd.shared.process.ports import PortGuard
 
 _OF_OWN_CLUSTER = (
@@ -175,12 +179,11 @@ def failover(
     --local.
     """
     document, failure = _mode(flags)(flags)
-    if flags["cues"]:  # the caller shows it
+    if given("cues"):  # the caller shows it
         write_document(Path("-"), document)
     else:
-        publish(document, partial(tables, document), notes(document), json_path, markdown_path)
-    if plot_path is not None:
-        plot_failover(document, plot_path)
+        plot = partial(plot_failover, document, plot_path) if plot_path else None
+        publish(document, partial(tables, document), notes(document), json_path, markdown_path, plot)
     if failure is not None:
         raise click.ClickException(failure)
     if document["problems"]:
@@ -202,6 +205,7 @@ def _outcome(
     done: Mapping[str, Sequence[Trial]],
     failure: str | None,
     peer: PeerFailovers | None = None,
+    cluster: Cluster | None = None,
 ) -> _Outcome:
     """Summarize the finished trials of each planned fault. Raises ClickException if there is none."""
     if not (every_trial := [trial for trials in done.values() for trial in trials]):
@@ -209,7 +213,15 @@ def _outcome(
     faults = {fault: failover_figures(done[fault]) for fault in (*FAULTS, OBSERVED) if done.get(fault)}
     interrupted = len(every_trial) < head["flags"]["trials"] * len(done)
     return _Outcome(
-        {**head, **totals(every_trial), "faults": faults, "etcd": peer, "interrupted": interrupted}, failure
+        {
+            **head,
+            **totals(every_trial),
+            "faults": faults,
+            "etcd": peer,
+            "cluster": cluster,
+            "interrupted": interrupted,
+        },
+        failure,
     )
 
 
@@ -264,11 +276,14 @@ def _observed(flags: _Options) -> _Outcome:
         done[fault].append(trial)
         report_trial(fault, trial, trials)
 
+    head, cluster = heading("failover", recorded, None), described(Survey())
+
     async def observe() -> None:
         chosen = await choose_prefix(workload, flags["prefix"])
         chosen = await announce_and_probe(chosen, may_switch_protocol=not given("protocol"))
         recorded["protocol"] = chosen.protocol
         await check_survives_failure(chosen)
+        cluster.update(described((await take_reading(chosen)).survey))
         await in_workspace(chosen, partial(Observation(chosen, operator, on_trial).run, faults, trials))
 
     failure = None
@@ -276,7 +291,7 @@ def _observed(flags: _Options) -> _Outcome:
         trio.run(observe)
     except* (ClusterFailed, NoServer) as failures:
         failure = first_error(failures)
-    return _outcome(heading("failover", recorded, None), done, failure)
+    return _outcome(head, done, failure, cluster=cluster)
 
 
 def _local(flags: _Options) -> _Outcome:
@@ -290,28 +305,27 @@ def _local(flags: _Options) -> _Outcome:
         click.echo("Starting a cluster of its own; to measure a running one, give --observe.", err=True)
     done: dict[str, list[Trial]] = {fault: [] for fault in faults}
     of_peer: dict[str, list[Trial]] = {}
-    disk, failure = None, None
+    recorded = _recorded(flags, wanted, flags["trials"] or _TRIALS)
+    recorded.update({"seed": flags["seed"], "round_trip_ms": flags["round_trip_ms"]})
+    disk, failure, host_before = None, None, host()
     base = flags["cluster_directory"] or flags["directory"] or Path(tempfile.gettempdir())
     try:
         disk = measure(base)
         for fault in faults:
             with _prepared(fault, base, flags) as fault_plan:
+                record = fault_plan.running.record if fault_plan.running else fault_plan.planned
+                assert record is not None
+                recorded.update(
+                    {"nodes": len(record.nodes), "proxies": len(record.proxies), "tls": bool(record.tls)}
+                )
                 of_peer[fault] = fault_plan.peer_trials
                 if trio.run(_run, fault_plan, done[fault], flags):
                     break
-    except* (ClusterFailed, DiskRefused) as failures:
+    except* (ClusterFailed, DiskRefused, NoServer) as failures:
         failure = first_error(failures)
-    recorded: FailoverFlags = {
-        **_recorded(flags, wanted, flags["trials"] or _TRIALS),
-        "nodes": flags["nodes"],
-        "proxies": flags["proxies"],
-        "tls": flags["tls"],
-        "seed": flags["seed"],
-        "round_trip_ms": flags["round_trip_ms"],
-    }
     figures = {fault: failover_figures(trials) for fault, trials in of_peer.items() if trials}
     peer = PeerFailovers(version=etcd.version(etcd.find()), faults=figures) if figures else None
-    return _outcome(heading("failover", recorded, disk), done, failure, peer)
+    return _outcome(heading("failover", recorded, disk) | {"host": host_before}, done, failure, peer)
 
 
 def _faults(wanted: str, flags: _Options) -> list[FaultName]:
@@ -414,6 +428,11 @@ async def _trials(
     )
     async with AsyncExitStack() as stack:
         run = await stack.enter_async_context(run_on(cluster, protocol=flags["protocol"], with_logs=True))
+        if fault_plan.running is not None:
+            written = Workload(
+                "put", cluster.endpoints, total=1, prefix=f"{run.keys.decode()}/", tls=cluster.record.tls
+            )
+            await stack.enter_async_context(removed_afterwards(written))
         peer_run = None
         if fault_plan.peer is not None:
             peer = await stack.enter_async_context(booted(fault_plan.peer))

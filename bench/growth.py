@@ -160,9 +160,8 @@ def growth(
         raise click.ClickException(failure or "interrupted before the first run finished")
     document: GrowthDocument = {**results, **headline(results["runs"], "put", MANY)}
     notes = growth_tables.notes(document) + range_tables.notes(document)
-    publish(document, partial(_tables, document), notes, json_path, markdown_path)
-    if plot_path is not None:
-        plot_growth(document, plot_path)
+    plot = partial(plot_growth, document, plot_path) if plot_path else None
+    publish(document, partial(_tables, document), notes, json_path, markdown_path, plot)
     if failure is not None:
         raise click.ClickException(failure)
 

@@ -9,13 +9,17 @@ import trio
 
 from bench import config
 from bench.flags import FiniteRange, duration, first_error
+from bench.generator.connections import NoServer
 from bench.generator.kubernetes import Simulation, Size
 from bench.generator.recorder import Recording
+from bench.generator.workload import Workload
+from bench.live.workspace import announce_and_probe, choose_prefix, removed_afterwards
 from bench.model.common import Percentile
 from bench.model.load import KubernetesDocument, KubernetesFlags, KubernetesSize, Outcomes
-from bench.results.document import heading, write_document
+from bench.results.document import heading, now, shown_afterwards, write_document
 from bench.results.publish import JSON_OPTION
-from bench.server_options import SERVERS, ServerOptions, find_cluster
+from bench.server_options import PREFIX_OPTION, SERVERS, ServerOptions, find_cluster
+from bench.signals import stop_at_signal
 from bench.statistics import summarize_ns
 from bench.tables import aligned, number
 from clientctl.cli.options import combined
@@ -33,6 +37,7 @@ _COUNT = click.IntRange(0, config.KEY_SPACE_MAX)
 @click.command()
 @combined(
     *SERVERS,
+    PREFIX_OPTION,
     _option("nodes", _COUNT, 10_000, "Each renews its lease every ten seconds."),
     _option("pods", _COUNT, 100_000, "Pods, of 2 KB each."),
     _option("changes", FiniteRange(0, config.RATE_MAX), 200.0, "Pods changed per second."),
@@ -51,6 +56,7 @@ _COUNT = click.IntRange(0, config.KEY_SPACE_MAX)
 @JSON_OPTION
 def kubernetes(
     json_path: Path | None,
+    prefix: str | None,
     timeout: float,
     nodes: int,
     pods: int,
@@ -63,47 +69,55 @@ def kubernetes(
     """Put the load of a large Kubernetes cluster's API servers on raftd or etcd.
 
     Leases are renewed and pods are changed by transactions, everything is watched, and all pods are listed in
-    pages. Changes are sent on schedule, regardless of replies.
+    pages. Changes are sent on schedule, regardless of replies. It works below a fresh prefix, which it
+    deletes afterwards.
     """
     endpoints, credentials = find_cluster(servers)
     size = KubernetesSize(
         nodes=nodes, pods=pods, changes=changes, watchers=watchers, page=page, seconds=seconds
     )
-    simulation = Simulation(endpoints, credentials, Size(**size), timeout)
-    click.echo(f"Loading {', '.join(endpoints)}", err=True)
+    flags: KubernetesFlags = {**size, "endpoints": endpoints, "timeout": timeout, "user": credentials.user}
+    head = heading("kubernetes", flags, None)
+    workload = Workload("put", endpoints, "etcd", seconds=seconds, timeout_s=timeout, **credentials._asdict())
     failure = None
     try:
-        load_s = trio.run(_run, simulation)
-    except* (Status, OSError) as failures:
+        workload = trio.run(choose_prefix, workload, prefix)
+        simulation = Simulation(
+            endpoints, credentials, Size(**size), timeout, workload.prefix.removesuffix("/")
+        )
+        load_s = trio.run(_run, simulation, workload)
+    except* (Status, OSError, NoServer) as failures:
         failure = first_error(failures)
     if failure is not None:
         raise click.ClickException(failure)
     figures = {name: _figures(recording) for name, recording in simulation.recordings.items()}
-    click.echo(_table(figures), err=str(json_path) == "-")
-    if json_path is not None:
-        flags: KubernetesFlags = {
-            **size,
-            "endpoints": endpoints,
-            "timeout": timeout,
-            "user": credentials.user,
-        }
-        document: KubernetesDocument = {
-            **heading("kubernetes", flags, None),
-            "load_s": load_s,
-            "operations": figures,
-        }
-        write_document(json_path, document)
+    document: KubernetesDocument = {
+        **head,
+        "finished_at": now(),
+        "interrupted": simulation.stop.is_set(),
+        "load_s": load_s,
+        "operations": figures,
+    }
+    with shown_afterwards(_table(figures) + ("\nended early" if document["interrupted"] else ""), json_path):
+        if json_path is not None:
+            write_document(json_path, document)
 
 
-async def _run(simulation: Simulation) -> float:
+async def _run(simulation: Simulation, workload: Workload) -> float:
     """Preload the objects and run the simulation. Return how long the preloading took."""
-    async with simulation.connected():
-        click.echo("writing all objects first", err=True)
-        began = trio.current_time()
-        await simulation.fill()
-        load_s = trio.current_time() - began
-        await simulation.run()
-        return load_s
+    await announce_and_probe(workload)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(stop_at_signal, simulation.stop)
+        async with removed_afterwards(workload), simulation.connected():
+            click.echo("writing all objects first", err=True)
+            began = trio.current_time()
+            await simulation.fill()
+            if simulation.stop.is_set():
+                raise NoServer("interrupted while writing the objects")
+            load_s = trio.current_time() - began
+            await simulation.run()
+        nursery.cancel_scope.cancel()
+    return load_s
 
 
 def _figures(recording: Recording) -> Outcomes:

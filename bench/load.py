@@ -31,6 +31,7 @@ from bench.generator.workload import (
     Protocol,
     Workload,
 )
+from bench.live.conditions import described, take_reading
 from bench.live.space import check_space, writes_allowed
 from bench.live.workspace import (
     announce_and_probe,
@@ -39,7 +40,9 @@ from bench.live.workspace import (
     own_prefix,
     removed_afterwards,
 )
-from bench.results.document import load_document, write_document
+from bench.model.cluster import Cluster
+from bench.results.document import load_document, shown_afterwards, write_document
+from bench.results.host import host
 from bench.results.load_summary import summary
 from bench.results.plots import plot_load
 from bench.results.publish import JSON_OPTION, PLOT_OPTION
@@ -51,7 +54,7 @@ from clientctl.cli.options import combined
 TOTAL = click.option(
     "--total",
     type=click.IntRange(1, config.OPERATIONS_MAX),
-    help="Number of operations, not seconds.",
+    help="Number of operations after the warm-up, instead of --seconds.",
 )
 DISTRIBUTION = click.option(
     "--distribution", type=click.Choice(DISTRIBUTIONS), default="uniform", show_default=True
@@ -75,7 +78,8 @@ OPTIONS = (
     click.option(
         "--connections",
         type=click.IntRange(1, config.CONNECTIONS_MAX),
-        help="Connections that the clients share. Default: one per process.",
+        help="Connections that the clients share. Default: one per process; with etcd's calls, one "
+        "per process and endpoint.",
     ),
     click.option(
         "--processes",
@@ -245,7 +249,7 @@ def _workload(operation: Operation, flags: _Options, total: int | None) -> Workl
             f"--connections {connections} is not between --processes {processes} and --clients {clients}"
         )
     endpoints, credentials = find_cluster(flags)
-    return Workload(
+    workload = Workload(
         operation,
         endpoints,
         protocol=flags["protocol"],
@@ -261,31 +265,35 @@ def _workload(operation: Operation, flags: _Options, total: int | None) -> Workl
         seed=flags["seed"],
         **credentials._asdict(),
     )
+    return workload if flags["connections"] else workload.with_default_connections(processes)
 
 
 def _report(workload: Workload, flags: _Options, *, fill_keys: bool) -> None:
     processes, json_path, plot_path = flags["processes"], flags["json_path"], flags["plot_path"]
     failure: str | None = None
+    host_before = host()
     try:
         figures = _disk_figures(flags["disk_directory"], workload.endpoints)
         prefix = trio.run(own_prefix, workload) if flags["prefix"] is None else flags["prefix"]
         if prefix is not None:
             workload = below_fresh_prefix(replace(workload, prefix=prefix))
-        result = trio.run(_measure, workload, processes, fill_keys)
+        result, cluster = trio.run(_measure, workload, processes, fill_keys)
     except* (NoServer, LoadFailed, DiskRefused) as failures:
         failure = first_error(failures)
     if failure is not None:
         raise click.ClickException(failure)
-    document = load_document(workload, processes, result, figures)
-    click.echo(summary(document), err=str(json_path) == "-")
+    document = load_document(workload, processes, result, figures, cluster)
+    document["host"] = host_before
+    with shown_afterwards(summary(document), json_path):
+        if json_path is not None:
+            write_document(json_path, document)
+        if plot_path is not None:
+            plot_load(document, plot_path)
     if _keeps_keys(workload) and (fill_keys or workload.reads_share < 1):
         click.echo(f"The keys stay. To delete them: {how_to_delete(workload)}", err=True)
-    if json_path is not None:
-        write_document(json_path, document)
-    if plot_path is not None:
-        plot_load(document, plot_path)
     if not document["operations"]:
-        raise click.ClickException("no operation has succeeded")
+        when = " after the warm-up" if document["warmup_operations"] else ""
+        raise click.ClickException(f"no operation has succeeded{when}")
 
 
 def _keeps_keys(workload: Workload) -> bool:
@@ -306,10 +314,14 @@ def _disk_figures(directory: Path | None, endpoints: tuple[str, ...]) -> DiskFig
     return measure(directory)
 
 
-async def _measure(workload: Workload, processes: int, fill_keys: bool) -> LoadResult[None]:
-    """Check the endpoints, run the load, and return the merged samples. The first Ctrl-C ends the run
-    early."""
+async def _measure(workload: Workload, processes: int, fill_keys: bool) -> tuple[LoadResult[None], Cluster]:
+    """Check the endpoints and run the load, until a signal at most. Return the samples, and what they were
+    measured on."""
     workload = await announce_and_probe(workload)
+    if workload.connections < (endpoints := len(workload.endpoints)):
+        remedy = f"to call all, give --connections {endpoints} and at least as many --clients"
+        click.echo(f"A connection calls one endpoint at a time; {remedy}.", err=True)
+    cluster = described((await take_reading(workload)).survey)
     allowed = await writes_allowed(workload)
     if fill_keys:
         check_space(workload.key_space, allowed, "lower --key-space")
@@ -330,7 +342,7 @@ async def _measure(workload: Workload, processes: int, fill_keys: bool) -> LoadR
                 await _fill(workload, stop)
             result = await _generate(replace(workload, writes_max=allowed), processes, stop)
         nursery.cancel_scope.cancel()
-    return result
+    return result, cluster
 
 
 async def _generate(workload: Workload, processes: int, stop: trio.Event) -> LoadResult[None]:

@@ -3,6 +3,7 @@
 import os
 import sys
 from collections.abc import Callable
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
@@ -39,7 +40,14 @@ from bench.live.over_ssh import Order, run_over_ssh
 from bench.live.space import check_space, writes_allowed
 from bench.live.workspace import announce_and_probe, choose_prefix, in_workspace
 from bench.model.measure import MeasureDocument, MeasureFlags
-from bench.results.document import check_writable, heading, now, write_document, write_result
+from bench.results.document import (
+    check_writable,
+    heading,
+    now,
+    shown_afterwards,
+    write_document,
+    write_result,
+)
 from bench.results.measure_page import page
 from bench.results.measure_summary import summary
 from bench.server_options import PREFIX_OPTION, SERVER_PARAMETERS, SERVERS, find_cluster
@@ -105,7 +113,8 @@ def measure(
     It measures the latency of puts and gets at a light load, and their throughput as clients are added. It
     works below a fresh prefix, which it deletes afterwards, and stops before space runs short.
     """
-    if not any(path and names_standard_output(path) for path in (json_path, html_path)):
+    is_piped = any(path and names_standard_output(path) for path in (json_path, html_path))
+    if not is_piped:
         stem, context = f"raftd-report-{datetime.now():%Y%m%d-%H%M%S}", click.get_current_context()
         json_path = json_path or check_writable(context, None, Path(f"{stem}.json"))
         html_path = html_path or check_writable(context, None, Path(f"{stem}.html"))
@@ -119,17 +128,17 @@ def measure(
         faults, trials = faults_over_ssh(wanted), flags["trials"] or config.OVER_SSH_TRIALS
         order = Order(flags["setup_directory"], arguments, flags["prefix"], faults, trials, flags["yes"])
         document = cast(MeasureDocument, run_over_ssh(order))
-    to_stderr = (
-        json_path is None or html_path is None or any(map(names_standard_output, (json_path, html_path)))
+    shown = (
+        nullcontext() if given("cues") else shown_afterwards(f"\n{summary(document)}", json_path, html_path)
     )
-    if not flags["cues"]:
-        click.echo(f"\n{summary(document)}", err=to_stderr)
-    if json_path is not None:
-        write_document(json_path, document)
-    if html_path is not None:
-        write_result(html_path, page(document).encode())
-    if not to_stderr:
-        click.echo(f"\nWrote {html_path} and {json_path}.")
+    with shown:
+        if json_path is not None:
+            write_document(json_path, document)
+        if html_path is not None:
+            write_result(html_path, page(document).encode())
+    if not is_piped:
+        with suppress(BrokenPipeError):
+            click.echo(f"\nWrote {html_path} and {json_path}.")
     if document["failure"] or document["problems"]:
         sys.exit(1)
 
@@ -253,7 +262,5 @@ def _steps(workload: Workload) -> list[tuple[Workload, int]]:
     for operation in _OPERATIONS:
         for clients in config.MEASURE_CLIENTS:
             processes = max(1, min(cores, clients // config.MEASURE_CLIENTS_PER_PROCESS))
-            steps.append(
-                (replace(workload, operation=operation, clients=clients, connections=processes), processes)
-            )
-    return steps
+            steps.append((replace(workload, operation=operation, clients=clients), processes))
+    return [(step.with_default_connections(processes), processes) for step, processes in steps]

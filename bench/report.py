@@ -1,6 +1,6 @@
 """`bench report A.json B.json`: compares two runs, and lists how their setups differed."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, cast
 
@@ -13,12 +13,15 @@ from bench.model.growth import GrowthDocument, RangeRun
 from bench.model.load import LoadDocument
 from bench.model.measure import MeasureDocument
 from bench.ranges.measurement import OURS, PEER, TITLES
+from bench.results import compare_tables, growth_tables, range_tables
 from bench.results.caveats import load_caveats
 from bench.results.compare_tables import cell, p99_of, rate_of, task_names
 from bench.results.document import read_document
 from bench.results.growth_tables import FEW, MANY, OPERATIONS, restart_spread
+from bench.results.measure_summary import caveats, key_figures, server_conditions
 from bench.results.range_tables import time_ms
 from bench.tables import Row, aligned, number
+from bench.trials import outages
 from bench.trials.faults import spoken
 
 _AnyDocument = Heading[Mapping[str, object]]
@@ -29,20 +32,43 @@ _AnyDocument = Heading[Mapping[str, object]]
 @click.argument("second", type=click.Path(dir_okay=False, path_type=Path))
 def report(first: Path, second: Path) -> None:
     """Compare two runs that were written with --json."""
-    before, after = read_document(first), read_document(second)
+    before, after = _read(first), _read(second)
     if before["kind"] != after["kind"]:
         raise click.ClickException(f"{first} is a run of {before['kind']}, {second} one of {after['kind']}")
-    rows = _ROWS.get(before["kind"])
-    if rows is None:
-        raise click.ClickException(f"a run of {before['kind']} cannot be compared")
-    click.echo(aligned(("", first.name, second.name, "second : first"), rows(before, after)))
+    names = (first.name, second.name) if first.name != second.name else (str(first), str(second))
+    click.echo("\n".join(_comparison(before, after, names)))
+
+
+def _read(path: Path) -> _AnyDocument:
+    """Return a document that has all that a comparison needs. Raises ClickException."""
+    document = read_document(path)
+    try:
+        if document["kind"] not in _ROWS:
+            raise click.ClickException(f"a run of {document['kind']} cannot be compared")
+        list(_comparison(document, document, ("", "")))
+    except (LookupError, TypeError, ValueError, AttributeError, ArithmeticError) as error:
+        reason = f"it lacks {error}" if isinstance(error, KeyError) else "a field has a wrong value"
+        raise click.ClickException(f"{path} is damaged: {reason}; measure again") from None
+    return document
+
+
+def _comparison(before: _AnyDocument, after: _AnyDocument, names: tuple[str, str]) -> Iterator[str]:
+    if before["kind"] == "measure":
+        for pair in zip(*(key_figures(cast(MeasureDocument, its)) for its in (before, after)), strict=True):
+            yield pair[0].title
+            yield from (
+                f"  {name}: {its.value} ({its.detail})" for name, its in zip(names, pair, strict=True)
+            )
+        yield ""
+    yield aligned(("", *names, "second : first"), _ROWS[before["kind"]](before, after))
     differences = differing(before, after)
-    click.echo("\nAlso different:" if differences else "\nSame flags, machine, versions and commit.")
+    yield "\nAlso different:" if differences else "\nSame flags, machine, versions and commit."
     for name, (one, other) in differences.items():
-        click.echo(f"  {name}: {one} | {other}")
-    for path, document in ((first, before), (second, after)):
-        for warning in warnings(document):
-            click.echo(f"{path.name}: {warning}")
+        yield f"  {name}: {'–' if one is None else one} | {'–' if other is None else other}"
+    for name, document in zip(names, (before, after), strict=True):
+        yield from (f"{name}: {warning}" for warning in warnings(document))
+        if "endpoints" in document["flags"] and not _cluster_facts(document).get("servers' releases"):
+            yield f"{name}: its servers are not described, so they may differ too"
 
 
 def _row(name: str, one: float | None, other: float | None) -> Row:
@@ -146,7 +172,8 @@ def _measure_rows(before: MeasureDocument, after: MeasureDocument) -> list[Row]:
             f"{one['rate']:g}/s" if one["rate"] else f"{one['clients']} clients"
         )
         rows.append(_row(f"{title}: ops/s", one["ops_per_s"], other["ops_per_s"]))
-        rows.append(_row(f"{title}: p99 ms", one["latency_ms"]["p99"], other["latency_ms"]["p99"]))
+        for name in ("p50", "p99"):
+            rows.append(_row(f"{title}: {name} ms", one["latency_ms"][name], other["latency_ms"][name]))
     for fault in (fault for fault in before["faults"] if fault in after["faults"]):
         rows += _outage_rows(spoken(fault), before["faults"][fault], after["faults"][fault])
     return rows
@@ -159,19 +186,44 @@ _ROWS: dict[Kind, Callable[[Any, Any], list[Row]]] = {
     "compare": _compare_rows,
     "growth": _growth_rows,
 }
+_NOTES: dict[Kind, Callable[[Any], list[str]]] = {
+    "failover": outages.notes,
+    "compare": compare_tables.notes,
+    "growth": lambda document: growth_tables.notes(document) + range_tables.notes(document),
+}
 
 
 def differing(before: _AnyDocument, after: _AnyDocument) -> dict[str, tuple[object, object]]:
-    """Return the flags, versions and machine properties that differ, ignoring the load average."""
-    different: dict[str, tuple[object, object]] = {}
-    for section in ("flags", "versions", "host"):
-        one, other = before[section], after[section]
-        for name in [*one, *(name for name in other if name not in one)]:
-            if name != "load_average" and one.get(name) != other.get(name):
-                different[name] = (one.get(name), other.get(name))
-    if before["commit"] != after["commit"]:
-        different["commit"] = (before["commit"], after["commit"])
-    return different
+    """Return what differs between the clusters, the flags, and the load generators' machines and versions."""
+    one, other = _facts(before), _facts(after)
+    return {
+        name: (one.get(name), other.get(name)) for name in one | other if one.get(name) != other.get(name)
+    }
+
+
+def _facts(document: _AnyDocument) -> dict[str, object]:
+    facts = {**_cluster_facts(document), **document["flags"], **document["versions"], **document["host"]}
+    del facts["load_average"]
+    return facts | {"commit": document["commit"]}
+
+
+def _cluster_facts(document: _AnyDocument) -> dict[str, object]:
+    if not document.get("cluster"):
+        return {}
+    recorded = cast(MeasureDocument, document)
+    cluster = recorded["cluster"]
+    facts: dict[str, object] = {
+        "members": ", ".join(sorted(cluster["members"])) or None,
+        "servers' releases": ", ".join(cluster["releases"]) or None,
+        "proxies": cluster["proxies"],
+        "NGINX": cluster.get("nginx"),
+        "bytes of data": cluster["used_bytes"],
+        "slowest disk's sync, p99 ms": cluster["sync_p99_ms"],
+        "farthest members' round trip, ms": cluster["round_trip_ms"],
+    }
+    for title, text in server_conditions(recorded):
+        facts[title] = f"{facts[title]}; {text}" if title in facts else text
+    return facts
 
 
 def warnings(document: _AnyDocument) -> list[str]:
@@ -182,6 +234,12 @@ def warnings(document: _AnyDocument) -> list[str]:
         found += load_caveats(load)
         if load["generator"]["limited"]:
             found.append("limited by the generator")
+        if load["generator"]["space_limit_reached"] or load["generator"]["operations_limit_reached"]:
+            found.append("ended early, at the limit of space or of samples")
+    elif document["kind"] == "measure":
+        found = caveats(cast(MeasureDocument, document))
+    elif document["kind"] in _NOTES:
+        found += _NOTES[document["kind"]](document)
     if document["host"]["load_average"][0] > document["host"]["cores"]:
         found.append(f"the machine was busy before: load average {document['host']['load_average'][0]:.1f}")
     return found

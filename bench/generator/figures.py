@@ -38,13 +38,13 @@ def _generator(result: LoadResult[Any]) -> GeneratorFigures:
 
 
 def _samples(recording: Recording) -> Samples:
-    response = recording.latencies()
+    response, in_window = recording.latencies(), recording.completed_in_window
     figures: Samples = {
         "duration_s": round(recording.window_s, 6),
         "operations": len(recording),
-        "ops_per_s": round(recording.completed_in_window / recording.window_s, 3)
-        if recording.window_s
-        else 0.0,
+        "warmup_operations": recording.warmup,
+        "late_operations": len(recording) - in_window,
+        "ops_per_s": round(in_window / recording.window_s, 3) if recording.window_s else 0.0,
         "latency_ms": summarize_ns(response),
         "service_latency_ms": summarize_ns(recording.service),
         "errors": dict(recording.errors.most_common()),

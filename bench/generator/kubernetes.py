@@ -26,7 +26,7 @@ from clientctl.arguments.endpoints import parse_endpoint
 from clientctl.connection.endpoint_race import EndpointRace
 from clientctl.connection.link import KV, Link
 from clientctl.requests import compare, put_request, range_request, txn_request
-from raftd.shared.errors import CODE_NAMES, Status
+from raftd.shared.errors import CODE_NAMES, FAILED_PRECONDITION, Status
 from raftd.shared.pb.kv_pb2 import Event
 from raftd.shared.pb.rpc_pb2 import RangeResponse, TxnResponse
 
@@ -83,23 +83,29 @@ class Objects:
         if reply.succeeded:
             self._revisions[number] = reply.header.revision
             self.changes.append((reply.header.revision, sent))
-        elif found := reply.responses[0].response_range.kvs:
-            self._revisions[number] = found[0].mod_revision
+            return
+        found = reply.responses[0].response_range.kvs
+        self._revisions[number] = found[0].mod_revision if found else 0
+        if sent:  # `fill` only needs the object to exist
+            raise Status(FAILED_PRECONDITION, "the object had changed, as after an update that timed out")
 
 
 class Simulation:
-    """One run of the simulation. Updates are sent on schedule, however many are in flight."""
+    """One run, with all keys below `root`. Updates are sent on schedule, however many are in flight."""
 
     def __init__(
-        self, endpoints: Sequence[str], credentials: Credentials, size: Size, timeout_s: float
+        self, endpoints: Sequence[str], credentials: Credentials, size: Size, timeout_s: float, root: str = ""
     ) -> None:
+        self.stop = trio.Event()
+        """Set it to end `fill` and `run` after the operations in flight."""
+        self._root = root
         self._endpoints = endpoints
         self._credentials = credentials
         self._size = size
         self._timeout_s = timeout_s
         self._links: list[Link] = []
-        self._leases = Objects(LEASES, size.nodes, KUBERNETES_LEASE_BYTES)
-        self._pods = Objects(PODS, size.pods, KUBERNETES_POD_BYTES)
+        self._leases = Objects(root + LEASES, size.nodes, KUBERNETES_LEASE_BYTES)
+        self._pods = Objects(root + PODS, size.pods, KUBERNETES_POD_BYTES)
         self._recorders: dict[str, Recorder] = {}
 
     @property
@@ -129,6 +135,8 @@ class Simulation:
 
         async def write(link: Link) -> None:
             for objects, number in numbers:
+                if self.stop.is_set():
+                    return
                 await objects.update(link, number, 0.0, self._timeout_s)
 
         async with trio.open_nursery() as nursery:
@@ -166,8 +174,11 @@ class Simulation:
         async with trio.open_nursery() as nursery:
             for turn in range(int(per_s * self._size.seconds)):
                 due = begin + turn / per_s
-                if (wait := due - trio.current_time()) > 0:
-                    await trio.sleep(wait)
+                if due > trio.current_time():
+                    with trio.move_on_at(due):
+                        await self.stop.wait()
+                if self.stop.is_set():
+                    return
                 nursery.start_soon(self._update_one, name, objects, turn)
 
     async def _update_one(self, name: str, objects: Objects, turn: int) -> None:
@@ -178,7 +189,7 @@ class Simulation:
     async def _watch(self, *, task_status: trio.TaskStatus[None]) -> None:
         events, revision = self._recorders["events"], 0
         async with self._credentials.client(self._endpoints, self._timeout_s) as client:
-            async with client.watch(EVERYTHING, prefix=True) as watch:
+            async with client.watch(self._root + EVERYTHING, prefix=True) as watch:
                 task_status.started()
                 try:
                     async for event in watch:
@@ -208,10 +219,10 @@ class Simulation:
             recorder.done(kind, sent, sent, trio.current_time())
 
     async def _list(self, until: float) -> None:
-        """List this run's pods repeatedly, page by page. An earlier run may have left more."""
+        """List the pods repeatedly, page by page."""
         first, end = self._pods.key(0), self._pods.key(len(self._pods) - 1) + b"\0"
         key, revision, turn = first, 0, 0
-        while len(self._pods) and trio.current_time() < until:
+        while len(self._pods) and trio.current_time() < until and not self.stop.is_set():
             request = range_request(key, end, limit=self._size.page, revision=revision)
             key, revision = first, 0
             with self._counted("pages", READ):

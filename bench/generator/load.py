@@ -17,6 +17,8 @@ from bench.generator.keys import chooser, key_at
 from bench.generator.recorder import READ, WRITE, Recorder
 from bench.generator.workload import Workload
 
+_INSTANT_S = 1e-8
+
 
 class Generator:
     """The load generator. The first operation is due at `start`; the measured window opens after the warm-up.
@@ -24,6 +26,9 @@ class Generator:
     Closed loop: each client sends its next operation when the previous one has finished. Open loop: operation
     n is due at `start + n / rate`, regardless of earlier ones. The next free client takes it. If there is
     none, its response time includes the wait for one.
+
+    With a `total`, the window opens only when the warm-up's operations have ended, so that it holds all of
+    the time of the operations that it counts.
     """
 
     def __init__(self, workload: Workload, connections: Sequence[Connection], start: float) -> None:
@@ -68,17 +73,34 @@ class Generator:
         async with trio.open_nursery() as self._nursery:
             self._nursery.start_soon(self._stop_when, stop, self._nursery.cancel_scope)
             self._nursery.start_soon(self._run_batcher)
-            if self._workload.rate is None:
-                for client in self._clients:
-                    self._start_next(client, trio.current_time())
-            else:
-                self._free += self._clients
-                await self._keep_rate()
-            while len(self._free) < self._workload.clients:
-                await self._freed.park()
+            if self._workload.total is not None:
+                await self._warm_up()
+            if not self.space_limit_reached:
+                await self._load()
             self._nursery.cancel_scope.cancel()
         self._nursery = None
         self._close()
+
+    async def _warm_up(self) -> None:
+        planned = self.end = self.begin
+        self.begin = self.recorder.begin = math.inf
+        await self._load()
+        if not self.space_limit_reached:
+            self._start = self.begin = self.recorder.begin = max(planned, trio.current_time())
+            self._slot, self.end = 0, math.inf
+            self.recorder.recording.opened_s = self.begin - planned
+
+    async def _load(self) -> None:
+        """Send operations until the end or the limit, and wait for their answers."""
+        self._free.clear()
+        if self._workload.rate is None:
+            for client in self._clients:
+                self._start_next(client, trio.current_time())
+        else:
+            self._free += self._clients
+            await self._keep_rate()
+        while len(self._free) < self._workload.clients:
+            await self._freed.park()
 
     @staticmethod
     async def _stop_when(stop: trio.Event, scope: trio.CancelScope) -> None:
@@ -229,6 +251,11 @@ class Generator:
         if self._workload.rate is not None:
             self._record_unsent(self._workload.workers / self._workload.rate, now)
         recorder.close(now, self.end)
+        if self._measured == self._workload.total:
+            # The window includes the last answer and, at a fixed rate, the last operation's whole interval.
+            rate = self._workload.rate
+            end = max(now + _INSTANT_S, self._due(self._slot - 1) + 1 / rate if rate else now)
+            recorder.recording.window_s = end - self.begin
 
     def _record_unsent(self, interval_s: float, now: float) -> None:
         unsent = math.ceil(round((min(now, self.end) - self._due(self._slot)) / interval_s, 6))

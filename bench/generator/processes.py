@@ -17,7 +17,7 @@ from bench.clusters import programs
 from bench.clusters.process import how_it_ended
 from bench.config import GENERATOR_BUSY_SHARE, READY_TIMEOUT_S, START_DELAY_S, WORKER_GRACE_S
 from bench.generator.json_lines import LineEnd, LineReader
-from bench.generator.recorder import Interval, Recording
+from bench.generator.recorder import Interval, Recording, merged
 from bench.generator.workload import Workload
 
 _T = TypeVar("_T")
@@ -117,18 +117,17 @@ async def generate(
 
 
 def _merged(workers: list[_Worker], sampler: "_Sampler[_T]", interrupted: bool) -> LoadResult[_T]:
-    whole = Recording()
-    shares, wait_shares = [], []
+    recordings, shares, wait_shares = [], [], []
     limit_reached = is_short_of_space = False
     for worker in workers:
         assert worker.done is not None
-        whole.add(Recording.from_json(worker.done["recording"]))
+        recordings.append(Recording.from_json(worker.done["recording"]))
         shares.append(worker.done["cpu_share"])
         wait_shares.append(worker.done["wait_share"])
         limit_reached |= worker.done["operations_limit_reached"]
         is_short_of_space |= worker.done["space_limit_reached"]
         worker.done = {}
-    samples = sampler.before, sampler.after
+    whole, samples = merged(recordings), (sampler.before, sampler.after)
     return LoadResult(whole, shares, wait_shares, *samples, interrupted, limit_reached, is_short_of_space)
 
 

@@ -39,7 +39,8 @@ class Recording:
     free client, and is empty in a closed loop. `failed` holds the time of each failure. `backlogs` holds, by
     kind, the evenly spaced waits of operations that have no sample. `unsent` counts operations still
     waiting for a free client at the window's end, `in_flight` those cut off by an early stop, and `not_found`
-    the reads that found no key. `window_s` is the window's length.
+    the reads that found no key. `window_s` is the window's length, `opened_s` how much later than planned it
+    opened, and `warmup` counts the answers before that.
     """
 
     kinds: bytearray = field(default_factory=bytearray)
@@ -54,6 +55,8 @@ class Recording:
     in_flight: int = 0
     not_found: int = 0
     window_s: float = 0.0
+    opened_s: float = 0.0
+    warmup: int = 0
 
     def __len__(self) -> int:
         """Return the number of operations that were answered."""
@@ -116,24 +119,24 @@ class Recording:
         return points
 
     def add(self, other: "Recording") -> None:
-        """Merge another process's samples. The windows start together, and the longest one applies."""
+        """Merge another process's samples. Its window must not open before this one, which is extended."""
         assert bool(self.queued) == bool(other.queued) or not self.service or not other.service
         self.kinds += other.kinds
         self.is_answered += other.is_answered
         self.backlogs += other.backlogs
-        for mine, its in (
-            (self.ended, other.ended),
-            (self.service, other.service),
-            (self.queued, other.queued),
-            (self.failed, other.failed),
-        ):
-            mine.extend(its)
+        self.service += other.service
+        self.queued += other.queued
+        later_s = other.opened_s - self.opened_s
+        later_ns = int(later_s * _NS)
+        self.ended.extend(ns + later_ns for ns in other.ended)
+        self.failed.extend(ns + later_ns for ns in other.failed)
         for text, count in other.errors.items():
             count_error(self.errors, text, count)
         self.unsent += other.unsent
         self.in_flight += other.in_flight
         self.not_found += other.not_found
-        self.window_s = max(self.window_s, other.window_s)
+        self.warmup += other.warmup
+        self.window_s = max(self.window_s, later_s + other.window_s)
 
     def to_json(self) -> dict[str, Any]:
         return {
@@ -147,6 +150,8 @@ class Recording:
             "in_flight": self.in_flight,
             "not_found": self.not_found,
             "window_s": self.window_s,
+            "opened_s": self.opened_s,
+            "warmup": self.warmup,
         }
 
     @classmethod
@@ -167,6 +172,8 @@ class Recording:
             in_flight=document["in_flight"],
             not_found=document["not_found"],
             window_s=document["window_s"],
+            opened_s=document["opened_s"],
+            warmup=document["warmup"],
         )
 
 
@@ -187,7 +194,7 @@ class _Failure(NamedTuple):
 
 class Recorder:
     """Records operations as they finish. Times are seconds on one clock. The measured window opens at
-    `begin`; operations that end before that are warm-up, and are discarded.
+    `begin`; operations that end before that are warm-up, and are only counted.
 
     An operation's `due` time is earlier than `sent` only if it had to wait for a free client. The generator's
     own lateness is not the server's latency.
@@ -244,6 +251,7 @@ class Recorder:
 
     def _sample(self, kind: int, due: float, sent: float, ended: float, is_answered: bool) -> None:
         if ended < self.begin:
+            self.recording.warmup += is_answered
             return
         recording = self.recording
         recording.kinds.append(kind)
@@ -266,7 +274,8 @@ def count_error(errors: Counter[str], text: str, count: int) -> None:
 
 
 def merged(recordings: Iterable[Recording]) -> Recording:
-    whole = Recording()
-    for recording in recordings:
+    parts = list(recordings)
+    whole = Recording(opened_s=min((part.opened_s for part in parts), default=0.0))
+    for recording in parts:
         whole.add(recording)
     return whole

@@ -7,6 +7,7 @@ its parent. Output: a ready message, periodic progress, and finally all samples.
 import gc
 import json
 import os
+import signal
 import sys
 import time
 from collections.abc import AsyncIterator, Callable
@@ -24,11 +25,14 @@ from bench.generator.load import Generator
 from bench.generator.recorder import Recorder
 from bench.generator.watchers import open_watchers
 from bench.generator.workload import Workload
+from bench.signals import endings
 
 
 @click.command(hidden=True)
 def worker() -> None:
     """Generate load as instructed by the parent process."""
+    for number in endings():  # systemd signals all processes, and the parent still needs the samples
+        signal.signal(number, signal.SIG_IGN)
     trio.run(_work)
 
 

@@ -6,7 +6,8 @@ from typing import Final, NamedTuple
 import trio
 
 from bench.generator.workload import Workload
-from bench.model.measure import Cluster, Machine, Server
+from bench.model.cluster import Cluster, Server
+from bench.model.measure import Machine
 from clientctl.tools.members.survey import Survey, survey
 from raftd.shared.pb.table_pb2 import ServerResources
 from raftd.shared.settings.resources import own_resources

@@ -2,7 +2,9 @@
 that `clientctl setup` has recorded."""
 
 import json
+import threading
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -11,6 +13,7 @@ import trio
 
 from bench import config
 from bench.live.observation import CUE
+from bench.signals import at_signal
 from bench.trials.faults import spoken
 from clientctl.tools.certificates.authority import CertificatesRefused
 from clientctl.tools.certificates.issuing import CertificateDirectory
@@ -65,6 +68,7 @@ class _Run:
         self._logins = made
         self._nodes = {node.name: node for node in folders.description.of(Role.NODE)}
         self._harmed: Machine | None = None
+        self._is_interrupted = False
 
     def run(self) -> object:
         order, description = self._order, self._folders.description
@@ -74,18 +78,30 @@ class _Run:
         self._logins.open(description.machines)
         connection = self._logins.to(client)
         argv = [_BENCH, *order.arguments, f"--prefix={order.prefix or f'{client.name}/'}", "--json=-"]
+        argv.append(f"--cues={','.join(order.faults)}")  # even if empty: it leaves the summary to this side
         if order.faults:
             self._confirm()
-            argv += [f"--cues={','.join(order.faults)}", f"--trials={order.trials}"]
+            argv.append(f"--trials={order.trials}")
         _say(f"The load runs on {client.name}.")
         timeout_s = config.OVER_SSH_S + config.OBSERVATION_WAIT_S * order.trials * len(order.faults)
+
+        def stop_load() -> None:
+            self._is_interrupted = True
+            with suppress(Refused):  # the call below reports a lost connection
+                connection.call(faults.stop_load)
+
         try:
-            output = connection.call(faults.run_load, timeout_s=timeout_s, progress=self._on_line, argv=argv)
+            with at_signal(lambda: threading.Thread(target=stop_load, daemon=True).start()):
+                output = connection.call(
+                    faults.run_load, timeout_s=timeout_s, progress=self._on_line, argv=argv
+                )
         finally:
             self._heal()
         if not output.startswith("{"):
+            if self._is_interrupted:
+                raise Refused("interrupted before anything was measured")
             raise Refused(f"raftd-bench has failed on {client.name}; upgrade it if it is an older release")
-        if order.faults:
+        if order.faults and not self._is_interrupted:
             try:
                 self._until_spare_member()
             except Blocked as blocked:  # the report matters all the more
@@ -125,6 +141,8 @@ class _Run:
             if name not in self._nodes or fault not in self._order.faults:
                 raise Refused(f"the leader {name} is not a node of {self._order.directory}")
             self._until_spare_member()
+            if self._is_interrupted:
+                return
             self._harmed = node = self._nodes[name]
             _say(f"{name}: {spoken(fault)}")
             self._logins.to(node).call(faults.harm, unit=server_unit(node), fault=fault)

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import NotRequired, TypedDict
 
+from bench.model.cluster import Cluster
 from bench.model.common import Document, Errors, Latencies, Spread
 
 
@@ -70,3 +71,4 @@ class PeerFailovers(TypedDict):
 class FailoverDocument(Document[FailoverFlags], Totals):
     faults: dict[str, FaultFigures]
     etcd: NotRequired[PeerFailovers | None]
+    cluster: NotRequired[Cluster | None]

@@ -3,7 +3,8 @@
 from collections.abc import Sequence
 from typing import NotRequired, TypedDict
 
-from bench.model.common import Document, Errors, Heading, Latencies
+from bench.model.cluster import Cluster
+from bench.model.common import Document, Errors, Latencies
 
 
 class Second(TypedDict):
@@ -30,6 +31,9 @@ class Samples(Outcomes):
     unsent: int
     keys_not_found: NotRequired[int]
     delayed: NotRequired[int]
+    warmup_operations: NotRequired[int]
+    late_operations: NotRequired[int]
+    """Those of `operations` that were answered after `duration_s`, and so are not part of the rate."""
     duration_s: NotRequired[float]
     service_latency_ms: NotRequired[Latencies]
     in_flight_at_end: NotRequired[int]
@@ -64,12 +68,13 @@ class LoadFlags(TypedDict):
     connections: int
     processes: int
     rate: float | None
+    total: int | None
     key_space: int
     distribution: str
 
 
 class LoadDocument(Document[LoadFlags], LoadFigures):
-    pass
+    cluster: NotRequired[Cluster | None]
 
 
 class KubernetesSize(TypedDict):
@@ -87,6 +92,6 @@ class KubernetesFlags(KubernetesSize):
     user: str
 
 
-class KubernetesDocument(Heading[KubernetesFlags]):
+class KubernetesDocument(Document[KubernetesFlags]):
     load_s: float
     operations: dict[str, Outcomes]

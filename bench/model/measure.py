@@ -3,6 +3,8 @@
 from collections.abc import Sequence
 from typing import NotRequired, TypedDict
 
+from bench.model.cluster import Cluster as Cluster
+from bench.model.cluster import Server as Server
 from bench.model.common import Document
 from bench.model.failover import FaultFigures
 from bench.model.load import LoadFigures
@@ -16,33 +18,11 @@ class Step(LoadFigures):
     rate: float | None
 
 
-class Server(TypedDict):
-    name: str
-    cores: int
-    memory_bytes: int
-    compiled: bool | None
-    """None, and no cores or memory, if the server does not report them."""
-
-
 class Machine(TypedDict):
     """The servers and the generator on one machine, and the share of its CPU time that went to others."""
 
     programs: list[str]
     other_cpu_share: float
-
-
-class Cluster(TypedDict):
-    """What the servers said before the run; next to nothing for an etcd. Figures are the worst member's."""
-
-    members: list[str]
-    proxies: int
-    releases: list[str]
-    used_bytes: int | None
-    sync_p99_ms: float | None
-    round_trip_ms: float | None
-    nginx: NotRequired[bool]
-    servers: NotRequired[list[Server]]
-    """These two are absent from the results of earlier releases."""
 
 
 class MeasureFlags(TypedDict):

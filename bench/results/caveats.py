@@ -1,7 +1,9 @@
 """Tells when a run's load was not the one that was asked for."""
 
-from bench.config import DELAYED_SHARE_MAX, OPEN_LOOP_CLIENTS_MAX
-from bench.model.load import LoadDocument
+import math
+
+from bench.config import DELAYED_SHARE_MAX, OPEN_LOOP_CLIENTS_MAX, TURNS_MIN
+from bench.model.load import LoadDocument, Samples
 
 
 def load_caveats(document: LoadDocument) -> list[str]:
@@ -19,4 +21,14 @@ def load_caveats(document: LoadDocument) -> list[str]:
         lines.append(f"THE RATE WAS NOT OFFERED: {delayed:,} sent late and {unsent:,} never: {remedy}")
     if not_found := document.get("keys_not_found"):
         lines.append(f"{not_found:,} READS FOUND NO KEY: leave out --no-fill, and let nothing delete bench/")
+    if not flags["rate"] and not flags["total"]:
+        lines += too_short(document)
     return lines
+
+
+def too_short(run: Samples) -> list[str]:
+    """Return a caveat if a closed loop's rate depends on whether a batch of answers just made it in time."""
+    latency_s = (run["latency_ms"]["p50"] or 0.0) / 1000
+    if not run["operations"] or run.get("duration_s", math.inf) >= TURNS_MIN * latency_s:
+        return []
+    return [f"THE RATE IS IMPRECISE: each client had fewer than {TURNS_MIN} turns; raise --seconds"]

@@ -5,7 +5,8 @@
 
 import json
 import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import asdict
 from datetime import UTC, datetime
 from pathlib import Path
@@ -17,6 +18,7 @@ from bench.clusters.disk_latency import DiskFigures
 from bench.generator.figures import load_figures
 from bench.generator.processes import LoadResult
 from bench.generator.workload import Workload
+from bench.model.cluster import Cluster
 from bench.model.common import Disk, Flags, Heading, Kind
 from bench.model.load import LoadDocument, LoadFlags
 from bench.results import host
@@ -48,7 +50,11 @@ def now() -> str:
 
 
 def load_document(
-    workload: Workload, processes: int, result: LoadResult[Any], disk: DiskFigures | None
+    workload: Workload,
+    processes: int,
+    result: LoadResult[Any],
+    disk: DiskFigures | None,
+    cluster: Cluster | None = None,
 ) -> LoadDocument:
     """Return the document of a load run."""
     flags = {**workload.to_json(), "processes": processes}
@@ -58,6 +64,7 @@ def load_document(
     return {
         **heading("load", cast(LoadFlags, flags), disk),
         "interrupted": result.interrupted,
+        "cluster": cluster,
         **load_figures(result),
     }
 
@@ -90,13 +97,28 @@ def write_document(path: Path, document: Heading[Flags]) -> None:
     write_result(path, (json.dumps(document, indent=2) + "\n").encode())
 
 
+@contextmanager
+def shown_afterwards(text: str, *paths: Path | None) -> Iterator[None]:
+    """Print results after the block has written them to `paths`, or failed to, because the terminal may be
+    gone. They go to standard error if one of those is standard output. Raises ClickException."""
+    try:
+        yield
+    finally:
+        try:
+            click.echo(text, err=any(path and output_file.names_standard_output(path) for path in paths))
+        except BrokenPipeError:
+            pass  # as when Ctrl-C has ended `tee`
+        except OSError as error:
+            raise click.ClickException(f"cannot show the results: {error.strerror}") from None
+
+
 def read_document(path: Path) -> Heading[Mapping[str, object]]:
     """Read a document that this program wrote. Raises ClickException."""
     try:
-        document = json.loads(path.read_text())
+        document = json.loads(path.read_bytes())
     except OSError as error:
         raise click.ClickException(f"cannot read {path}: {error.strerror}") from None
-    except ValueError as error:
+    except (ValueError, RecursionError) as error:
         raise click.ClickException(f"{path} is not JSON: {error}") from None
     if not isinstance(document, dict) or document.get("schema") != SCHEMA:
         raise click.ClickException(f"{path} was not written by raftd-bench")

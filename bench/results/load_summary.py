@@ -14,12 +14,18 @@ def summary(document: LoadDocument) -> str:
     flags, latency = document["flags"], document["latency_ms"]
     loop = f"open loop at {flags['rate']:g}/s" if flags["rate"] else "closed loop"
     who = "watcher" if flags["operation"] == "watch" else "client"
+    warmup, late = document.get("warmup_operations", 0), document.get("late_operations", 0)
     lines = [
         f"{flags['operation']} by {counted(flags['clients'], who)} on "
         f"{counted(flags['connections'], 'connection')} ({flags['protocol']}), {loop}, "
         f"{document['duration_s']:.2f} s" + (", ended early" if document["interrupted"] else ""),
         *(f"  {caveat}" for caveat in load_caveats(document)),
-        f"  {document['ops_per_s']:,.1f} operations/s, {document['operations']:,} in all",
+        f"  {document['ops_per_s']:,.1f} operations/s, {document['operations'] - late:,} in all"
+        + (
+            f", besides {warmup:,} in the warm-up and {late:,} answered after the end"
+            if warmup or late
+            else ""
+        ),
         f"  latency     {_latency_line(latency, document['operations'])}",
     ]
     if flags["rate"]:

@@ -7,6 +7,7 @@ from typing import NamedTuple
 from bench.config import FAILOVER_RATE, MEASURE_KEYS, MEASURE_OTHER_CPU_SHARE, MEASURE_RISING_SHARE
 from bench.model.common import Percentile
 from bench.model.measure import MeasureDocument, Step
+from bench.results.caveats import too_short
 from bench.tables import Row, aligned, counted, number
 from bench.trials.outages import FAULT_WORDS, verdict
 
@@ -38,11 +39,12 @@ def _write_latency(document: MeasureDocument) -> tuple[str, str]:
     return _UNMEASURED, "no put succeeded"
 
 
+def peak_run(document: MeasureDocument, operation: str) -> Step | None:
+    return max(closed_runs(document, operation), key=lambda run: run["ops_per_s"], default=None)
+
+
 def _peak_throughput(document: MeasureDocument) -> tuple[str, str]:
-    puts, gets = (
-        max(closed_runs(document, operation), key=lambda run: run["ops_per_s"], default=None)
-        for operation in ("put", "get")
-    )
+    puts, gets = peak_run(document, "put"), peak_run(document, "get")
     if puts is None:
         return _UNMEASURED, "the run ended early"
     reads = f"; {rate_text(gets)} gets/s with {counted(gets['clients'], 'client')}" if gets else ""
@@ -140,6 +142,8 @@ def caveats(document: MeasureDocument) -> list[str]:
         lines.append(
             f"The rate of {_listed(rising)} was still rising at the last step, so the peak may be higher."
         )
+    peaks = filter(None, (peak_run(document, "put"), peak_run(document, "get")))
+    lines += {line for peak in peaks for line in too_short(peak)}
     if any(run["generator"]["limited"] for run in runs if not run["rate"]):
         lines.append(
             "* The load generator was the limit, so the cluster can do at least this much. "
@@ -163,7 +167,7 @@ def _listed(names: Sequence[str]) -> str:
     return " and ".join(filter(None, (", ".join(names[:-1]), names[-1])))
 
 
-def _server_conditions(document: MeasureDocument) -> Iterator[tuple[str, str]]:
+def server_conditions(document: MeasureDocument) -> Iterator[tuple[str, str]]:
     """Yield a row for each group of equal servers, and for each machine that several programs share."""
     groups: dict[str, list[str]] = {}
     for server in document["cluster"].get("servers", ()):
@@ -194,7 +198,7 @@ def conditions(document: MeasureDocument) -> list[tuple[str, str]]:
         rows.append(
             ("cluster", f"{', '.join(cluster['members'])}, {route}; {', '.join(cluster['releases'])}")
         )
-    rows += _server_conditions(document)
+    rows += server_conditions(document)
     if cluster["used_bytes"] is not None:
         rows.append(("data before the run", f"{number(cluster['used_bytes'] / (1 << 20))} MiB"))
         rows.append(("slowest disk", f"99 % of the syncs take at most {number(cluster['sync_p99_ms'])} ms"))

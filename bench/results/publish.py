@@ -9,10 +9,9 @@ import click
 
 from bench.clusters.disk_latency import DiskFigures
 from bench.model.common import Document, Flags
-from bench.results.document import check_writable, now, write_document, write_result
+from bench.results.document import check_writable, now, shown_afterwards, write_document, write_result
 from bench.results.plots import check_plotting
 from bench.tables import Draw, aligned, markdown
-from clientctl.arguments.output_file import names_standard_output
 from clientctl.cli.options import combined
 from clientctl.cli.output.paths import OutputPath
 
@@ -40,20 +39,21 @@ def publish(
     notes: Sequence[str],
     json_path: Path | None,
     markdown_path: Path | None,
+    plot: Callable[[], None] | None = None,
 ) -> None:
-    """Print the results, and write the requested files. Raises ClickException if one cannot be written."""
+    """Write the requested files, and print the results. Raises ClickException if one cannot be written."""
     # The heading was created before the benchmark ran, so update its time.
     document["finished_at"] = now()
     disk = DiskFigures(**document["disk"]).line() if document["disk"] else "disk: not measured here"
-    to_stderr = any(path and names_standard_output(path) for path in (json_path, markdown_path))
-    for title, table in tables(aligned):
-        click.echo(f"\n{title}\n\n{table}", err=to_stderr)
     ended_early = [_ENDED_EARLY] if document["interrupted"] else []
-    click.echo("\n" + "\n".join([*notes, disk, *ended_early]), err=to_stderr)
-    if json_path is not None:
-        write_document(json_path, document)
-    if markdown_path is not None:
-        write_result(markdown_path, page(document, tables, [*notes, *ended_early], disk).encode())
+    shown = [*(f"\n{title}\n\n{table}" for title, table in tables(aligned)), "", *notes, disk, *ended_early]
+    with shown_afterwards("\n".join(shown), json_path, markdown_path):
+        if json_path is not None:
+            write_document(json_path, document)
+        if markdown_path is not None:
+            write_result(markdown_path, page(document, tables, [*notes, *ended_early], disk).encode())
+        if plot is not None:
+            plot()
 
 
 def page(document: Document[Flags], tables: Tables, notes: Sequence[str], disk: str) -> str:

@@ -43,11 +43,11 @@ def totals(trials: Sequence[Trial]) -> Totals:
         errors.update(trial.errors)
         findings.add(trial.findings)
         response += trial.response_ns
-    spans = [
-        trial.acknowledged_at[-1] - trial.acknowledged_at[0] for trial in trials if trial.acknowledged_at
-    ]
+    timelines = [trial.acknowledged_at for trial in trials if trial.acknowledged_at]
+    span_ms = sum(moments[-1] - moments[0] for moments in timelines)
+    intervals = sum(len(moments) - 1 for moments in timelines)
     return {
-        "ops_per_s": round(1000 * findings.acknowledged / sum(spans), 3) if sum(spans) else 0.0,
+        "ops_per_s": round(1000 * intervals / span_ms, 3) if span_ms else 0.0,
         "latency_ms": summarize_ns(response),
         "errors": dict(errors.most_common()),
         "unsent": sum(trial.unsent for trial in trials),

@@ -67,6 +67,16 @@ def test_a_report_from_the_laptop_asks_once(site):
     assert "The leader was stopped" in site.laptop.shell("cat report.html")
 
 
+def test_an_interrupted_report_from_the_laptop_is_saved_and_shown_once(site):
+    line = "echo $$ >pid; exec raftd-bench measure --dir certs --seconds 1 --html partial.html 2>&1"
+    with subprocess.Popen(site.laptop.typing(line), stdout=subprocess.PIPE, text=True) as bench:
+        next(line for line in bench.stdout if line.startswith("get, 100"))
+        site.laptop.shell("kill $(cat pid)")
+        assert bench.stdout.read().count("Write latency") == 1
+    assert "The results are partial" in site.laptop.shell("cat partial.html")
+    check_that_nothing_is_left(site)
+
+
 @pytest.mark.parametrize("ending", ["INT", "KILL"])
 def test_a_stopped_leader_comes_back_when_bench_is_interrupted(site, ending):
     def stopped():

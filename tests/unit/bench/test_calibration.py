@@ -2,6 +2,7 @@
 
 import math
 from contextlib import asynccontextmanager
+from dataclasses import replace
 
 import pytest
 import trio
@@ -10,6 +11,7 @@ from bench.generator import kubernetes
 from bench.generator.connections import OperationFailed
 from bench.generator.load import Generator
 from bench.generator.processes import LoadResult
+from bench.generator.recorder import Recording, merged
 from bench.generator.watchers import Watchers
 from bench.generator.workload import Workload
 from bench.load import _clients_for, summary
@@ -90,10 +92,11 @@ class ScriptedWatch:
         return event
 
 
-async def run(mode, server, *, rate=100.0, clients=None, stop_at=math.inf):
+async def run(mode, server, *, rate=100.0, clients=None, stop_at=math.inf, **changes):
     """Return the document of a run with a warm-up of 1 s and a window of 4 s."""
     clients = clients or (1 if mode == "watch" else _clients_for(rate, server.timeout_s, 1))
     workload = Workload(mode, ("127.0.0.1:1",), clients=clients, seconds=4.0, warmup_s=1.0, rate=rate)
+    workload = replace(workload, **changes)
     if mode == "watch":
         source = Watchers(workload, [server.events()], server).starting_at(server.origin)
     else:
@@ -130,6 +133,44 @@ async def test_a_distant_server_gets_the_whole_rate(mode, autojump_clock):
     assert figures["longest_gap_ms"] == about(10)
     assert [figures["latency_ms"][name] for name in ("p50", "max")] == [about(400)] * 2
     assert warnings(figures) == []
+
+
+@pytest.mark.parametrize("warmup_s", [0.0, 0.1, 1.0, 1.19])
+@pytest.mark.parametrize(
+    ("clients", "total", "rate"), [(1, 1, None), (20, 20, None), (20, 60, None), (5, 2, 2.0)]
+)
+async def test_a_small_total_has_the_true_rate(clients, total, rate, warmup_s, autojump_clock):
+    server = ScriptedServer(0.3)
+    figures = await run(
+        "mixed", server, rate=rate, clients=clients, seconds=None, total=total, warmup_s=warmup_s
+    )
+    assert figures["ops_per_s"] == about(rate or clients / 0.3)
+    assert (figures["operations"], figures["warmup_operations"]) == (total, server.calls - total)
+    assert (figures["latency_ms"]["max"], figures["unsent"], warnings(figures)) == (about(300), 0, [])
+
+
+async def test_processes_whose_warm_ups_end_apart_share_one_period(autojump_clock):
+    workload, recordings = Workload("put", ("127.0.0.1:1",), total=4, warmup_s=1.0), []
+    for stall in (0.5, 2.0), NEVER:
+        server = ScriptedServer(0.25, stall=stall)
+        await (generator := Generator(workload, [server], server.origin)).run(trio.Event())
+        recordings.append(Recording.from_json(generator.recorder.recording.to_json()))
+    whole = merged(recordings)
+    assert (whole.completed_in_window, whole.window_s, whole.longest_gap_s()) == (8, about(2), about(0.25))
+
+
+@pytest.mark.parametrize("mode", MODES)
+async def test_the_counts_add_up_to_the_rate_and_to_the_servers_count(mode, autojump_clock):
+    figures = await run(mode, server := ScriptedServer(0.405))
+    assert "100.0 operations/s, 400 in all, besides 60 in the warm-up and 40 answered" in summary(figures)
+    assert sum(second["operations"] for second in figures["series"]) == 400
+    assert figures["operations"] + figures["warmup_operations"] == server.calls - (mode == "watch")  # its END
+
+
+@pytest.mark.parametrize("seconds", [0.25, 1.0, 4.0])
+async def test_a_closed_loop_has_the_true_rate_or_a_caveat(seconds, autojump_clock):
+    figures = await run("put", ScriptedServer(0.3), rate=None, clients=20, seconds=seconds)
+    assert (figures["ops_per_s"] == about(20 / 0.3)) != ("IMPRECISE" in summary(figures))
 
 
 async def test_too_few_clients_are_named_and_are_no_outage(autojump_clock):

@@ -293,3 +293,13 @@ async def test_a_generator_process_that_dies_ends_the_run_with_its_exit_status()
             assert await process.wait() == 1
         await process.stderr.aclose()
     assert b"a generator process was killed by SIGKILL" in complaint
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(("clients", "puts"), [(4, [2, 2]), (1, [4, 0])])
+async def test_all_endpoints_are_loaded_unless_it_says_otherwise(clients: int, puts: list[int]) -> None:
+    servers = FakeEtcd(), FakeEtcd()
+    async with servers[0].serving() as one, servers[1].serving() as other:
+        flags = f"--endpoints={one},{other} --protocol=etcd --clients={clients} --total=4 --warmup=0"
+        _, _, complaint = await bench("put", *flags.split())
+    assert ([server.puts for server in servers], "--connections 2" in complaint) == (puts, 0 in puts)

@@ -152,7 +152,7 @@ async def test_processes_share_a_rate_without_gaps(autojump_clock: trio.testing.
 async def test_a_total_is_exact(autojump_clock: trio.testing.MockClock) -> None:
     recording = await measure(SlowServer(0.125), clients=7, total=100, warmup_s=1.0)
     assert len(recording) == 100
-    assert recording.window_s == pytest.approx(14 * 0.125)  # 15 turns, and the first ends as it opens
+    assert recording.window_s == pytest.approx(15 * 0.125)
 
 
 @pytest.mark.parametrize("rate", [None, 100.0])

@@ -27,7 +27,7 @@ SIZE = (
 
 @pytest.mark.slow
 def test_everybody_sees_every_change(etcd: Cluster, tmp_path: Path) -> None:
-    """A second run continues with the objects of the first one."""
+    etcd.client().put("/registry/pods/default/0000001", "real")
     for _ in range(2):
         flags = ("--endpoints", etcd.endpoint, *SIZE, "--json", str(tmp_path / "figures"))
         ended = CliRunner().invoke(main, ["kubernetes", *flags])
@@ -37,6 +37,7 @@ def test_everybody_sees_every_change(etcd: Cluster, tmp_path: Path) -> None:
         assert counts.pop("pages") > 0
         assert counts == {"renewals": 4, "changes": 20, "events": 2 * 24}
         assert not any(its["errors"] for its in figures.values())
+        assert etcd.client().get_dict("") == {b"/registry/pods/default/0000001": b"real"}
 
 
 def test_a_server_that_is_not_there(etcd: Cluster) -> None:

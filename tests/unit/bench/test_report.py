@@ -1,10 +1,14 @@
-"""What the page of `measure` says, given the figures."""
+"""What the page of `measure` and a comparison say, given the figures."""
 
+import json
 import re
 
 import pytest
+from click.testing import CliRunner
 
 from bench.live.conditions import Reading, described, machines, resources_in
+from bench.main import main
+from bench.model.cluster import Cluster
 from bench.results.document import heading
 from bench.results.measure_page import page
 from bench.results.measure_summary import caveats, key_figures
@@ -123,3 +127,34 @@ def test_nor_do_nginx_and_the_proxyd_that_has_not_answered():
     programs = ["proxy p (a)", "proxy p (b)", "NGINX at p"]
     assert machines(before, after) == [{"programs": programs, "other_cpu_share": 0}]
     assert "through NGINX" in page(report(cluster=described(before.survey) | {"members": ["n1"]}))
+
+
+def compared(folder, one, other, encoding="utf-8"):
+    for name, document in (("one", one), ("other", other)):
+        (folder / name).write_text(json.dumps(document), encoding)
+    arguments = ["report", str(folder / "one"), str(folder / "other")]
+    return CliRunner().invoke(main, arguments, catch_exceptions=False)
+
+
+@pytest.mark.parametrize("field", Cluster.__annotations__)
+def test_a_comparison_names_each_difference_between_the_clusters(tmp_path, field):
+    server = {"name": "n1", "cores": 777, "memory_bytes": 1, "compiled": True}
+    value = {"members": ["777"], "releases": ["777"], "servers": [server]}.get(field, 777)
+    one = report()
+    other = one | {"cluster": one["cluster"] | {field: value}}
+    assert "777" in compared(tmp_path, one, other).output.partition("Also different")[2]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_comparison_keeps_the_key_figures_and_the_caveats(tmp_path, encoding):
+    output = compared(tmp_path, report(), report((1, 2, 6000), problems=["k is lost"]), encoding).output
+    for words in "one: 4 ms (median", "other: 6,000 puts/s", "still rising", "other: k is lost":
+        assert words in output
+
+
+@pytest.mark.parametrize("field", ["kind", "runs", "faults", "host", "flags", "versions"])
+def test_a_damaged_file_gets_one_line(tmp_path, field):
+    whole = report()
+    for damaged in {name: whole[name] for name in whole if name != field}, whole | {field: [None]}:
+        (line,) = compared(tmp_path, whole, damaged).output.splitlines()
+        assert "other is damaged" in line

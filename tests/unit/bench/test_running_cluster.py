@@ -1,6 +1,7 @@
 """`bench` on a cluster that it has not started, and that has other people's keys."""
 
 import json
+import os
 import re
 import shlex
 import signal
@@ -13,10 +14,12 @@ from html.parser import HTMLParser
 import pytest
 import trio
 
+from bench.config import MEASURE_KEYS
 from bench.generator.workload import Workload
 from bench.live.leaders import Leader, Succession
 from bench.live.observation import Observation, measured
 from bench.server_options import find_cluster
+from bench.trials.outages import totals
 from bench.trials.probe import Probe, Write
 from bench.trials.trial import Trial
 from clientctl.arguments import flags_and_toml
@@ -209,3 +212,50 @@ def test_only_the_outage_around_the_change_of_leader_counts():
     succession.lost_at, succession.replaced_at = 20.3, 20.45
     trial = measured(Trial(1, "n1"), probe, succession)
     assert (trial.detected, trial.elected, trial.unavailable, trial.longest_wait) == (300, 450, 500, 1)
+    trial.findings.acknowledged = len(ends)
+    shown_s = (trial.acknowledged_at[-1] - trial.acknowledged_at[0]) / 1000
+    assert totals([trial])["ops_per_s"] == pytest.approx(100 * (shown_s - 0.49) / shown_s, abs=0.01)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("command", "writes", "number"),
+    [
+        *(("put --warmup=0 --seconds=1h", 3, name) for name in ("INT", "TERM", "HUP", "QUIT", "USR1")),
+        ("watch --warmup=0 --seconds=1h", 3, "TERM"),
+        ("kubernetes --nodes=0 --pods=1 --seconds=1h", 3, "TERM"),
+        ("measure --seconds=0.3", MEASURE_KEYS + 100, "HUP"),
+    ],
+)
+async def test_results_survive_repeated_signals_and_a_lost_terminal(tmp_path, command, writes, number):
+    async with serving(tmp_path, 1) as members, Client([members.all[0].address], timeout=BOUND_S) as client:
+        argv = [sys.executable, "-m", "bench", *command.split(), "--prefix=a/", "--json=run.json"]
+        argv = ["env", "--default-signal", *argv, f"--endpoints={members.all[0].address}"]
+        screen, terminal = os.openpty()
+        async with client.watch("a/", prefix=True) as events, trio.open_nursery() as nursery:
+            options = {"stdout": terminal, "stderr": terminal, "check": False, "cwd": tmp_path}
+            process = await nursery.start(partial(trio.run_process, argv, **options))
+            os.close(terminal)
+            with trio.fail_after(BOUND_S):
+                for _ in range(writes):
+                    await anext(events)
+                os.close(screen)
+                process.send_signal(signal.Signals[f"SIG{number}"])
+                while (event := await anext(events)).type == event.PUT:
+                    pass
+            process.send_signal(signal.Signals[f"SIG{number}"])
+        assert not (await client.get("a/", prefix=True, limit=1)).kvs
+    assert json.loads((tmp_path / "run.json").read_text())["interrupted"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("protocol", ["session", "etcd", "grpcio"])
+async def test_the_cluster_has_counted_the_same_writes(tmp_path, protocol):
+    async with serving(tmp_path, 1) as members:
+        flags = f"--protocol={protocol} --clients=6 --processes=2 --total=9 --warmup=0.2 --timeout={BOUND_S}"
+        _, output, _ = await bench("put", *flags.split(), "--json=-", f"--endpoints={members.all[0].address}")
+        revision = (await members.all[0].call(KV["Range"], ALL_KEYS)).header.revision
+    figures = json.loads(output)
+    assert (figures["operations"], figures["warmup_operations"]) == (9, revision - 1 - 9)
+    assert figures["ops_per_s"] * figures["duration_s"] == pytest.approx(9, rel=0.01)
+    assert figures["cluster"]["members"] == ["n1"]

@@ -5,6 +5,7 @@ Functions may raise Refused or OSError.
 
 import subprocess
 import tempfile
+import threading
 from contextlib import suppress
 from typing import Final
 
@@ -19,6 +20,7 @@ _KILL: Final = ("kill", "--kill-who=main")
 spelling, --kill-whom, needs systemd 252."""
 _HEAL: Final = "systemctl kill --signal=CONT {unit}; systemctl start {unit}"
 _FAULTS: Final = {"kill": (*_KILL, "--signal=KILL"), "term": ("stop",), "pause": ("kill", "--signal=STOP")}
+_stop_requested: Final = threading.Event()
 
 
 def harm(unit: str, fault: str) -> None:
@@ -46,11 +48,22 @@ def run_load(argv: list[str]) -> str:
         with subprocess.Popen(
             argv, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.PIPE, text=True, errors="replace"
         ) as process:
-            at_hangup(process.terminate)
+            threading.Thread(target=_terminate_on_request, args=(process,)).start()
+            at_hangup(stop_load)
             for line in process.stderr or ():
                 progress(line.rstrip("\n"), is_activity=False)
         output.seek(0)
         return output.read()
+
+
+def stop_load() -> None:
+    """Make `run_load` return early, with the results so far."""
+    _stop_requested.set()
+
+
+def _terminate_on_request(process: "subprocess.Popen[str]") -> None:
+    _stop_requested.wait()
+    process.terminate()
 
 
 def _stop_timer() -> None:

@@ -1,0 +1,25 @@
+"""The running cluster that was measured."""
+
+from typing import NotRequired, TypedDict
+
+
+class Server(TypedDict):
+    name: str
+    cores: int
+    memory_bytes: int
+    compiled: bool | None
+    """None, and no cores or memory, if the server does not report them."""
+
+
+class Cluster(TypedDict):
+    """What the servers said before the run; next to nothing for an etcd. Figures are the worst member's."""
+
+    members: list[str]
+    proxies: int
+    releases: list[str]
+    used_bytes: int | None
+    sync_p99_ms: float | None
+    round_trip_ms: float | None
+    nginx: NotRequired[bool]
+    servers: NotRequired[list[Server]]
+    """These two are absent from the results of earlier releases."""
