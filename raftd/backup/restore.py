@@ -18,6 +18,7 @@ from raftd.backup.snapshot_reader import (
 from raftd.kv.schema.metadata import STATE
 from raftd.shared.log import get_logger
 from raftd.shared.presence import is_present
+from raftd.shared.restore_space import GROWTH_MAX
 from raftd.snapshots.compact_copy import missing_bytes
 from raftd.store import DiskFull, Store, StoreRefused
 from raftd.store.bulk_load import fill
@@ -111,7 +112,8 @@ def _fill(store: Store, path: Path, digest_of: Callable[[Path], bytes], bump_rev
                 f"data directory {store.directory} was restored from a snapshot other than {path}, or with "
                 "another --bump-revision: begin with an empty directory"
             )
-        if missing := missing_bytes(store, needed_bytes(path)):
+        is_ample = not missing_bytes(store, GROWTH_MAX * path.stat().st_size)  # saves a pass over the file
+        if not is_ample and (missing := missing_bytes(store, needed_bytes(path))):
             needed = f"{(missing >> 20) + 1} MiB more of free disk space"
             raise DiskFull(f"{store.directory}: {path} needs {needed}")
         unmark_directory(store.files, NO_DATA_FILE)

@@ -3,40 +3,53 @@
 The file may come from etcd (3.4 and 3.5 are tested) or from raftd. The conversion is deterministic, so all
 members of a new cluster get the same rows from the same file, but for a proposed revision
 (`raftd.backup.revision_bump`).
+
+etcd stores only the versions, by revision. A first pass sorts their metadata by key, which gives the indexes
+and each version's predecessor. A second pass copies the versions. So the tables are written in order, and no
+short key is ever looked up.
 """
 
 import hashlib
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
+from itertools import repeat
+from operator import add
 from pathlib import Path
+from struct import Struct
+from tempfile import TemporaryFile
 from typing import Any, Final, cast
 
 from google.protobuf.message import DecodeError
 
 from raftd.backup.auth_buckets import policy_in
+from raftd.backup.external_sort import ExternalSort
 from raftd.backup.revision_bump import PROPOSAL_KEY, bumped
 from raftd.kv.auth.policy import Policy
 from raftd.kv.fork import ANCESTORS_KEY, ancestors_row
 from raftd.kv.mvcc.store import ANCHOR_INTERVAL
 from raftd.kv.schema import key_encoding
-from raftd.kv.schema.key_encoding import HISTORY, KEYS, LINKS
+from raftd.kv.schema.key_encoding import HISTORY, KEYS, LINKS, REVISION_BYTES
 from raftd.kv.schema.lease_rows import LEASE_KEYS, LEASES, lease_key
 from raftd.kv.schema.metadata import POLICY_KEY, STATE, STATE_KEY, State
 from raftd.kv.schema.tables import Transaction
 from raftd.kv.schema.version_rows import (
     CREATED,
+    DELETED,
     NO_REVISION_KEY,
     REVISIONS,
     UPDATED,
     KeyRow,
+    change_of,
     delete_rows,
     live_revision_key,
-    main_and_sub,
+    parsed,
+    previous_of,
+    revision_key_of,
 )
 from raftd.shared.bolt.layout import PAGE_BYTES
 from raftd.shared.bolt.reader import BoltFile, NotBolt
 from raftd.shared.bulk import in_batches
-from raftd.shared.encoding.msgpack_packer import pack, unpack
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.lineage import SNAPSHOT_KEY, ancestors_in
 from raftd.shared.pb import kv_pb2, rpc_pb2
@@ -55,6 +68,15 @@ _READ_BYTES: Final = 1 << 20
 _DIGEST_BYTES: Final = 32
 _REVISION_BYTES: Final = 17
 _NO_SUB: Final = b"_" + bytes(8)
+_is_revision: Final = re.compile(rb".{8}_.{8}t?", re.DOTALL).fullmatch
+"""Matches a key of etcd's bucket: revision, sub-revision, and the mark of a tombstone."""
+_METADATA: Final = Struct(">18sqqq")
+"""Such a key, and the create revision, version and lease."""
+_METADATA_BYTES: Final = _METADATA.size
+_fields_of: Final = Struct(">QxQ?qqq").unpack_from
+"""Decodes `_METADATA`, with the three parts of its key."""
+_HEADER: Final = Struct(">QQ16sB")
+_CREATION_HEADER: Final = NO_REVISION_KEY + bytes([CREATED])
 _FIRST_GRANT: Final = 1 << 63
 """Higher than any grant number that the log assigns."""
 
@@ -121,9 +143,12 @@ def restored_rows(
     """Yield all rows of the new store. With `bump_revision`, it starts that many revisions later and all
     history is compacted, as with etcd's `--bump-revision --mark-compacted`. The keys are sorted in temporary
     files in `scratch`. Raises NotRestorable, or DiskFull for those."""
-    with _opened(path, scratch) as file, ExitStack() as stack:
-        restoration = _Restoration(file, bump_revision, lambda: stack.enter_context(scratch_map(scratch)))
-        yield from restoration.rows(digest)
+    with _opened(path, scratch) as file, scratch_map(scratch) as links, ExitStack() as stack:
+
+        def new_sort() -> ExternalSort:
+            return ExternalSort(stack.enter_context(TemporaryFile(dir=scratch)))
+
+        yield from _Restoration(file, bump_revision, links, new_sort).rows(digest)
 
 
 @contextmanager
@@ -141,7 +166,9 @@ def _opened(path: Path, scratch: Path | None = None) -> Iterator[BoltFile]:
 
 
 class _Restoration:
-    def __init__(self, file: BoltFile, bump_revision: int, new_map: Callable[[], ScratchMap]) -> None:
+    def __init__(
+        self, file: BoltFile, bump_revision: int, links: ScratchMap, new_sort: Callable[[], ExternalSort]
+    ) -> None:
         self._file = file
         self._is_auto = bump_revision == BUMP_REVISION_AUTO
         self._bump_revision = 0 if self._is_auto else bump_revision
@@ -149,25 +176,27 @@ class _Restoration:
         self._saved_revision = 1
         """The snapshot's own revision, without the bump."""
         self._state = State()
-        self._live = new_map()
-        """The rows of `keys` so far."""
-        self._anchors, self._attached, self._links = new_map(), new_map(), _Links(new_map())
+        self._links = _Links(links)
+        self._by_key = new_sort()
+        """For each version: its physical key and its `_METADATA`."""
+        self._headers = new_sort()
+        """A revision key, and how its row in `revisions` begins unless that is `_CREATION_HEADER`."""
+        self._attached = new_sort()
+        """The keys of `lease_keys`."""
 
     def rows(self, digest: bytes) -> Iterator[Rows]:
         self._meta = dict(self._file.rows(b"meta"))
-        yield from self._versions()
         leases = self._leases()
+        self._sort_by_key()
+        yield from self._key_rows(leases)
+        yield from _batches(zip(self._attached.sorted(), repeat(())), LEASE_KEYS)
         yield from _batches(((lease_key(lease), row) for lease, row in leases.items()), LEASES)
+        yield from _batches(self._links.rows.items(), KEYS, HISTORY, LINKS)
+        yield from self._version_rows()
         state = self._state
         state.lease_count = len(leases)
-        state.revision = max(state.revision, self._saved_revision)
+        state.revision = self._saved_revision + self._bump_revision
         state.compacted_revision = state.revision if self._bump_revision else _compacted_revision(self._meta)
-        yield from _batches(self._live_rows(leases), KEYS)
-        self._live.close()
-        for table, keys in ((HISTORY, self._anchors), (LEASE_KEYS, self._attached)):
-            yield from _batches(((key, ()) for key, _ in keys.items()), table)
-            keys.close()
-        yield from _batches(self._links.rows.items(), KEYS, HISTORY, LINKS)
         policy = policy_in(self._file.rows)
         if policy != Policy():
             state.policy_changes = 1
@@ -179,55 +208,87 @@ class _Restoration:
         row = state.row_before_bump() if self._is_auto else state.row()
         yield {STATE: {STATE_KEY: row, RESTORED_KEY: digest}}
 
-    def _live_rows(self, leases: Mapping[int, object]) -> Iterator[tuple[bytes, KeyRow]]:
-        """Yield the rows of `keys`, and collect those of `lease_keys`."""
-        for physical, packed in self._live.items():
-            create_revision, main, sub, version, lease = unpack(packed)
-            if lease in leases:
-                self._attached.put(lease_key(lease) + physical)
-            # Like etcd, keep a key whose lease is missing, and never expire it.
-            yield physical, (create_revision, main, sub, version, lease if lease in leases else 0)
-
-    def _versions(self) -> Iterator[Rows]:
-        versions: dict[bytes, bytes] = {}
-        size_bytes = 0
-        for revision, key_value in self._versions_of_file():
-            if len(revision) not in (_REVISION_BYTES, _REVISION_BYTES + 1):
-                raise NotBolt(f"{revision!r} is not a revision")
-            revision_key = revision[:8] + revision[9:_REVISION_BYTES]
-            kv = kv_pb2.KeyValue.FromString(key_value)
-            physical = key_encoding.physical_key(cast(Transaction, self._links), kv.key, self._state)
-            main, sub = main_and_sub(revision_key)
-            before = self._live.get(physical)
-            previous = NO_REVISION_KEY if before is None else live_revision_key(unpack(before))
-            if len(revision) > _REVISION_BYTES:
-                (versions[revision_key],) = delete_rows([previous], [kv.key], [main])
-                self._live.delete(physical)
-                self._anchors.put(physical + revision_key)
-            else:
-                change = CREATED if kv.version == 1 else UPDATED
-                versions[revision_key] = b"%b%c%b" % (previous, change, key_value)
-                self._live.put(physical, pack((kv.create_revision, main, sub, kv.version, kv.lease)))
-                if kv.version % ANCHOR_INTERVAL == 0:
-                    self._anchors.put(physical + revision_key)
-            self._state.revision = max(self._state.revision, main)
-            size_bytes += len(key_value)
-            if len(versions) == BATCH_ROWS or size_bytes > BATCH_BYTES:
-                yield {REVISIONS: versions}
-                versions, size_bytes = {}, 0
-        yield {REVISIONS: versions}
-
-    def _versions_of_file(self) -> Iterator[tuple[bytes, bytes]]:
-        """Yield (revision, version) from etcd's bucket, followed by an empty version that marks the bump, if
-        any."""
+    def _sort_by_key(self) -> None:
+        links, parse, pack = cast(Transaction, self._links), kv_pb2.KeyValue.FromString, _METADATA.pack
         latest = b""
-        for latest, key_value in self._file.rows(b"key"):
-            yield latest, key_value
+        for versions in self._versions():
+            keys, metadata = [], []
+            for revision, key_value in versions:
+                if not _is_revision(revision) or revision[:_REVISION_BYTES] <= latest:
+                    raise NotBolt(f"{revision!r} is not a revision, or is out of order")
+                latest = revision
+                kv = parse(key_value)
+                keys.append(kv.key)
+                metadata.append(pack(revision, kv.create_revision, kv.version, kv.lease))
+            self._by_key.add(list(map(add, key_encoding.physical_keys(links, keys, self._state), metadata)))
+
+    def _key_rows(self, leases: Mapping[int, object]) -> Iterator[Rows]:
+        """Yield the rows of `keys` and `history`, and collect the headers and the attached keys."""
+        live: dict[bytes, KeyRow] = {}
+        for records in in_batches(self._by_key.sorted(), BATCH_ROWS):
+            anchors: dict[bytes, tuple[()]] = {}
+            headers = []
+            for record in records:
+                physical = record[:-_METADATA_BYTES]
+                main, sub, is_tombstone, created, version, lease = _fields_of(record, -_METADATA_BYTES)
+                before = live.pop(physical, None)
+                if not is_tombstone:
+                    # Like etcd, keep a key whose lease is missing, and never expire it.
+                    live[physical] = (created, main, sub, version, lease if lease in leases else 0)
+                change = DELETED if is_tombstone else CREATED if version == 1 else UPDATED
+                if before or change != CREATED:
+                    previous = live_revision_key(before) if before else NO_REVISION_KEY
+                    headers.append(_HEADER.pack(main, sub, previous, change))
+                if is_tombstone or version % ANCHOR_INTERVAL == 0:
+                    anchors[physical + revision_key_of(main, sub)] = ()
+            self._headers.add(headers)
+            # The last key may have further versions in the next batch.
+            complete, live = live, dict([live.popitem()] if live else [])
+            self._attach(complete)
+            yield {KEYS: complete, HISTORY: anchors}
+        self._attach(live)
+        yield {KEYS: live}
+
+    def _attach(self, live: Mapping[bytes, KeyRow]) -> None:
+        self._attached.add([lease_key(row[-1]) + physical for physical, row in live.items() if row[-1]])
+
+    def _version_rows(self) -> Iterator[Rows]:
+        headers = self._headers.sorted()
+        header = next(headers, b"")
+        for versions in self._versions():
+            rows: dict[bytes, bytes] = {}
+            for revision, key_value in versions:
+                revision_key = revision[:8] + revision[9:_REVISION_BYTES]
+                if header[:REVISION_BYTES] != revision_key:
+                    rows[revision_key] = _CREATION_HEADER + key_value
+                    continue
+                row = header[REVISION_BYTES:] + key_value
+                if change_of(row) == DELETED:  # etcd's tombstone lacks the revision
+                    (row,) = delete_rows(
+                        [previous_of(row)], [parsed(row).key], [int.from_bytes(revision[:8])]
+                    )
+                rows[revision_key], header = row, next(headers, b"")
+            yield {REVISIONS: rows}
+
+    def _versions(self) -> Iterator[list[tuple[bytes, bytes]]]:
+        """Yield batches of (revision, version) from etcd's bucket, followed by an empty version that marks
+        the bump, if any."""
+        batch: list[tuple[bytes, bytes]] = []
+        latest, size_bytes = b"", 0
+        for row in self._file.rows(b"key"):
+            latest, key_value = row
+            batch.append(row)
+            size_bytes += len(key_value)
+            if len(batch) == BATCH_ROWS or size_bytes > BATCH_BYTES:
+                yield batch
+                batch, size_bytes = [], 0
         # If the last revisions were deletions, compaction has left no row of them.
         self._saved_revision = max(1, int.from_bytes(latest[:8], "big"), _compacted_revision(self._meta))
         if self._bump_revision:
             main = self._saved_revision + self._bump_revision
-            yield main.to_bytes(8, "big") + (latest[8:_REVISION_BYTES] or _NO_SUB), b""
+            batch.append((main.to_bytes(8, "big") + (latest[8:_REVISION_BYTES] or _NO_SUB), b""))
+        if batch:
+            yield batch
 
     def _leases(self) -> dict[int, tuple[int, int]]:
         """Return the rows of the leases by id."""

@@ -2,7 +2,6 @@
 format."""
 
 import mmap
-import struct
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import TracebackType
@@ -26,6 +25,7 @@ from raftd.shared.bolt.layout import (
 _PAGE_SIZES: Final = (4096, 8192, 16384, 32768, 65536)
 """bbolt uses the page size of the machine that created the file."""
 
+_Rows = Iterator[tuple[bytes, bytes]]
 OnRead = Callable[[int, int], None]
 """Gets the offsets at which a leaf begins and ends, after its last row."""
 
@@ -57,23 +57,28 @@ class BoltFile:
     def buckets(self) -> dict[bytes, int]:
         """Return the root page of each bucket, by name."""
         found = {}
-        for flags, name, value in self._elements(self._root):
-            if flags & IS_BUCKET and len(value) >= BUCKET.size:
+        for name, value in self._bucket_rows():
+            if len(value) >= BUCKET.size:
                 found[name] = BUCKET.unpack_from(value)[0]
         return found
 
     def rows(self, bucket: bytes, on_read: OnRead | None = None) -> Iterator[tuple[bytes, bytes]]:
         """Yield a bucket's rows in key order, or nothing if the bucket does not exist."""
-        for flags, name, value in self._elements(self._root):
-            if name == bucket and flags & IS_BUCKET:
+        for name, value in self._bucket_rows():
+            if name == bucket:
                 if len(value) < BUCKET.size:
                     raise NotBolt(f"bucket {bucket!r} is cut off")
-                root = BUCKET.unpack_from(value)[0]
-                inline = value[BUCKET.size :]
-                elements = (
-                    self._elements(root, None, on_read) if root else _leaf_elements(inline, 0, len(inline))
-                )
-                yield from ((key, content) for _, key, content in elements)
+                if root := BUCKET.unpack_from(value)[0]:
+                    for begin, end in self._leaves(root):
+                        yield from _leaf_rows(self._data, begin, end)
+                        if on_read:
+                            on_read(begin, end)
+                else:  # a small bucket is stored inline
+                    yield from _leaf_rows(value, BUCKET.size, len(value))
+
+    def _bucket_rows(self) -> _Rows:
+        for begin, end in self._leaves(self._root):
+            yield from _leaf_rows(self._data, begin, end, only_buckets=True)
 
     def _newest_meta(self) -> tuple[int, int]:
         """Return the page size and the root bucket's page of the last transaction."""
@@ -90,10 +95,8 @@ class BoltFile:
             raise NotBolt("it is not a database of etcd")
         return max(valid)[1:]
 
-    def _elements(
-        self, page: int, seen: bytearray | None = None, on_read: OnRead | None = None
-    ) -> Iterator[tuple[int, bytes, bytes]]:
-        """Yield the flags, key and value of every leaf element under a page. `seen` detects cycles."""
+    def _leaves(self, page: int, seen: bytearray | None = None) -> Iterator[tuple[int, int]]:
+        """Yield the offsets at which each leaf under a page begins and ends. `seen` detects cycles."""
         begin = page * self.page_bytes
         seen = seen or bytearray(self._end // self.page_bytes)
         if not 0 <= begin <= self._end - self.page_bytes or seen[page]:
@@ -104,15 +107,13 @@ class BoltFile:
         if number != page or end > self._end:
             raise NotBolt(f"page {page} is damaged")
         if kind == LEAF:
-            yield from _leaf_elements(self._data, begin, end)
-            if on_read:
-                on_read(begin, end)
+            yield begin, end
         elif kind == BRANCH:
             for index in range(count):
                 at = begin + HEAD.size + index * BRANCH_ELEMENT.size
                 if at + BRANCH_ELEMENT.size > end:
                     raise NotBolt(f"page {page} is damaged")
-                yield from self._elements(BRANCH_ELEMENT.unpack_from(self._data, at)[2], seen, on_read)
+                yield from self._leaves(BRANCH_ELEMENT.unpack_from(self._data, at)[2], seen)
             # Otherwise a scan would keep the whole file in this process's memory.
             if hasattr(mmap, "MADV_DONTNEED"):
                 self._data.madvise(mmap.MADV_DONTNEED)
@@ -120,15 +121,15 @@ class BoltFile:
             raise NotBolt(f"page {page} is of kind {kind}")
 
 
-def _leaf_elements(data: mmap.mmap | bytes, begin: int, end: int) -> Iterator[tuple[int, bytes, bytes]]:
-    try:
-        count = HEAD.unpack_from(data, begin)[2]
-        for index in range(count):
-            at = begin + HEAD.size + index * LEAF_ELEMENT.size
-            flags, offset, key_bytes, value_bytes = LEAF_ELEMENT.unpack_from(data, at)
-            key_at, value_at = at + offset, at + offset + key_bytes
-            if value_at + value_bytes > end:
-                raise NotBolt("a row extends beyond its page")
-            yield flags, bytes(data[key_at:value_at]), bytes(data[value_at : value_at + value_bytes])
-    except struct.error:
-        raise NotBolt("a page is cut off") from None
+def _leaf_rows(data: mmap.mmap | bytes, begin: int, end: int, only_buckets: bool = False) -> _Rows:
+    at, step = begin + HEAD.size, LEAF_ELEMENT.size
+    if at > end or (elements_end := at + HEAD.unpack_from(data, begin)[2] * step) > end:
+        raise NotBolt("a page is cut off")
+    for flags, offset, key_bytes, value_bytes in LEAF_ELEMENT.iter_unpack(data[at:elements_end]):
+        key_at = at + offset
+        value_at = key_at + key_bytes
+        if (value_end := value_at + value_bytes) > end:
+            raise NotBolt("a row extends beyond its page")
+        if not only_buckets or flags & IS_BUCKET:
+            yield data[key_at:value_at], data[value_at:value_end]
+        at += step

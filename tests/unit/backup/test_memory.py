@@ -8,7 +8,7 @@ import pytest
 
 from clientctl.main import run
 from clientctl.tools.backup.snapshot_file import SnapshotFile, rows_of, write_snapshot
-from raftd.backup import snapshot_reader
+from raftd.backup import external_sort, snapshot_reader
 from raftd.backup.__main__ import main as restore
 from raftd.kv.mvcc.revision_set import RevisionSet
 from raftd.kv.schema.version_rows import revision_key_of
@@ -44,6 +44,8 @@ def verify(path):
 @pytest.mark.parametrize("work", [convert, verify])
 def test_the_keys_of_a_snapshot_are_not_kept_in_memory(tmp_path, monkeypatch, work):
     monkeypatch.setattr(snapshot_reader, "BATCH_ROWS", 20)
+    monkeypatch.setattr(external_sort, "RUN_BYTES", 100_000)
+    monkeypatch.setattr(external_sort, "BLOCKS_PER_RUN", 16)
     save(tmp_path / "snapshot", 2000)
     assert peak_bytes(work, tmp_path / "snapshot") < 2000 * 400 / 2
 

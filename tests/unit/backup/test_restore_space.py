@@ -6,6 +6,7 @@ from random import Random
 import pytest
 
 from clientctl.tools.backup.snapshot_file import LEASES, VERSIONS, lease_rows, rows_of, write_snapshot
+from raftd.backup import external_sort
 from raftd.backup.__main__ import main as fill_directory
 from raftd.backup.snapshot_reader import needed_bytes
 from raftd.kv.mvcc.store import ANCHOR_INTERVAL
@@ -31,6 +32,9 @@ SHAPES = {
     "long": {"key_of": scattered(1100), "count": 10_000},
     "long-prefix": {"key_of": lambda number: b"%01100d" % number},
     "zeros": {"key_of": lambda number: number.to_bytes(200)},
+    "long-zeros": {"key_of": lambda number: number.to_bytes(5000, "little"), "count": 1000, "lease": 1},
+    "leased-zeros": {"key_of": lambda number: number.to_bytes(240), "lease": 1},
+    "updated-zeros": {"key_of": lambda number: number.to_bytes(240), "count": 2000, "versions": 17},
     "updated": {"key_of": scattered(200), "count": 2000, "versions": 17, "lease": 1},
     "deleted": {"key_of": scattered(200), "is_deleted": True},
     **{f"values-{n}": {"key_of": scattered(16), "value_bytes": n, "count": 4000} for n in (1400, 2000, 5000)},
@@ -54,12 +58,14 @@ def test_the_check_asks_for_what_a_restore_takes(tmp_path, monkeypatch, shape):
         used.append(shutil.disk_usage(volume.path).used)
 
     monkeypatch.setattr(scratch_map, "CACHE_KIB", 64)  # as for a snapshot that is much larger
+    monkeypatch.setattr(external_sort, "RUN_BYTES", 1 << 16)
     monkeypatch.setattr(Store, "flush", measured_flush)
     file, used = tmp_path / "snapshot", []
     write_snapshot(file, {VERSIONS: rows_of(events(**SHAPES[shape])), LEASES: lease_rows({1: 60})})
     with mounted(tmp_path, "tmpfs", 256) as volume:
         fill_directory(file, volume.path / "data")
         assert max(used) - EMPTY_STORE_BYTES < needed_bytes(file) < 1.6 * max(used)
+        assert needed_bytes(file) < restore_space.GROWTH_MAX * file.stat().st_size
         volume.leave("blocks", max(used) // 4096)
         with pytest.raises(DiskFull, match=r"second: .* needs \d+ MiB more"):
             fill_directory(file, volume.path / "second")

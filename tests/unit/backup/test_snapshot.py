@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from clientctl.tools.backup.snapshot_file import write_snapshot
 from raftd.backup import restore
 from raftd.backup.__main__ import main
 from raftd.backup.snapshot_reader import NotRestorable, checked_digest, restored_rows
@@ -80,6 +81,23 @@ def test_a_store_restored_from_a_snapshot_equals_the_original(tmp_path, seed):
         assert original.call(rpc_pb2.LeaseRevokeRequest(ID=lease)) == copy.call(
             rpc_pb2.LeaseRevokeRequest(ID=lease)
         )
+
+
+@pytest.mark.parametrize("batch_rows", [1, 2, 7])
+def test_the_rows_do_not_depend_on_the_batches(tmp_path, monkeypatch, batch_rows):
+    saved(a_history(batch_rows), path := tmp_path / "snapshot")
+    expected = restored(path, 10).tables()
+    monkeypatch.setattr("raftd.backup.snapshot_reader.BATCH_ROWS", batch_rows)
+    monkeypatch.setattr("raftd.backup.external_sort.RUN_BYTES", 1000)
+    assert restored(path, 10).tables() == expected
+
+
+@pytest.mark.parametrize("second", [b"short", *(n.to_bytes(8) + b"_" + bytes(8) + b"t" for n in (2, 3))])
+def test_a_revision_that_is_malformed_or_out_of_order_is_refused(tmp_path, second):
+    first = (3).to_bytes(8) + b"_" + bytes(8)
+    write_snapshot(tmp_path / "snapshot", {b"key": [(first, b""), (second, b"")]})
+    with pytest.raises(NotRestorable, match="not a revision, or is out of order"):
+        restored(tmp_path / "snapshot")
 
 
 def test_a_directory_is_filled_whole_or_not_at_all(tmp_path):
