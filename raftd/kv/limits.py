@@ -48,8 +48,9 @@ class Limits:
     compaction_step_bytes: int = 4 * 1024 * 1024
     """A step also ends once it has examined or removed this many bytes, because LMDB frees the pages of large
     values within one transaction."""
-    compaction_step_links: int = 256
-    """A step also ends once it has this many trie links to examine. It never divides the path of one key."""
+    compaction_step_links: int = 192
+    """A step also ends once it has this many trie links to examine, which fit into an entry's budget on the
+    event loop. It never divides the path of one key."""
 
     max_policy_bytes: int = 4 * 1024 * 1024
     """Users, roles and permissions are stored as one row, which each change rewrites."""
