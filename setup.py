@@ -113,6 +113,7 @@ COLD = (
     "raftd/store/bulk_load.py",
     "raftd/store/salvage.py",
     "raftd/store/snapshot.py",
+    "raftd/store/tables/untracked.py",
     "raftd/store/verify.py",
     "raftd/shared/tls",
     "proxyd/user_proxies.py",

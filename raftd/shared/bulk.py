@@ -9,7 +9,9 @@ A large sort merges its runs in Python, and so takes longer in all.
 
 import gc
 import heapq
+import pickle
 import threading
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Any, Final, TypeVar
@@ -17,6 +19,8 @@ from typing import Any, Final, TypeVar
 _T = TypeVar("_T")
 RUN_ITEMS: Final = 8192
 """The items that are sorted in one call, which takes about 5 ms."""
+BLOCK_ITEMS: Final = 16
+"""The items that are serialized in one call. Each may have a value of megabytes."""
 _NEVER: Final = 2**31 - 1
 
 
@@ -32,56 +36,39 @@ def in_batches(items: Iterable[_T], size: int) -> Iterator[list[_T]]:
 
 
 def merge_sorted(items: Iterable[_T], key: Callable[[_T], Any], *, reverse: bool = False) -> Iterator[_T]:
-    """Yield the items in the order of `sorted`."""
-    remaining = iter(items)
-    runs = [sorted(islice(remaining, RUN_ITEMS), key=key, reverse=reverse)]
-    if len(runs[0]) < RUN_ITEMS:
-        yield from runs[0]
-        return
-    with no_full_collections:
-        try:
-            runs += [sorted(batch, key=key, reverse=reverse) for batch in in_batches(remaining, RUN_ITEMS)]
-            for batch in in_batches(heapq.merge(*map(_drained, runs), key=key, reverse=reverse), RUN_ITEMS):
-                yield from batch
-                _collect_young()
-        finally:
-            for run in runs:
-                run.clear()
+    """Yield the items, or copies of them, in the order of `sorted`."""
+    runs = [_stored(sorted(batch, key=key, reverse=reverse)) for batch in in_batches(items, RUN_ITEMS)]
+    yield from heapq.merge(*runs, key=key, reverse=reverse)
 
 
 def backwards(items: Iterable[_T]) -> Iterator[_T]:
-    """Yield the items from the last to the first."""
-    with no_full_collections:
-        batches = list(in_batches(items, RUN_ITEMS))
-        try:
-            while batches:
-                yield from reversed(batches.pop())
-                _collect_young()
-        finally:
-            for batch in batches:
-                batch.clear()
+    """Yield the items, or copies of them, from the last to the first."""
+    for run in reversed([_stored(batch[::-1]) for batch in in_batches(items, RUN_ITEMS)]):
+        yield from run
 
 
-def _collect_young() -> None:
-    """Collect the youngest generation, while very many objects are being freed.
+def _stored(run: list[_T]) -> Iterator[_T]:
+    """Return an iterator over a run, which is serialized meanwhile unless it is a short last one.
 
-    Python starts a collection only when more objects have been created than freed. So all that the consumer
-    keeps meanwhile, in a cache for example, would be left to one collection at the end: 0.1 s for a sorted
-    range of a million keys.
+    As objects, a million rows would stall every full garbage collection. Their memory would also return to
+    the kernel all at once, because a merge frees them in random order.
     """
-    gc.collect(0)
+    if len(run) < RUN_ITEMS:
+        return iter(run)
+    return _loaded(deque(map(pickle.dumps, in_batches(run, BLOCK_ITEMS))))
 
 
-def _drained(items: list[_T]) -> Iterator[_T]:
-    """Yield the items of a list while emptying it, so that they are freed one by one."""
-    items.reverse()
-    while items:
-        yield items.pop()
+def _loaded(blocks: deque[bytes]) -> Iterator[Any]:
+    while blocks:
+        yield from pickle.loads(blocks.popleft())
 
 
 class _NoFullCollections:
     """A context manager for code that holds very many objects for a while. Their number would trigger full
-    garbage collections, each of which stops all threads for 0.2 s per million. Blocks may overlap."""
+    garbage collections, each of which stops all threads for 0.2 s per million. Blocks may overlap.
+
+    The incremental collector of Python 3.14.0 to 3.14.4 still marks all objects now and then.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.RLock()  # a collection may close a generator that is in such a block

@@ -17,6 +17,7 @@ from raftd.store.limits import MAX_CACHED_RECORD_BYTES, MAX_CACHED_RECORDS, ROWS
 from raftd.store.tables.checksum import TableChecksum
 from raftd.store.tables.row_counts import Blocks
 from raftd.store.tables.row_encoding import columns, crcs_of, encode_rows
+from raftd.store.tables.untracked import untracked
 
 if TYPE_CHECKING:
     import lmdb
@@ -55,9 +56,9 @@ class ImmutableMemtable:
         its blocks. `pause` is called before each chunk of rows."""
         self._insert(cursor, checksum, blocks, pause)
         # Encode in insertion order, which is the objects' order in memory, and sort afterwards.
-        rows: list[tuple[bytes, bytes]] = []
-        new: list[tuple[bytes, None]] = []
-        deleted: list[tuple[bytes, None]] = []
+        rows: list[tuple[bytes, bytes]] = untracked([])
+        new: list[tuple[bytes, None]] = untracked([])
+        deleted: list[tuple[bytes, None]] = untracked([])
         key_iterator, value_iterator = iter(self.changed), iter(self.changed.values())
         while keys := list(islice(key_iterator, ROWS_PER_CALL)):
             pause()
@@ -95,7 +96,7 @@ class ImmutableMemtable:
     ) -> None:
         if not self.inserted:
             return
-        rows = list(in_order(self.inserted.items()))
+        rows = untracked(list(in_order(self.inserted.items())))
         # Appending at the end of a table fills pages completely and saves LMDB the search.
         at_end = not cursor.last() or bytes(cursor.key()) < rows[0][0]
         for part in _chunks(rows, pause):
@@ -156,7 +157,7 @@ TableChanges = Mapping[str, ImmutableMemtable]
 def in_order(rows: Iterable[tuple[bytes, _T]]) -> Iterator[tuple[bytes, _T]]:
     """Sort rows by key, in steps that hold the GIL only briefly. The keys must be distinct."""
     unsorted = iter(rows)
-    parts = list(iter(lambda: sorted(islice(unsorted, SORT_CHUNK_KEYS), key=_key_of), []))
+    parts = list(iter(lambda: untracked(sorted(islice(unsorted, SORT_CHUNK_KEYS), key=_key_of)), []))
     if all(part[-1][0] < following[0][0] for part, following in pairwise(parts)):
         return chain.from_iterable(parts)
     # A sample sort: between two split points, a part has at most `step` rows for each of its samples.

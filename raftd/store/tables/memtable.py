@@ -14,6 +14,7 @@ from raftd.store.limits import MAX_CACHED_RECORDS
 from raftd.store.tables.immutable_memtable import ImmutableMemtable
 from raftd.store.tables.sorted_overlay import ImmutableRows, Overlays
 from raftd.store.tables.unflushed_index import UnflushedIndex
+from raftd.store.tables.untracked import untracked
 
 NOT_KNOWN: Final = object()
 
@@ -93,6 +94,7 @@ class Memtable:
 
     def insert_all(self, rows: dict[bytes, Any]) -> None:
         self.inserted.update(rows)
+        untracked(self.inserted)
         if self.index is not None:
             self.index.pending.extend(rows)
 
@@ -114,6 +116,8 @@ class Memtable:
             self.index.pending += [key for key in rows if rows[key] is None or known.get(key) is None]
         self.known.update(rows)
         self.changed.update(rows)
+        for grown in (self.known, self.changed, self.crcs):
+            untracked(grown)
 
     def start_index(self) -> UnflushedIndex:
         """Create the index, with all unflushed rows pending."""
@@ -124,7 +128,7 @@ class Memtable:
     def freeze(self, forget: bool = False) -> ImmutableMemtable:
         """Return all changes since the last call as an immutable memtable. With `forget`, also clear the
         cache `known`, so that it does not fill with rows that are unlikely to be read."""
-        frozen = ImmutableMemtable(self.inserted, self.changed, self.crcs)
+        frozen = ImmutableMemtable(untracked(self.inserted), untracked(self.changed), untracked(self.crcs))
         self.frozen.append(frozen)
         self.frozen_rows.append((self.inserted, self.changed))
         self.inserted, self.changed, self.crcs = {}, {}, {}

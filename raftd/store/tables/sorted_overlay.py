@@ -14,6 +14,7 @@ from typing import Any
 from raftd.shared.bulk import in_batches
 from raftd.store.limits import SORT_CHUNK_KEYS
 from raftd.store.tables.immutable_memtable import in_order
+from raftd.store.tables.untracked import untracked
 
 ImmutableRows = tuple[dict[bytes, Any], dict[bytes, Any]]
 """The `inserted` and `changed` rows of an `ImmutableMemtable`."""
@@ -50,10 +51,11 @@ class Overlay:
             changes.update(changed)
         new: list[bytes] = []
         deleted: list[bytes] = []
-        for rows in in_batches(in_order(changes.items()), SORT_CHUNK_KEYS):
+        for rows in in_batches(in_order(untracked(changes).items()), SORT_CHUNK_KEYS):
             new += [key for key, _ in rows if key not in self.rows]
             deleted += [key for key, value in rows if value is None]
             self.rows.update(rows)
+            untracked(self.rows)
         self.parts += len(frozen)
         self._keys = _merged(self._keys, new)
         self._missing_in_lmdb = _merged(self._missing_in_lmdb, missing_in_lmdb(new))
@@ -109,7 +111,7 @@ def _merged(many: list[bytes], few: list[bytes]) -> list[bytes]:
     """Merge two sorted key lists, possibly modifying `many`. Sorting would compare every key of `many`."""
     if not many or not few or many[-1] < few[0]:
         many += few
-        return many
+        return untracked(many)
     merged: list[bytes] = []
     taken = 0
     for key in few:
@@ -117,4 +119,4 @@ def _merged(many: list[bytes], few: list[bytes]) -> list[bytes]:
         merged += many[taken:position]
         merged.append(key)
         taken = position
-    return merged + many[taken:]
+    return untracked(merged + many[taken:])

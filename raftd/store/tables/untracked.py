@@ -1,0 +1,21 @@
+"""Hides the large containers of unflushed rows from the garbage collector.
+
+Rows are plain values, which cannot be part of a cycle. Yet a collection visits every element of a list, and
+since Python 3.14 of every dictionary, while all threads wait. Python 3.14.0 to 3.14.4 do so many times per
+second, whatever the thresholds.
+"""
+
+import ctypes
+import gc
+from typing import Any, Final, TypeVar
+
+_C = TypeVar("_C", bound=dict[bytes, Any] | list[Any])
+_untrack: Final = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyObject_GC_UnTrack", ctypes.pythonapi))
+
+
+def untracked(container: _C) -> _C:
+    """Return the container, which must never hold a reference to itself, however indirect. It is freed as
+    usual when its last reference goes. Python may track a dictionary again when rows are added to it."""
+    if gc.is_tracked(container):  # much cheaper than the call
+        _untrack(container)
+    return container
