@@ -23,7 +23,7 @@ from typing import Any, Final, NamedTuple
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc.lazy_delete import advance_for_compaction
 from raftd.kv.mvcc.masked_view import masked
-from raftd.kv.mvcc.pruning import prune, step_sweep
+from raftd.kv.mvcc.pruning import prune, reset_empty_trie, step_sweep
 from raftd.kv.mvcc.store import has_anchor
 from raftd.kv.schema import key_encoding
 from raftd.kv.schema.key_encoding import HISTORY
@@ -60,8 +60,13 @@ def compaction_pending(state: State) -> bool:
 def step_compaction(transaction: Transaction, state: State, limits: Limits) -> None:
     """Run the next step of the pending compaction, if there is one."""
     step_sweep(transaction, state, limits.compaction_step_links)
-    if state.compaction_main > state.compacted_revision:
-        return
+    if state.compaction_main <= state.compacted_revision:
+        _remove_old_versions(transaction, state, limits)
+    if not compaction_pending(state):
+        reset_empty_trie(transaction, state)
+
+
+def _remove_old_versions(transaction: Transaction, state: State, limits: Limits) -> None:
     start = revision_key_of(state.compaction_main, state.compaction_sub)
     advance_for_compaction(transaction, state, start, limits.compaction_step_rows + 1)
     written, end = _written(transaction, state, limits)

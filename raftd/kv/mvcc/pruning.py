@@ -44,5 +44,10 @@ def prune(transaction: Transaction, state: State, links: dict[bytes, bytes]) -> 
         if is_empty(tables, child):
             for table in (KEYS, HISTORY, LINKS):
                 tables.delete_all(table, [link], [child])
-    if links and next(transaction.scan(LINKS, b"", None), None) is None:
+
+
+def reset_empty_trie(transaction: Transaction, state: State) -> None:
+    """Clear `State.has_links` if the last link has been removed. This steps over all unflushed removals, so
+    call it only at the end of a compaction."""
+    if state.has_links and state.prunes_links and next(transaction.scan(LINKS, b"", None), None) is None:
         state.next_node_id = FIRST_NODE_ID

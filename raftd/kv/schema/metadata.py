@@ -48,7 +48,7 @@ class State:
     cluster_time_ms: int = 0
     """The highest time in any applied entry. It is the state machine's only clock, so that replicas agree."""
     next_node_id: int = FIRST_NODE_ID
-    """The next unused node id of the key trie. The ids start over when the last link is removed."""
+    """The next unused node id of the key trie. The ids start over when a compaction leaves no link."""
     session_count: int = 0
     next_expiry_ms: int = 0
     """No session expires before this cluster time."""
@@ -74,7 +74,7 @@ class State:
 
     @property
     def has_links(self) -> bool:
-        """True if the store has the path of a long key in the key trie."""
+        """True if the store may have the path of a long key in the key trie."""
         return self.next_node_id > FIRST_NODE_ID
 
     @property

@@ -49,7 +49,11 @@ def upgrade_step(transaction: Transaction) -> int:
 
 def link_step(transaction: Transaction) -> int:
     """Build table `links`, which early versions of format 6 lacked. Return the number of new rows."""
-    if not State.load(transaction).has_links or next(transaction.scan(LINKS, b"", None), None) is not None:
+    # With pruning, the table is complete even if it is empty.
+    if (
+        not State.load(transaction).awaits_pruning
+        or next(transaction.scan(LINKS, b"", None), None) is not None
+    ):
         return 0
     links = {key: value for key, value in transaction.scan(KEYS, b"", None) if type(value) is bytes}
     transaction.insert_all(LINKS, links)

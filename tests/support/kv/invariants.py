@@ -1,6 +1,7 @@
 """Invariants of the state machine's tables after every entry; raises AssertionError with the one that is
 broken."""
 
+from raftd.kv.mvcc.compaction import compaction_pending
 from raftd.kv.mvcc.store import ANCHOR_INTERVAL
 from raftd.kv.schema.key_encoding import HISTORY, KEYS, LINKS, find
 from raftd.kv.schema.lease_rows import LEASE_KEYS, all_leases
@@ -62,7 +63,7 @@ def check_versions(transaction: MemoryTransaction) -> None:
         for table in (KEYS, HISTORY, LINKS)
     ]
     assert links[0] == links[1] == links[2]
-    assert state.has_links == bool(links[0])
+    assert state.has_links == bool(links[0]) or (state.has_links and compaction_pending(state))
     assert len(set(links[0].values())) == len(links[0]), "two links share a node"
     if state.sweep_cursor == b"":
         used_nodes = {row[:8] for row in (*history, *links[0])} - {bytes(8)}
