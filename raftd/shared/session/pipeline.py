@@ -475,11 +475,13 @@ class Pipeline:
                     take(encode_reply(registered))
                 searched += 1
             with trio.move_on_after(POLL_S):  # a registration may begin at any time
+                has_received = False
                 if commands.is_registering:
                     with suppress(StreamEnded, Status):  # the caller gets it after the unread replies
                         unread.extend(await stream.receive_all())
-                        continue
-                await self._gate.wait(unread[0])
+                        has_received = True
+                if not has_received:
+                    await self._gate.wait(unread[0])
 
     # Waking
 
