@@ -120,11 +120,12 @@ class Replies:
             while self._full or self._open_bytes:
                 if not self._full:
                     self._close_message()
-                contents, size_bytes = self._full.popleft()
+                contents, size_bytes = self._full[0]  # it stays there, or `send_now` could overtake it
                 reply = self._encode(contents)
                 if size_bytes > LARGE_MESSAGE_BYTES_MAX:
                     await trio.lowlevel.checkpoint()  # packing and sending each copy it twice
                 await self._stream.send(reply)
+                self._full.popleft()
                 del contents, reply  # it may be large, and the client slow
                 await self._stream.idle()
                 self._release(size_bytes)
