@@ -174,7 +174,7 @@ class BackupService(Actor):
 
         health = Health(self._hear)
         health.stored = stored
-        storage = Mount(self._volume, lambda entry: policy is SHORT_RETENTION)
+        storage = Mount(self._volume, lambda entry: policy is not POLICY)
         uploader = Uploader(
             self.connection, storage, policy, health, new_timeline=new_timeline, clock=self._now_ms
         )

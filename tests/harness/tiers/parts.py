@@ -84,8 +84,18 @@ PROMISES = {
     "a full disk loses nothing": (
         "integration/node/lifecycle/test_full_disk.py::test_members_serve_reads_and_resume_by_themselves[tmpfs]",
     ),
+    "the store outlasts a disk that fills or fails": (
+        *(f"unit/store/test_{name}.py" for name in ("crash", "directory", "fence", "snapshot")),
+        "unit/store/test_full_disk.py::test_space_runs_out_at_every_point[tmpfs",
+    ),
     "bad input stops no server": ("e2e/processes/faults/test_bad_input.py",),
-    "a backup can be restored": ("e2e/processes/test_backup.py", "unit/backup/test_volume.py"),
+    "a backup can be restored": (
+        "e2e/processes/test_backup.py",
+        "unit/backup/test_accidents.py",
+        "unit/backup/test_volume.py",
+        "unit/backup/test_restore_space.py",
+        "unit/clientctl/machines/test_restore",
+    ),
     "earlier releases and their data keep working": (
         f"{MIXED}test_a_rolling_upgrade_with_authentication[815443fa]",
         "integration/node/lifecycle/test_releases.py",

@@ -13,6 +13,7 @@ from raftd.core.messages import (
     Envelope,
     Heartbeat,
     HeartbeatReply,
+    LogEnds,
     LogStart,
     Message,
     ReadIndex,
@@ -193,3 +194,9 @@ def test_an_empty_turn_sends_nothing() -> None:
     for node_id in cluster.voters:
         assert not cluster[node_id].has_ready()
         assert cluster[node_id].ready() == Ready()
+
+
+def test_one_impossible_end_spoils_the_whole_list() -> None:
+    cluster = Cluster()
+    cluster.ask(2, 1, LogEnds(1, ((1, 1, 1), (3, 1, 9))))
+    assert cluster.ignored(2) == {"malformed": 1}

@@ -3,7 +3,13 @@ had acknowledged, and that only one other member may have."""
 
 import pytest
 
-from raftd.core.messages import AppendEntries, LogEnds, Message, ReadIndexReply
+from raftd.core.messages import (
+    AppendEntries,
+    LogEnds,
+    Message,
+    ReadIndexReply,
+    RequestVote,
+)
 from tests.unit.core.cluster import ELECTION_TIMEOUT_TICKS, Cluster, entry, log_of
 
 
@@ -103,3 +109,22 @@ def test_a_newer_term_below_the_commit_index_is_proof_even_without_the_entries(m
     assert not cluster[2].has_other_history
     assert cluster.ask(2, 3, message) == []
     assert cluster[2].has_other_history
+
+
+def test_a_candidate_that_has_lost_entries_gets_no_vote_even_from_a_shorter_log() -> None:
+    cluster = Cluster(terms={2: 1})
+    cluster.ask(2, 1, LogEnds(1, ((3, 5, 1),)))
+    assert [cluster.ask(2, 3, RequestVote(2, last, 1, False, True))[0].granted for last in (4, 5)] == [
+        False,
+        True,
+    ]
+
+
+def test_the_known_ends_are_sent_by_a_new_leader_and_on_a_new_stream() -> None:
+    cluster, senders = Cluster(), []
+    cluster.elect(1)
+    cluster.tick(20)
+    cluster.lose = lambda sender, _, message: isinstance(message, LogEnds) and senders.append(sender)
+    cluster[1].on_stream_restored(3)
+    cluster.elect(2)
+    assert senders == [1, 2, 2]

@@ -287,3 +287,10 @@ def test_a_cluster_elects_exactly_one_leader(size: int) -> None:
         cluster.tick(ELECTION_TIMEOUT_TICKS)
         assert cluster.leaders() == [leader]
         assert {cluster[node].leader for node in cluster.voters} == {leader}
+
+
+def test_granting_a_vote_resets_the_election_timer() -> None:
+    cluster = Cluster()
+    cluster[2].tick(cluster[2].ticks_until_due() - 1)
+    cluster.ask(2, 1, RequestVote(1, 0, 0, False, False))
+    assert cluster[2].ticks_until_due() >= ELECTION_TIMEOUT_TICKS

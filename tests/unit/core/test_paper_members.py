@@ -6,9 +6,11 @@ import pytest
 
 from raftd.core.members import Members
 from raftd.core.messages import (
+    AppendEntries,
     AppendEntriesReply,
     Entry,
     EntryKind,
+    Heartbeat,
     ReadIndex,
     ReadIndexReply,
     RequestVote,
@@ -17,7 +19,7 @@ from raftd.core.messages import (
 )
 from raftd.core.proposal import ChangeInProgress, NotLeader, Proposed
 from raftd.core.ready import Role
-from tests.unit.core.cluster import ELECTION_TIMEOUT_TICKS, Cluster
+from tests.unit.core.cluster import ELECTION_TIMEOUT_TICKS, Cluster, entry
 
 
 def payload(voters: Sequence[int], learners: Sequence[int] = ()) -> bytes:
@@ -244,3 +246,33 @@ def test_members_are_those_of_the_log_after_a_restart() -> None:
     cluster.collect_messages()
     cluster.crash(1)
     assert cluster[1].voters == (1, 2)
+
+
+def test_a_member_whose_removal_is_truncated_is_asked_for_its_vote_again() -> None:
+    cluster = Cluster(read_members=read_members)
+    cluster.ask(2, 1, AppendEntries(1, 0, 0, 0, (Entry(1, 1, EntryKind.MEMBERSHIP, payload([1, 2])),)))
+    cluster.ask(2, 3, AppendEntries(2, 0, 0, 0, (entry(1, 2),)))
+    cluster.expire_election_timer(2)
+    assert len(cluster.sent(RequestVote)) == 2
+
+
+def test_a_repeated_append_brings_no_earlier_members_back() -> None:
+    cluster = Cluster(read_members=read_members)
+    changes = [Entry(at, 1, EntryKind.MEMBERSHIP, payload(it)) for at, it in ((1, [1, 2]), (2, [1, 2, 4]))]
+    for count in (2, 1):
+        cluster.ask(2, 1, AppendEntries(1, 0, 0, 0, tuple(changes[:count])))
+    assert cluster[2].voters == (1, 2, 4)
+
+
+def test_a_leader_that_the_log_does_not_name_yet_is_followed_once_it_is_admitted() -> None:
+    cluster = Cluster()
+    assert not cluster.ask(2, 9, Heartbeat(1, 0, 1))
+    cluster[2].admit(9)
+    assert cluster.ask(2, 9, Heartbeat(1, 0, 1))
+
+
+def test_a_change_keeps_what_the_leader_knows_of_the_other_members() -> None:
+    cluster = growing([1, 2], 3)
+    cluster.elect(1)
+    change(cluster, 1, [1, 2], [3])
+    assert [it.match_index for it in cluster[1].status().followers] == [1, 0]

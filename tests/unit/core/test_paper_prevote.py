@@ -5,9 +5,15 @@ from itertools import combinations, product
 
 import pytest
 
-from raftd.core.messages import Heartbeat, HeartbeatReply, RequestVote, RequestVoteReply
+from raftd.core.messages import (
+    AppendEntries,
+    Heartbeat,
+    HeartbeatReply,
+    RequestVote,
+    RequestVoteReply,
+)
 from raftd.core.ready import Role
-from tests.unit.core.cluster import ELECTION_TIMEOUT_TICKS, Cluster, log_of
+from tests.unit.core.cluster import ELECTION_TIMEOUT_TICKS, Cluster, entry, log_of
 
 
 def pre_vote(term: int, last_log_index: int = 0, last_log_term: int = 0) -> RequestVote:
@@ -237,3 +243,26 @@ def tick_and_put_until_committed(cluster: Cluster) -> bool:
                 return True
             cluster[leader].propose(wanted)
     return False
+
+
+def test_a_refusal_from_the_next_term_is_no_vote() -> None:
+    cluster = Cluster(terms={1: 1})
+    cluster.expire_election_timer(1)
+    cluster[1].step(2, RequestVoteReply(2, False, True))
+    assert (cluster.role(1), cluster[1].term) == (Role.FOLLOWER, 2)
+
+
+@pytest.mark.parametrize(("attempts", "is_granted"), [(1, False), (2, True)])
+def test_the_higher_id_wins_a_tie_only_at_its_first_attempt(attempts, is_granted) -> None:
+    cluster = Cluster()
+    for _ in range(attempts):
+        cluster.expire_election_timer(2)
+    assert cluster.ask(2, 1, RequestVote(1, 0, 0, True, False))[-1].granted is is_granted
+
+
+def test_a_node_with_a_hung_disk_encourages_no_candidate() -> None:
+    cluster = Cluster(terms={2: 1})
+    cluster.nodes[2].disk.is_held = True
+    cluster.ask(2, 1, AppendEntries(1, 0, 0, 0, (entry(1, 1),)))
+    cluster[2].tick(ELECTION_TIMEOUT_TICKS)
+    assert cluster.ask(2, 3, RequestVote(2, 1, 1, True, False)) == [RequestVoteReply(1, False, True)]

@@ -3,6 +3,8 @@
 from random import Random
 from typing import Any
 
+import pytest
+
 from raftd.core.config import RaftConfig
 from raftd.core.messages import (
     AppendEntriesReply,
@@ -12,6 +14,7 @@ from raftd.core.messages import (
     ReadIndex,
     ReadIndexReply,
     RequestVoteReply,
+    TimeoutNow,
 )
 from raftd.core.raft import Raft
 from raftd.core.ready import ReadState, Role
@@ -366,3 +369,29 @@ def test_a_single_voter_reads_at_once() -> None:
     assert ready.reads == []
     raft.on_written(1, 1)
     assert raft.ready().reads == [ReadState(7, 1)]
+
+
+@pytest.mark.parametrize("campaign", [lambda raft: raft.tick(8), lambda raft: raft.step(1, TimeoutNow(1))])
+def test_a_follower_that_campaigns_fails_its_reads(campaign) -> None:
+    cluster = Cluster()
+    cluster.elect(1)
+    cluster.read(2, 7)
+    cluster[2].on_stream_broken(1)
+    campaign(cluster[2])
+    assert [(read.token, read.index) for read in cluster[2].ready().reads] == [(7, None)]
+
+
+def test_a_follower_without_a_leader_fails_a_read_at_once() -> None:
+    follower = Cluster()[2]
+    follower.read_index(7)
+    assert [(read.token, read.index) for read in follower.ready().reads] == [(7, None)]
+
+
+def test_a_refused_read_is_no_sign_of_another_history() -> None:
+    cluster = Cluster(5, max_pending_reads=1)
+    cluster.elect(1)
+    cluster.read(1, 6)
+    cluster.read(2, 7)
+    cluster.stabilize()
+    assert [(read.token, read.index) for read in cluster.nodes[2].reads] == [(7, None)]
+    assert not cluster[2].has_other_history

@@ -2,7 +2,12 @@
 
 import pytest
 
-from raftd.core.messages import AppendEntries, AppendEntriesReply, EntryKind, Heartbeat
+from raftd.core.messages import (
+    AppendEntries,
+    AppendEntriesReply,
+    EntryKind,
+    Heartbeat,
+)
 from raftd.core.progress import ProgressState
 from raftd.core.proposal import NotLeader, Proposed
 from raftd.core.ready import Role
@@ -343,3 +348,30 @@ def test_payloads_and_kinds_are_carried_untouched() -> None:
         (EntryKind.NOOP, b""),
         (EntryKind.MEMBERSHIP, b"\x00\xff"),
     ]
+
+
+def test_a_probe_names_the_last_term_of_a_lost_append_that_spans_two() -> None:
+    cluster = Cluster(logs=dict.fromkeys((1, 2), log_of(1, 1)))
+    cluster.isolate(3)
+    cluster.elect(1)
+    (append,) = cluster.ask(1, 3, AppendEntriesReply(2, True, 1, 0, 0, 0))
+    assert [it.term for it in append.entries] == [1, 2]
+    cluster[1].tick(30)
+    assert cluster.sent(AppendEntries) == [AppendEntries(2, 3, 2, 3, ())]
+
+
+def test_a_repeated_append_of_committed_entries_from_two_terms_is_acknowledged() -> None:
+    cluster, append = Cluster(), AppendEntries(2, 0, 0, 2, tuple(log_of(1, 2)))
+    cluster.ask(2, 1, append)
+    assert cluster.ask(2, 1, AppendEntries(2, 1, 1, 2, (entry(2, 2),))) == [
+        AppendEntriesReply(2, True, 2, 0, 0, 0)
+    ]
+
+
+def test_a_write_is_told_from_an_earlier_one_that_ends_at_the_same_index() -> None:
+    follower = Cluster()[2]
+    for term, leader in ((1, 1), (2, 3)):
+        follower.step(leader, AppendEntries(term, 0, 0, 0, (entry(1, term),)))
+        follower.ready()
+    follower.on_written(1, 2)
+    assert follower.status().durable_index == 1

@@ -6,7 +6,14 @@ new core from it; `Cluster.install_snapshot` stands for that.
 
 import pytest
 
-from raftd.core.messages import AppendEntries, AppendEntriesReply, HardState, Heartbeat, LogStart, RequestVote
+from raftd.core.messages import (
+    AppendEntries,
+    AppendEntriesReply,
+    HardState,
+    Heartbeat,
+    LogStart,
+    RequestVote,
+)
 from raftd.core.progress import ProgressState
 from raftd.core.ready import LogRead, Role
 from tests.unit.core.cluster import ELECTION_TIMEOUT_TICKS, Cluster, entry, log_of
@@ -346,3 +353,24 @@ def test_an_append_from_before_the_snapshot_shifts_nothing() -> None:
     (answer,) = cluster.ask(3, 1, AppendEntries(1, 0, 0, 6, (entry(1, 1), entry(2, 1, b"a"))))
     assert answer == AppendEntriesReply(1, True, last_index, 0, 0, 0)
     assert cluster[3].last_index == last_index
+
+
+def test_a_follower_that_lacks_only_the_last_trimmed_entry_gets_a_snapshot() -> None:
+    cluster = Cluster(log_cache_bytes=0)
+    cluster.elect(1)
+    cluster.isolate(3)
+    cluster.put(1)
+    cluster.stabilize()
+    cluster.nodes[1].disk.trim()
+    cluster.heal()
+    cluster[1].on_stream_restored(3)
+    cluster[1].ready()
+    cluster[1].on_log_trimmed(3, 2, 1)
+    assert LogStart(1, 2, 1) in [envelope.message for envelope in cluster[1].ready().messages]
+
+
+def test_entries_that_an_earlier_term_had_asked_for_are_dropped() -> None:
+    cluster = Cluster()
+    cluster.elect(1)
+    cluster[1].on_log_loaded(2, 1, [entry(2, 1)])
+    assert not cluster.sent(AppendEntries)

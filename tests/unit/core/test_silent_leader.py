@@ -6,10 +6,13 @@ from random import Random
 import pytest
 
 from raftd.core.follower import Follower
-from raftd.core.messages import RequestVote
+from raftd.core.messages import (
+    Heartbeat,
+    RequestVote,
+)
 from raftd.core.ready import Role
+from tests.unit.core.cluster import ELECTION_TIMEOUT_TICKS, Cluster, log_of
 from tests.unit.core.cluster import ELECTION_TIMEOUT_TICKS as TIMEOUT
-from tests.unit.core.cluster import Cluster
 
 SEEDS = 6
 
@@ -140,3 +143,30 @@ def test_a_candidate_with_a_short_log_does_not_disturb_the_follower_of_a_live_le
         cluster.ask(1, 2, RequestVote(2, 0, 0, True, False))
         assert cluster[1].leader == 3
         cluster.tick(1)
+
+
+def follower_of_four(node_id):
+    cluster = Cluster(5, logs={node_id: log_of(1)})
+    cluster.ask(node_id, 4, Heartbeat(1, 0, 1))
+    return cluster[node_id]
+
+
+def test_followers_campaign_in_the_order_of_their_ids_without_the_leaders():
+    assert [follower_of_four(it).ticks_until_due() for it in (5, 3, 2, 1)] == [70, 75, 80, 85]
+
+
+@pytest.mark.parametrize(("pauses", "allowed"), [([15], 15), ([50], 20), ([15, 1, 1], 13)])
+def test_a_follower_allows_for_the_leaders_recent_pauses(pauses, allowed):
+    follower = follower_of_four(5)
+    for pause in pauses:
+        follower.tick(pause)
+        follower.step(4, Heartbeat(1, 0, 1))
+    assert follower.ticks_until_due() == allowed + ELECTION_TIMEOUT_TICKS
+
+
+@pytest.mark.parametrize(("last", "due_at"), [(1, 115), (0, 70)], ids=["good log", "short log"])
+def test_a_follower_makes_way_only_for_a_candidate_that_can_win(last, due_at):
+    follower = follower_of_four(1)
+    follower.tick(65)
+    follower.step(5, RequestVote(2, last, last, True, False))
+    assert 65 + follower.ticks_until_due() == due_at

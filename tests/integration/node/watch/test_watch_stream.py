@@ -525,3 +525,25 @@ async def test_a_watch_that_cannot_be_served_ends_alone(
         assert ends[2].cancel_reason == "unexpected IndexError in the server, see its log"
         revision = await put(nodes, b"a")
         assert [event.kv.mod_revision for event in (await client.receive()).events] == [revision]
+
+
+async def test_a_client_that_sends_requests_and_never_reads_is_held_back(
+    tmp_path, monkeypatch, autojump_clock
+):
+    monkeypatch.setattr(config, "WATCH_OUTBOX_BYTES", 1000)
+    request = rpc_pb2.WatchRequest(create_request={"key": b"b", "range_end": b"a"}).SerializeToString()
+    ours, theirs = in_memory_pair(message_limit=1)
+    async with (
+        running_nodes(tmp_path) as nodes,
+        watching(nodes, await nodes.leader()) as service,
+        trio.open_nursery() as nursery,
+    ):
+        stream = WatchStream(service, theirs)
+        nursery.start_soon(stream.serve)
+        await ours.send_all([request] * 500)
+        await trio.sleep(1)
+        assert 0 < stream.backlog.size_bytes < 2000
+        answered = 0
+        while answered < 500:
+            answered += len(await ours.receive_all())
+        nursery.cancel_scope.cancel()

@@ -148,3 +148,13 @@ async def test_an_endpoint_that_leaves_the_sign_in_unanswered_is_tried_last(work
         flags = f"--endpoints=127.0.0.1:{stalled.socket.getsockname()[1]},{working}", "--user=ann:secret"
         assert await in_time(run, [*flags, *PATIENT, *line.split()]) == 0
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(("resolved", "attempts"), [("10.1.0.1", 1), ("10.2.0.1", 0)])
+def test_the_fast_start_sends_plaintext_only_where_the_name_may_lead(monkeypatch, resolved, attempts):
+    """An attempt opens no socket until it is advanced."""
+    monkeypatch.setattr(
+        socket, "getaddrinfo", lambda *_, **__: [(socket.AF_INET, 0, 0, "", (resolved, 2379))]
+    )
+    settings = Settings(plaintext_networks="10.1.0.0/16")
+    assert len(list(dialling._attempts(settings, ["db.example:2379"], b""))) == attempts

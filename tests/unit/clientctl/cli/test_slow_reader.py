@@ -135,3 +135,14 @@ def test_a_lost_message_changes_neither_the_output_nor_the_status(tmp_path, monk
             streams.write(b"result")
             os.close(near)
     assert (tmp_path / "output").read_bytes() == b"result"
+
+
+def test_nothing_overtakes_output_that_is_queued(tmp_path):
+    reading, writing = os.pipe()
+    queue, content = spool.Spool(), bytes(1 << 21)
+    with open(reading, "rb") as pipe, (tmp_path / "later").open("wb") as file:
+        queue.write(writing, content)
+        queue.write(file.fileno(), b"later")
+        queue.close(writing)
+        early = (tmp_path / "later").read_bytes()
+        assert (early, pipe.read(), (tmp_path / "later").read_bytes()) == (b"", content, b"later")

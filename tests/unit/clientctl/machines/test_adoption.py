@@ -107,3 +107,12 @@ def test_a_proxy_of_the_replaced_cluster_does_not_decide_who_the_members_are():
     found = survey(NODES)
     found.add("proxy", [ServerReport(table={"cluster_id": 7, "term": 9, "members": [{"name": "former"}]})])
     assert [member.name for member in found.members] == NODES
+
+
+def test_authentication_is_turned_on_in_data_that_has_all_users_already(file):
+    contents.replace_buckets(
+        str(file), adopt(file, protected(), replace(CUSTOM, enabled=False), OURS).buckets
+    )
+    with SnapshotFile(file) as rewritten:
+        found = policy_in(rewritten.rows)
+    assert (found.enabled, found.revision, found.users) == (True, CUSTOM.revision + 1, CUSTOM.users)

@@ -3,6 +3,7 @@
 import errno
 import shutil
 import sys
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -243,3 +244,13 @@ def test_the_restores_of_an_earlier_release_are_finished_and_undone(nodes, is_fi
     if is_finished:
         assert users_after("second.db", seen().unfinished_restore["digest"]) == ["root"]
     assert users_after("--undo") == ["ann", "root"]
+
+
+@pytest.mark.parametrize(("cluster_id", "expected"), [(0, "old"), (2, "first"), (None, "second")])
+def test_an_undo_passes_over_a_restore_only_if_that_has_certainly_not_served(nodes, cluster_id, expected):
+    nodes.cluster_id = {"old": 1, "first": cluster_id, "second": 3}.get
+    nodes.restore("", "first", finishes=False)
+    nodes.restore("--rev=3", "second")
+    with pytest.raises(InvalidSetup, match="no node has data") if cluster_id is None else nullcontext():
+        nodes.restore("--undo")
+    assert nodes.data() == {expected}

@@ -6,12 +6,13 @@ import pytest
 
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv.auth import policy as policies
-from raftd.kv.auth.commands import encode_change
+from raftd.kv.auth.authorization import Authorizer
+from raftd.kv.auth.commands import apply_change, encode_change
 from raftd.kv.auth.policy import POLICY_VERSION, Access, Permission, Policy, User
 from raftd.kv.evaluate.evaluator import Evaluator
 from raftd.kv.evaluate.proposed_state import ProposedState
 from raftd.kv.limits import LIMITS
-from raftd.kv.schema.log_entry import Command, Group, Kind, Outcome, encode_payload, single
+from raftd.kv.schema.log_entry import Command, Group, Kind, NewerFormat, Outcome, encode_payload, single
 from raftd.shared import errors
 from raftd.shared.pb import auth_pb2, rpc_pb2, session_pb2
 from tests.support.kv.replica import Replica, replay
@@ -42,12 +43,13 @@ def policy(*permissions):
         (READ, b"k", NO_END, False),
         (WRITE, b"x", NO_END, True),
         (WRITE, b"y", b"z", True),
-        (WRITE, b"y", b"x", False),  # an empty range
+        (WRITE, b"y", b"x", None),  # an empty range, which counts as its first key since version 2
         (READ, b"x", NO_END, False),
         (READ, b"", b"", False),
     ],
 )
-def test_a_range_needs_permissions_for_all_of_it(access, key, end, is_permitted):
+@pytest.mark.parametrize("version", [1, POLICY_VERSION])
+def test_a_range_needs_permissions_for_all_of_it(access, key, end, is_permitted, version):
     permissions = (
         Permission(READ, b"a", b"b"),
         Permission(BOTH, b"b", b"c"),
@@ -55,8 +57,8 @@ def test_a_range_needs_permissions_for_all_of_it(access, key, end, is_permitted)
         Permission(READ, b"k", b""),
         Permission(WRITE, b"x", NO_END),
     )
-    its = policy(*permissions)
-    assert its.permits("ann", access, key, end) is is_permitted
+    its = replace(policy(*permissions), version=version)
+    assert its.permits("ann", access, key, end) is (version > 1 if is_permitted is None else is_permitted)
     assert its.permits("root", access, key, end)
     assert not its.permits("new", access, key, end)
     assert not its.permits("nobody", access, key, end)
@@ -210,3 +212,54 @@ def test_a_user_admitted_under_an_earlier_token_key_is_refused(token_key):
     assert (after.name_of(ann), after.owner_of(ann)) == (None, "ann")
     # Entries of earlier formats must apply as they always did.
     assert after.permits(before.signed_in("ann"), READ, b"a")
+
+
+CHECKS = {
+    "forbidden": (READ, []),
+    "check_range": (READ, b"a", b""),
+    "check_command": (Kind.LEASE_GRANT, b"", b""),
+    "check_txn": (rpc_pb2.TxnRequest(),),
+    "check_time_to_live": (rpc_pb2.LeaseTimeToLiveRequest(),),
+    "check_keep_alive": (1,),
+    "check_leases": (),
+}
+
+
+@pytest.mark.parametrize("check", CHECKS)
+def test_even_a_request_without_keys_needs_a_valid_user(check):
+    for user, error in (
+        ("", errors.USER_EMPTY),
+        ("ann\0of an old password", errors.INVALID_AUTH_TOKEN),
+        ("deleted\0fingerprint", errors.INVALID_AUTH_TOKEN),
+        ("stranger", errors.PERMISSION_DENIED_ERROR),
+    ):
+        with pytest.raises(errors.Status) as refused:
+            getattr(Authorizer(policy(), user, None, lambda *_: True), check)(*CHECKS[check])
+        assert error_of(refused.value) == error
+
+
+def test_a_lease_whose_keys_are_unknown_is_denied():
+    with pytest.raises(errors.Status, match="permission denied"):
+        Authorizer(policy(), "ann", None).check_keep_alive(1)
+
+
+def changed(before, method, **fields):
+    request = getattr(auth_pb2, f"Auth{method}Request")(**fields)
+    return apply_change(before, encode_change(method, request.SerializeToString()))
+
+
+def test_root_is_protected_only_while_authentication_is_enabled():
+    disabled = replace(policy(), enabled=False)
+    assert not changed(disabled, "UserRevokeRole", name="root", role="root").is_root("root")
+    assert list(changed(disabled, "RoleDelete", role="root").roles) == ["r"]
+
+
+def test_a_permission_for_no_key_is_refused():
+    with pytest.raises(errors.Status, match="invalid auth management"):
+        changed(policy(), "RoleGrantPermission", name="r", perm={"key": b"a", "range_end": b"a"})
+
+
+def test_each_version_of_the_policy_keeps_its_rules():
+    assert [Policy(version=version).owner_of("a\0b\0") for version in (1, 2)] == ["a", "a\0b"]
+    with pytest.raises(NewerFormat):
+        Policy.of_row(Policy(version=POLICY_VERSION + 1).row())

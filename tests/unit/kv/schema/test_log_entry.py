@@ -9,6 +9,8 @@ from hypothesis import strategies as st
 
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv.schema.log_entry import (
+    COMMANDS_FORMAT,
+    PAYLOAD_FORMAT,
     Command,
     Group,
     Kind,
@@ -21,6 +23,7 @@ from raftd.kv.schema.log_entry import (
     single,
 )
 from raftd.kv.schema.metadata import MEMBERS_KEY, STATE
+from raftd.services.request_decoding import has_new_data
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.fast_codec import (
     header_only,
@@ -266,3 +269,23 @@ def test_the_answering_node_completes_the_header_by_concatenation() -> None:
     response = rpc_pb2.PutResponse.FromString(body)
     header = rpc_pb2.ResponseHeader(cluster_id=U64, member_id=1 << 63, revision=9, raft_term=3)
     assert response == rpc_pb2.PutResponse(header=header)
+
+
+def test_a_compaction_is_seen_in_every_format() -> None:
+    no_write_sets = [0, []]
+    for has_compaction in (False, True):
+        for version in range(COMMANDS_FORMAT, PAYLOAD_FORMAT + 1):
+            fields = {4: [], 5: no_write_sets}.get(version, [*no_write_sets, []])
+            payload = msgpack.packb([version, has_compaction, 0, [], *fields])
+            assert decode_payload(payload).groups == [], "this test has the shape of the format"
+            assert compacts(payload) == has_compaction, f"add format {version} to _COMPACTING"
+    for kind in Kind:
+        assert compacts(encode_payload(0, [single(kind, b""), single(Kind.COMPACT, b"")]))
+
+
+def test_each_kind_counts_against_the_quota_unless_it_is_exempted_here() -> None:
+    freeing = "DELETE_RANGE COMPACT COMPACT_STEP ENABLE_PRUNING LEASE_REVOKE LEASE_EXPIRE CLOSE"
+    needed_to_free_space = "REGISTER AUTH RENEW_TOKENS LEASE_CHECKPOINT"
+    txn = rpc_pb2.TxnRequest(failure=[{"request_put": {"key": b"k"}}]).SerializeToString()
+    exempt = {kind.name for kind in Kind if not has_new_data(kind, txn)}
+    assert exempt == {*freeing.split(), *needed_to_free_space.split()}
