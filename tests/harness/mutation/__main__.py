@@ -57,6 +57,7 @@ def main():
     parser.add_argument(
         "--tests", nargs="+", default=[], metavar="PATH", help="instead of all of `make test`"
     )
+    parser.add_argument("--slow", action="store_true", help="with the slow tests too")
     parser.add_argument("--seconds", type=float, default=30, help="of tests for each mutant; default 30")
     options = parser.parse_args()
     if wrong := [path for path in options.paths if path.is_absolute() or not path.exists()]:
@@ -71,7 +72,7 @@ def main():
     keep_in_memory()
     with tempfile.TemporaryDirectory() as folder:
         flags = ["-qq", "--tb=no", "--part=quick", "--assert=plain", f"--basetemp={folder}/tests"]
-        status = pytest.main([*flags, *options.tests], plugins=[trials])
+        status = pytest.main([*flags, *["--part=slow"] * options.slow, *options.tests], plugins=[trials])
     print(", ".join(f"{verdict}: {count}" for verdict, count in sorted(trials.verdicts.items())))
     return status
 

@@ -1,13 +1,14 @@
 """Retention keeps every recent moment, some older snapshots, and the last verified one."""
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
 from clientctl.tools.backup.catalog import Timeline
 from clientctl.tools.backup.config import DAY_S, Policy
 from clientctl.tools.backup.objects import FAILED, SEGMENT, SNAPSHOT, VERIFIED, Entry, TimelineId
-from clientctl.tools.backup.retention import expired
+from clientctl.tools.backup.retention import delete_expired, expired
 
 ID = TimelineId(1, 1)
 HOUR_MS = 3600_000
@@ -73,3 +74,19 @@ def test_a_snapshot_that_failed_its_verification_replaces_nothing():
         24 * 90 + 6
     ]
     assert expired(left, HOURLY, NOW_MS) == []
+
+
+@pytest.mark.parametrize(
+    ("now_s", "idle_s", "deleted"), [(99, 99, [0, 1]), (5, 99, []), (99, 5, []), (99, 2 * DAY_S, [4, 0, 1])]
+)
+def test_objects_are_deleted_when_both_clocks_agree_and_partial_files_after_a_day(now_s, idle_s, deleted):
+    names = [
+        Entry(ID, kind, at, at, at, at, 0, "0" * 32).name
+        for at in (3000, 3001)
+        for kind in (SNAPSHOT, VERIFIED)
+    ]
+    names.append(f"{names[2]}.part")
+    repository = Mock()
+    repository.storage.list.return_value = [(name, 1) for name in names]
+    delete_expired(repository, ID, Policy(keep_s=10, keep_daily=0, keep_weekly=0), 1000 * now_s, idle_s)
+    assert [names.index(call.args[0]) for call in repository.storage.delete.call_args_list] == deleted

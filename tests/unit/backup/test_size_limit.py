@@ -161,3 +161,8 @@ def test_only_the_limit_deletes_and_the_rest_can_be_restored(existing, load, cho
         lower = plan.limit_that_frees(wanted)
         freed = planned([left], replace(policy, max_size_bytes=lower or 1), None, record).deletions
         assert (size_on_disk(freed) >= wanted) == (lower is not None)
+
+
+def test_a_new_timeline_is_not_its_own_predecessor():
+    own = timeline(1, PASSED)
+    assert planned([own]).size_bytes == size_on_disk(own.entries)

@@ -1,13 +1,17 @@
 """A directory is used only on its volume, and backup.env only if systemd reads it as it is meant."""
 
+import errno
 import io
+import os
+from contextlib import suppress
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
 
 from clientctl.tools.backup.config import LIVE_S
-from clientctl.tools.backup.errors import BackupError, StorageError
-from clientctl.tools.backup.objects import TimelineId
+from clientctl.tools.backup.errors import BackupError, Damaged, StorageError, VolumeFull
+from clientctl.tools.backup.objects import Mark, TimelineId
 from clientctl.tools.backup.repository import Repository
 from clientctl.tools.backup.service_check import read_url
 from clientctl.tools.backup.storage import directory, open_storage
@@ -115,3 +119,55 @@ def test_an_environment_file_that_systemd_misreads_is_refused(tmp_path, content,
     with pytest.raises(BackupError, match=cause) as refused:
         read_url(tmp_path / "backup.env")
     assert "secret" not in str(refused.value)
+
+
+def test_an_object_is_private_and_durable_with_all_its_directories(tmp_path):
+    synced, path = [], tmp_path / "backup/1/object"
+    with patch("os.fsync", lambda descriptor: synced.append((os.fstat(descriptor).st_ino, path.exists()))):
+        open_storage(str(tmp_path / "backup")).write("1/object", io.BytesIO(b"secret"))
+    order = tmp_path, path.parents[1], path, path.parent
+    assert synced == [(it.stat().st_ino, it == path.parent) for it in order]
+    assert path.stat().st_mode & 0o777 == 0o600
+
+
+def test_a_failed_write_is_reported_and_leaves_nothing(tmp_path):
+    storage = open_storage(str(tmp_path))
+    with patch("shutil.copyfileobj", side_effect=OSError(errno.ENOSPC, "full")), pytest.raises(VolumeFull):
+        storage.write("1/object", io.BytesIO(b"content"))
+    (tmp_path / "2024-notes").touch()
+    assert not list(storage.list())
+    with pytest.raises(Damaged, match="is missing"):
+        list(storage.read("1/object"))
+
+
+@pytest.mark.parametrize(
+    ("total", "free", "size", "fits"),
+    [(1280, 15, 5, True), (1280, 14, 5, False), (1280, 0, 0, True), (0, 0, 5, True)],
+)
+def test_only_marks_may_take_the_last_space_of_a_volume(tmp_path, total, free, size, fits):
+    storage = open_storage(str(tmp_path))
+    with patch("shutil.disk_usage", lambda _: SimpleNamespace(total=total, free=free)), suppress(VolumeFull):
+        storage.write("1/object", io.BytesIO(bytes(size)))
+    assert list(storage.list("1", "1/object")) == [("1/object", size)] * fits
+
+
+def test_an_uploader_replaces_only_the_marks_that_its_own_supersedes(tmp_path):
+    repository, own, other = Repository(open_storage(str(tmp_path))), TimelineId(1, 1), TimelineId(2, 2)
+    beside, superseded = Mark(own, 1, 1, 3, "aa"), Mark(own, 1, 2, 5, "bb", is_live=False)
+    kept = {beside, Mark(own, 1, 3, 9, "cc", is_live=False), Mark(other, 1, 4, 1, "dd")}
+    for mark in (*kept, superseded):
+        repository.put_mark(mark)
+    presence = Presence(repository)
+    assert [presence.confirm(own, 1, revision) for revision in (5, 6, 5)] == [5, 6, 6]
+    (mark,) = set(repository.marks()) ^ kept
+    assert (mark.turn, presence.others_on(own)) == (5, {beside})
+    repository.storage.delete(mark.name)
+    presence.confirm(own, 1, 6)
+    presence.confirm(other, 1, 7)
+    assert {(it.timeline, it.is_live) for it in set(repository.marks()) ^ kept} == {
+        (own, False),
+        (other, True),
+    }
+    for now_s in (0, 2 * LIVE_S):
+        presence.renew(False, now_s)
+    assert sorted(it.revision for it in repository.marks() if not it.is_live) == [1, 3, 6, 9]

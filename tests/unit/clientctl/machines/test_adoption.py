@@ -116,3 +116,67 @@ def test_authentication_is_turned_on_in_data_that_has_all_users_already(file):
     with SnapshotFile(file) as rewritten:
         found = policy_in(rewritten.rows)
     assert (found.enabled, found.revision, found.users) == (True, CUSTOM.revision + 1, CUSTOM.users)
+
+
+@pytest.mark.parametrize(
+    ("policy", "options", "has_auth"),
+    [(CUSTOM, {}, True), (OPEN, {"enables_auth": True}, True), (OPEN, {"accepts_open": True}, False)],
+)
+def test_without_a_record_the_data_or_the_operator_decides(file, policy, options, has_auth):
+    assert adopt(file, observed(EMPTY), policy, **options).has_auth == has_auth
+
+
+@pytest.mark.parametrize(
+    ("is_file", "lineage", "cluster_id", "is_granted"),
+    [(True, [], OTHER, False), (True, [], 0, True), (False, [OURS], OTHER, False)],
+)
+def test_a_user_gains_keys_only_in_a_file_that_is_known_to_be_foreign(
+    file, is_file, lineage, cluster_id, is_granted
+):
+    seen = observed(last_seen=LastSeen(True, lineage))
+    adopt(file, seen, CUSTOM, cluster_id)
+    snapshot = observation.of_file(file)._replace(digest="digest" * is_file)
+    assert bool(adoption.of_snapshot(seen, Options(), snapshot).buckets) == is_granted
+
+
+def test_the_delivered_users_are_never_locked_out(file):
+    policy = Policy(
+        False, 5, {"root": User(b"", ("other",))}, {"other": (), "root": SECRETS, "app": OWN_KEYS}
+    )
+    contents.replace_buckets(str(file), adopt(file, protected(), policy, OURS).buckets)
+    with SnapshotFile(file) as rewritten:
+        found = policy_in(rewritten.rows)
+    assert (found.is_root("root"), found.users["app"].roles) == (True, ("app",))
+
+
+def copy(auth_revision, has_auth):
+    return {
+        "cluster_id": 1,
+        "written_ms": 0,
+        "has_auth": has_auth,
+        "auth_revision": auth_revision,
+        "users": ["root"],
+    }
+
+
+def test_the_newest_copy_tells_whether_data_has_authentication():
+    for seen in (protected(), observed()):
+        adopted = adoption.of_data(seen, Options(), [copy(1, False), copy(2, True)], is_in_use=False)
+        assert adopted.has_auth
+        assert "root with the passwords and roles in that data; app with the rights" in str(adopted.notes)
+    with pytest.raises(InvalidSetup, match="would be open"):
+        adoption.of_data(protected(), Options(), [copy(1, True), copy(2, False)], is_in_use=False)
+    for requires_auth in (False, True):
+        running = observed(last_seen=LastSeen(requires_auth))
+        assert adoption.of_data(running, Options(), [], is_in_use=True).has_auth == requires_auth
+
+
+@pytest.mark.parametrize(
+    ("recorded", "directory", "requires_auth"),
+    [(None, "n1", True), (False, "n1", False), (False, "n1.before-1", True)],
+)
+def test_the_data_of_one_node_is_evidence_of_authentication(recorded, directory, requires_auth):
+    volumes = {name: {"records": [{"id": 1, "stage": 1, "nodes": NODES}]} for name in NODES}
+    data = {f"/var/lib/raftd/{directory}": copy(1, True), "/var/lib/raftd/n2": copy(1, False)}
+    seen = observed(last_seen=LastSeen(recorded), volumes=volumes, data=data)
+    assert adoption.with_evidence_of_auth(seen).last_seen.requires_auth == requires_auth

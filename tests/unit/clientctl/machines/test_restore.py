@@ -254,3 +254,35 @@ def test_an_undo_passes_over_a_restore_only_if_that_has_certainly_not_served(nod
     with pytest.raises(InvalidSetup, match="no node has data") if cluster_id is None else nullcontext():
         nodes.restore("--undo")
     assert nodes.data() == {expected}
+
+
+def test_a_node_that_cannot_take_part_is_named_before_anything_stops(nodes):
+    seen = nodes.seen()
+    delivery, (first, *others) = plan(seen, restores=True), seen.description.machines
+    by_hand = replace(seen, description=replace(seen.description, machines=[replace(first, ssh=""), *others]))
+    with pytest.raises(InvalidSetup, match="n1 has no SSH"):
+        planning.choose_nodes(by_hand, delivery)
+    seen.inspection.cut_off.add("n2")
+    with pytest.raises(InvalidSetup, match="n2 cannot reach"):
+        planning.choose_nodes(seen, delivery)
+
+
+def test_an_undo_warns_if_only_a_minority_has_its_earlier_data(nodes):
+    nodes.restore("", "restored")
+    for name, warns in (("n1", False), ("n2", True)):
+        shutil.rmtree(nodes.root / f"var/lib/raftd/{name}.before-1")
+        _, made = nodes.plan(nodes.seen(), "--undo")
+        assert ("only on n3, so there will be no quorum" in str(made.warnings)) == warns
+        assert "every write since that restore is lost" in str(made.steps)
+
+
+def test_an_undo_goes_back_over_no_restore_that_was_finished_or_that_one_node_has_served(nodes):
+    nodes.restore("", "first")
+    nodes.restore("--rev=2", "second")
+    nodes.restore("--undo")
+    assert nodes.data() == {"first"}
+    nodes.restore("--rev=3", "third", finishes=False)
+    nodes.fill("/var/lib/raftd/n1", "written")
+    nodes.restore("--rev=4", "fourth")
+    nodes.restore("--undo")
+    assert nodes.data("n1") == {"written"}

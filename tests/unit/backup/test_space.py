@@ -1,0 +1,100 @@
+"""When an uploader applies its size limit, and what it reports, on a made-up volume."""
+
+import io
+from dataclasses import replace
+from itertools import product
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+import trio
+
+from clientctl.tools.backup.config import BLOCK_BYTES, Policy
+from clientctl.tools.backup.objects import SNAPSHOT, VERIFIED, Entry, Mark, TimelineId
+from clientctl.tools.backup.size_limit import Usage
+from clientctl.tools.backup.uploader import space
+from clientctl.tools.backup.uploader.context import Context
+from clientctl.tools.backup.volume import Volume
+from raftd.shared.lineage import Lineage
+from tests.support.backup.uploading import Backup, until_reported
+
+OWN, TINY = TimelineId(1, 1), Policy(interval_s=0.001, max_size_bytes=1)
+
+
+@pytest.fixture
+def backup(tmp_path):
+    """Four verified snapshots, of ten blocks each with their checks."""
+    made = Backup(tmp_path)
+    for at, kind in product(range(1, 5), (SNAPSHOT, VERIFIED)):
+        made.storage.write(
+            Entry(OWN, kind, at, at, at, at, 0, "0" * 32).name, io.BytesIO(bytes(5 * BLOCK_BYTES))
+        )
+    return made
+
+
+def limit_of(backup, policy=TINY, volume=None, now_ms=5):
+    context = Context(backup.repository, policy, backup.health, Mock(now_ms=lambda: now_ms), None, 0, volume)
+    return space.SizeLimit(context, Mock(timeline=OWN))
+
+
+@pytest.mark.parametrize(
+    ("lineage", "live_members", "deletes"),
+    [
+        (Lineage(1), [], True),
+        (Lineage(1), ["aa"], True),
+        (Lineage(1), ["aa", "bb"], False),  # a clone is being backed up
+        (Lineage(1).forked(2, 4), [], True),
+        (Lineage(1).forked(2, 4), ["aa"], False),  # this is a copy
+        (Lineage(2), [], False),
+        (None, [], False),
+    ],
+)
+async def test_at_the_start_only_this_clusters_backup_shrinks(
+    backup, monkeypatch, lineage, live_members, deletes
+):
+    monkeypatch.setattr(space, "read_members", AsyncMock(return_value="aa"))
+    for members in live_members:
+        backup.repository.put_mark(Mark(OWN, 1, 1, 4, "0" * 8 + members))
+    source = SimpleNamespace(cluster_id=lineage.id if lineage else 2, lineage=lineage, client=None)
+    await limit_of(backup).apply_before_attaching(source)
+    assert len(backup.timeline().snapshots) == (1 if deletes else 4)
+
+
+async def test_a_copy_that_has_a_timeline_leaves_the_originals_alone(backup):
+    backup.storage.write(Entry(TimelineId(2, 2), SNAPSHOT, 2, 2, 2, 2, 0, "0" * 32).name, io.BytesIO())
+    await limit_of(backup).apply_before_attaching(
+        SimpleNamespace(cluster_id=2, lineage=Lineage(1).forked(2, 2))
+    )
+    assert len(backup.repository.timelines()[0].snapshots) == 4
+
+
+@pytest.mark.parametrize(("now_ms", "is_shortened"), [(1002, True), (1003, False)])
+async def test_the_limit_is_applied_regularly_and_reported(backup, now_ms, is_shortened):
+    policy, health = replace(TINY, keep_s=1, keep_daily=0, keep_weekly=0), backup.health
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(limit_of(backup, policy, now_ms=now_ms).run)
+        await until_reported(health, lambda: health.space.limit_bytes)
+        nursery.cancel_scope.cancel()
+    assert (health.oldest_ms, health.space.size_bytes) == (4, 10 * BLOCK_BYTES)
+    assert health.space.is_shortened == is_shortened
+    assert "the backup now begins at" in backup.said[0]
+
+
+@pytest.mark.parametrize(
+    ("free", "is_paused", "missing", "fitting"),
+    [(35, False, 0, 0), (34, False, 7, 30), (21, True, 20, 20), (0, False, 41, 0), (0, True, 41, 20)],
+)
+async def test_a_shortage_is_reported_with_a_limit_that_cures_it(backup, free, is_paused, missing, fitting):
+    """All in blocks. The reserve is 32, the floor 2, and a restore needs 9."""
+    volume, health = Volume(backup.storage), backup.health
+    volume.usage = lambda: Usage(256 * BLOCK_BYTES, free * BLOCK_BYTES, 0)
+    volume.work_bytes = lambda _: 9 * BLOCK_BYTES
+    health.space.is_paused = is_paused
+    for _ in range(2):
+        await limit_of(backup, Policy(), volume).apply(OWN)
+    assert (health.missing_bytes, health.space.fitting_limit_bytes) == (
+        missing * BLOCK_BYTES,
+        fitting * BLOCK_BYTES,
+    )
+    assert (len(backup.said), len(backup.timeline().snapshots)) == (1 + bool(missing), 4)
+    assert volume.read_record().default_limit_bytes == health.space.limit_bytes
