@@ -16,8 +16,18 @@ _REGROUPED = {
     for folder, modules in (
         ("system_python", ("faults", "host", "inspection", "installer", "renewer", "systemd")),
         ("raftd_python", ("receiver", "settings_files", "toml_text")),
+        ("apply", ("installation", "users")),
+        ("describe", ("configuration", "description", "editions", "last_seen", "preparation")),
+        ("observe", ("claims", "observation", "operator_client", "software")),
+        ("plan", ("outcomes", "planning")),
+        ("ssh", ("remote",)),
+        ("verify", ("verification",)),
     )
     for module in modules
+} | {
+    f"{_MACHINES}.checks": f"{_MACHINES}.observe.preflight",
+    f"{_MACHINES}.examination": f"{_MACHINES}.verify.doctor",
+    f"{_MACHINES}.ssh.session": f"{_MACHINES}.system_python.session",
 }
 
 

@@ -109,6 +109,9 @@ def test_removals_are_found() -> None:
         ("clientctl.certificates", "clientctl.tools.certificates.issuing"),
         ("clientctl.backup.errors", "clientctl.tools.backup.errors"),
         ("clientctl.tools.machines.host", "clientctl.tools.machines.system_python.host"),
+        ("clientctl.tools.machines.planning", "clientctl.tools.machines.plan.planning"),
+        ("clientctl.machines.checks", "clientctl.tools.machines.observe.preflight"),
+        ("clientctl.machines.ssh.session", "clientctl.tools.machines.system_python.session"),
         ("clientctl.members", "clientctl.tools.members"),
     ],
 )
