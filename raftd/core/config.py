@@ -25,7 +25,7 @@ class RaftConfig:
 
     heartbeat_ticks: int = 10
     election_timeout_ticks: int = 60
-    """T: the followers of a silent leader campaign in turns from T on; any other wait is random in [T, 2T).
+    """T: the followers of a silent leader campaign in slots from T on; any other wait is random in [T, 2T).
     T is also the time after which a leader without a majority steps down (CheckQuorum), a sync is overdue,
     and a leadership transfer is aborted."""
     hung_sync_timeouts: int = 4

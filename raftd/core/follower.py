@@ -2,9 +2,9 @@
 
 A follower never changes the role itself; `Raft` does when `deadline` has passed.
 
-If the leader falls silent, its followers campaign in turns, beginning one election timeout after its next
-message was due. Random timers (§5.2) need a range of a whole timeout to keep candidates apart, so they
-decide only what the turns leave open: the first election, and all later attempts.
+If the leader falls silent, each follower campaigns in its own time slot. The first slot begins one election
+timeout after the leader's next message was due. Random timers (§5.2) need a range of a whole timeout to keep
+candidates apart, so they decide only what the slots leave open: the first election, and all later attempts.
 
 A follower that applies too slowly refuses entries, or its log would fill its memory.
 """
@@ -25,8 +25,8 @@ from raftd.core.read_index import ForwardedReads
 from raftd.core.ready import Role
 from raftd.core.replica import LOST_ENTRIES, OTHER_HISTORY, Replica
 
-TURNS_PER_TIMEOUT: Final = 12
-"""A turn only has to cover a PreVote's way to the other voters, which then stand back."""
+SLOTS_PER_TIMEOUT: Final = 12
+"""A slot only has to cover a PreVote's way to the other voters, which then stand back."""
 
 
 class Follower:
@@ -39,8 +39,8 @@ class Follower:
     __slots__ = (
         "_pause_ticks",
         "_replica",
+        "_slot_ticks",
         "_timeout_ticks",
-        "_turn_ticks",
         "_verified_index",
         "deadline",
         "forwarded",
@@ -64,7 +64,7 @@ class Follower:
         self.forwarded = forwarded
         self._pause_ticks = replica.config.heartbeat_ticks
         """The longest of the recent pauses between the leader's messages."""
-        self._turn_ticks = self._ticks_until_turn()
+        self._slot_ticks = self._ticks_until_slot()
 
     # Tracking the leader.
 
@@ -80,35 +80,35 @@ class Follower:
         assert self.leader in (None, leader), f"{leader} leads the term of {self.leader}"
         if self.leader is None:
             self.leader = leader
-            self._turn_ticks = self._ticks_until_turn()
+            self._slot_ticks = self._ticks_until_slot()
         now = self._replica.now
         if now > self.last_contact:
             pause_ticks = max(now - self.last_contact, self._pause_ticks - 1)
             self._pause_ticks = min(pause_ticks, self._replica.config.idle_heartbeat_ticks)
         self.last_contact = now
         self.is_leader_stream_broken = False
-        self.deadline = now + self._pause_ticks + self._turn_ticks
+        self.deadline = now + self._pause_ticks + self._slot_ticks
 
-    def _ticks_until_turn(self) -> int:
+    def _ticks_until_slot(self) -> int:
         """Return how long the leader may be overdue before this node campaigns. The highest id goes first,
         as it does among equal pre-candidates."""
         replica, timeout = self._replica, self._replica.config.election_timeout_ticks
         rank = len([voter for voter in replica.voters if voter > replica.node_id and voter != self.leader])
-        return timeout + rank * timeout // TURNS_PER_TIMEOUT
+        return timeout + rank * timeout // SLOTS_PER_TIMEOUT
 
     def postpone_election(self) -> None:
         """§5.2: reset the election timer, after granting a vote."""
         self.deadline = self._replica.now + self._timeout_ticks
 
     def on_pre_vote_granted(self) -> None:
-        """Give up this node's turn, so that the candidate has time for its round trips and syncs. Repeated
+        """Give up this node's slot, so that the candidate has time for its round trips and syncs. Repeated
         PreVotes gain no more time, because their sender may be unable to win."""
         if self.leader is not None and not self.is_leader_stream_broken:
             half_timeout = self._replica.config.election_timeout_ticks // 2
-            self.deadline = self.last_contact + self._pause_ticks + self._turn_ticks + half_timeout
+            self.deadline = self.last_contact + self._pause_ticks + self._slot_ticks + half_timeout
 
     def on_candidate_behind(self) -> None:
-        """Take the turn of a pre-candidate whose log is too short, once this node misses the leader too."""
+        """Take the slot of a pre-candidate whose log is too short, once this node misses the leader too."""
         if self.is_leader_stream_broken:
             self.deadline = self._replica.now
         elif self.leader is not None:
@@ -167,7 +167,7 @@ class Follower:
             self._replica.on_entries_truncated(cut)
             self._verified_index = min(self._verified_index, cut - 1)
         if self._replica.on_entries_appended(entries):
-            self._turn_ticks = self._ticks_until_turn()
+            self._slot_ticks = self._ticks_until_slot()
         match_index = prev_log_index + len(entries)
         self._verified_index = max(self._verified_index, match_index)
         self._commit_to(min(message.leader_commit, match_index))

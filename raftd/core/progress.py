@@ -126,8 +126,7 @@ class Progress:
         if self.state is ProgressState.REPLICATE:
             self.next_index = max(self.next_index, self.match_index + 1)
         elif has_advanced or match_index >= self._probe_end:
-            # Not for a late reply: each would start a new series of appends, whose replies would multiply in
-            # turn.
+            # Not for a late reply: each would start a new series of appends, whose replies would multiply.
             self.state = ProgressState.REPLICATE
             self.next_index = self.match_index + 1
         return has_advanced

@@ -326,10 +326,10 @@ class Raft:
         if isinstance(self._role, Leader) and peer in self._role.progress:
             self._role.on_stream_restored(peer)
 
-    def quiet_peers(self, ticks: int) -> list[int]:
-        """Return the leader, or on the leader the followers, that will have been silent for a third of an
-        election timeout after these ticks."""
-        latest = self._replica.now + ticks - self._replica.config.election_timeout_ticks // 3
+    def quiet_peers(self) -> list[int]:
+        """Return the leader, or on the leader the followers, that have been silent for a third of an
+        election timeout."""
+        latest = self._replica.now - self._replica.config.election_timeout_ticks // 3
         match self._role:
             case Leader() as leader:
                 return [peer for peer, progress in leader.progress.items() if progress.last_contact <= latest]
@@ -338,7 +338,7 @@ class Raft:
             case _:
                 return []
 
-    def on_transfer(self, peer: int) -> None:
+    def on_data_progress(self, peer: int) -> None:
         """Report that data keep moving between this node and one of its `quiet_peers`. That counts as
         contact, on which only liveness depends."""
         match self._role:

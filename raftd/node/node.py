@@ -396,7 +396,7 @@ class Node:
         """Return for how long the cluster time has stood still for lack of space."""
         return self._cluster_clock.held_ms()
 
-    def advance_clock(self, by_ms: int) -> None:
+    def advance_cluster_time(self, by_ms: int) -> None:
         """Make the cluster time jump, for tests that would otherwise wait for leases to expire. Only
         effective on the leader."""
         self._cluster_clock.advance(by_ms)
@@ -574,7 +574,7 @@ class Node:
         if ticks:
             self.raft.advance_clock(ticks_after)
             if self.raft.is_tick_due:
-                self._transfers.sample(0)
+                self._transfers.sample()
                 self.raft.tick(0)
 
     def _apply_and_read(self) -> None:

@@ -27,9 +27,9 @@ class Transfers:
         self._totals: dict[int, int] = {}
         """For each peer that is quiet: its total when it became so."""
 
-    def sample(self, ticks: int) -> None:
-        """Call this before Raft is told that these ticks have passed."""
-        quiet = self._raft.quiet_peers(ticks)
+    def sample(self) -> None:
+        """Call this after Raft's clock has advanced, and before its timers fire."""
+        quiet = self._raft.quiet_peers()
         if not quiet and not self._totals:
             return
         before, self._totals = self._totals, {}
@@ -38,6 +38,6 @@ class Transfers:
             total = self._bytes_from(peer) + (self._bytes_to(peer) if self._raft.role is Role.LEADER else 0)
             first = min(before.get(peer, total), total)  # a new connection counts from 0
             if total >= first + PROGRESS_BYTES:
-                self._raft.on_transfer(peer)
+                self._raft.on_data_progress(peer)
             else:
                 self._totals[peer] = first

@@ -152,7 +152,7 @@ class Member:
         :meta private:
         """
         if self._node is not None:
-            self._cluster.thread.call_soon(partial(self._node.advance_clock, int(seconds * 1000)))
+            self._cluster.thread.call_soon(partial(self._node.advance_cluster_time, int(seconds * 1000)))
 
 
 class Cluster:

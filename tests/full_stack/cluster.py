@@ -158,7 +158,7 @@ class Server:
         if self.runs and not self._daemon.shutdown_requested.is_set():
             self.process.call(self._daemon.shutdown_requested.set)
 
-    def advance_clock(self, seconds: float) -> None:
+    def advance_cluster_time(self, seconds: float) -> None:
         """Advance a node's cluster time right now, even if the node is frozen."""
         if self.runs and (program := self._daemon.program):
             program.node._cluster_clock.advance(int(seconds * 1000))

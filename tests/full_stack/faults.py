@@ -31,7 +31,7 @@ class Time:
     def jump(self, hours: float) -> None:
         self._cluster.history.jumps.append(Jump(self._cluster.story.now, hours * 3600))
         for name in self._cluster.nodes:
-            self._cluster.servers[name].advance_clock(hours * 3600)
+            self._cluster.servers[name].advance_cluster_time(hours * 3600)
 
 
 class Faults:

@@ -95,7 +95,7 @@ async def test_the_library_signs_in_again_when_a_token_is_old(tmp_path, via):
                     with trio.fail_after(BOUND_S):
                         event = await anext(events)
                     assert event.kv.value == b"%d" % number
-                    channel.node.advance_clock(2 * TOKEN_S * 1000)
+                    channel.node.advance_cluster_time(2 * TOKEN_S * 1000)
                     assert (await client.get("a/1")).kvs[0].value == b"v"
             with pytest.raises(InvalidRequest, match="permission denied"):
                 await client.put("b", "v")

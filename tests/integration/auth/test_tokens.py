@@ -36,7 +36,7 @@ async def pass_time(members, seconds):
     """Return when all members know the time, although no client has written."""
     leader = (await members.leader()).node
     goal_ms = leader.cluster_time_ms() + seconds * 1000
-    leader.advance_clock(seconds * 1000)
+    leader.advance_cluster_time(seconds * 1000)
     await until(lambda: all(it.node.tables.cluster_time_ms >= goal_ms for it in members.all))
 
 
@@ -66,7 +66,7 @@ async def test_a_shorter_lifetime_is_obeyed(tmp_path, via, option):
     async with with_users(tmp_path, via, **option) as (call, channel, tokens):
         for _ in range(3):
             await call("ann", GET)
-            channel.node.advance_clock(1_000_000)
+            channel.node.advance_cluster_time(1_000_000)
             await call("ann", PUT)
         member = channel.members.all[0]
         unused = member.call(KV["Range"], GET, metadata={"token": tokens["root"]})
@@ -82,7 +82,7 @@ async def test_a_use_at_one_member_extends_a_short_lifetime_at_all(tmp_path):
         members = channel.members
         renewals = members.all[1].server.services.auth._renewals
         for _ in range(3):
-            (await members.leader()).node.advance_clock(1_000_000)
+            (await members.leader()).node.advance_cluster_time(1_000_000)
             await call("ann", PUT)
             await call("ann", GET)  # afterwards this member knows the time
             await call("ann", GET)

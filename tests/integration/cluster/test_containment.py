@@ -172,7 +172,7 @@ async def events_of_an_expiring_key(client, node):
     """Put a key with a lease, let that expire, and return the types of the events that a watch sees."""
     async with client.watch("k") as events:
         put = await client.put("k", "", lease=(await client.lease_grant(600)).ID)
-        await until(lambda: node.advance_clock(600_000) or node.revision > put.header.revision)
+        await until(lambda: node.advance_cluster_time(600_000) or node.revision > put.header.revision)
         return [(await anext(events)).type, (await anext(events)).type]
 
 

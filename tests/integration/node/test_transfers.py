@@ -18,7 +18,7 @@ def run_without_messages(cluster, node_id, direction, bytes_per_tick):
     cluster.isolate(node_id)
     for tick in range(1, 10 * ELECTION_TIMEOUT_TICKS):
         setattr(moved, direction, int(tick * bytes_per_tick))
-        transfers.sample(1)
+        transfers.sample()
         cluster.tick(1, node_id)
         if raft.leader != before:
             return tick
@@ -52,7 +52,8 @@ def test_anything_less_delays_no_election(cluster, node_id, direction, bytes_per
 
 def test_a_broken_stream_still_starts_an_election_at_once(cluster):
     cluster[2].on_stream_broken(1)
-    assert cluster[2].quiet_peers(ELECTION_TIMEOUT_TICKS) == []
+    cluster[2].advance_clock(ELECTION_TIMEOUT_TICKS)
+    assert cluster[2].quiet_peers() == []
 
 
 @pytest.mark.parametrize(("in_flight", "drained"), [(3, 9000), (0, 0)], ids=["thin link", "hung process"])

@@ -77,17 +77,16 @@ def test_a_leader_that_steps_down_has_its_successor_campaign(cluster):
 
 def test_data_that_keep_moving_count_as_contact(cluster):
     third = ELECTION_TIMEOUT_TICKS // 3
-    assert [cluster[it].quiet_peers(ticks) for it in (1, 2) for ticks in (third - 1, third)] == [
-        [],
-        [2, 3],
-        [],
-        [1],
-    ]
-    assert Cluster()[1].quiet_peers(third) == []
+    leader, follower, leaderless = nodes = cluster[1], cluster[2], Cluster()[1]
+    for raft in nodes:
+        raft.advance_clock(third - 1)
+        assert raft.quiet_peers() == []
+        raft.advance_clock(1)
+    assert (leader.quiet_peers(), follower.quiet_peers(), leaderless.quiet_peers()) == ([2, 3], [1], [])
     cluster.isolate(1)
     for _ in range(10):
         cluster.tick(third)
         for raft in map(cluster.__getitem__, cluster.voters):
-            for peer in raft.quiet_peers(0):
-                raft.on_transfer(peer)
+            for peer in raft.quiet_peers():
+                raft.on_data_progress(peer)
     assert [cluster[it].leader for it in cluster.voters] == [1, 1, 1]

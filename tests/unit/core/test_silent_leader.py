@@ -100,11 +100,11 @@ def test_the_first_election_succeeds(size, delay, sync):
 @pytest.mark.parametrize("size", [3, 5])
 def test_members_with_random_timers_take_part(size, monkeypatch):
     """Every other member draws its timeout, as earlier releases do."""
-    in_turn = Follower._ticks_until_turn
+    in_slot = Follower._ticks_until_slot
     monkeypatch.setattr(
         Follower,
-        "_ticks_until_turn",
-        lambda it: it._timeout_ticks if it._replica.node_id % 2 else in_turn(it),
+        "_ticks_until_slot",
+        lambda it: it._timeout_ticks if it._replica.node_id % 2 else in_slot(it),
     )
     for seed in range(SEEDS):
         cluster = TimedCluster(size, seed, delay=1, sync=1)

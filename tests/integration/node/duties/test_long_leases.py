@@ -23,7 +23,7 @@ WINDOW_S = RENEWAL_WINDOW_MS // 1000
 async def let_pass(cluster, seconds):
     """Only the leader's clock jumps, so the others learn of it from the log alone."""
     await trio.sleep(0.2)
-    (await cluster.nodes.leader()).advance_clock(seconds * 1000)
+    (await cluster.nodes.leader()).advance_cluster_time(seconds * 1000)
     await trio.sleep(2)
 
 

@@ -205,7 +205,7 @@ async def test_keepalives_overtake_one_that_waits_for_a_commit(tmp_path, monkeyp
         leader, (follower, _) = await members.leader(), await members.followers()
         await grant(leader, 3600, 1)
         await keep_alive(follower, 1)
-        leader.node.advance_clock(2 * RENEWAL_WINDOW_MS)
+        leader.node.advance_cluster_time(2 * RENEWAL_WINDOW_MS)
         await grant(leader, 60, 2)
         address = {"proxy": proxy, "follower": follower.address, "leader": leader.address}[route]
         async with (
