@@ -199,6 +199,7 @@ def test_the_search_for_a_deletion_passes_a_damaged_segment_that_has_a_twin(clie
 @pytest.mark.parametrize(
     ("line", "status", "text"),
     [
+        ("backup restore nowhere new.db", 3, "there is no backup at this URL"),
         ("backup list nowhere", 3, "there is no backup at this URL"),
         ("backup list ftp://b", 3, "give a directory or s3://"),
         ("backup restore b /dev/null", 2, "overwrites nothing"),

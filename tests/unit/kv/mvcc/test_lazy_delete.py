@@ -70,7 +70,7 @@ def tables(reader: Reader) -> dict[str, list[tuple[bytes, Any]]]:
 
 
 @pytest.mark.parametrize("seed", range(12))
-@pytest.mark.slow
+@pytest.mark.sample(first=1)
 def test_lazy_and_eager_deletion_are_indistinguishable(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     if seed % 2:  # otherwise there are also keys with paths
         monkeypatch.setattr(operations, "KEYS", SHORT_KEYS)

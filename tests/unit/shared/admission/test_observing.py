@@ -66,6 +66,8 @@ async def test_top_names_users_and_their_prefixes_to_root_only(tmp_path, via):
         assert root.connections == 1
         assert (top.prefixes[0].prefix, top.prefixes[0].client) == (b"a/hot/", "user ann")
         assert (await ask("Sizes", usage.SizesRequest(prefix=b"a/"), "ann")).folders[0].name == b"a/hot/"
+        by_letter = await ask("Sizes", usage.SizesRequest(prefix=b"a/", separator=b"o"), "ann")
+        assert by_letter.folders[0].name == b"a/ho"
         for method, request, name in (
             ("Top", usage.TopRequest(), "ann"),
             ("Top", usage.TopRequest(), ""),
