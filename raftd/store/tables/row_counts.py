@@ -4,7 +4,7 @@ The blocks live in a separate table that maps first key -> row count. They chang
 or deleted, and are flushed together with the rows. The flush thread owns `Blocks`; readers use the blocks in
 their own LMDB snapshot.
 
-Every range reply needs such a count. A range with many keys above 470 bytes is walked instead.
+Every range reply needs such a count. A range with many keys above 484 bytes is walked instead.
 """
 
 from bisect import bisect_left, bisect_right, insort
