@@ -17,6 +17,7 @@ RELEASES = (
     "129ee3a3",
     "bc946fcd",
     "815443fa",
+    "d6846621",
 )
 """The commits whose programs the tests run, the oldest first."""
 PROGRAMS = ("clientctl", "proto", "proxyd", "raftd")

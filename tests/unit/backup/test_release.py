@@ -24,7 +24,8 @@ def unpacked(tmp_path, release):
 
 
 @pytest.mark.parametrize(
-    "release", ["7c876be1", "c13b7514", "ec6bc2ec", "bd962956", "129ee3a3", "bc946fcd", "815443fa"]
+    "release",
+    ["7c876be1", "c13b7514", "ec6bc2ec", "bd962956", "129ee3a3", "bc946fcd", "815443fa", "d6846621"],
 )
 @pytest.mark.parametrize("revision", DIGESTS)
 def test_it_is_restored(backup, revision):
@@ -40,7 +41,7 @@ def test_it_is_restored(backup, revision):
     assert (problems(backup), restored.guessed_ttls) == ([], {})
 
 
-@pytest.mark.parametrize("release", ["c13b7514", "bd962956", "129ee3a3", "bc946fcd", "815443fa"])
+@pytest.mark.parametrize("release", ["c13b7514", "bd962956", "129ee3a3", "bc946fcd", "815443fa", "d6846621"])
 async def test_the_uploader_of_a_restored_cluster_recognizes_it(backup):
     (old,) = backup.repository.timelines()
     backup.time_ms = old.last_ms

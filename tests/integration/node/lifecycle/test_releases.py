@@ -44,7 +44,17 @@ CONTENTS = {
     **dict.fromkeys(("899ffae", "060f054", "b274d73"), FIRST),
     "bb10b04": Content({192: (60, "5afdeb330f0d99e0"), 233: (62, "1e1dfb5e8bccdf7b")}, 172, 777, LEASED),
     **dict.fromkeys(
-        ("490e3d1", "7c876be1", "c13b7514", "ec6bc2ec", "bd962956", "129ee3a3", "bc946fcd", "815443fa"),
+        (
+            "490e3d1",
+            "7c876be1",
+            "c13b7514",
+            "ec6bc2ec",
+            "bd962956",
+            "129ee3a3",
+            "bc946fcd",
+            "815443fa",
+            "d6846621",
+        ),
         Content({193: (61, "5b2fe47bf7897443"), 234: (63, "b76e75ca0e857580")}, 173, 777, LEASED, True),
     ),
 }
@@ -63,7 +73,7 @@ def stored(store, revision):
     return len(kvs), digest.hexdigest()[:16]
 
 
-@pytest.mark.sample("815443fa", "899ffae")
+@pytest.mark.sample("d6846621", "899ffae")
 @pytest.mark.parametrize("release", CONTENTS)
 async def test_a_cluster_continues_with_the_data_of_an_earlier_release(tmp_path, release, autojump_clock):
     content, last = CONTENTS[release], max(CONTENTS[release].stored)

@@ -20,6 +20,7 @@ from raftd.kv.auth.policy import Access, Permission, Policy, User
 from raftd.shared.lineage import SNAPSHOT_KEY, Lineage, ancestors_in
 from raftd.shared.pb.kv_pb2 import Event
 from raftd.shared.pb.table_pb2 import ServerReport
+from tests.support.programs import TESTS
 from tests.unit.clientctl.machines.observations import NODES, observed, plan, survey
 
 OURS, ORIGIN, OTHER = 0xA, 0xB, 0xC
@@ -180,3 +181,8 @@ def test_the_data_of_one_node_is_evidence_of_authentication(recorded, directory,
     data = {f"/var/lib/raftd/{directory}": copy(1, True), "/var/lib/raftd/n2": copy(1, False)}
     seen = observed(last_seen=LastSeen(recorded), volumes=volumes, data=data)
     assert adoption.with_evidence_of_auth(seen).last_seen.requires_auth == requires_auth
+
+
+def test_the_record_of_an_earlier_release_is_read():
+    text = (TESTS / "releases/d6846621-last-seen.json").read_text()
+    assert LastSeen.of_texts([text]) == (True, [0x9F8405433283BA7B, 0x2108094220ED5C71])
