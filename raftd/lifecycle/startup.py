@@ -32,6 +32,7 @@ from raftd.lifecycle.force_new_cluster import (
 )
 from raftd.lifecycle.founding import may_found
 from raftd.lifecycle.member_replacement import REJOINING, has_others, may_rejoin, replaced, started_over
+from raftd.lifecycle.moved_data import refuse_overlooked_data
 from raftd.lifecycle.preflight import load_security
 from raftd.lifecycle.repair import Damage, members_of, without_others
 from raftd.lifecycle.restored_cluster import (
@@ -113,6 +114,7 @@ async def run(configuration: NodeConfiguration, daemon: Daemon) -> int:
         configuration = replace(configuration, auto_replace_after_s=0.0)
     daemon.on_reload.append(security.reload)
     await trio.to_thread.run_sync(refuse_overlooked_restore, configuration)
+    await trio.to_thread.run_sync(refuse_overlooked_data, configuration)
     with closing(await trio.to_thread.run_sync(PinnedDirectory, configuration.directory)) as directory:
         has_ended = trio.Event()
         spawn_supervised(partial(_stop_if_replaced, directory, daemon, has_ended))

@@ -6,7 +6,7 @@ Precedence is flag, environment variable, file. `raftd.shared.settings.configura
 import difflib
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, Literal
 
@@ -101,6 +101,8 @@ class Given:
     name: str
     spell: Callable[[str], str] = lambda flag: f"--{flag}"
     file: Path | None = None
+    overrides: "Given | None" = None
+    """The same option in the file, if this is a flag or a variable."""
 
     @property
     def where(self) -> str:
@@ -282,7 +284,9 @@ class Sources:
                 )
             elif text or flag not in in_file:  # an empty value must not lift a restriction
                 in_file[flag] = Given(text, name, spell, file)
-        self.given = in_file | self.given
+        self.given = in_file | {
+            flag: replace(given, overrides=in_file.get(flag)) for flag, given in self.given.items()
+        }
 
     def _drop_overruled_flags(self) -> None:
         """Drop the flags that the other program ignores when it has a configuration file."""
