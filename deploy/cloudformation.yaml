@@ -343,6 +343,8 @@ Resources:
           - Effect: Allow
             Action: ["secretsmanager:GetSecretValue", "secretsmanager:PutSecretValue"]
             Resource: !Sub "arn:${AWS::Partition}:secretsmanager:${AWS::Region}:${AWS::AccountId}:secret:${SecretPrefix}/*"
+          # To find the applications' secrets. It shows no values, and cannot be limited to a prefix.
+          - {Effect: Allow, Action: "secretsmanager:ListSecrets", Resource: "*"}
           - Effect: Deny
             Action: secretsmanager:PutSecretValue
             Resource: !Sub "arn:${AWS::Partition}:secretsmanager:${AWS::Region}:${AWS::AccountId}:secret:\

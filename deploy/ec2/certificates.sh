@@ -4,7 +4,7 @@
 #
 #   certificates.sh install SECRET [yes]   download them now and, by a systemd timer, every day; with yes, renew before
 #   certificates.sh fetch SECRET           download them now; running services notice new ones
-#   certificates.sh renew PREFIX           extend the certificates in the secrets of all instances, with PREFIX/authorities
+#   certificates.sh renew PREFIX           extend the certificates in all secrets PREFIX/NAME, with PREFIX/authorities
 set -Eeuo pipefail
 # By default, the AWS CLI asks for the instance's credentials once, and waits one second.
 export AWS_METADATA_SERVICE_TIMEOUT=60 AWS_METADATA_SERVICE_NUM_ATTEMPTS=5
@@ -19,8 +19,19 @@ download() {
         base64 --decode | tar --extract --gzip --no-same-owner --directory "$2"
 }
 
+# Prints the name of each instance, application and person that has a secret with the prefix $1.
+holders() {
+    local secrets secret
+    printf '%s\n' "${instances[@]}"
+    secrets=$(aws secretsmanager list-secrets --filters "Key=name,Values=$1/" --query 'SecretList[].Name' --output text) ||
+        echo "certificates.sh: cannot list the secrets, so only the instances' are renewed; update the stack to the current template" >&2
+    for secret in $secrets; do
+        [[ ${secret%/*} != "$1" || $secret == */@(authorities|.*) ]] || echo "${secret##*/}"
+    done
+}
+
 renew() {
-    local name status=0
+    local name extended status=0 failed=()
     # In memory: the authorities' keys never reach a disk.
     work=$(mktemp -d /run/raftd-renewal.XXXXXX)
     trap 'rm -rf "$work"' EXIT
@@ -29,20 +40,28 @@ renew() {
         echo "certificates.sh: cannot read the secret $1/authorities; run release.sh authorities, or set RenewCertificates=no" >&2
         exit 1
     }
-    for name in "${instances[@]}"; do
+    for name in $(holders "$1" | sort -u); do
         mkdir "$work/$name"
-        if ! download "$1/$name" "$work/$name" 2>"$work/errors"; then
+        if ! download "$1/$name" "$work/$name" 2>"$work/.errors"; then
             # There need not be a second proxy.
-            [[ $name == p2 ]] || { cat "$work/errors" >&2 && status=1; }
+            [[ $name == p2 ]] || { cat "$work/.errors" >&2 && failed+=("$name"); }
         elif [[ ! $(find "$work/$name" -name '*.crt' -not -name '*-ca.crt' -not -mmin "-$fresh_minutes") ]]; then
             echo "certificates.sh: $1/$name was renewed in the last $fresh_minutes minutes"
-        elif /opt/raftd/venv/bin/clientctl certs extend --dir "$work" "$work/$name" >/dev/null &&
-            tar --create --gzip --file "$work/folder.tar.gz" --directory "$work/$name" . &&
+        elif ! extended=$(/opt/raftd/venv/bin/clientctl certs extend --dir "$work" "$work/$name"); then
+            failed+=("$name")
+        elif [[ ! $extended ]]; then
+            echo "certificates.sh: $1/$name is revoked; delete that secret"
+        elif tar --create --gzip --file "$work/folder.tar.gz" --directory "$work/$name" . &&
             aws secretsmanager put-secret-value --secret-id "$1/$name" --secret-binary "fileb://$work/folder.tar.gz" >/dev/null; then
             echo "certificates.sh: renewed $1/$name"
         else
-            status=1
+            failed+=("$name")
         fi
+    done
+    for name in "${failed[@]}"; do
+        echo "certificates.sh: could not renew $1/$name" >&2
+        # Somebody else's secret must not fail the client's first boot.
+        [[ " ${instances[*]} " != *" $name "* ]] || status=1
     done
     return "$status"
 }

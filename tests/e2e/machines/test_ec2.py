@@ -211,6 +211,16 @@ def test_renewed_certificates_arrive_without_a_restart(fleet, cloud, operator, l
     load.check()
 
 
+def test_an_applications_certificate_is_renewed_too(fleet, operator):
+    operator.shell("clientctl setup --client billing && touch --date yesterday certs/billing/*.crt")
+    operator.shell("deploy/ec2/release.sh certificates certs")
+    operator.shell("aws secretsmanager create-secret --name raftd/password --secret-string secret")
+    fleet.machines["client"].shell("/opt/raftd-release/deploy/ec2/certificates.sh renew raftd")
+    (fetch,) = re.findall(r"^aws secretsmanager get-secret-value .+", PAGE, re.M)
+    operator.shell(f"mkdir FOLDER && {fetch.replace('NAME', 'billing')}")
+    assert operator.shell("cat FOLDER/client.crt") != operator.shell("cat certs/billing/client.crt")
+
+
 def test_half_a_secret_changes_nothing(fleet, operator):
     client = fleet.machines["client"]
     before = client.shell("ls -lR /etc/raftd")
