@@ -1,4 +1,4 @@
-# The commands of this project. `make demo` and `make test` need git, make and Python 3.11 to 3.14 with venv, nothing else.
+# The commands of this project. `make demo` and `make test` need git, make and Python 3.11 to 3.15 with venv, nothing else.
 
 .PHONY: help demo programs venv test check test-all lint clean
 

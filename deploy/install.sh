@@ -15,7 +15,7 @@
 #   --wheel FILE      install this wheel of raftd; by default one is built from the source tree of this script
 #   --wheels DIR      take all packages from DIR instead of PyPI. Fill it on a machine that is alike:
 #                     pip download --dest DIR --requirement requirements.txt --requirement requirements-build.txt
-#   --python PYTHON   by default the newest of python3.14 to python3.11, then python3
+#   --python PYTHON   by default the newest of python3.15 to python3.11, then python3
 #   --root DIR        install below DIR, for tests: creates no user and leaves services alone; needs no root
 #
 # Requirements: apt-get install python3-venv on Debian 12, 13 and Ubuntu 24.04; dnf install python3.11 on Amazon Linux 2023.
@@ -68,10 +68,10 @@ locate "$root"
     fail 'raftd is installed as a package: upgrade or remove it with apt-get, and configure it with /opt/raftd/venv/share/raftd/configure.sh' 2
 
 find_python() {
-    local candidate without_venv='' unfit='not (3, 11) <= sys.version_info[:2] <= (3, 14)'
+    local candidate without_venv='' unfit='not (3, 11) <= sys.version_info[:2] <= (3, 15)'
     # The services cannot read home directories (ProtectHome).
     [[ $root || $build ]] || unfit+=' or sys.base_prefix.startswith(("/home/", "/root/", "/run/user/"))'
-    for candidate in ${python:-python3.14 python3.13 python3.12 python3.11 python3}; do
+    for candidate in ${python:-python3.15 python3.14 python3.13 python3.12 python3.11 python3}; do
         "$candidate" -c "import sys; sys.exit($unfit)" >/dev/null 2>&1 || continue
         if "$candidate" -c 'import venv, ensurepip' >/dev/null 2>&1; then
             command -v "$candidate"
@@ -80,8 +80,8 @@ find_python() {
         without_venv=$candidate
     done
     [[ ! $without_venv ]] || fail "$without_venv has no venv module; apt-get install python3-venv"
-    [[ ! $python ]] || fail "cannot use $python: it must be Python 3.11 to 3.14, and not in a home directory"
-    fail 'found no Python 3.11 to 3.14 outside of home directories; apt-get install python3 python3-venv, or dnf install python3.11'
+    [[ ! $python ]] || fail "cannot use $python: it must be Python 3.11 to 3.15, and not in a home directory"
+    fail 'found no Python 3.11 to 3.15 outside of home directories; apt-get install python3 python3-venv, or dnf install python3.11'
 }
 
 # Runs pip of the virtual environment $1.

@@ -3,7 +3,7 @@
 .PHONY: installed oldest
 
 # The supported versions of Python, the newest first.
-PYTHONS := 3.14 3.13 3.12 3.11
+PYTHONS := 3.15 3.14 3.13 3.12 3.11
 VENV ?= .venv
 # Where the programs are installed as they ship.
 INSTALLED ?= build/compiled

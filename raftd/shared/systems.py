@@ -24,7 +24,7 @@ def refuse_without_lmdb(subject: str, error: Callable[[str], BaseException]) -> 
 
     if find_spec("lmdb") is None:
         raise error(
-            f"{subject} needs lmdb, which comes with raftd only on Python 3.11 to 3.14: use one of those, or "
+            f"{subject} needs lmdb, which comes with raftd only on Python 3.11 to 3.15: use one of those, or "
             f"install a C compiler and run: {pip_install('lmdb >= 3, < 4')}"
         )
 

@@ -1,6 +1,7 @@
 """HTTP/1.1 and the JSON gateway, behind the interface of a gRPC channel. One connection per request."""
 
 import json
+import warnings
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, closing, nullcontext, suppress
 from typing import Any
@@ -94,7 +95,8 @@ class _Stream(Request):
         if error := found.get("error"):
             error = error if isinstance(error, dict) else found
             raise Status(error["code"], error["message"])
-        return [json_format.ParseDict(found.get("result", found), self._reply())]
+        with warnings.catch_warnings(action="ignore", category=FutureWarning):  # of base64, on Python 3.15
+            return [json_format.ParseDict(found.get("result", found), self._reply())]
 
 
 class JsonLink:

@@ -37,6 +37,8 @@ def encoded_name(name: str) -> str:
 def named_in(token: str) -> str | None:
     """Return the user name in a token without verifying it, or None if the token is malformed."""
     encoded, separator, _ = token.partition(".")
+    if "+" in encoded or "/" in encoded:  # since Python 3.15, the decoder warns of these
+        return None
     try:
         name = urlsafe_b64decode(encoded + "=" * (-len(encoded) % 4)).decode()
     except ValueError:

@@ -67,14 +67,15 @@ def _message(value: Any, kind: type[Message]) -> Message:
         return kind()
     if not isinstance(value, dict):
         raise ValueError("a JSON object is expected")
-    _check(value, kind.DESCRIPTOR)
+    _prepare(value, kind.DESCRIPTOR)
     return json_format.ParseDict(value, kind(), ignore_unknown_fields=True)
 
 
-def _check(value: dict[str, Any], descriptor: Any) -> None:
+def _prepare(value: dict[str, Any], descriptor: Any) -> None:
     """Reject values that json_format wrongly accepts. Its base64 decoder drops invalid characters, which
     would write to the wrong key. It maps an unknown enum name to the default, which would compare or sort by
-    the wrong field."""
+    the wrong field. Also rewrite base64 in the URL-safe alphabet: Python 3.15 warns that json_format's
+    decoder will drop the other digits."""
     for name, content in value.items():
         field = descriptor.fields_by_name.get(name) or descriptor.fields_by_camelcase_name.get(name)
         if field is None or content is None:
@@ -86,7 +87,13 @@ def _check(value: dict[str, Any], descriptor: Any) -> None:
                 if isinstance(item, str) and item not in field.enum_type.values_by_name:
                     raise ValueError(f"{name}: no such {field.enum_type.name}: {item[:40]!r}")
             elif field.message_type is not None and isinstance(item, dict):
-                _check(item, field.message_type)
+                _prepare(item, field.message_type)
+        if field.type == FieldDescriptor.TYPE_BYTES:
+            value[name] = list(map(_url_safe, content)) if isinstance(content, list) else _url_safe(content)
+
+
+def _url_safe(digits: str) -> str:
+    return digits.replace("+", "-").replace("/", "_")
 
 
 def _check_base64(name: str, item: Any) -> None:

@@ -1,6 +1,6 @@
 """The steps of `.ci/run` and of `make test-all`, by name. A step is the arguments of one call of make."""
 
-NEWEST = "PY=3.14"
+NEWEST = "PY=3.15"
 AS_SHIPPED = (NEWEST, "WITH=installed", "EXTRAS=dev,aws")
 ON_MACHINES = (NEWEST, "EXTRAS=dev,aws", "WORKERS=2")
 """Each worker runs up to nine machines."""
@@ -19,6 +19,7 @@ ALL = {
     "oldest": ("test", "PART=versions", "WITH=oldest", "PY=3.11"),
     "3.12": ("test", "PART=versions", "PY=3.12"),
     "3.13": ("test", "PART=versions", "PY=3.13"),
+    "3.14": ("test", "PART=versions", "PY=3.14"),
     "compiled": ("test", "PART=compiled", *AS_SHIPPED),
     "clusters": ("test", "PART=clusters", *AS_SHIPPED),
     "stalls": ("test", "PART=stalls", *AS_SHIPPED, "WORKERS=1"),

@@ -141,7 +141,7 @@ def test_installing_twice_and_removing_beneath_a_directory(tmp_path: Path) -> No
         (["--compiled", "--pure"], "--compiled and --pure exclude each other"),
         (
             ["--root", "ROOT", "--python", "/nonexistent"],
-            "cannot use /nonexistent: it must be Python 3.11 to 3.14",
+            "cannot use /nonexistent: it must be Python 3.11 to 3.15",
         ),
         (["--root", "ROOT", "--wheel", "/nonexistent.whl"], "wheel /nonexistent.whl does not exist"),
     ],

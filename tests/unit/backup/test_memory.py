@@ -47,7 +47,9 @@ def test_the_keys_of_a_snapshot_are_not_kept_in_memory(tmp_path, monkeypatch, wo
     monkeypatch.setattr(external_sort, "RUN_BYTES", 100_000)
     monkeypatch.setattr(external_sort, "BLOCKS_PER_RUN", 16)
     save(tmp_path / "snapshot", 2000)
-    assert peak_bytes(work, tmp_path / "snapshot") < 2000 * 400 / 2
+    save(tmp_path / "small", 1)
+    buffers = peak_bytes(work, tmp_path / "small")  # since Python 3.14, each open file takes 128 KiB
+    assert peak_bytes(work, tmp_path / "snapshot") - buffers < 2000 * 400 / 2
 
 
 def test_a_python_without_sqlite_gets_the_same_results(tmp_path, monkeypatch):

@@ -26,7 +26,7 @@ MEMORY_MIN_MIB: Final = 400
 """What the kernel leaves of 512 MiB."""
 DISK_MIN_MIB: Final = 500
 SYSTEMD_MIN: Final = 250
-PYTHON_MINORS: Final = range(11, 15)
+PYTHON_MINORS: Final = range(11, 16)
 PROCESSORS: Final = ("x86_64", "aarch64")
 THIS_COMPUTER: Final = "(this computer)"
 _PORTS: Final = {Role.NODE: (CLIENT_PORT, PEER_PORT), Role.PROXY: (PROXY_PORT,)}
@@ -123,7 +123,7 @@ def unfitness(machine: Machine, facts: Facts, *, needs_python: bool) -> Iterator
         has = f"has systemd {facts['systemd']}, not {SYSTEMD_MIN}" if facts["systemd"] else "runs no systemd"
         yield Problem(name, f"{system} {has}", _SUPPORTED)
     if needs_python and int(facts["python"].partition(".")[2]) not in PYTHON_MINORS:
-        yield Problem(name, f"{system} has Python {facts['python']}, not Python 3.11 to 3.14", _SUPPORTED)
+        yield Problem(name, f"{system} has Python {facts['python']}, not Python 3.11 to 3.15", _SUPPORTED)
     if facts["memory_mib"] < MEMORY_MIN_MIB:
         yield Problem(
             name, f"it has {facts['memory_mib']} MiB of memory", "use a machine with 512 MiB or more"

@@ -232,7 +232,7 @@ def _attempt(number: int, text: str) -> Attempt:
 
 
 def _newest_python() -> str:
-    minors = [minor for minor in range(11, 15) if shutil.which(f"python3.{minor}")]
+    minors = [minor for minor in range(11, 16) if shutil.which(f"python3.{minor}")]
     offered = [11] if shutil.which("dnf") else []
     return f"3.{max([*minors, *offered] or [sys.version_info.minor])}"
 

@@ -42,7 +42,7 @@ _APT_INSTALL: Final = (
     *("apt-get", "install", "--quiet", "--yes", "--no-install-recommends"),
     *("--option=Dpkg::Options::=--force-confdef", "--option=Dpkg::Options::=--force-confold"),
 )
-_HAS_VENV: Final = "import sys, venv, ensurepip; assert (3, 11) <= sys.version_info[:2] <= (3, 14)"
+_HAS_VENV: Final = "import sys, venv, ensurepip; assert (3, 11) <= sys.version_info[:2] <= (3, 15)"
 _HAS_HEADERS: Final = "import os, sysconfig; os.stat(sysconfig.get_path('include') + '/Python.h')"
 
 
@@ -66,7 +66,7 @@ def prepare() -> str:
     elif not _python():
         _install_packages("python3-venv")
     if not (python := _python()):
-        raise Refused("found no Python 3.11 to 3.14 with the module venv; install one")
+        raise Refused("found no Python 3.11 to 3.15 with the module venv; install one")
     return python
 
 
@@ -128,7 +128,7 @@ def join_group(user: str) -> None:
 
 
 def _python() -> str:
-    candidates = (f"python3.{minor}" for minor in range(14, 10, -1))
+    candidates = (f"python3.{minor}" for minor in range(15, 10, -1))
     return next((candidate for candidate in candidates if _succeeds(candidate, "-c", _HAS_VENV)), "")
 
 

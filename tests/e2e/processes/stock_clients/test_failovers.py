@@ -98,12 +98,16 @@ async def locks_below(cluster, prefix):
     return [(kv.key, kv.create_revision) for kv in found.kvs if kv.lease]
 
 
+RUST = ["rust"] if sys.version_info < (3, 15) else []
+"""Its binding has no wheels for later versions. CI runs this test on the oldest Python."""
+
+
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize(
     ("languages", "rounds"),
     [
-        pytest.param(["go", "python", "rust"], 1, id="sample"),
-        pytest.param(["go", "python", "rust"], 10, id="long", marks=pytest.mark.campaign),
+        pytest.param(["go", "python", *RUST], 1, id="sample"),
+        pytest.param(["go", "python", *RUST], 10, id="long", marks=pytest.mark.campaign),
         pytest.param(["node"], 10, id="node", marks=[pytest.mark.campaign, pytest.mark.needs("node-etcd3")]),
     ],
 )

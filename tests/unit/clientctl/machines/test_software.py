@@ -52,7 +52,7 @@ def test_other_files_are_refused(tmp_path):
             {"system": "ubuntu 22.04", "systemd": 249, "python": "3.10"},
             [
                 "ubuntu 22.04 has systemd 249, not 250",
-                "ubuntu 22.04 has Python 3.10, not Python 3.11 to 3.14",
+                "ubuntu 22.04 has Python 3.10, not Python 3.11 to 3.15",
             ],
         ),
         ({"processor": "armv7l", "memory_mib": 200}, ["its processor is armv7l", "it has 200 MiB of memory"]),
